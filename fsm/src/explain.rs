@@ -4,6 +4,7 @@ mod blockers;
 mod checks;
 mod damage;
 mod set_back;
+mod sites;
 pub mod status;
 pub mod timelines;
 

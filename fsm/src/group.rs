@@ -14,6 +14,7 @@ pub mod positions;
 pub(crate) mod ranking;
 pub mod reachability;
 pub mod record;
+pub(crate) mod sites;
 pub mod snapshot;
 pub(crate) mod stuck;
 pub mod sync;

@@ -1,17 +1,18 @@
 //! Standby clusters: which node leads, and that none of them becomes a primary (rule 21).
 
 use fsm::explain::status::status;
+use fsm::explain::{blockers, explain};
 use fsm::group::view::NodeEvidence;
 use fsm::group::{GroupRecord, GroupSnapshot, GroupView, join};
-use fsm::requests::apply;
+use fsm::requests::{RequestReply, apply};
 use fsm::rules::step;
 use shared::api::{ErrorReason, JoinRequest, OperatorAction, RolePasswords, SiteKey};
 use shared::goal::NodeGoal;
-use shared::ids::{FormationId, GroupId, NodeId, TimelineId};
+use shared::ids::{FormationId, GroupId, NodeId, SiteTerm, TimelineId};
 use shared::lsn::Lsn;
 use shared::report::{DataState, NodeReport};
 use shared::settings::GroupSettings;
-use shared::site::{SiteNumber, SiteTerms};
+use shared::site::{DeclaredTerm, OtherSite, SiteBeat, SiteNumber, SiteReport, SiteTerms};
 use shared::state::NodeState;
 use sim::at;
 use sim::node::SYSTEM;
@@ -98,6 +99,8 @@ fn the_node_with_the_most_wal_leads() {
     group.report(NodeId(1), |report| report.state = NodeState::StandbyLeader);
     group.settle();
     assert_eq!(leaders(&group), [Some(1); 3]);
+    let problems = explain(&group.group(), None).wanting;
+    assert!(problems.iter().all(|problem| problem.node.is_some()), "{problems:?}");
 }
 
 #[test]
@@ -115,7 +118,7 @@ fn an_empty_node_creates_no_cluster() {
     let node = "osaka1".parse().unwrap();
     let drop = OperatorAction::Drop { node, force: true, destroy: false };
     let reply = apply(&group.group(), &drop).unwrap();
-    let fsm::requests::RequestReply::Decided(decision, _) = reply else { panic!("{reply:?}") };
+    let RequestReply::Decided(decision, _) = reply else { panic!("{reply:?}") };
     group.record = decision.record;
     assert_eq!(group.record.system_identifier, Some(SYSTEM));
     let request = JoinRequest::of_new_node("default".parse().unwrap(), "osaka2".parse().unwrap());
@@ -125,4 +128,87 @@ fn an_empty_node_creates_no_cluster() {
     group.settle();
     let refused = apply(&group.group(), &OperatorAction::Switchover { to: None }).unwrap_err();
     assert!(refused.is(ErrorReason::NoPrimary) && refused.message.contains("tokyo"), "{refused}");
+}
+
+impl Followers {
+    /// One node, which has replayed all of a site that has been silent for a minute.
+    fn of_a_lost_site(lease_ms: Option<u64>) -> Self {
+        let (site, term, served) = ("tokyo".to_owned(), SiteTerm(1), SiteTerm(0));
+        let hosts = Vec::new();
+        let beat =
+            SiteBeat { site: site.clone(), at: at(0).wall, log: None, archived: None, hosts };
+        let first = Some(DeclaredTerm { term, site, active: true, end: None, lease_ms, served });
+        let mut group = Self::new(&[500]);
+        group.report(NodeId(1), |report| report.state = NodeState::StandbyLeader);
+        group.read(|read| {
+            read.terms.first = first;
+            read.is_complete = true;
+            read.other = Some(OtherSite { beat, unchanged_ms: 60_000 });
+        });
+        group
+    }
+
+    fn read(&mut self, change: impl FnOnce(&mut SiteReport)) {
+        self.report(NodeId(1), |report| change(report.site.get_or_insert_default()));
+        self.settle();
+    }
+
+    fn ask(&mut self, action: &OperatorAction) {
+        let reply = apply(&self.group(), action).unwrap();
+        let RequestReply::Decided(decision, _) = reply else { panic!("{reply:?}") };
+        self.record = decision.record;
+        self.settle();
+    }
+
+    fn waits_for(&self) -> Vec<String> {
+        blockers(&self.group()).into_iter().map(|blocker| blocker.code).collect()
+    }
+}
+
+const AUTOMATIC: OperatorAction = OperatorAction::SetSiteFailover { automatic: true };
+
+#[test]
+fn only_a_site_with_all_archived_wal_takes_over_automatically() {
+    let takes_over = |change: fn(&mut Followers)| {
+        let mut group = Followers::of_a_lost_site(Some(10_000));
+        change(&mut group);
+        group.ask(&AUTOMATIC);
+        group.record.operation.is_some()
+    };
+    assert!(takes_over(|_| {}));
+    assert!(!takes_over(|group| group.read(|read| read.has_expired = true)));
+    assert!(!takes_over(|group| group.read(|read| read.is_complete = false)));
+    assert!(!takes_over(|group| group.report(NodeId(1), |it| it.state = NodeState::Catchingup)));
+}
+
+#[test]
+fn an_automatic_failover_without_a_lease_is_a_warning() {
+    let mut group = Followers::of_a_lost_site(None);
+    group.ask(&AUTOMATIC);
+    assert_eq!(group.record.operation, None);
+    let warnings = status(&group.group()).site.unwrap().warnings;
+    assert!(warnings.concat().contains("tokyo has no lease"), "{warnings:?}");
+}
+
+#[test]
+fn a_takeover_that_waits_names_a_way_out() {
+    let promote = |fenced, new_archive| OperatorAction::PromoteSite {
+        allow_data_loss: true,
+        fenced,
+        lease_ms: None,
+        new_archive,
+    };
+    let mut group = Followers::of_a_lost_site(Some(600_000));
+    group.ask(&promote(false, false));
+    assert_eq!(group.waits_for(), ["archive"]);
+    let operation = group.record.operation.as_ref().unwrap().id;
+    group.read(|read| read.answered = Some(operation));
+    assert_eq!(group.waits_for(), ["site_lease"]);
+    let claim = group.record.site.clone().unwrap().claim;
+    assert!(apply(&group.group(), &promote(false, false)).unwrap_err().is(ErrorReason::Busy));
+    group.ask(&promote(true, false));
+    assert_eq!(group.waits_for(), ["archive"]);
+    group.ask(&promote(true, true));
+    assert!(group.record.standby_cluster.unwrap().takeover.unwrap().is_declared);
+    assert_eq!(group.record.site.unwrap().claim, claim, "a term has one content");
 }

@@ -306,7 +306,7 @@ impl MonitorService {
     pub async fn follow_site(
         &self,
         formation: &FormationId,
-        FollowSite { name, key }: FollowSite,
+        FollowSite { name, key, read_only }: FollowSite,
     ) -> Result<FormationSummary, ApiError> {
         let group = self.group(formation)?;
         let name = name.unwrap_or_else(|| formation.to_string());
@@ -322,7 +322,10 @@ impl MonitorService {
         }
         let present = group.inspect(|group| group.record.clone()).await?;
         let revision = present.revision.next();
-        let next = GroupRecord { revision, ..present }.following(name.to_string(), &key);
+        let mut next = GroupRecord { revision, ..present }.following(name.to_string(), &key);
+        if let Some(site) = &mut next.site {
+            site.read_only = read_only;
+        }
         let store = self.store()?;
         let replaced = store.replace_formation(&next, &key.passwords).await;
         if !replaced.map_err(|error| store_failed(&error))? {

@@ -80,6 +80,10 @@ pub struct DeclaredTerm {
     /// How long an active site may go on after it has last found no takeover in the archive; `None`: without a limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u64>,
+    /// The last earlier term in which this site has served; 0: none. That turn ended all earlier ones of the other site,
+    /// which may have missed it.
+    #[serde(default)]
+    pub served: SiteTerm,
 }
 
 impl DeclaredTerm {
@@ -141,15 +145,22 @@ impl SiteTerms {
         [&self.first, &self.second].into_iter().flatten().filter_map(|known| known.end).max()
     }
 
-    /// Whether a site may be serving.
+    /// Whether the newest declaration of a site began a turn, and the other site has not taken over since.
     pub fn is_active(&self, site: SiteNumber) -> bool {
-        self.of(site).is_some_and(|known| known.active)
+        self.of(site).is_some_and(|known| known.active) && !self.is_overtaken(site)
     }
 
-    /// Whether the other site has taken over from this one, which was active.
+    /// The turn in which a site may still be serving: it has not ended it, and the other site has not served since.
+    pub fn open_turn(&self, site: SiteNumber) -> Option<&DeclaredTerm> {
+        let served = self.of(site.other()).map(|other| other.served).unwrap_or_default();
+        self.of(site).filter(|own| own.active && own.term >= served)
+    }
+
+    /// Whether the other site has taken over from this one, which was active. It may have ended its turn since.
     pub fn is_overtaken(&self, site: SiteNumber) -> bool {
         let Some((own, other)) = self.of(site).zip(self.of(site.other())) else { return false };
-        own.active && other.active && other.term > own.term
+        let newest_turn = if other.active { other.term } else { other.served };
+        own.active && newest_turn > own.term
     }
 }
 
@@ -231,6 +242,9 @@ pub struct SiteAssignment {
     /// The site takes over automatically; stored for a monitor that loses its record.
     #[serde(default)]
     pub automatic: bool,
+    /// A further standby cluster, which writes nothing to the archive.
+    #[serde(default)]
+    pub read_only: bool,
     /// Where the leader of a standby cluster also streams from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link: Vec<SiteHost>,
@@ -254,6 +268,7 @@ pub struct SiteAssignment {
 /// What a keeper has read and done for its site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, each named where it is used")]
 pub struct SiteReport {
     /// The declarations in the archive.
     pub terms: SiteTerms,
@@ -267,6 +282,12 @@ pub struct SiteReport {
     pub stored: Option<LogEnd>,
     /// The archive has no more WAL for this node: since the site has begun its turn, or else in the last seconds.
     pub is_complete: bool,
+    /// The archive has later WAL than this node, but no longer the next segment.
+    pub has_expired: bool,
+    /// `archive_timeout` is 0, so a segment is archived only when it is full.
+    pub lacks_archive_timeout: bool,
+    /// Nothing stops PostgreSQL if the keeper hangs.
+    pub lacks_watchdog: bool,
     /// The other site.
     pub other: Option<OtherSite>,
 }
@@ -299,6 +320,7 @@ mod tests {
             active,
             end: None,
             lease_ms: None,
+            served: SiteTerm(0),
         }
     }
 

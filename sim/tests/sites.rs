@@ -108,3 +108,39 @@ fn a_lease_excludes_two_active_sites() {
         assert!((0..200).any(both_write), "{mutation:?} does no harm");
     }
 }
+
+/// The second site takes over while the first one cannot read the archive, accepts commits, and ends its turn.
+fn a_whole_turn_is_missed(seed: u64) -> TwoSites {
+    let mut sites = TwoSites::new(seed, 2, SiteMutation::None).unwrap();
+    sites.set_lease(400);
+    sites.cut_off[0] = true;
+    sites.take_over(1);
+    sites.rounds(400);
+    assert!(sites.is_active(1), "seed {seed}: {:#?}", sites.trace());
+    sites.ask(1, &OperatorAction::DemoteSite);
+    sites.rounds(300);
+    sites
+}
+
+#[test]
+fn a_site_that_missed_a_whole_turn_does_not_serve() {
+    for seed in 0..10 {
+        let mut sites = a_whole_turn_is_missed(seed);
+        sites.cut_off[0] = false;
+        sites.rounds(400);
+        assert_eq!(sites.violation, None, "seed {seed}");
+        assert!(!sites.is_active(0), "seed {seed}: {:#?}", sites.trace());
+        sites.promote(0);
+        sites.rounds(400);
+        assert_eq!(sites.violation, None, "seed {seed}: {:#?}", sites.trace());
+    }
+}
+
+#[test]
+fn a_site_that_took_over_gets_its_turn_back_without_loss() {
+    let mut sites = a_whole_turn_is_missed(0);
+    sites.promote(1);
+    sites.rounds(600);
+    assert_eq!(sites.violation, None);
+    assert!(sites.is_active(1), "{:#?}", sites.trace());
+}

@@ -37,6 +37,9 @@ enum SiteAction {
         /// The output of `pgtandem-keeper site-key` at the other site, which contains passwords
         #[arg(long, value_name = "FILE")]
         key: PathBuf,
+        /// For a third site and further ones: serves reads, is never promoted, and writes nothing to the archive
+        #[arg(long)]
+        read_only: bool,
     },
     /// Shows which site is active, and how far this one is
     Status,
@@ -102,7 +105,9 @@ fn lease(text: &str) -> Result<u64, InvalidDuration> {
 impl SiteCommand {
     pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
         let (action, wait) = match self.what {
-            SiteAction::Follow { name, key } => return follow(context, name, &key).await,
+            SiteAction::Follow { name, key, read_only } => {
+                return follow(context, &FollowSite { name, key: read(&key)?, read_only }).await;
+            }
             SiteAction::Status => return status::show(context).await,
             SiteAction::Init { name, lease, wait } => {
                 (OperatorAction::InitSite { name, lease_ms: lease.lease }, wait)
@@ -124,7 +129,11 @@ impl SiteCommand {
                 (action, wait)
             }
         };
-        perform(context, &action, &wait).await
+        let exit = perform(context, &action, &wait).await?;
+        if exit == CommandExit::Done && !context.json {
+            status::show_warnings(context).await?;
+        }
+        Ok(exit)
     }
 }
 
@@ -137,12 +146,10 @@ fn parse_hosts(hosts: &[String]) -> Result<Vec<SiteHost>, CommandFailure> {
 
 async fn follow(
     context: &CommandContext,
-    name: Option<String>,
-    key: &Path,
+    request: &FollowSite,
 ) -> Result<CommandExit, CommandFailure> {
-    let key = read(key)?;
-    let (formation, other) = (&context.formation, key.site.clone());
-    let followed = context.client()?.follow_site(formation, &FollowSite { name, key }).await?;
+    let (formation, other) = (&context.formation, &request.key.site);
+    let followed = context.client()?.follow_site(formation, request).await?;
     if context.json {
         output::json(&followed)?;
     } else {

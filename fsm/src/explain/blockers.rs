@@ -1,6 +1,6 @@
 //! The reasons why no primary takes writes, or why the current operation does not complete.
 
-use super::{damage, set_back};
+use super::{damage, set_back, sites};
 use crate::group::GroupSnapshot;
 use crate::group::election::{ElectionChoice, ElectionWait, choose, missing};
 use crate::group::eligibility::{Ineligible, NodeJob, disk_full, has_data};
@@ -34,12 +34,20 @@ pub fn blockers(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
         let missing = rebuild(group).err().unwrap_or_default().into_iter();
         return missing.map(|it| blocker(record, it.code, &it.nodes, it.text)).collect();
     }
+    sites::blocked_turn(group).into_iter().chain(blocked_phase(group)).collect()
+}
+
+fn blocked_phase(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
+    let record = group.record;
     let primary: BTreeSet<_> = record.primary.into_iter().collect();
     match &record.phase {
         GroupPhase::Forming => Vec::new(),
         GroupPhase::Serving => blocked_serving(group).into_iter().collect(),
         GroupPhase::Electing(election) if election.drain => {
-            let text = format!("{} has not stopped yet", record.names_of(&primary));
+            let is_sealed = |id: &NodeId| group.view.sealed_position(*id, record.ticket).is_some();
+            let is_storing = election.ends_turn && primary.iter().all(is_sealed);
+            let what = if is_storing { "archived the rest of its log" } else { "stopped" };
+            let text = format!("{} has not {what} yet", record.names_of(&primary));
             vec![blocker(record, "draining", &primary, text)]
         }
         GroupPhase::Electing(election) => match choose(group, election, 0) {

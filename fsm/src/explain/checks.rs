@@ -89,7 +89,7 @@ fn old_record(group: &GroupSnapshot<'_>) -> Option<String> {
 
 fn no_primary(group: &GroupSnapshot<'_>) -> Option<String> {
     let phase = &group.record.phase;
-    (*phase != GroupPhase::Serving)
+    (*phase != GroupPhase::Serving && group.record.standby_cluster.is_none())
         .then(|| format!("there is no primary: the group is {}", phase.name()))
 }
 

@@ -10,14 +10,13 @@ use crate::group::record::{GroupPhase, GroupRecord, NodeRecord};
 use crate::group::view::NodeEvidence;
 use crate::recovery::rebuild;
 use shared::api::{
-    ArchiveFailing, ArchiveStatus, GroupStatus, NodeStatus, OperationStatus, SiteStatus,
-    StandbyClusterStatus, SyncStatus,
+    ArchiveFailing, ArchiveStatus, GroupStatus, NodeStatus, OperationStatus, StandbyClusterStatus,
+    SyncStatus,
 };
 use shared::goal::NodeGoal;
 use shared::ids::NodeId;
 use shared::lsn::Lsn;
 use shared::report::{DataState, Lease, NodeReport};
-use shared::site::OtherSite;
 use shared::spec::SyncSpec;
 use shared::{Span, Timestamp};
 
@@ -40,13 +39,7 @@ pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
             of: cluster.of.clone(),
             leader: cluster.leader.map(|id| record.name_of(id)),
         }),
-        site: record.site.as_ref().map(|site| SiteStatus {
-            name: site.name.clone(),
-            number: site.number,
-            terms: site.terms.clone(),
-            automatic: site.automatic,
-            other: other_site(group),
-        }),
+        site: super::sites::status(group),
         sync: sync_status(record),
         operation: operation_status(group),
         lease_left: lease_left(group),
@@ -54,12 +47,6 @@ pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
         warnings: warnings(group),
         taken_at: Some(group.now.wall),
     }
-}
-
-/// The other site, as the node saw it last that reads its beats.
-fn other_site(group: &GroupSnapshot<'_>) -> Option<OtherSite> {
-    let seen = group.ids().filter_map(|id| group.report(id)?.site.as_ref()?.other.clone());
-    seen.max_by_key(|other| other.beat.at)
 }
 
 /// Whether commits are being acknowledged: the primary is alive, its newest spec is in force, and enough standbys are

@@ -58,6 +58,7 @@ impl GroupSnapshot<'_> {
             number: site.number,
             terms: site.terms.clone(),
             automatic: site.automatic,
+            read_only: site.read_only,
             link: site.link.clone(),
             claim: site.claim.clone().filter(|_| speaker == Some(id)),
             question: asked.filter(|_| speaker == Some(id)),

@@ -209,6 +209,7 @@ impl GroupRecord {
                 terms,
                 claim: None,
                 automatic: false,
+                read_only: false,
                 link: Vec::new(),
             }),
             ..self

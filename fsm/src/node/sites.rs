@@ -3,7 +3,9 @@
 
 use super::lease::TurnRight;
 use crate::{Millis, with_drift};
-use shared::site::{ClaimResult, DeclaredTerm, SiteAssignment, SiteNumber, SiteTerms};
+use shared::site::{
+    ClaimResult, DeclaredTerm, OtherSite, SiteAssignment, SiteBeat, SiteNumber, SiteTerms,
+};
 
 /// The next step of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,8 +44,10 @@ pub fn claim_step(
 /// just before the declaration was stored, and may serve until that lease ends. The clocks of two hosts drift apart by less
 /// than a tenth.
 pub fn wait_ms(site: SiteNumber, read: &SiteTerms, fenced: bool) -> u64 {
-    let other = read.of(site.other()).filter(|other| other.active && !fenced);
-    other.and_then(|other| other.lease_ms).map_or(0, with_drift)
+    if fenced {
+        return 0;
+    }
+    read.open_turn(site.other()).and_then(|other| other.lease_ms).map_or(0, with_drift)
 }
 
 /// The right of a primary to serve in the turn of its site. `looked_at`: when the last reading began that was successful.
@@ -66,5 +70,54 @@ pub fn turn_right(
             TurnRight::Until { until, lease_ms }
         }
         None => TurnRight::Unlimited,
+    }
+}
+
+/// The last beat of the other site, and for how long it was seen unchanged. Only time in which the archive has answered
+/// counts: while it does not, the other site may be unable to write, too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BeatWatch {
+    /// The beat.
+    pub beat: SiteBeat,
+    /// The first of the readings that found it without an interruption.
+    pub since: Millis,
+    read_at: Millis,
+}
+
+impl BeatWatch {
+    /// After a reading. If the one before is more than a lease ago, the archive has hung meanwhile.
+    pub fn after(before: Option<Self>, beat: SiteBeat, lease_ms: Option<u64>, now: Millis) -> Self {
+        let continues = |before: &Self| {
+            before.beat == beat && lease_ms.is_none_or(|ms| now.since(before.read_at) < ms)
+        };
+        let since = before.filter(continues).map_or(now, |before| before.since);
+        Self { beat, since, read_at: now }
+    }
+
+    /// A call of the archive has failed.
+    pub fn interrupt(&mut self, now: Millis) {
+        (self.since, self.read_at) = (now, now);
+    }
+
+    /// The part for the monitor.
+    pub fn report(&self) -> OtherSite {
+        OtherSite { beat: self.beat.clone(), unchanged_ms: self.read_at.since(self.since) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_counts_only_while_the_archive_answers() {
+        let (site, at) = ("tokyo".to_owned(), shared::Timestamp::default());
+        let beat = SiteBeat { site, at, log: None, archived: None, hosts: Vec::new() };
+        let read = |before, at| BeatWatch::after(before, beat.clone(), Some(10_000), Millis(at));
+        let mut watch = read(Some(read(None, 1000)), 4000);
+        assert_eq!(watch.report().unchanged_ms, 3000);
+        assert_eq!(read(Some(watch.clone()), 34_000).report().unchanged_ms, 0, "it has hung");
+        watch.interrupt(Millis(5000));
+        assert_eq!(read(Some(watch), 6000).report().unchanged_ms, 1000);
     }
 }

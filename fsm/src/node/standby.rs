@@ -25,8 +25,7 @@ const ATTACHMENT: &str = "the primary as its upstream";
 /// What the nodes of a site wait for after the other site has taken over.
 const OTHER_TIMELINE: &str = "the first timeline of the other site in the archive";
 /// What a node waits for that has WAL which the other site does not have.
-const DIVERGED: &str =
-    "an operator: its log has WAL that the other site lacks, and `pgtandem reinit` gives that up";
+const DIVERGED: &str = "waiting for `pgtandem reinit` to give up WAL that the other site lacks";
 
 /// The steps to a running standby that connects to no upstream, with the end of its log established; `None` if that
 /// is reached.

@@ -26,6 +26,7 @@ pub(super) fn restore_settings(next: &mut GroupRecord, state: &RecoveredState<'_
         terms: site.terms.clone(),
         claim: None,
         automatic: site.automatic,
+        read_only: site.read_only,
         link: site.link.clone(),
     });
     next.next_node = next.next_node.max(backup.next_node);

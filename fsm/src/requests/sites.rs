@@ -52,6 +52,7 @@ impl RequestContext<'_> {
             terms: SiteTerms::default(),
             claim: None,
             automatic: false,
+            read_only: false,
             link: Vec::new(),
         };
         let claim = site.next_claim(true, lease_ms);
@@ -83,7 +84,7 @@ impl RequestContext<'_> {
     }
 
     pub(super) fn set_site_failover(&self, automatic: bool) -> Result<RequestReply, ApiError> {
-        let site = self.site()?;
+        let site = self.site_with_turns()?;
         let how = if automatic { "automatic" } else { "manual" };
         if site.automatic == automatic {
             return Ok(self.already(format!("the failover to site {} is {how} already", site.name)));
@@ -117,12 +118,14 @@ impl RequestContext<'_> {
         let TurnRequest { loss, fenced, lease_ms, new_archive } = *turn;
         check_lease(lease_ms)?;
         let record = self.group.record;
-        let site = self.site()?;
+        let site = self.site_with_turns()?;
         let Some(cluster) = &record.standby_cluster else { return self.renew_turn(site, lease_ms) };
-        let is_under_way = cluster
-            .takeover
-            .is_some_and(|takeover| takeover.is_declared && (takeover.loss || !loss));
-        if is_under_way || site.claim.is_some() {
+        let present = cluster.takeover.unwrap_or_default();
+        let is_under_way = present.is_declared || site.claim.is_some();
+        // A takeover that waits continues with what the operator accepts in addition.
+        let accepts_more = new_archive && !present.new_archive
+            || cluster.takeover.is_some() && loss && (!present.loss || fenced && !present.fenced);
+        if is_under_way && !accepts_more {
             let message = format!(
                 "site {} is changing its role: wait until that ends, `pgtandem explain` says what is missing",
                 site.name
@@ -139,12 +142,9 @@ impl RequestContext<'_> {
         }
         let mut next = record.clone();
         if new_archive {
-            // A lease would depend on an archive that does not exist yet.
-            let claim = Some(site.next_claim(true, Some(0)));
-            next.site = Some(SiteRecord { claim, ..site.clone() });
+            next.site = Some(site.without_archive());
         }
-        let is_declared =
-            new_archive || cluster.takeover.is_some_and(|takeover| takeover.is_declared);
+        let is_declared = new_archive || present.is_declared;
         let operation = record.next_operation;
         let takeover =
             Some(SiteTakeover { is_declared, loss, fenced, new_archive, lease_ms, operation });
@@ -162,7 +162,7 @@ impl RequestContext<'_> {
         lease_ms: Option<u64>,
     ) -> Result<RequestReply, ApiError> {
         self.free()?;
-        let claim = site.next_claim(true, lease_ms);
+        let claim = site.claim_after_serving(true, lease_ms);
         let present = site.terms.of(site.number).and_then(|declared| declared.lease_ms);
         if claim.lease_ms == present {
             return Ok(self.already(format!("site {} is active already", site.name)));
@@ -178,6 +178,18 @@ impl RequestContext<'_> {
     fn site(&self) -> Result<&SiteRecord, ApiError> {
         let record: &GroupRecord = self.group.record;
         record.site.as_ref().ok_or_else(|| ApiError::new(ErrorReason::NoSite, NO_SITE))
+    }
+
+    fn site_with_turns(&self) -> Result<&SiteRecord, ApiError> {
+        let site = self.site()?;
+        if site.read_only {
+            let message = format!(
+                "site {} follows with --read-only and cannot become active: use one of the two sites that take turns",
+                site.name
+            );
+            return Err(ApiError::new(ErrorReason::SiteIsReadOnly, message));
+        }
+        Ok(site)
     }
 
     /// Refuses a request that needs the archive if the primary cannot use it.

@@ -12,7 +12,6 @@ use serde_json::json;
 use shared::api::OperationOutcome;
 use shared::event::EventKind;
 use shared::ids::NodeId;
-use shared::report::NodeReport;
 use shared::site::{DeclaredTerm, LogEnd, SiteNumber, SiteReport, SiteTerms};
 use shared::spec::SyncSpec;
 use std::collections::BTreeSet;
@@ -25,13 +24,13 @@ pub(super) fn terms_read(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
     let site = record.site.as_ref()?;
     let mut terms = site.terms.clone();
-    for (_, read) in site_reports(&context.group) {
+    for read in context.group.site_reports() {
         terms.merge(&read.terms);
     }
     // A declaration of this site counts only after the keeper has read the archive again.
     if site.claim.is_some() && terms.of(site.number) == site.claim.as_ref() {
         terms = site.terms.clone();
-        for (_, read) in site_reports(&context.group) {
+        for read in context.group.site_reports() {
             if let Some(other) = read.terms.of(site.number.other()) {
                 terms.learn(site.number.other(), other);
             }
@@ -43,7 +42,9 @@ pub(super) fn terms_read(context: &RuleContext<'_>) -> Option<RuleChange> {
     let mut next = record.clone();
     let known = next.site.as_mut()?;
     known.terms = terms;
-    let is_overtaken = known.terms.is_overtaken(known.number);
+    // A standby cluster that was overtaken before has nothing to stop, and may be about to take over itself.
+    let has_stopped = record.standby_cluster.is_some() && site.terms.is_overtaken(site.number);
+    let is_overtaken = known.terms.is_overtaken(known.number) && !has_stopped && !site.read_only;
     let other = known.terms.of(known.number.other()).cloned();
     let own = known.terms.of(known.number).cloned();
     let newest = other.clone().into_iter().chain(own).max_by_key(|declared| declared.term)?;
@@ -87,11 +88,14 @@ pub(super) fn other_site_silent(context: &RuleContext<'_>) -> Option<RuleChange>
     if !site.automatic || is_busy || record.paused.is_some() {
         return None;
     }
-    let other = site.terms.of(site.number.other()).filter(|other| other.active)?;
+    let other = site.terms.open_turn(site.number.other())?;
     let lease_ms = other.lease_ms?;
-    let report = group.report(cluster.leader?)?.site.as_ref()?;
+    let leader = cluster.leader?;
+    let report = group.site_report(leader)?;
     let silent_ms = report.other.as_ref()?.unchanged_ms;
-    if !report.is_complete || silent_ms < SILENT_BEATS * lease_ms / 2 {
+    // The operator accepted the loss of what is not archived, and of nothing else.
+    let has_all = report.is_complete && !report.has_expired && group.replays_archive(leader);
+    if !has_all || silent_ms < SILENT_BEATS * lease_ms / 2 {
         return None;
     }
     let mut next = record.clone();
@@ -121,8 +125,8 @@ pub(super) fn turn_claimed(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
     let (site, cluster) = record.site.as_ref().zip(record.standby_cluster.as_ref())?;
     let takeover = cluster.takeover.filter(|takeover| !takeover.is_declared)?;
-    let is_read = |(_, report): (_, &SiteReport)| report.answered == Some(takeover.operation);
-    if site.claim.is_some() || !site_reports(&context.group).any(is_read) {
+    let is_read = |report: &SiteReport| report.answered == Some(takeover.operation);
+    if site.claim.is_some() || !context.group.site_reports().any(is_read) {
         return None;
     }
     let mut next = record.clone();
@@ -148,7 +152,7 @@ fn may_be_serving(
 ) -> Option<String> {
     let other = site.terms.of(site.number.other());
     let what = match other {
-        Some(other) if !other.active => return None,
+        Some(_) if site.terms.open_turn(site.number.other()).is_none() => return None,
         // The second site cannot become active without a declaration, and the first one can.
         None if site.number == SiteNumber::First => return None,
         Some(other) => format!("{} is active (term {})", other.site, other.term),
@@ -172,7 +176,7 @@ fn may_be_serving(
 pub(super) fn term_declared(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
     let claim = record.site.as_ref()?.claim.as_ref()?;
-    let results = site_reports(&context.group).filter_map(|(_, report)| report.declared);
+    let results = context.group.site_reports().filter_map(|report| report.declared);
     let is_valid = results.into_iter().find(|result| result.term == claim.term)?.is_valid;
     let mut next = record.clone();
     let site = next.site.as_mut()?;
@@ -207,7 +211,7 @@ pub(super) fn term_declared(context: &RuleContext<'_>) -> Option<RuleChange> {
 pub(super) fn timelines_read(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
     record.standby_cluster.as_ref()?;
-    let read = site_reports(&context.group).filter_map(|(_, report)| report.history.as_ref());
+    let read = context.group.site_reports().filter_map(|report| report.history.as_ref());
     let newest = read.max_by_key(|history| history.timeline)?;
     let mut next = record.clone();
     if !next.learn_timelines(newest) {
@@ -230,9 +234,9 @@ pub(super) fn turn_ended(context: &RuleContext<'_>) -> Option<RuleChange> {
     let position = group.view.sealed_position(primary, record.ticket)?;
     let end = group.report(primary)?.site.as_ref()?.stored.filter(|end| end.lsn == position.lsn)?;
     let site = record.site.as_ref()?;
-    let claim = DeclaredTerm { end: Some(end), ..site.next_claim(false, None) };
+    let claim = DeclaredTerm { end: Some(end), ..site.claim_after_serving(false, None) };
     let mut next = record.clone();
-    let beats = site_reports(group).filter_map(|(_, report)| report.other.as_ref());
+    let beats = group.site_reports().filter_map(|report| report.other.as_ref());
     let seen = beats.map(|other| other.beat.site.as_str()).next();
     let other = site.other_name().or(seen).unwrap_or("the other site").to_owned();
     // It can declare the end at once, and has the whole log.
@@ -256,20 +260,8 @@ pub(super) fn turn_begun(context: &RuleContext<'_>) -> Option<RuleChange> {
     let cluster = record.standby_cluster.as_ref()?;
     let takeover = cluster.takeover.filter(|takeover| takeover.is_declared)?;
     let leader = cluster.leader?;
-    let report = group.report(leader)?;
-    let end = end_of_log(report)?;
-    record.lineage.epoch_of(end.timeline)?;
+    let end = group.replayed_for(&takeover, leader).ok()?;
     let site = record.site.as_ref()?;
-    let has_all = if takeover.new_archive {
-        true
-    } else if takeover.loss {
-        report.site.as_ref().is_some_and(|site| site.is_complete)
-    } else {
-        Some(end) >= site.terms.end()
-    };
-    if !has_all {
-        return None;
-    }
     let mut next = begin(record, ElectionState::because(context.rule));
     next.standby_cluster = None;
     next.specs = vec![spec_of_replayed(group, leader, end)];
@@ -294,7 +286,7 @@ pub(super) fn turn_begun(context: &RuleContext<'_>) -> Option<RuleChange> {
 
 /// Each of the nodes with this log can prove the election: it is as if commits had waited for all of them (rule 5).
 fn spec_of_replayed(group: &GroupSnapshot<'_>, leader: NodeId, end: LogEnd) -> SyncSpec {
-    let has_it = |id: &NodeId| *id != leader && group.report(*id).and_then(end_of_log) >= Some(end);
+    let has_it = |id: &NodeId| *id != leader && group.end_of_log(*id) >= Some(end);
     let standbys: BTreeSet<_> = group.ids().filter(has_it).collect();
     SyncSpec {
         generation: group.record.next_generation,
@@ -303,14 +295,4 @@ fn spec_of_replayed(group: &GroupSnapshot<'_>, leader: NodeId, end: LogEnd) -> S
         required: standbys.len(),
         standbys,
     }
-}
-
-fn end_of_log(report: &NodeReport) -> Option<LogEnd> {
-    let (timeline, lsn) = report.postgres.timeline.zip(report.postgres.lsn)?;
-    Some(LogEnd { timeline, lsn })
-}
-
-fn site_reports<'a>(group: &GroupSnapshot<'a>) -> impl Iterator<Item = (NodeId, &'a SiteReport)> {
-    let (group, ids) = (*group, group.ids().collect::<Vec<_>>());
-    ids.into_iter().filter_map(move |id| Some((id, group.report(id)?.site.as_deref()?)))
 }

@@ -1,13 +1,9 @@
 //! Which node of a standby cluster reads the archive for the others.
 
 use super::{RuleChange, RuleContext};
-use crate::group::GroupSnapshot;
 use crate::group::eligibility::NodeJob;
 use crate::group::record::StandbyCluster;
 use shared::event::EventKind;
-use shared::ids::{NodeId, TimelineId};
-use shared::lsn::Lsn;
-use shared::state::NodeState;
 use std::cmp::Reverse;
 
 /// A leader is replaced as soon as it cannot send WAL. The archive has everything that the nodes have, so no log is
@@ -16,10 +12,9 @@ pub(super) fn leader_appointed(context: &RuleContext<'_>) -> Option<RuleChange> 
     let group = &context.group;
     let record = group.record;
     let cluster = record.standby_cluster.as_ref()?;
-    let replays = |id| group.report(id).is_some_and(|it| it.state == NodeState::StandbyLeader);
     let former = cluster.leader.map(|id| (id, group.cannot_send(id)));
     if let Some((leader, None)) = former {
-        let is_new = !cluster.is_replaying && replays(leader);
+        let is_new = !cluster.is_replaying && group.replays_archive(leader);
         let mut next = record.clone();
         next.standby_cluster = Some(StandbyCluster { is_replaying: true, ..cluster.clone() });
         let reason =
@@ -28,22 +23,17 @@ pub(super) fn leader_appointed(context: &RuleContext<'_>) -> Option<RuleChange> 
         return is_new.then_some(RuleChange { next, notes: vec![note] });
     }
     let able = group.ids().filter(|id| group.is_eligible(*id, NodeJob::Upstream));
-    let leader = able.max_by_key(|id| (position(group, *id), Reverse(*id)))?;
+    let leader = able.max_by_key(|id| (group.end_of_log(*id), Reverse(*id)))?;
     let mut reason = format!("{} reads the archive for the other nodes", record.name_of(leader));
     if let Some((_, Some(why))) = &former {
         reason = format!("{reason}: {why}");
     }
     let mut next = record.clone();
-    let is_replaying = replays(leader);
+    let is_replaying = group.replays_archive(leader);
     next.standby_cluster =
         Some(StandbyCluster { leader: Some(leader), is_replaying, ..cluster.clone() });
     let from = former.map_or_else(|| "none".to_owned(), |(id, _)| record.name_of(id));
     let note = context.note(EventKind::Upstream, reason).about(leader);
     let note = note.change(from, record.name_of(leader));
     Some(RuleChange { next, notes: vec![note] })
-}
-
-fn position(group: &GroupSnapshot<'_>, id: NodeId) -> Option<(TimelineId, Lsn)> {
-    let postgres = &group.report(id)?.postgres;
-    postgres.timeline.zip(postgres.lsn)
 }

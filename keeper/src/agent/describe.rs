@@ -45,7 +45,11 @@ impl KeeperAgent {
 
     fn site_report(&self) -> Option<SiteReport> {
         self.node.persisted()?.assignment.site.as_ref()?;
-        Some(self.archive.as_ref()?.sites())
+        Some(SiteReport {
+            lacks_archive_timeout: self.node.lacks_archive_timeout(),
+            lacks_watchdog: self.node.watchdog.is_none(),
+            ..self.archive.as_ref()?.sites()
+        })
     }
 
     fn warnings(&self, archive: Option<&ArchiveCondition>) -> Vec<String> {

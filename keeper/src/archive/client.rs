@@ -93,7 +93,9 @@ impl ArchiveClient {
     /// The report about the sites.
     pub fn sites(&self) -> SiteReport {
         let fetched = self.condition.borrow().fetched;
-        self.sites.borrow().report(fetched.no_at.filter(|_| !fetched.fails))
+        let has_expired = self.condition.borrow().expired.is_some();
+        let nothing_at = if fetched.fails { None } else { fetched.no_at };
+        SiteReport { has_expired, ..self.sites.borrow().report(nothing_at) }
     }
 
     /// Whether the archive may show that another site has taken over, and was not read yet.

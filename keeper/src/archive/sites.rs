@@ -10,9 +10,10 @@ use super::gate::{ArchiveGate, GateFacts};
 use crate::clock;
 use fsm::Millis;
 use fsm::node::lease::TurnRight;
+use fsm::node::sites::BeatWatch;
 use news::NewsWork;
 use postgres::postmaster::ServerSignal;
-use shared::site::{OtherSite, SiteAssignment, SiteBeat, SiteReport};
+use shared::site::{SiteAssignment, SiteReport};
 use std::sync::Arc;
 use std::time::Duration;
 use terms::{RightWork, TermsWork};
@@ -37,8 +38,7 @@ pub struct SiteKnowledge {
     taking_over_since: Option<Millis>,
     /// When the last successful reading began.
     looked_at: Option<Millis>,
-    /// The last beat of the other site, and since when it has been the last one. Restarts with each failure to read.
-    other: Option<(SiteBeat, Millis)>,
+    other: Option<BeatWatch>,
     /// When this node last wrote a beat.
     beat_at: Option<Millis>,
 }
@@ -48,10 +48,7 @@ impl SiteKnowledge {
     pub fn report(&self, nothing_at: Option<Millis>) -> SiteReport {
         let now = clock::now();
         let since = self.taking_over_since.unwrap_or_else(|| now.minus(RECENT_MS));
-        let other = self
-            .other
-            .as_ref()
-            .map(|(beat, since)| OtherSite { beat: beat.clone(), unchanged_ms: now.since(*since) });
+        let other = self.other.as_ref().map(BeatWatch::report);
         SiteReport { is_complete: nothing_at > Some(since), other, ..self.report.clone() }
     }
 }

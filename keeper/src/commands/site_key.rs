@@ -21,6 +21,10 @@ pub(crate) fn print(local: &LocalOptions, site: Option<String>) -> Result<ExitCo
         let message = "this node belongs to no cluster yet: run its keeper first";
         return Err(failure(3, "not_a_node", message));
     };
+    if declared.as_ref().is_some_and(|site| site.read_only) {
+        let message = "this site follows with --read-only: print the key at the active site";
+        return Err(failure(3, "site_is_read_only", message));
+    }
     let (number, terms) = match &declared {
         Some(declared) => (declared.number, declared.terms.clone()),
         None => (SiteNumber::First, SiteTerms::default()),

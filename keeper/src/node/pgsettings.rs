@@ -344,8 +344,8 @@ impl LocalNode {
         let present = self.given();
         let matters = |(name, limit): (&String, &Option<u64>)| {
             let found = self.settings.found.as_ref().and_then(|found| found.required.get(name));
-            let behind =
-                found.is_some_and(|found| limit.is_some_and(|limit| found.running < limit));
+            // The values of a primary at another site are unknown.
+            let behind = found.is_some_and(|found| limit.is_none_or(|limit| found.running < limit));
             behind || present.values.get(name) != wanted.get(name)
         };
         if limits.iter().any(matters)

@@ -106,6 +106,8 @@ reasons! {
     NoArchive => "no_archive", 3;
     /// The other site may be serving.
     SiteIsActive => "site_is_active", 3;
+    /// The standby cluster only serves reads, and takes no turns.
+    SiteIsReadOnly => "site_is_read_only", 3;
     /// The node is dead.
     NodeIsDead => "node_is_dead", 3;
     /// The node reports.

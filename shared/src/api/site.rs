@@ -31,6 +31,9 @@ pub struct FollowSite {
     pub name: Option<String>,
     /// The key of the cluster to follow.
     pub key: SiteKey,
+    /// A further standby cluster, beside the two sites that take turns: it is never promoted.
+    #[serde(default)]
+    pub read_only: bool,
 }
 
 /// The site of a group, in its status.
@@ -46,4 +49,8 @@ pub struct SiteStatus {
     pub automatic: bool,
     /// The other site, as last seen in the archive.
     pub other: Option<OtherSite>,
+    /// Whether this is a further standby cluster, which is never promoted.
+    pub read_only: bool,
+    /// What weakens or prevents a takeover, each with its remedy.
+    pub warnings: Vec<String>,
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use shared::Timestamp;
 use shared::api::{ErrorReason, GroupStatus, NodeStatus, SiteStatus};
 use shared::ids::SiteTerm;
-use shared::site::DeclaredTerm;
+use shared::site::{DeclaredTerm, SiteNumber};
 
 /// A site, as this one knows it.
 #[derive(Debug, Serialize)]
@@ -25,6 +25,7 @@ struct SiteRow {
     lease_ms: Option<u64>,
     /// Whether it takes over automatically.
     failover: Option<&'static str>,
+    warnings: Vec<String>,
 }
 
 pub(super) async fn show(context: &CommandContext) -> Result<CommandExit, CommandFailure> {
@@ -34,7 +35,10 @@ pub(super) async fn show(context: &CommandContext) -> Result<CommandExit, Comman
         let message = "this group has no site: see `pgtandem site --help`";
         return Err(CommandFailure::new(CommandExit::Refused, reason, message.to_owned()));
     };
-    let mut rows = vec![own(&status, site), other(&status, site)];
+    let mut rows = vec![own(&status, site), other(&status, site, site.number.other())];
+    if site.read_only && site.terms.of(site.number).is_some() {
+        rows.push(other(&status, site, site.number));
+    }
     rows.sort_by_key(|row| row.role);
     if context.json {
         output::json(&rows)?;
@@ -56,7 +60,21 @@ pub(super) async fn show(context: &CommandContext) -> Result<CommandExit, Comman
         ]);
     }
     output::text(table.render().trim_end())?;
+    warn(site)?;
     Ok(CommandExit::Done)
+}
+
+/// After a change, which has succeeded even if the monitor no longer answers.
+pub(super) async fn show_warnings(context: &CommandContext) -> Result<(), CommandFailure> {
+    let status = context.client()?.status(&context.formation, None, 0).await;
+    status.ok().and_then(|status| status.site).map_or(Ok(()), |site| warn(&site))
+}
+
+fn warn(site: &SiteStatus) -> Result<(), CommandFailure> {
+    for warning in &site.warnings {
+        output::text(&format!("warning: {warning}"))?;
+    }
+    Ok(())
 }
 
 fn own(status: &GroupStatus, site: &SiteStatus) -> SiteRow {
@@ -64,14 +82,20 @@ fn own(status: &GroupStatus, site: &SiteStatus) -> SiteRow {
     let primary = status.primary.as_ref().map(ToString::to_string);
     let speaker = cluster.map_or(primary, |cluster| cluster.leader.clone());
     let node = status.nodes.iter().find(|node| Some(node.name.as_str()) == speaker.as_deref());
+    let (declared, failover) = match (site.read_only, site.automatic) {
+        (true, _) => (None, "never"),
+        (false, true) => (site.terms.of(site.number), "automatic"),
+        (false, false) => (site.terms.of(site.number), "manual"),
+    };
     SiteRow {
         site: site.name.clone(),
         role: if cluster.is_some() { "standby" } else { "active" },
-        term: site.terms.of(site.number).map(|declared| declared.term),
+        term: declared.map(|declared| declared.term),
         last_seen_at: None,
         log: node.and_then(|node| log(node, cluster.is_some())),
-        lease_ms: lease_of(site.terms.of(site.number)),
-        failover: cluster.map(|_| if site.automatic { "automatic" } else { "manual" }),
+        lease_ms: if cluster.is_some() { None } else { lease_of(site, site.number) },
+        failover: cluster.map(|_| failover),
+        warnings: site.warnings.clone(),
     }
 }
 
@@ -85,31 +109,38 @@ fn log(node: &NodeStatus, follows: bool) -> Option<String> {
     Some(format!("{timeline}:{lsn} written{}", behind.unwrap_or_default()))
 }
 
-fn other(status: &GroupStatus, site: &SiteStatus) -> SiteRow {
-    let declared = site.terms.of(site.number.other());
-    let followed = status.standby_cluster.as_ref().map(|cluster| cluster.of.clone());
+fn other(status: &GroupStatus, site: &SiteStatus, number: SiteNumber) -> SiteRow {
+    let declared = site.terms.of(number);
+    let beat = if number == site.number { None } else { site.other.as_ref().map(|it| &it.beat) };
+    let followed = status.standby_cluster.as_ref().map(|cluster| &cluster.of);
+    let name = declared.map(|it| &it.site).or(beat.map(|beat| &beat.site)).or(followed);
+    let role = if site.terms.is_active(number) {
+        "active"
+    } else if declared.is_some() || beat.is_some() {
+        "standby"
+    } else {
+        "unknown"
+    };
     let ended = |it: &DeclaredTerm| {
-        let end = it.end.filter(|_| !it.active)?;
+        let end = it.end.filter(|_| !it.active && it.term == site.terms.newest())?;
         Some(format!("{}:{} handed over", end.timeline, end.lsn))
     };
-    let written = site.other.as_ref().and_then(|other| other.beat.log);
-    let written = written.map(|log| format!("{}:{} written", log.timeline, log.lsn));
+    let verb = if role == "active" { "written" } else { "reached" };
+    let seen = beat.and_then(|beat| beat.log);
+    let seen = seen.map(|log| format!("{}:{} {verb}", log.timeline, log.lsn));
     SiteRow {
-        site: declared.map(|it| it.site.clone()).or(followed).unwrap_or_else(|| "-".to_owned()),
-        role: match declared {
-            Some(declared) if declared.active => "active",
-            Some(_) => "standby",
-            None => "unknown",
-        },
+        site: or_dash(name),
+        role,
         term: declared.map(|declared| declared.term),
-        last_seen_at: site.other.as_ref().map(|other| other.beat.at),
-        log: declared.and_then(ended).or(written),
-        lease_ms: lease_of(declared),
+        last_seen_at: beat.map(|beat| beat.at),
+        log: declared.and_then(ended).or(seen),
+        lease_ms: lease_of(site, number),
         failover: None,
+        warnings: Vec::new(),
     }
 }
 
 /// The lease of an active site.
-fn lease_of(declared: Option<&DeclaredTerm>) -> Option<u64> {
-    declared.filter(|declared| declared.active)?.lease_ms
+fn lease_of(site: &SiteStatus, number: SiteNumber) -> Option<u64> {
+    if site.terms.is_active(number) { site.terms.of(number)?.lease_ms } else { None }
 }

@@ -21,6 +21,9 @@ pub struct SiteRecord {
     /// It takes over by itself if the other site is lost.
     #[serde(default)]
     pub automatic: bool,
+    /// A further standby cluster, which takes no turns. Its number only selects the site whose beats it reads.
+    #[serde(default)]
+    pub read_only: bool,
     /// Where the leader of a standby cluster also streams from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link: Vec<SiteHost>,
@@ -38,7 +41,28 @@ impl SiteRecord {
             active,
             end: self.terms.end(),
             lease_ms: lease_ms.filter(|ms| *ms > 0),
+            served: self.terms.of(self.number).map(|own| own.served).unwrap_or_default(),
         }
+    }
+
+    /// The same for a site that has been serving until now.
+    pub(crate) fn claim_after_serving(&self, active: bool, lease_ms: Option<u64>) -> DeclaredTerm {
+        let served = self.terms.of(self.number).map(|own| own.term).unwrap_or_default();
+        DeclaredTerm { served, ..self.next_claim(active, lease_ms) }
+    }
+
+    /// The site after it has claimed a turn without its archive. A pending claim may have been stored, so its term never
+    /// gets another content.
+    pub(crate) fn without_archive(&self) -> Self {
+        let mut next = self.clone();
+        match &self.claim {
+            Some(pending) if pending.active => return next,
+            Some(pending) => next.terms.learn(self.number, pending),
+            None => {}
+        }
+        // A lease would depend on an archive that does not exist yet.
+        next.claim = Some(next.next_claim(true, Some(0)));
+        next
     }
 
     /// The name of the other site, if it has declared anything.

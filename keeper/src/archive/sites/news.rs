@@ -5,6 +5,7 @@ use super::super::gate::GateFacts;
 use super::{SiteKeeper, SiteWork, interval, lease_ms};
 use crate::clock;
 use fsm::node::archive::is_confirmed_primary;
+use fsm::node::sites::BeatWatch;
 use postgres::segment;
 use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
@@ -23,7 +24,7 @@ pub(super) struct NewsWork {
     takes_over: bool,
     /// It writes the beats of its site: it is the primary, or the leader of a standby cluster.
     speaks: bool,
-    /// The lease of the present turn.
+    /// The lease of the present turn, of whichever site.
     lease_ms: Option<u64>,
 }
 
@@ -31,13 +32,14 @@ impl SiteWork for NewsWork {
     fn of(facts: &GateFacts, site: &SiteAssignment) -> Self {
         let goal = &facts.persisted.assignment.goal;
         let leads = *goal == NodeGoal::FollowArchive { leader: facts.persisted.own };
+        let watched = site.terms.open_turn(site.number.other()).filter(|_| leads);
         Self {
             number: site.number,
             follows: matches!(goal, NodeGoal::FollowArchive { .. }),
             replays: facts.replayed.as_ref().map(|own| own.timeline),
             takes_over: site.takes_over,
             speaks: leads || is_confirmed_primary(&facts.persisted),
-            lease_ms: lease_ms(site),
+            lease_ms: watched.map_or_else(|| lease_ms(site), |turn| turn.lease_ms),
         }
     }
 
@@ -53,8 +55,9 @@ impl SiteWork for NewsWork {
         if done.is_err() {
             // The other site may also be unable to write.
             keeper.known.send_if_modified(|known| {
-                let since = clock::now();
-                known.other = known.other.take().map(|(beat, _)| (beat, since));
+                if let Some(other) = &mut known.other {
+                    other.interrupt(clock::now());
+                }
                 false
             });
         }
@@ -69,12 +72,12 @@ impl NewsWork {
         }
         if self.speaks {
             self.write_beat(keeper).await?;
-            keeper.read_beat(self.number.other()).await?;
+            keeper.read_beat(self.number.other(), self.lease_ms).await?;
         }
         Ok(())
     }
 
-    /// An active site writes a beat twice within its lease, or every 10 seconds.
+    /// A site writes a beat twice within the lease, or every 10 seconds.
     async fn write_beat(&self, keeper: &SiteKeeper<'_>) -> Result<(), String> {
         let now = clock::now();
         let interval = self.lease_ms.map_or(0, |ms| ms / 2 - ms / 8);
@@ -83,6 +86,9 @@ impl NewsWork {
         }
         let Some(facts) = keeper.gate.facts.borrow().clone() else { return Ok(()) };
         let Some(site) = facts.persisted.assignment.site else { return Ok(()) };
+        if site.read_only {
+            return Ok(());
+        }
         let members = facts.persisted.assignment.members;
         let hosts = members.into_iter().map(|it| SiteHost { host: it.host, port: it.port });
         let archived = keeper.gate.condition.borrow().known.archived.segment;
@@ -104,7 +110,7 @@ impl NewsWork {
 }
 
 impl SiteKeeper<'_> {
-    async fn read_beat(&self, other: SiteNumber) -> Result<(), String> {
+    async fn read_beat(&self, other: SiteNumber, lease_ms: Option<u64>) -> Result<(), String> {
         let file = SiteBeat::file(other);
         let Some(text) = direct::fetch(self.gate, &file).await? else { return Ok(()) };
         let beat: SiteBeat = serde_json::from_slice(&text)
@@ -115,8 +121,7 @@ impl SiteKeeper<'_> {
         self.note_expired_wal();
         let now = clock::now();
         self.known.send_if_modified(|known| {
-            let since = known.other.take().filter(|(known, _)| *known == beat);
-            known.other = Some((beat, since.map_or(now, |(_, since)| since)));
+            known.other = Some(BeatWatch::after(known.other.take(), beat, lease_ms, now));
             false
         });
         Ok(())
@@ -128,11 +133,11 @@ impl SiteKeeper<'_> {
         let facts = self.gate.facts.borrow();
         let Some(facts) = facts.as_ref().filter(|facts| facts.replayed.is_some()) else { return };
         let known = self.known.borrow();
-        let reported = known.other.as_ref().and_then(|(beat, since)| Some((beat.archived?, since)));
+        let reported = known.other.as_ref().and_then(|it| Some((it.beat.archived?, it.since)));
         let Some(((archived, since), own)) = reported.zip(facts.position) else { return };
         let next = segment::name(own.timeline, own.lsn, facts.segment_size);
         self.gate.condition.send_if_modified(|condition| {
-            let is_absent = !condition.fetched.fails && condition.fetched.no_at > Some(*since);
+            let is_absent = !condition.fetched.fails && condition.fetched.no_at > Some(since);
             let is_later = archived.lsn.0 >= own.lsn.0 + facts.segment_size;
             let text = (is_absent && is_later).then(|| {
                 format!(

@@ -24,6 +24,8 @@ const ASK_MS: u64 = 2000;
 const SESSIONS: [&str; 3] = ["session settings 1", "session settings 2", "session settings 3"];
 /// Sorts after the others.
 const MORE_SESSIONS: &str = "session settings, more";
+/// Limits what another site lacks, and so matters only to a group with a site.
+const ARCHIVE_TIMEOUT: &str = "archive_timeout";
 
 #[derive(Debug, Default)]
 pub(super) struct DurabilityWatch {
@@ -64,6 +66,11 @@ impl DurabilityWatch {
 }
 
 impl LocalNode {
+    /// Whether the server archives a segment only when it is full.
+    pub(crate) fn lacks_archive_timeout(&self) -> bool {
+        self.settings.watch.server.iter().any(|it| it.name == ARCHIVE_TIMEOUT && it.value == "0")
+    }
+
     /// Queries unsafe settings after each reload, and updates the warnings about them.
     pub(super) async fn look_at_durability(&mut self, overview: &ServerOverview) {
         if self.settings.watch.loaded.as_ref() != Some(&overview.loaded) {
@@ -91,7 +98,8 @@ impl LocalNode {
     /// The same without a delay. Before a reload, this is the last time to see whether `fsync` is off.
     pub(super) async fn ask_for_durability(&mut self) {
         let names: Vec<_> = names().collect();
-        let asked = async { self.session().await?.places(&names).await };
+        let queried = [&names[..], &[ARCHIVE_TIMEOUT]].concat();
+        let asked = async { self.session().await?.places(&queried).await };
         let places = match asked.await {
             Ok(places) => places,
             Err(error) => {

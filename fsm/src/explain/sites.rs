@@ -1,0 +1,102 @@
+//! The site of a group in `status`, and what a change of the active site waits for.
+
+use super::blockers::blocker;
+use crate::group::GroupSnapshot;
+use crate::group::record::SiteRecord;
+use crate::group::sites::ReplayWait;
+use crate::node::sites::wait_ms;
+use shared::api::{Blocker, SiteStatus};
+use shared::ids::NodeId;
+use std::collections::BTreeSet;
+
+const ARCHIVE_IS_LOST: &str = "if the archive is lost, `pgtandem site promote --allow-data-loss --fenced --new-archive` continues without it";
+
+pub(super) fn status(group: &GroupSnapshot<'_>) -> Option<SiteStatus> {
+    let site = group.record.site.as_ref()?;
+    let seen = group.site_reports().filter_map(|report| report.other.as_ref());
+    Some(SiteStatus {
+        name: site.name.clone(),
+        number: site.number,
+        terms: site.terms.clone(),
+        automatic: site.automatic,
+        other: seen.max_by_key(|other| other.beat.at).cloned(),
+        read_only: site.read_only,
+        warnings: warnings(group, site),
+    })
+}
+
+fn warnings(group: &GroupSnapshot<'_>, site: &SiteRecord) -> Vec<String> {
+    let record = group.record;
+    let mut warnings = Vec::new();
+    if record.standby_cluster.is_some() {
+        let other = site.terms.open_turn(site.number.other());
+        if let Some(other) = other.filter(|other| site.automatic && other.lease_ms.is_none()) {
+            warnings.push(format!(
+                "this site cannot take over automatically, since {} has no lease: run `pgtandem site promote --lease 20s` there",
+                other.site
+            ));
+        }
+        return warnings;
+    }
+    let primary = record.primary.and_then(|id| group.site_report(id));
+    if primary.is_some_and(|report| report.lacks_archive_timeout) {
+        warnings.push(
+            "archive_timeout is 0, so a commit is archived only when its segment is full: `pgtandem config set archive_timeout=60s` limits what the other site lacks".to_owned(),
+        );
+    }
+    let has_lease = site.terms.of(site.number).is_some_and(|own| own.lease_ms.is_some());
+    let is_unguarded = |id: &NodeId| group.site_report(*id).is_some_and(|it| it.lacks_watchdog);
+    let unguarded: BTreeSet<_> = group.ids().filter(is_unguarded).collect();
+    if has_lease && !unguarded.is_empty() {
+        warnings.push(format!(
+            "no watchdog on {}: if the primary's keeper hangs, PostgreSQL outlives the lease of this site; start the keepers with --watchdog",
+            record.names_of(&unguarded)
+        ));
+    }
+    warnings
+}
+
+/// What the beginning or the end of a turn waits for.
+pub(super) fn blocked_turn(group: &GroupSnapshot<'_>) -> Option<Blocker> {
+    let record = group.record;
+    let site = record.site.as_ref()?;
+    let cluster = record.standby_cluster.as_ref();
+    let id = cluster.map_or(record.primary, |cluster| cluster.leader)?;
+    let name = record.name_of(id);
+    let (code, text) = match (cluster.and_then(|cluster| cluster.takeover), &site.claim) {
+        (None, None) => return None,
+        (None, Some(claim)) => {
+            ("archive", format!("{name} has not declared term {} in the archive yet", claim.term))
+        }
+        (Some(takeover), _) if takeover.is_declared => {
+            explain_replay(group.replayed_for(&takeover, id).err()?, &name)
+        }
+        (Some(takeover), Some(_)) if wait_ms(site.number, &site.terms, takeover.fenced) > 0 => (
+            "site_lease",
+            format!(
+                "{name} declares the turn in the archive, and waits until the lease of the other site has ended; if no client reaches that site, `pgtandem site promote --allow-data-loss --fenced` does not wait"
+            ),
+        ),
+        (Some(_), _) => explain_replay(ReplayWait::Archive, &name),
+    };
+    Some(blocker(record, code, &BTreeSet::from([id]), text))
+}
+
+fn explain_replay(wait: ReplayWait, name: &str) -> (&'static str, String) {
+    match wait {
+        ReplayWait::Leader => (
+            "replay",
+            format!("{name} does not replay the archive yet: see `pgtandem explain {name}`"),
+        ),
+        ReplayWait::Archive => {
+            ("archive", format!("{name} is waiting for the archive; {ARCHIVE_IS_LOST}"))
+        }
+        ReplayWait::Handover(end) => (
+            "replay",
+            format!(
+                "{name} has not replayed up to {}:{} yet, where the last turn ended; `pgtandem site promote --allow-data-loss` gives up what the archive lacks",
+                end.timeline, end.lsn
+            ),
+        ),
+    }
+}

@@ -1,0 +1,63 @@
+//! What a standby cluster needs before it becomes the active site. The rules and `explain` ask the same questions.
+
+use super::GroupSnapshot;
+use super::record::SiteTakeover;
+use shared::ids::NodeId;
+use shared::site::{LogEnd, SiteReport};
+use shared::state::NodeState;
+
+/// Why a site whose turn is declared does not elect a primary yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReplayWait {
+    /// The leader does not replay the archive: it is starting, or its log has left that of the other site.
+    Leader,
+    /// The archive has not answered yet that it has no more WAL.
+    Archive,
+    /// The leader has not reached the end of the log that was handed over.
+    Handover(LogEnd),
+}
+
+impl<'a> GroupSnapshot<'a> {
+    /// The end of the leader's log, if that has all that this takeover needs (docs/safety.md, rule 23).
+    pub(crate) fn replayed_for(
+        &self,
+        takeover: &SiteTakeover,
+        leader: NodeId,
+    ) -> Result<LogEnd, ReplayWait> {
+        let has_epoch = |end: &LogEnd| self.record.lineage.epoch_of(end.timeline).is_some();
+        let end = self.end_of_log(leader).filter(has_epoch).ok_or(ReplayWait::Leader)?;
+        let is_complete = self.site_report(leader).is_some_and(|report| report.is_complete);
+        if takeover.new_archive || takeover.loss && is_complete {
+            return Ok(end);
+        }
+        // The numbers of a diverged log may be higher than those that were handed over.
+        if !self.replays_archive(leader) {
+            return Err(ReplayWait::Leader);
+        }
+        if takeover.loss {
+            return Err(ReplayWait::Archive);
+        }
+        match self.record.site.as_ref().and_then(|site| site.terms.end()) {
+            Some(handed_over) if end < handed_over => Err(ReplayWait::Handover(handed_over)),
+            Some(_) | None => Ok(end),
+        }
+    }
+
+    /// Whether a node leads a standby cluster, with a log that the archive continues.
+    pub(crate) fn replays_archive(&self, id: NodeId) -> bool {
+        self.report(id).is_some_and(|report| report.state == NodeState::StandbyLeader)
+    }
+
+    pub(crate) fn end_of_log(&self, id: NodeId) -> Option<LogEnd> {
+        let postgres = &self.report(id)?.postgres;
+        Some(LogEnd { timeline: postgres.timeline?, lsn: postgres.lsn? })
+    }
+
+    pub(crate) fn site_report(&self, id: NodeId) -> Option<&'a SiteReport> {
+        self.report(id)?.site.as_deref()
+    }
+
+    pub(crate) fn site_reports(&self) -> impl Iterator<Item = &'a SiteReport> {
+        self.ids().filter_map(|id| self.site_report(id))
+    }
+}
