@@ -21,7 +21,7 @@ BUILT = target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build release demo test fuzz check-deep chaos calm first-hour reference coverage lint fmt bench-failover bench-clients bench-idle bench-sites calm-sites site-session install deb
+.PHONY: help setup build release demo test fuzz check-deep chaos calm first-hour reference coverage lint fmt bench-failover bench-clients bench-idle bench-sites calm-sites kill-sites site-session install deb
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -29,8 +29,9 @@ help: ## List the targets
 setup: ## Install PostgreSQL and the build tools if they are missing
 	@.ci/setup
 
-build: ## Build all programs for tests
-	$(CARGO) build --locked --workspace --bins
+# Together, since the tests turn on further features of libraries: built apart, most would be compiled twice.
+build: ## Build all programs and their tests
+	$(CARGO) build --locked --workspace --bins --tests
 
 release: ## Build the three programs for production
 	$(CARGO) build --locked --release $(addprefix --package ,$(PROGRAMS))
@@ -111,12 +112,15 @@ bench-idle: setup ## Measure the CPU time of an idle cluster: IDLE_SECONDS=60
 	$(CARGO) build --locked --release --workspace --bins
 	target/release/bench_idle --seconds $(IDLE_SECONDS)
 
-bench-sites: setup ## Measure changes of the active site, planned and after its loss: ROUNDS=20
+bench-sites: setup ## Measure changes of the active site, planned and after its loss: ROUNDS=20 ONLY=handover
 	$(CARGO) build --locked --release --workspace --bins
-	target/release/bench_sites --rounds $(ROUNDS)
+	target/release/bench_sites --rounds $(ROUNDS) $(if $(ONLY),--only '$(ONLY)')
 
 calm-sites: setup build ## Check that a slow archive with errors causes no change of the active site: MINUTES=60
 	target/debug/bench_sites calm --minutes $(MINUTES)
+
+kill-sites: setup build ## Kill each process at each step of a change of the active site
+	$(CARGO) test --locked --workspace --test suite -- --ignored --nocapture site_kills::
 
 # Builds only missing programs, so that `sudo make install` does not need Rust after `make release`.
 $(addprefix $(BUILT)/,$(PROGRAMS)) &:

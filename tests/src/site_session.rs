@@ -2,12 +2,13 @@
 //! replaced by those of two sites with three data hosts each.
 
 use crate::first_hour::normal::NormalText;
-use crate::harness::pair::{SharedArchive, SitePair, fill_segment, following};
+use crate::harness::pair::{
+    SharedArchive, SitePair, copy_key, fill_segment, following, has_diverged, start_keepers,
+};
 use crate::harness::process::command;
-use crate::harness::repository::BackupRepository;
 use crate::harness::wait::{DEADLINE, eventually};
 use crate::harness::{TestCluster, binaries};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use shared::api::{GroupStatus, NodeStatus};
 use shared::ids::TimelineId;
 use tokio::process::Command;
@@ -19,8 +20,8 @@ const BEGINNING: &str = "\
 # Two sites, played
 
 The sites `tokyo` and `osaka` have three data hosts each, and share an archive in a bucket. What follows was answered by
-real clusters: `make site-session` plays it and writes this page. The events of single nodes are left out. [sites.md](sites.md)
-explains the commands.
+real clusters: `make site-session` plays it, with a directory and with a bucket, and writes this page. The lines in which
+commands show their progress are left out. [sites.md](sites.md) explains the commands.
 ";
 
 /// The text so far, and the sites.
@@ -82,16 +83,20 @@ impl SiteSession<'_> {
 
     /// Runs an operator's command, and adds what it prints.
     async fn ask(&mut self, place: Place, line: &str) -> Result<()> {
+        self.run(place, line, 0).await
+    }
+
+    /// The same for a command that is to end with this exit code.
+    async fn run(&mut self, place: Place, line: &str, code: i32) -> Result<()> {
         let mut command = command(&binaries::ours("pgtandem")?);
         self.site(place).monitor().access().of_operator(&mut command);
         let mut command = Command::from(command);
         command.env("PGTANDEM_MONITOR", self.site(place).monitor().url());
+        command.current_dir(self.site(place).sandbox().dir("site")?);
         let output = command.args(line.split(' ')).kill_on_drop(true).output().await?;
         self.typed(place, &format!("pgtandem {line}"));
-        let shown = String::from_utf8([output.stdout, output.stderr].concat())?;
-        let is_state = |line: &&str| line.contains(" is now ") && line.contains(", was ");
-        let lines: Vec<_> = shown.lines().filter(|line| !is_state(line)).collect();
-        self.tell(place, &lines.join("\n"));
+        ensure!(output.status.code() == Some(code), "pgtandem {line}: {output:?}");
+        self.tell(place, &String::from_utf8(output.stdout)?);
         Ok(())
     }
 
@@ -134,15 +139,11 @@ impl SiteSession<'_> {
     }
 }
 
-fn waits_for_operator(node: &NodeStatus) -> bool {
-    node.step.as_ref().is_some_and(|step| step.name.contains("`pgtandem reinit`"))
-}
-
 /// Runs all commands and returns the page.
-pub async fn play() -> Result<String> {
-    let archive = SharedArchive::Repository(BackupRepository::on_s3()?);
-    let sites = SitePair::start(archive, 3).await?;
+pub async fn play(archive: SharedArchive) -> Result<String> {
+    let sites = SitePair::monitors(archive, 3).await?;
     let mut play = SiteSession { sites: &sites, text: BEGINNING.to_owned() };
+    create(&mut play).await?;
     look(&mut play).await?;
     hand_over(&mut play).await?;
     lose(&mut play).await?;
@@ -151,9 +152,26 @@ pub async fn play() -> Result<String> {
     Ok(text)
 }
 
+async fn create(play: &mut SiteSession<'_>) -> Result<()> {
+    let SitePair { archive, tokyo, osaka } = play.sites;
+    let keepers = "pgtandem-keeper run --pgbackrest-stanza main ...     # on each host";
+    play.chapter("Create", "Each site has its monitor running:");
+    play.typed(Place::Tokyo, keepers);
+    start_keepers(tokyo)?;
+    tokyo.settled().await?;
+    archive.has_backup(tokyo.primary().await?).await?;
+    play.ask(Place::Tokyo, "config set archive_timeout=10s").await?;
+    play.ask(Place::Tokyo, "site init tokyo").await?;
+    play.typed(Place::Tokyo, "pgtandem-keeper site-key > tokyo.key");
+    copy_key(tokyo.primary().await?, osaka)?;
+    play.ask(Place::Osaka, "site follow osaka --key tokyo.key").await?;
+    play.typed(Place::Osaka, keepers);
+    start_keepers(osaka)?;
+    following(osaka).await.map(drop)
+}
+
 async fn look(play: &mut SiteSession<'_>) -> Result<()> {
     play.chapter("Follow", "`tokyo` is active, and `osaka` replays its archive:");
-    play.ask(Place::Tokyo, "config set archive_timeout=10s").await?;
     play.write(Place::Tokyo, "create table t1 (id int)").await?;
     play.write(Place::Tokyo, "insert into t1 select generate_series(1, 10)").await?;
     play.count(Place::Osaka, 10).await?;
@@ -172,14 +190,18 @@ async fn hand_over(play: &mut SiteSession<'_>) -> Result<()> {
     play.count(Place::Tokyo, 20).await?;
     play.equal(Place::Tokyo).await?;
     play.ask(Place::Tokyo, "status").await?;
-    if let SharedArchive::Repository(repository) = &play.sites.archive {
-        let node = play.sites.osaka.primary().await?;
-        let listed = repository.pgbackrest(node, &["repo-ls", "archive/main/15-1"])?;
-        play.typed(Place::Osaka, "pgbackrest --stanza=main repo-ls archive/main/15-1 | xargs -n 6");
-        let names: Vec<_> = listed.lines().collect();
-        let rows: Vec<_> = names.chunks(6).map(|row| row.join(" ")).collect();
-        play.tell(Place::Osaka, &rows.join("\n"));
-    }
+    let names: Vec<_> = match &play.sites.archive {
+        SharedArchive::Directory(directory) => directory.files()?.into_iter().collect(),
+        SharedArchive::Repository(repository) => {
+            let node = play.sites.osaka.primary().await?;
+            let listed = repository.pgbackrest(node, &["repo-ls", "archive/main/15-1"])?;
+            listed.lines().map(str::to_owned).collect()
+        }
+    };
+    ensure!(names.iter().any(|name| name == "00000005.history"), "no new timeline: {names:?}");
+    play.typed(Place::Osaka, "pgbackrest --stanza=main repo-ls archive/main/15-1 | xargs -n 6");
+    let rows: Vec<_> = names.chunks(6).map(|row| row.join(" ")).collect();
+    play.tell(Place::Osaka, &rows.join("\n"));
     Ok(())
 }
 
@@ -192,7 +214,7 @@ async fn lose(play: &mut SiteSession<'_>) -> Result<()> {
     for node in play.sites.osaka.nodes() {
         node.kill_all()?;
     }
-    play.ask(Place::Tokyo, "site promote").await?;
+    play.run(Place::Tokyo, "site promote", 3).await?;
     play.ask(Place::Tokyo, "site promote --allow-data-loss --fenced").await?;
     play.write(Place::Tokyo, "insert into t1 select generate_series(21, 30)").await?;
     play.chapter(
@@ -202,14 +224,13 @@ async fn lose(play: &mut SiteSession<'_>) -> Result<()> {
     for node in play.sites.osaka.nodes() {
         node.start_keeper()?;
     }
-    let compares =
-        |node: &NodeStatus| node.timeline == Some(TimelineId(7)) || waits_for_operator(node);
+    let compares = |node: &NodeStatus| node.timeline == Some(TimelineId(7)) || has_diverged(node);
     let is_compared = |status: &GroupStatus| {
         status.standby_cluster.is_some() && status.nodes.iter().all(compares)
     };
     let status = play.sites.osaka.wait_until("compared logs", is_compared).await?;
     play.ask(Place::Osaka, "status").await?;
-    for node in status.nodes.iter().filter(|node| waits_for_operator(node)) {
+    for node in status.nodes.iter().filter(|node| has_diverged(node)) {
         play.ask(Place::Osaka, &format!("reinit {}", node.name)).await?;
     }
     following(&play.sites.osaka).await?;

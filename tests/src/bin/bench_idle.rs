@@ -10,7 +10,7 @@ use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use tests::harness::process::{servers_in, working_in};
+use tests::harness::process::{cpu_seconds, servers_in, working_in};
 use tests::harness::{ClusterNode, TestCluster};
 
 /// By then, the work after a start has ended, such as the first checkpoint.
@@ -114,16 +114,6 @@ async fn leave_postgres(node: &ClusterNode) -> Result<()> {
     node.signal_keeper(Signal::USR2)?;
     node.keeper_ends().await?;
     Ok(())
-}
-
-/// The CPU time of a process and its reaped children; `None`: it has ended.
-fn cpu_seconds(pid: i32) -> Option<f64> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // `pid (name) state ...`: utime, stime, cutime and cstime are the fields 14 to 17 (proc_pid_stat(5)).
-    let fields = text.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
-    let ticks: u32 = fields.filter_map(|field| field.parse::<u32>().ok()).sum();
-    let per_second = u32::try_from(rustix::param::clock_ticks_per_second()).ok()?;
-    Some(f64::from(ticks) / f64::from(per_second))
 }
 
 fn say(text: &str) -> Result<()> {

@@ -5,32 +5,80 @@
 //! is the longest time in which no writer got an acknowledgement.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use shared::api::GroupStatus;
+use shared::api::{GroupStatus, NodeStatus};
+use shared::ids::TimelineId;
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 use tests::harness::distribution::TimeDistribution;
-use tests::harness::pair::{SharedArchive, SitePair, fill_segment, following};
-use tests::harness::repository::{ArchiveDirectory, BackupRepository};
+use tests::harness::pair::{
+    SharedArchive, SitePair, fill_segment, following, has_diverged, has_taken_over, is_standby,
+    set_lease, start_keepers,
+};
+use tests::harness::process::{children_cpu_seconds, working_in};
+use tests::harness::repository::{ArchiveDirectory, BackupRepository, is_segment};
 use tests::harness::verdict::{read_rows, rows};
 use tests::harness::wait::{DEADLINE, eventually_every};
 use tests::harness::{ClientWorkload, ClusterNode, TestCluster};
 
 /// Short compared with the measured times.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// An automatic failover takes this long at most, and an idle machine is not assumed.
-const LONGEST: Duration = Duration::from_mins(3);
+/// How long the cost of idle sites is measured, in each round.
+const IDLE_SPAN: Duration = Duration::from_secs(10);
 /// The pause between the writes of the calm run.
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
+
+/// What is measured, each on sites of its own.
+const CASES: [(&str, SiteCase); 7] = [
+    ("handover", SiteCase::Handover),
+    ("archive", SiteCase::Archive),
+    ("idle", SiteCase::Idle),
+    ("loss, fenced", SiteCase::Loss(Takeover::Fenced)),
+    ("loss, lease 10s", SiteCase::Loss(Takeover::Command { lease: 10 })),
+    ("automatic, lease 10s", SiteCase::Loss(Takeover::Automatic { lease: 10 })),
+    ("automatic, lease 20s", SiteCase::Loss(Takeover::Automatic { lease: 20 })),
+];
+
+#[derive(Clone, Copy)]
+enum SiteCase {
+    Handover,
+    Archive,
+    Idle,
+    Loss(Takeover),
+}
+
+/// How a lost site is replaced. Leases are in seconds.
+#[derive(Clone, Copy)]
+enum Takeover {
+    Fenced,
+    Command { lease: u64 },
+    Automatic { lease: u64 },
+}
+
+/// The times of a case, by what they measure.
+#[derive(Default)]
+struct CaseTimes(BTreeMap<&'static str, TimeDistribution>);
+
+impl CaseTimes {
+    fn add(&mut self, what: &'static str, time: Duration) -> Result<()> {
+        let times = self.0.entry(what).or_default();
+        times.0.push(time);
+        say(&format!("round {:3}: {what}: {:.3}", times.0.len(), times.newest()))
+    }
+}
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     let number = |text: &str| text.parse::<u64>().context("a number is needed");
     match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        [] => measure(20).await,
-        ["--rounds", rounds] => measure(number(rounds)?).await,
+        [] => measure(20, "").await,
+        ["--rounds", rounds] => measure(number(rounds)?, "").await,
+        ["--rounds", rounds, "--only", words] => measure(number(rounds)?, words).await,
         ["calm", "--minutes", minutes] => stay_calm(Duration::from_mins(number(minutes)?)).await,
-        other => bail!("bench_sites [--rounds N] or bench_sites calm --minutes N, not {other:?}"),
+        other => bail!(
+            "bench_sites [--rounds N [--only CASE]] or bench_sites calm --minutes N, not {other:?}"
+        ),
     }
 }
 
@@ -38,140 +86,167 @@ fn say(text: &str) -> Result<()> {
     Ok(writeln!(std::io::stdout(), "{text}")?)
 }
 
-async fn measure(rounds: u64) -> Result<()> {
-    let sites = SitePair::start(SharedArchive::Repository(BackupRepository::new()?), 3).await?;
+async fn measure(rounds: u64, only: &str) -> Result<()> {
+    let mut table = Vec::new();
+    for (name, case) in CASES.into_iter().filter(|(name, _)| name.contains(only)) {
+        let sites = SitePair::start(SharedArchive::Repository(BackupRepository::new()?), 3).await?;
+        let times = match case {
+            SiteCase::Handover => hand_over(&sites, rounds).await?,
+            SiteCase::Archive => fill_archive(&sites, rounds).await?,
+            SiteCase::Idle => stay_idle(&sites, rounds).await?,
+            SiteCase::Loss(takeover) => lose_sites(&sites, takeover, rounds).await?,
+        };
+        for (what, times) in times.0 {
+            let row = format!("{name}: {what}");
+            table.push(format!("{row:<60} {:>6} {}", times.0.len(), times.columns()));
+        }
+        sites.pass();
+    }
+    ensure!(!table.is_empty(), "the cases are {:?}", CASES.map(|(name, _)| name));
+    say(&format!("\n{:<60} {:>6} {}", "seconds", "rounds", TimeDistribution::heads()))?;
+    say(&table.join("\n"))
+}
+
+/// The active site and the other one, if each round changes them.
+fn turns(sites: &SitePair, rounds: u64) -> impl Iterator<Item = (&TestCluster, &TestCluster)> {
+    let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
+    (0..rounds).map(move |round| if round % 2 == 0 { (tokyo, osaka) } else { (osaka, tokyo) })
+}
+
+async fn hand_over(sites: &SitePair, rounds: u64) -> Result<CaseTimes> {
     let nodes: Vec<_> = sites.nodes().map(ClusterNode::address).collect();
-    let workload = ClientWorkload::start(sites.tokyo.primary().await?.address(), &nodes).await?;
-    let (mut switchover, mut follows) = (TimeDistribution::default(), TimeDistribution::default());
-    let (mut from, mut to) = (&sites.tokyo, &sites.osaka);
-    for round in 1..=rounds {
+    let mut primary = sites.tokyo.primary().await?;
+    let workload = ClientWorkload::start(primary.address(), &nodes).await?;
+    let mut times = CaseTimes::default();
+    for (from, to) in turns(sites, rounds) {
         let began = Instant::now();
         from.perform(&["site", "demote"]).await?;
         to.perform(&["site", "promote"]).await?;
         workload.goes_on().await?;
-        switchover.0.push(workload.so_far().outage_since(began));
+        times.add("longest time without a commit", workload.so_far().outage_since(began))?;
         let began = Instant::now();
-        fill_segment(to.primary().await?).await?;
-        on_timeline_of(from, to).await?;
-        follows.0.push(began.elapsed());
-        say(&format!(
-            "round {round:3}: switchover {:.3?}, the old site follows {:.3?}",
-            switchover.newest(),
-            follows.newest()
-        ))?;
-        (from, to) = (to, from);
+        primary = to.primary().await?;
+        fill_segment(primary).await?;
+        let timeline = timeline_of(to).await?;
+        let is_there =
+            |status: &GroupStatus| status.nodes.iter().all(|it| it.timeline == Some(timeline));
+        from.wait_until("the new timeline", is_there).await?;
+        times.add("the old site is on the new timeline", began.elapsed())?;
     }
-    let visible = see_commits(from, to, rounds).await?;
     let history = workload.finish().await;
-    let there = read_rows(&from.primary().await?.sql().await?).await?;
-    let wrong = rows::check(&history, &there);
+    let wrong = rows::check(&history, &read_rows(&primary.sql().await?).await?);
     say(&format!("{}; lost acknowledged rows: {}", history.summary(), wrong.lost.len()))?;
     ensure!(wrong == rows::WrongRows::default(), "{wrong:?}");
-    let (takeover, automatic) = lose_sites(from, to, rounds).await?;
-    say(&format!("\n{:<52} {:>6} {}", "seconds", "rounds", TimeDistribution::heads()))?;
-    for (name, times) in [
-        ("switchover: longest time without a commit", &switchover),
-        ("until the old site is on the new timeline", &follows),
-        ("commit visible at the other site, archive_timeout 10s", &visible),
-        ("site promote --allow-data-loss --fenced, first commit", &takeover),
-        ("automatic failover with a lease of 10 s, first commit", &automatic),
-    ] {
-        say(&format!("{name:<52} {:>6} {}", times.0.len(), times.columns()))?;
+    Ok(times)
+}
+
+async fn timeline_of(site: &TestCluster) -> Result<TimelineId> {
+    let status = site.monitor().status().await?;
+    status.nodes.iter().filter_map(|node| node.timeline).max().context("no timeline")
+}
+
+/// From the end of a promotion, with `archive_timeout` 10s.
+async fn fill_archive(sites: &SitePair, rounds: u64) -> Result<CaseTimes> {
+    let repository = sites.archive.repository()?;
+    for site in [&sites.tokyo, &sites.osaka] {
+        let set = site.pgtandem(&["config", "set", "archive_timeout=10s"]).await?;
+        ensure!(set.code == 0, "{set:?}");
     }
-    sites.pass();
-    Ok(())
-}
-
-async fn on_timeline_of(from: &TestCluster, to: &TestCluster) -> Result<()> {
-    let primary = to.monitor().status().await?;
-    let timeline = primary.nodes.iter().filter_map(|node| node.timeline).max();
-    let is_there = |status: &GroupStatus| status.nodes.iter().all(|node| node.timeline == timeline);
-    from.wait_until("the new timeline", is_there).await.map(drop)
-}
-
-/// The time from a commit until a query at the other site returns it.
-async fn see_commits(
-    active: &TestCluster,
-    standby: &TestCluster,
-    rounds: u64,
-) -> Result<TimeDistribution> {
-    let set = active.pgtandem(&["config", "set", "archive_timeout=10s"]).await?;
-    ensure!(set.code == 0, "{set:?}");
-    let leader = following(standby).await?;
-    let (writer, reader) =
-        (active.primary().await?.sql().await?, standby.node(&leader)?.sql().await?);
-    writer.run("create table seen (id int)").await?;
-    let mut visible = TimeDistribution::default();
-    for round in 1..=rounds {
-        writer.run(&format!("insert into seen values ({round})")).await?;
+    let mut times = CaseTimes::default();
+    for (from, to) in turns(sites, rounds) {
+        from.perform(&["site", "demote"]).await?;
+        to.perform(&["site", "promote"]).await?;
         let began = Instant::now();
-        let count = format!("select count(*) from pg_class where relname = 'seen' and {round} > 0");
-        eventually_every(LOOK_AGAIN, "the commit at the other site", DEADLINE, async || {
-            let exists: i64 = reader.value(&count, &[]).await?;
-            if exists == 0 {
-                return Ok(Err("no table".to_owned()));
-            }
-            let newest: i64 = reader.value("select count(*) from seen", &[]).await?;
-            let is_there = u64::try_from(newest)? >= round;
-            Ok(if is_there { Ok(()) } else { Err(format!("{newest} rows")) })
-        })
-        .await?;
-        visible.0.push(began.elapsed());
+        let timeline = format!("{:08X}", timeline_of(to).await?.0);
+        to.primary().await?.sql().await?.run(&format!("create table t{timeline} ()")).await?;
+        let is_new_segment = |name: &String| is_segment(name) && name.starts_with(&timeline);
+        let (history, segment, backup) = tokio::try_join!(
+            until(began, async || Ok(repository.files()?.contains(&format!("{timeline}.history")))),
+            until(began, async || Ok(repository.files()?.iter().any(is_new_segment))),
+            until(began, async || Ok(is_backed_up(&to.monitor().status().await?))),
+        )?;
+        times.add("new history file", history)?;
+        times.add("first segment", segment)?;
+        times.add("backup", backup)?;
+
+        // The backup has just ended a segment, so this commit waits longest.
+        let reader = from.node(&following(from).await?)?.sql().await?;
+        to.primary().await?.sql().await?.run(&format!("create table seen{timeline} ()")).await?;
+        let exists = format!("select to_regclass('seen{timeline}') is not null");
+        let visible = until(Instant::now(), async || reader.value(&exists, &[]).await).await?;
+        times.add("a commit is visible at the other site", visible)?;
     }
-    Ok(visible)
+    Ok(times)
 }
 
-/// Kills the active site, and lets the other one take over: by command, and by itself.
-async fn lose_sites<'a>(
-    mut from: &'a TestCluster,
-    mut to: &'a TestCluster,
-    rounds: u64,
-) -> Result<(TimeDistribution, TimeDistribution)> {
-    let (mut by_command, mut automatic) =
-        (TimeDistribution::default(), TimeDistribution::default());
-    for round in 0..rounds + rounds / 4 {
-        let is_automatic = round >= rounds;
-        if is_automatic {
-            from.perform(&["site", "promote", "--lease", "10s"]).await?;
-            to.perform(&["site", "failover", "automatic"]).await?;
-            let sees = |status: &GroupStatus| {
-                let site = status.site.as_ref();
-                let lease = site.and_then(|site| site.terms.of(site.number.other())?.lease_ms);
-                lease.is_some() && site.is_some_and(|site| site.other.is_some())
-            };
-            to.wait_until("the lease of the other site", sees).await?;
+fn is_backed_up(status: &GroupStatus) -> bool {
+    let mut archives = status.nodes.iter().filter_map(|node| node.archive.as_ref());
+    archives.any(|archive| archive.backed_up_epoch == Some(status.epoch))
+}
+
+/// The time until a condition holds.
+async fn until(began: Instant, holds: impl AsyncFn() -> Result<bool>) -> Result<Duration> {
+    eventually_every(LOOK_AGAIN, "the archive", DEADLINE, async || {
+        Ok(if holds().await? { Ok(began.elapsed()) } else { Err("not yet".to_owned()) })
+    })
+    .await
+}
+
+/// The CPU time of all that keepers and servers start, which in an idle site is mostly calls of the archive.
+async fn stay_idle(sites: &SitePair, rounds: u64) -> Result<CaseTimes> {
+    set_lease(&sites.tokyo, &sites.osaka, 20).await?;
+    let used = |site: &TestCluster| -> f64 {
+        let processes = site.nodes().iter().flat_map(|node| working_in(node.dir()));
+        processes.filter_map(children_cpu_seconds).sum()
+    };
+    let mut times = CaseTimes::default();
+    for _ in 0..rounds {
+        let rows =
+            [("CPU in 100 s, active", &sites.tokyo), ("CPU in 100 s, standby", &sites.osaka)];
+        let before = rows.map(|(_, site)| used(site));
+        tokio::time::sleep(IDLE_SPAN).await;
+        for ((what, site), before) in rows.into_iter().zip(before) {
+            let share = (used(site) - before).max(0.0) / IDLE_SPAN.as_secs_f64();
+            times.add(what, Duration::from_secs_f64(100.0 * share))?;
         }
-        for node in from.nodes() {
-            node.kill_all()?;
+    }
+    Ok(times)
+}
+
+/// Kills the active site, and lets the other one take over.
+async fn lose_sites(sites: &SitePair, takeover: Takeover, rounds: u64) -> Result<CaseTimes> {
+    let mut times = CaseTimes::default();
+    for (from, to) in turns(sites, rounds) {
+        if let Takeover::Command { lease } | Takeover::Automatic { lease } = takeover {
+            set_lease(from, to, lease).await?;
         }
+        from.nodes().iter().try_for_each(ClusterNode::kill_all)?;
         let began = Instant::now();
-        if !is_automatic {
-            to.perform(&["site", "promote", "--allow-data-loss", "--fenced"]).await?;
-        }
-        let serves = |status: &GroupStatus| {
-            if status.writable { Ok(()) } else { Err("no writes".to_owned()) }
+        let request: &[_] = match takeover {
+            Takeover::Fenced => &["site", "promote", "--allow-data-loss", "--fenced"],
+            Takeover::Command { .. } => &["site", "promote", "--allow-data-loss"],
+            Takeover::Automatic { .. } => &["site", "failover", "automatic"],
         };
-        to.wait_within("writes at the other site", LONGEST, serves).await?;
-        to.primary().await?.sql().await?.run("create table if not exists t (id int)").await?;
-        let times = if is_automatic { &mut automatic } else { &mut by_command };
-        times.0.push(began.elapsed());
-        say(&format!("takeover {:3}: {:.3?}", round + 1, times.newest()))?;
-        fill_segment(to.primary().await?).await?;
-        return_all(from).await?;
-        (from, to) = (to, from);
+        to.perform(request).await?;
+        has_taken_over(to).await?;
+        let primary = to.primary().await?;
+        primary.sql().await?.run("create table t (); drop table t").await?;
+        times.add("first commit", began.elapsed())?;
+        to.wait_until("a backup", is_backed_up).await?;
+        return_all(from, timeline_of(to).await?).await?;
     }
-    Ok((by_command, automatic))
+    Ok(times)
 }
 
-/// The nodes of a lost site return, and get new copies.
-async fn return_all(site: &TestCluster) -> Result<()> {
-    for node in site.nodes() {
-        node.start_keeper()?;
-    }
-    let is_standby = |status: &GroupStatus| status.standby_cluster.is_some();
-    site.wait_until("a standby cluster", is_standby).await?;
-    for node in site.nodes() {
-        site.perform(&["reinit", node.name()]).await?;
+/// The nodes of a lost site return. Those with more WAL than the other site get new copies.
+async fn return_all(site: &TestCluster, timeline: TimelineId) -> Result<()> {
+    start_keepers(site)?;
+    let is_compared = |node: &NodeStatus| node.timeline == Some(timeline) || has_diverged(node);
+    let are_compared =
+        |status: &GroupStatus| is_standby(status) && status.nodes.iter().all(is_compared);
+    let status = site.wait_until("compared logs", are_compared).await?;
+    for node in status.nodes.iter().filter(|node| has_diverged(node)) {
+        site.perform(&["reinit", node.name.as_str()]).await?;
     }
     following(site).await.map(drop)
 }
@@ -184,9 +259,7 @@ async fn stay_calm(span: Duration) -> Result<()> {
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     tokyo.perform(&["site", "promote", "--lease", "20s"]).await?;
     osaka.perform(&["site", "failover", "automatic"]).await?;
-    if let SharedArchive::Directory(directory) = &sites.archive {
-        directory.disturb()?;
-    }
+    sites.archive.directory()?.disturb()?;
     let primary = tokyo.primary().await?;
     let before = tokyo.monitor().status().await?.epoch;
     let sql = primary.sql().await?;

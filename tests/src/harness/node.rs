@@ -36,6 +36,8 @@ pub struct NodeOptions {
     pub storage: NodeStorage,
     /// The first build of its keeper.
     pub build: ProgramBuild,
+    /// The programs of PostgreSQL, if they are not the usual ones.
+    pub bin_dir: Option<PathBuf>,
 }
 
 /// A node, running or not.
@@ -187,7 +189,7 @@ impl ClusterNode {
         command.arg("--state-dir").arg(self.state_dir());
         command.arg("--socket-dir").arg(self.socket_dir());
         command.args(["--auth", "trust"]);
-        if let Some(dir) = binaries::bin_dir() {
+        if let Some(dir) = self.options.bin_dir.clone().or_else(binaries::bin_dir) {
             command.arg("--bin-dir").arg(dir);
         }
         if let Some(priority) = self.options.candidate_priority {

@@ -6,7 +6,7 @@ use super::sql::SqlSession;
 use super::wait::{DEADLINE, eventually};
 use super::{ClusterNode, NodeOptions, TestCluster};
 use anyhow::{Context as _, Result, bail, ensure};
-use shared::api::GroupStatus;
+use shared::api::{GroupStatus, NodeStatus};
 use shared::site::SiteNumber;
 use shared::state::NodeState;
 use std::fs;
@@ -32,7 +32,20 @@ impl SharedArchive {
         }
     }
 
-    async fn has_backup(&self, primary: &ClusterNode) -> Result<()> {
+    /// The archive, if it is a pgBackRest repository.
+    pub fn repository(&self) -> Result<&BackupRepository> {
+        let Self::Repository(repository) = self else { bail!("the archive is a directory") };
+        Ok(repository)
+    }
+
+    /// The archive, if it is a directory.
+    pub fn directory(&self) -> Result<&ArchiveDirectory> {
+        let Self::Directory(directory) = self else { bail!("the archive is a repository") };
+        Ok(directory)
+    }
+
+    /// Waits for the first backup. Until then, the archive of a new cluster may not exist, and a site needs it.
+    pub async fn has_backup(&self, primary: &ClusterNode) -> Result<()> {
         eventually("a backup", DEADLINE, async || {
             let has_backup = match self {
                 Self::Repository(repository) => !repository.backups(primary)?.is_empty(),
@@ -58,19 +71,27 @@ pub struct SitePair {
 impl SitePair {
     /// Starts both sites with this many nodes each.
     pub async fn start(archive: SharedArchive, nodes: usize) -> Result<Self> {
-        let mut builder = TestCluster::builder();
-        for number in 1..=nodes {
-            builder = builder.node(archive.options(number)?);
-        }
-        let tokyo = builder.untraced().start().await?;
-        tokyo.settled().await?;
-        let primary = tokyo.primary().await?;
-        // Until then, the archive of a new cluster does not exist yet, and a site needs it.
-        archive.has_backup(primary).await?;
-        tokyo.perform(&["site", "init", "tokyo"]).await?;
-        let osaka = follow(|number| archive.options(number), primary, nodes).await?;
-        following(&osaka).await?;
+        let sites = Self::monitors(archive, nodes).await?;
+        sites.start_nodes().await?;
+        Ok(sites)
+    }
+
+    /// Starts only the monitors of both sites.
+    pub async fn monitors(archive: SharedArchive, nodes: usize) -> Result<Self> {
+        let tokyo = monitor_of(|number| archive.options(number), nodes).await?;
+        let osaka = monitor_of(|number| archive.options(SECOND + number), nodes).await?;
         Ok(Self { archive, tokyo, osaka })
+    }
+
+    /// Starts the first site, and then the second one as its standby cluster.
+    pub async fn start_nodes(&self) -> Result<()> {
+        start_keepers(&self.tokyo)?;
+        self.tokyo.settled().await?;
+        let primary = self.tokyo.primary().await?;
+        self.archive.has_backup(primary).await?;
+        self.tokyo.perform(&["site", "init", "tokyo"]).await?;
+        follow(&self.osaka, primary, &["osaka"]).await?;
+        following(&self.osaka).await.map(drop)
     }
 
     /// All nodes of both sites.
@@ -87,7 +108,7 @@ impl SitePair {
 
     /// The archive fails for a site, or works again.
     pub fn set_broken(&self, site: SiteNumber, is_broken: bool) -> Result<()> {
-        let SharedArchive::Repository(repository) = &self.archive else { bail!("no repository") };
+        let repository = self.archive.repository()?;
         let (site, before) = match site {
             SiteNumber::First => (&self.tokyo, 0),
             SiteNumber::Second => (&self.osaka, SECOND),
@@ -106,28 +127,69 @@ impl SitePair {
     }
 }
 
-/// Starts a cluster that follows the other one.
-pub async fn follow(
+/// Starts the monitor of a site with this many nodes.
+pub async fn monitor_of(
     options: impl Fn(usize) -> Result<NodeOptions>,
-    other: &ClusterNode,
     nodes: usize,
 ) -> Result<TestCluster> {
     let mut builder = TestCluster::builder();
     for number in 1..=nodes {
-        builder = builder.node(options(SECOND + number)?);
+        builder = builder.node(options(number)?);
     }
     // The model of a replay has no second cluster.
-    let cluster = builder.untraced().starting(&[]).start().await?;
-    let printed = other.keeper_tool("site-key")?.args(["--site", "tokyo"]).output()?;
+    builder.untraced().starting(&[]).start().await
+}
+
+/// Starts all keepers of a site.
+pub fn start_keepers(site: &TestCluster) -> Result<()> {
+    site.nodes().iter().try_for_each(ClusterNode::start_keeper)
+}
+
+/// Copies the key of `tokyo` from one of its nodes to a site; returns its path.
+pub fn copy_key(from: &ClusterNode, to: &TestCluster) -> Result<String> {
+    let printed = from.keeper_tool("site-key")?.args(["--site", "tokyo"]).output()?;
     ensure!(printed.status.success(), "{printed:?}");
-    let key = cluster.sandbox().dir("site")?.join("tokyo.key");
+    let key = to.sandbox().dir("site")?.join("tokyo.key");
     fs::write(&key, printed.stdout)?;
-    let key = key.display().to_string();
-    let followed = cluster.pgtandem(&["site", "follow", "osaka", "--key", &key]).await?;
+    Ok(key.display().to_string())
+}
+
+/// Runs `site follow` with these arguments, and starts the keepers.
+pub async fn follow(site: &TestCluster, other: &ClusterNode, arguments: &[&str]) -> Result<()> {
+    let key = copy_key(other, site)?;
+    let followed = site.pgtandem(&[&["site", "follow", "--key", &key], arguments].concat()).await?;
     ensure!(followed.code == 0, "{followed:?}");
-    let names: Vec<_> = cluster.nodes().iter().map(ClusterNode::name).collect();
-    cluster.start_keepers(&names)?;
-    Ok(cluster)
+    start_keepers(site)
+}
+
+/// Gives the active site a lease, and waits until the other one has read that, and a beat.
+pub async fn set_lease(active: &TestCluster, standby: &TestCluster, seconds: u64) -> Result<()> {
+    let set = active.pgtandem(&["site", "promote", "--lease", &format!("{seconds}s")]).await?;
+    ensure!(set.code == 0, "{set:?}");
+    let sees = |status: &GroupStatus| {
+        let site = status.site.as_ref();
+        let lease = site.and_then(|site| site.terms.open_turn(site.number.other())?.lease_ms);
+        lease == Some(1000 * seconds) && site.is_some_and(|site| site.other.is_some())
+    };
+    standby.wait_until("the lease of the other site", sees).await.map(drop)
+}
+
+/// Waits until a site has taken over, which may take several leases.
+pub async fn has_taken_over(site: &TestCluster) -> Result<()> {
+    let serves = |status: &GroupStatus| {
+        if status.writable { Ok(()) } else { Err("no writes".to_owned()) }
+    };
+    site.wait_within("writes at the other site", 2 * DEADLINE, serves).await.map(drop)
+}
+
+/// Whether a node has WAL that the other site lacks, and waits for an operator.
+pub fn has_diverged(node: &NodeStatus) -> bool {
+    node.step.as_ref().is_some_and(|step| step.name.contains("`pgtandem reinit`"))
+}
+
+/// Whether a site is a standby cluster.
+pub fn is_standby(status: &GroupStatus) -> bool {
+    status.standby_cluster.is_some()
 }
 
 /// The leader, if all running nodes follow.

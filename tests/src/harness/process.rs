@@ -129,6 +129,25 @@ pub fn servers_in(dir: &Path) -> Vec<i32> {
     working_in(dir).into_iter().filter(is_postgres).collect()
 }
 
+/// The CPU time of a process and its reaped children; `None`: it has ended.
+pub fn cpu_seconds(pid: i32) -> Option<f64> {
+    seconds_from_field(pid, 14)
+}
+
+/// The same for its reaped children alone.
+pub fn children_cpu_seconds(pid: i32) -> Option<f64> {
+    seconds_from_field(pid, 16)
+}
+
+fn seconds_from_field(pid: i32, first: usize) -> Option<f64> {
+    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // `pid (name) state ...`: utime, stime, cutime and cstime are the fields 14 to 17 (proc_pid_stat(5)).
+    let fields = text.rsplit_once(')')?.1.split_whitespace().take(15).skip(first - 3);
+    let ticks: u32 = fields.filter_map(|field| field.parse::<u32>().ok()).sum();
+    let per_second = u32::try_from(rustix::param::clock_ticks_per_second()).ok()?;
+    Some(f64::from(ticks) / f64::from(per_second))
+}
+
 /// Whether a process exists and has not ended (a zombie has).
 pub fn is_alive(pid: i32) -> bool {
     let stat = fs::read_to_string(PathBuf::from(format!("/proc/{pid}/stat"))).unwrap_or_default();

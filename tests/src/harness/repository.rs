@@ -1,6 +1,10 @@
 //! Archives for WAL and backups: a local pgBackRest repository, and a directory for archive commands. They are
 //! created before the cluster, since the keepers get their options at the start.
 
+mod directory;
+
+pub use directory::ArchiveDirectory;
+
 use super::binaries;
 use super::certificates::CertificateAuthority;
 use super::node::{ClusterNode, NodeOptions};
@@ -255,93 +259,6 @@ impl Drop for RestoredServer {
     fn drop(&mut self) {
         // It may not have started.
         drop(self.pg_ctl(&["stop", "-m", "immediate"]));
-    }
-}
-
-/// A directory that is managed by `deploy/archive/to-directory`.
-#[derive(Debug)]
-pub struct ArchiveDirectory {
-    dir: tempfile::TempDir,
-}
-
-impl ArchiveDirectory {
-    /// An empty one.
-    pub fn new() -> Result<Self> {
-        let dir = scratch()?;
-        directory(&dir.path().join("wal"))?;
-        // Like `to-directory init`.
-        fs::write(dir.path().join("wal/.archive"), "")?;
-        Ok(Self { dir })
-    }
-
-    /// The keepers' options.
-    pub fn options(&self) -> Result<NodeOptions> {
-        // A path that the user postgres can read.
-        let program = self.dir.path().join("archive");
-        let script = self.dir.path().join("to-directory");
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/archive/to-directory");
-        fs::copy(source, &script)?;
-        let (trouble, called) = (self.trouble().display().to_string(), script.display());
-        let text = format!(
-            "#!/bin/sh\nif [ -e {trouble} ]; then\n  [ $(od -An -N1 -tu1 /dev/urandom) -lt 13 ] && exit 7\n  sleep 2\nfi\nexec {called} \"$@\"\n"
-        );
-        fs::write(&program, text)?;
-        for program in [&program, &script] {
-            fs::set_permissions(program, Permissions::from_mode(0o755))?;
-        }
-        let call =
-            |what: &str| format!("{} {what} {} %p %f", program.display(), self.path().display());
-        let (push, get) = (call("push"), call("get"));
-        let backup = format!("echo $PGPORT >> {}", self.path().join("backups").display());
-        let arguments =
-            ["--archive-push", &push, "--archive-get", &get, "--archive-backup", &backup];
-        let arguments = arguments.map(str::to_owned).into();
-        Ok(NodeOptions { arguments, ..NodeOptions::default() })
-    }
-
-    /// From now on one in twenty calls fails, and the others take two seconds longer.
-    pub fn disturb(&self) -> Result<()> {
-        fs::write(self.trouble(), "")?;
-        Ok(())
-    }
-
-    fn trouble(&self) -> PathBuf {
-        self.dir.path().join("trouble")
-    }
-
-    /// The options of keepers that also take backups here, and restore them.
-    pub fn options_with_backups(&self) -> Result<NodeOptions> {
-        let mut options = self.options()?;
-        options.arguments.truncate(4);
-        let dir = self.dir.path().display();
-        let backup = format!(
-            "rm -rf {dir}/wal/new && {} -D {dir}/wal/new -c fast -X none && rm -rf {dir}/wal/base && mv {dir}/wal/new {dir}/wal/base",
-            binaries::postgres("pg_basebackup")?.display()
-        );
-        let restore = self.dir.path().join("restore");
-        fs::write(&restore, format!("#!/bin/sh\ncp -a {dir}/wal/base/. \"$1\"\n"))?;
-        fs::set_permissions(&restore, Permissions::from_mode(0o755))?;
-        let restore = restore.display().to_string();
-        let more = ["--archive-backup", &backup, "--create-replica", &restore];
-        options.arguments.extend(more.map(str::to_owned));
-        Ok(options)
-    }
-
-    /// Whether there is a complete backup.
-    pub fn has_backup(&self) -> bool {
-        self.path().join("base/PG_VERSION").exists()
-    }
-
-    /// Where the files are.
-    pub fn path(&self) -> PathBuf {
-        self.dir.path().join("wal")
-    }
-
-    /// The names of the files.
-    pub fn files(&self) -> Result<BTreeSet<String>> {
-        let mut found = BTreeSet::new();
-        collect(&self.path(), &mut found)?;
-        Ok(found)
     }
 }
 

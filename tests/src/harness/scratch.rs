@@ -24,6 +24,20 @@ impl ClusterNode {
         give_to_postgres(&path)
     }
 
+    /// Creates the data directory with `pg_upgrade` from that of a stopped primary, for the programs in `bin_dir`.
+    pub fn upgrade_by_hand(&self, old: &Self, bin_dir: &Path) -> Result<()> {
+        let mut initdb = program_as_postgres(&bin_dir.join("initdb"))?;
+        initdb.arg("-D").arg(self.pgdata());
+        initdb.args(["-U", "postgres", "-A", "trust", "-k", "--no-sync"]);
+        run(initdb)?;
+        let mut upgrade = program_as_postgres(&bin_dir.join("pg_upgrade"))?;
+        upgrade.current_dir(self.socket_dir()).args(["-U", "postgres", "--no-sync"]);
+        upgrade.arg("-b").arg(binaries::postgres("postgres")?.with_file_name(""));
+        upgrade.args(["-o", "-c archive_mode=off"]);
+        upgrade.arg("-d").arg(old.pgdata()).arg("-D").arg(self.pgdata());
+        run(upgrade)
+    }
+
     /// Starts the server in the data directory without a keeper.
     pub fn start_by_hand(&self) -> Result<()> {
         let log = self.dir().join("by_hand.log");
@@ -116,7 +130,11 @@ pub fn init_cluster(dir: &Path) -> Result<()> {
 }
 
 fn as_postgres(program: &str) -> Result<Command> {
-    let mut command = super::process::command(&binaries::postgres(program)?);
+    program_as_postgres(&binaries::postgres(program)?)
+}
+
+fn program_as_postgres(program: &Path) -> Result<Command> {
+    let mut command = super::process::command(program);
     // A directory that the user postgres can access.
     command.current_dir("/");
     if let Some((uid, gid)) = postgres_user()? {

@@ -43,7 +43,7 @@ pub(crate) async fn has_all(
 }
 
 /// Waits until no running node retains files that are already archived.
-async fn nothing_waits(cluster: &TestCluster) -> Result<()> {
+pub(crate) async fn nothing_waits(cluster: &TestCluster) -> Result<()> {
     eventually("nodes that keep nothing for the archive", DEADLINE, async || {
         let up = cluster.nodes().iter().filter(|node| node.is_up());
         let left = up.map(|node| Ok((node.name(), waiting(node)?))).collect::<Result<Vec<_>>>()?;
@@ -151,7 +151,7 @@ async fn pgbackrest_lacks_nothing_after_a_failover() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_segment_that_was_received_in_part_is_archived() -> Result<()> {
     let archive = ArchiveDirectory::new()?;
-    let builder = TestCluster::builder().node(archive.options()?).node(archive.options()?);
+    let builder = TestCluster::builder().node(archive.options()).node(archive.options());
     let cluster = builder.start().await?;
     let old = cluster.primary().await?;
     has_all("the first segments", || archive.files(), &fill(old, 2).await?).await?;
@@ -206,7 +206,7 @@ pub(crate) async fn gate(node: &ClusterNode, arguments: &[&str], code: i32) -> R
 async fn archive(archive: &ArchiveDirectory) -> Result<TestCluster> {
     let mut builder = TestCluster::builder();
     for _ in 0..3 {
-        builder = builder.node(archive.options()?);
+        builder = builder.node(archive.options());
     }
     // The model does not cover operators' decisions.
     builder.untraced().starting(&[1, 2, 3]).start().await

@@ -48,6 +48,7 @@ mod replicas;
 mod services;
 mod settings;
 mod site_kills;
+mod site_operators;
 mod site_outages;
 mod site_turns;
 mod sites;

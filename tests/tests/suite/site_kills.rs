@@ -3,13 +3,15 @@
 use crate::backups::fill;
 use crate::site_turns::{two_sites, write};
 use crate::sites::have_rows;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use shared::api::GroupStatus;
 use shared::ids::NodeName;
 use std::fs;
-use tests::harness::pair::{SharedArchive, following};
+use std::io::{Write as _, stdout};
+use std::time::Duration;
+use tests::harness::pair::{SharedArchive, following, is_standby};
 use tests::harness::repository::ArchiveDirectory;
-use tests::harness::wait::{DEADLINE, eventually};
+use tests::harness::wait::{DEADLINE, eventually, eventually_every};
 use tests::harness::{ClusterNode, TestCluster};
 
 /// What is killed.
@@ -19,11 +21,13 @@ enum Victim {
     Keeper,
     Postmaster,
     KeeperAndPostmaster,
+    /// Keeper and PostgreSQL of the node that is neither primary nor leader.
+    OtherNode,
 }
 
 impl Victim {
-    const ALL: [Self; 4] =
-        [Self::Monitor, Self::Keeper, Self::Postmaster, Self::KeeperAndPostmaster];
+    const ALL: [Self; 5] =
+        [Self::Monitor, Self::Keeper, Self::Postmaster, Self::KeeperAndPostmaster, Self::OtherNode];
 
     /// Kills it with SIGKILL, and starts again what is not restarted by a keeper.
     fn kill(self, site: &TestCluster, node: &ClusterNode) -> Result<()> {
@@ -36,9 +40,15 @@ impl Victim {
                 node.kill_keeper()?;
                 node.start_keeper()
             }
-            // It may have been stopped for the handover.
-            Self::Postmaster if node.has_postgres() => node.kill_postmaster(),
-            Self::Postmaster => Ok(()),
+            Self::Postmaster => {
+                // It may have been stopped for the handover, also a moment ago.
+                drop(node.kill_postmaster());
+                Ok(())
+            }
+            Self::OtherNode => {
+                let other = site.nodes().iter().find(|other| other.name() != node.name());
+                Self::KeeperAndPostmaster.kill(site, other.context("no other node")?)
+            }
             Self::KeeperAndPostmaster => {
                 node.kill_all()?;
                 node.start_keeper()
@@ -49,81 +59,125 @@ impl Victim {
 
 /// When it is killed.
 #[derive(Clone, Copy, Debug)]
-enum Moment {
-    /// The monitor has accepted the request.
-    Requested,
-    /// The group has begun to carry it out.
-    Begun,
+enum ChangeStep {
+    /// The monitor has recorded an event of this rule.
+    After(&'static str),
+    /// The primary or the leader is in this call of the archive.
+    During(&'static str),
 }
 
-impl Moment {
-    fn has_come(self, before: &GroupStatus, status: &GroupStatus) -> bool {
-        match self {
-            Self::Requested => status.operation.is_some(),
-            Self::Begun => status.phase != before.phase,
+const DEMOTION: [ChangeStep; 5] = [
+    ChangeStep::After("operator"),
+    ChangeStep::During("push [0-9A-F]{24}$"),
+    ChangeStep::After("site-ended"),
+    ChangeStep::During(r"push pgtandem\.term"),
+    ChangeStep::After("site-declared"),
+];
+const PROMOTION: [ChangeStep; 5] = [
+    ChangeStep::During(r"get pgtandem\.term"),
+    ChangeStep::During(r"push pgtandem\.term"),
+    ChangeStep::After("site-declared"),
+    ChangeStep::After("site-promoted"),
+    ChangeStep::After("elected"),
+];
+
+/// The kill of one process at one step.
+struct PlannedKill<'a> {
+    archive: &'a ArchiveDirectory,
+    step: ChangeStep,
+    victim: Victim,
+}
+
+impl PlannedKill<'_> {
+    /// Runs a command that changes the site's role, and kills the process meanwhile. If the change was given up, it is
+    /// requested again, as an operator would.
+    async fn during(
+        &self,
+        site: &TestCluster,
+        command: &str,
+        is_done: impl Fn(&GroupStatus) -> bool,
+    ) -> Result<()> {
+        writeln!(stdout(), "site {command}: {:?} is killed {:?}", self.victim, self.step)?;
+        let before = site.monitor().status().await?;
+        let leader = before.standby_cluster.as_ref().and_then(|it| it.leader.as_deref());
+        let primary = before.primary.as_ref().map(NodeName::as_str);
+        let node = site.node(primary.or(leader).context("no leader")?)?;
+        let known = site.monitor().newest_event().await?;
+        if let ChangeStep::During(call) = self.step {
+            self.archive.hold(&format!("{} {call}", node.pgdata().display()))?;
         }
+        let request = ["site", command, "--no-wait"];
+        let accepted = site.pgtandem(&request).await?;
+        ensure!(accepted.code == 0, "{accepted:?}");
+        match self.step {
+            ChangeStep::After(rule) => {
+                has_fired(site, rule, known).await?;
+                self.victim.kill(site, node)?;
+            }
+            ChangeStep::During(_) => {
+                self.archive.holds_a_call().await?;
+                self.victim.kill(site, node)?;
+                self.archive.release()?;
+            }
+        }
+        eventually("the change", DEADLINE, async || {
+            Ok(match site.monitor().status().await {
+                Err(error) => Err(format!("{error:#}")),
+                Ok(GroupStatus { operation: Some(running), .. }) => Err(format!("{running:?}")),
+                Ok(status) if is_done(&status) => Ok(()),
+                Ok(_) => Err(format!("{:?}", site.pgtandem(&request).await?)),
+            })
+        })
+        .await
     }
 }
 
-/// Runs a command that changes the site's role, and kills a process meanwhile. If the change was given up, it is
-/// requested again, as an operator would.
-async fn kill_during(
-    site: &TestCluster,
-    command: &str,
-    (moment, victim): (Moment, Victim),
-    is_done: impl Fn(&GroupStatus) -> bool,
-) -> Result<()> {
-    let before = site.monitor().status().await?;
-    let leader = before.standby_cluster.as_ref().and_then(|cluster| cluster.leader.as_deref());
-    let primary = before.primary.as_ref().map(NodeName::as_str);
-    let node = site.node(primary.or(leader).context("no leader")?)?;
-    let request = ["site", command];
-    let kill = async {
-        let comes = |status: &GroupStatus| moment.has_come(&before, status) || is_done(status);
-        site.wait_until("the change", comes).await?;
-        victim.kill(site, node)
-    };
-    let (_, killed) = tokio::join!(site.pgtandem(&request), kill);
-    killed?;
-    eventually("the change", DEADLINE, async || {
-        let status = site.monitor().status().await;
-        if status.is_ok_and(|status| is_done(&status)) {
-            return Ok(Ok(()));
-        }
-        Ok(Err(format!("{:?}", site.pgtandem(&request).await?)))
+async fn has_fired(site: &TestCluster, rule: &str, after: u64) -> Result<()> {
+    eventually_every(Duration::from_millis(5), rule, DEADLINE, async || {
+        let events = site.monitor().events(after).await?;
+        let has_fired = events.iter().any(|event| event.rule == rule);
+        Ok(if has_fired { Ok(()) } else { Err(format!("{:?}", events.last())) })
     })
     .await
 }
 
-async fn changes_with_kills(moment: Moment) -> Result<()> {
+/// One change of the site for each step, each with another victim. The first step gets the victim with this index.
+async fn changes_with_kills(first_victim: usize) -> Result<()> {
     let sites = two_sites(SharedArchive::Directory(ArchiveDirectory::new()?), 2).await?;
+    let archive = sites.archive.directory()?;
     let (mut active, mut other) = (&sites.tokyo, &sites.osaka);
     let mut rows = 10;
-    for victim in Victim::ALL {
-        let is_standby = |status: &GroupStatus| status.standby_cluster.is_some();
-        kill_during(active, "demote", (moment, victim), is_standby).await?;
-        let serves = |status: &GroupStatus| status.writable;
-        kill_during(other, "promote", (moment, victim), serves).await?;
+    let victims = Victim::ALL.into_iter().cycle().skip(first_victim);
+    for ((demotion, promotion), victim) in DEMOTION.into_iter().zip(PROMOTION).zip(victims) {
+        let kill = |step| PlannedKill { archive, step, victim };
+        kill(demotion).during(active, "demote", is_standby).await?;
+        kill(promotion).during(other, "promote", |status| status.writable).await?;
         (active, other) = (other, active);
         have_rows(active, rows).await?;
         write(active, i32::try_from(rows)? + 1).await?;
-        rows += 10;
         fill(active.primary().await?, 1).await?;
         following(other).await?;
-        have_rows(other, rows).await?;
+        have_rows(other, rows + 10).await?;
+        // Only the handover archives these.
+        write(active, i32::try_from(rows)? + 11).await?;
+        rows += 20;
     }
     sites.pass();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kills_right_after_the_request() -> Result<()> {
-    changes_with_kills(Moment::Requested).await
+async fn a_process_is_killed_at_each_step() -> Result<()> {
+    changes_with_kills(2).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kills_during_the_change() -> Result<()> {
-    changes_with_kills(Moment::Begun).await
+#[ignore = "takes several minutes: make kill-sites"]
+async fn each_process_is_killed_at_each_step() -> Result<()> {
+    for first_victim in 0..Victim::ALL.len() {
+        changes_with_kills(first_victim).await?;
+    }
+    Ok(())
 }
 
 /// A fast stop waits for the standbys. The server that is killed meanwhile has all commits, and is started as a standby.

@@ -1,18 +1,16 @@
 //! Two sites with a lease and an automatic failover lose their archive, or a node.
 
 use crate::backups::{backed_up, fill};
-use crate::site_turns::{
-    has_taken_over, nodes_wait, two_equal_sites, two_sites, two_sites_with_a_lease, write,
-};
+use crate::site_turns::{nodes_wait, two_equal_sites, two_sites, two_sites_with_a_lease, write};
 use crate::sites::{answers, have_rows};
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use shared::api::{GroupStatus, NodeStatus};
 use shared::ids::SiteTerm;
 use shared::site::SiteNumber;
 use std::time::Duration;
 use tests::harness::TestCluster;
-use tests::harness::pair::{SharedArchive, following};
-use tests::harness::repository::BackupRepository;
+use tests::harness::pair::{SharedArchive, following, has_taken_over, is_standby};
+use tests::harness::repository::{ArchiveDirectory, BackupRepository};
 
 /// A site that can read the archive would take over within this time if the other one wrote nothing.
 const LONG_ENOUGH: Duration = Duration::from_secs(20);
@@ -24,7 +22,8 @@ async fn term(site: &TestCluster) -> Result<SiteTerm> {
 /// Only a site that has read the archive all the time takes over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_archive_fails_for_one_site_or_for_both() -> Result<()> {
-    let sites = two_sites_with_a_lease().await?;
+    let sites =
+        two_sites_with_a_lease(SharedArchive::Repository(BackupRepository::new()?), 2).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     let first = term(tokyo).await?;
 
@@ -36,7 +35,6 @@ async fn the_archive_fails_for_one_site_or_for_both() -> Result<()> {
     };
     let old = tokyo.primary().await?.name().to_owned();
     tokyo.wait_for_node(&old, "stopped for the archive", waits).await?;
-    let is_standby = |status: &GroupStatus| status.standby_cluster.is_some();
     osaka.stays("a standby cluster", LONG_ENOUGH, is_standby).await?;
     sites.set_broken(SiteNumber::First, false)?;
     tokyo.wait_until("writes after the outage", |status| status.writable).await?;
@@ -59,7 +57,8 @@ async fn the_archive_fails_for_one_site_or_for_both() -> Result<()> {
 /// The new primary continues the lease of its site, and the other site follows it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_within_the_active_site_keeps_its_turn() -> Result<()> {
-    let sites = two_sites_with_a_lease().await?;
+    let sites =
+        two_sites_with_a_lease(SharedArchive::Repository(BackupRepository::new()?), 2).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     let first = term(tokyo).await?;
     let old = tokyo.primary().await?;
@@ -129,7 +128,7 @@ async fn wal_has_expired_that_a_site_needs() -> Result<()> {
     fill(tokyo.primary().await?, 2).await?;
     tokyo.perform(&["switchover"]).await?;
     let new = tokyo.primary().await?;
-    let SharedArchive::Repository(repository) = &sites.archive else { bail!("no repository") };
+    let repository = sites.archive.repository()?;
     backed_up(repository, new, 2).await?;
     // The backup after a promotion needs the one before.
     let server = [
@@ -141,6 +140,7 @@ async fn wal_has_expired_that_a_site_needs() -> Result<()> {
     arguments.extend(["--repo1-retention-full=1", "--no-archive-mode-check"]);
     arguments.extend(["--start-fast", "--type=full", "backup"]);
     repository.pgbackrest(new, &arguments)?;
+    ensure!(repository.files()?.contains("pgtandem.term.1.0"), "a declaration has expired");
 
     for node in osaka.nodes() {
         node.start_keeper()?;
@@ -176,6 +176,30 @@ async fn a_site_takes_over_only_with_both_repositories() -> Result<()> {
     mended?;
     promoted?;
     tokyo.wait_until("a site that stops", |status| !status.writable).await?;
+    sites.pass();
+    Ok(())
+}
+
+/// An object store that is down lets its clients retry for a long time, so no call fails. Later the active site's host
+/// sleeps past its lease.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_archive_hangs_and_then_the_active_host() -> Result<()> {
+    let sites =
+        two_sites_with_a_lease(SharedArchive::Directory(ArchiveDirectory::new()?), 1).await?;
+    let (tokyo, osaka, archive) = (&sites.tokyo, &sites.osaka, sites.archive.directory()?);
+    let (first, primary) = (term(tokyo).await?, tokyo.primary().await?);
+    // The answers about WAL continue, so only the readings of the beat show the outage.
+    archive.hold(r" pgtandem\.")?;
+    osaka.stays("without a takeover", LONG_ENOUGH, |status| status.operation.is_none()).await?;
+    tokyo.wait_for_node(primary.name(), "stopped", |node| !node.pg_running).await?;
+    archive.release()?;
+    write(tokyo, 11).await?;
+    ensure!(term(osaka).await? == first, "a new turn");
+
+    primary.freeze()?;
+    has_taken_over(osaka).await?;
+    primary.thaw()?;
+    nodes_wait(tokyo).await?;
     sites.pass();
     Ok(())
 }

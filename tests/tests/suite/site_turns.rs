@@ -1,13 +1,16 @@
 //! Two sites take turns as the active one. They share an archive, and have no other connection.
 
-use crate::backups::{fill, has_all, warns};
+use crate::backups::{backed_up, fill, has_all, nothing_waits, warns};
 use crate::sites::have_rows;
-use anyhow::{Result, bail, ensure};
-use shared::api::{GroupStatus, NodeStatus};
+use anyhow::{Result, ensure};
+use shared::api::GroupStatus;
 use shared::site::SiteNumber;
 use std::fs;
 use std::time::Duration;
-use tests::harness::pair::{SharedArchive, SitePair, following};
+use tests::harness::pair::{
+    SharedArchive, SitePair, following, has_diverged, has_taken_over, is_standby, set_lease,
+    start_keepers,
+};
 use tests::harness::repository::{ArchiveDirectory, BackupRepository, holes, is_segment};
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, TestCluster};
@@ -38,7 +41,7 @@ pub async fn write(site: &TestCluster, from: i32) -> Result<()> {
 }
 
 /// Hands over, and checks that the old site follows the new one without a new copy.
-async fn change(from: &TestCluster, to: &TestCluster, rows: i64) -> Result<()> {
+pub async fn change(from: &TestCluster, to: &TestCluster, rows: i64) -> Result<()> {
     from.perform(&["site", "demote"]).await?;
     to.perform(&["site", "promote"]).await?;
     write(to, i32::try_from(rows)? + 1).await?;
@@ -56,14 +59,6 @@ fn copies(site: &TestCluster) -> Result<usize> {
     Ok(logs?.iter().map(|log| log.lines().filter(is_copy).count()).sum())
 }
 
-/// The second site takes over, and the first one follows.
-async fn take_turns(archive: SharedArchive) -> Result<()> {
-    let sites = two_sites(archive, 1).await?;
-    change(&sites.tokyo, &sites.osaka, 10).await?;
-    sites.pass();
-    Ok(())
-}
-
 /// Between two turns, the leaders wait for the next timeline, and look for it every 3 seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_end_of_a_turn_is_restored_once() -> Result<()> {
@@ -71,9 +66,13 @@ async fn the_end_of_a_turn_is_restored_once() -> Result<()> {
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     tokyo.perform(&["site", "demote"]).await?;
     have_rows(osaka, 10).await?;
-    let is_standby = |status: &GroupStatus| status.standby_cluster.is_some();
-    osaka.stays("a standby cluster", Duration::from_secs(8), is_standby).await?;
     let leader = osaka.node(&following(osaka).await?)?;
+    let (archive, gets) =
+        (sites.archive.directory()?, format!("{} get", leader.pgdata().display()));
+    let before = archive.calls(&gets)?;
+    osaka.stays("a standby cluster", Duration::from_secs(8), is_standby).await?;
+    let calls = archive.calls(&gets)? - before;
+    ensure!((1..40).contains(&calls), "the leader called the archive {calls} times");
     let log = fs::read_to_string(leader.state_dir().join("postgres.log"))?;
     let restored: Vec<_> = log.split("restored log file ").skip(1).collect();
     let segments = restored.iter().filter_map(|line| line.get(1..25));
@@ -91,16 +90,19 @@ async fn sites_take_turns_without_losing_a_commit() -> Result<()> {
     let sites = two_sites(SharedArchive::Repository(BackupRepository::new()?), 2).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     let before = (copies(tokyo)?, copies(osaka)?);
+    let repository = sites.archive.repository()?;
     change(tokyo, osaka, 10).await?;
+    // pgBackRest refuses a backup before the first checkpoint after a promotion.
+    backed_up(repository, osaka.primary().await?, 2).await?;
     change(osaka, tokyo, 20).await?;
+    // A standby cluster that kept what it has restored would fill its disks.
+    nothing_waits(osaka).await?;
     ensure!((copies(tokyo)?, copies(osaka)?) == before, "no data is copied");
     for node in sites.nodes() {
         ensure!(!node.keeper_log()?.contains("has a gap"), "{} reports a gap", node.name());
     }
-    if let SharedArchive::Repository(repository) = &sites.archive {
-        let files = repository.files()?;
-        ensure!(holes(&files)?.is_empty(), "the archive has gaps: {files:?}");
-    }
+    let files = repository.files()?;
+    ensure!(holes(&files)?.is_empty(), "the archive has gaps: {files:?}");
     sites.pass();
     Ok(())
 }
@@ -137,7 +139,7 @@ async fn a_linked_site_loses_nothing_with_the_archive() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_linked_site_completes_the_archive() -> Result<()> {
     let sites = two_sites(SharedArchive::Repository(BackupRepository::new()?), 2).await?;
-    let SharedArchive::Repository(repository) = &sites.archive else { bail!("no repository") };
+    let repository = sites.archive.repository()?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     sites.link().await?;
     have_rows(osaka, 10).await?;
@@ -161,22 +163,17 @@ async fn a_linked_site_completes_the_archive() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sites_take_turns_over_a_bucket() -> Result<()> {
-    take_turns(SharedArchive::Repository(BackupRepository::on_s3()?)).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sites_take_turns_with_archive_commands() -> Result<()> {
-    take_turns(SharedArchive::Directory(ArchiveDirectory::new()?)).await
+    let sites = two_sites(SharedArchive::Repository(BackupRepository::on_s3()?), 1).await?;
+    change(&sites.tokyo, &sites.osaka, 10).await?;
+    sites.pass();
+    Ok(())
 }
 
 /// Waits until all nodes have WAL that the other site lacks, and wait for an operator.
 pub async fn nodes_wait(site: &TestCluster) -> Result<()> {
-    let waits = |node: &NodeStatus| {
-        let step = node.step.as_ref().map(|step| step.name.as_str()).unwrap_or_default();
-        step.contains("`pgtandem reinit`")
+    let stands = |status: &GroupStatus| {
+        status.standby_cluster.is_some() && status.nodes.iter().all(has_diverged)
     };
-    let stands =
-        |status: &GroupStatus| status.standby_cluster.is_some() && status.nodes.iter().all(waits);
     site.wait_until("nodes that wait for an operator", stands).await.map(drop)
 }
 
@@ -239,51 +236,47 @@ async fn a_site_stops_when_the_other_one_has_taken_over() -> Result<()> {
 }
 
 /// Two sites of which the first one has a lease of 10 seconds, and the other one takes over by itself.
-pub async fn two_sites_with_a_lease() -> Result<SitePair> {
-    let archive = SharedArchive::Repository(BackupRepository::new()?);
-    let sites = two_sites(archive, 2).await?;
+pub async fn two_sites_with_a_lease(archive: SharedArchive, nodes: usize) -> Result<SitePair> {
+    let sites = two_sites(archive, nodes).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
-    tokyo.perform(&["site", "promote", "--lease", "10s"]).await?;
-    osaka.perform(&["site", "failover", "automatic"]).await?;
     fill(tokyo.primary().await?, 1).await?;
+    set_lease(tokyo, osaka, 10).await?;
+    osaka.perform(&["site", "failover", "automatic"]).await?;
     have_rows(osaka, 10).await?;
-    let sees = |status: &GroupStatus| {
-        let site = status.site.as_ref();
-        let lease = site.and_then(|site| site.terms.of(site.number.other())?.lease_ms);
-        lease == Some(10_000) && site.is_some_and(|site| site.other.is_some())
-    };
-    osaka.wait_until("the lease of the other site", sees).await?;
     Ok(sites)
 }
 
-/// Waits until the site has taken over by itself.
-pub async fn has_taken_over(site: &TestCluster) -> Result<()> {
-    let limit = Duration::from_mins(2);
-    let serves = |status: &GroupStatus| {
-        if status.writable { Ok(()) } else { Err("no writes".to_owned()) }
-    };
-    site.wait_within("writes at the other site", limit, serves).await.map(drop)
-}
-
-/// The lost site does not serve when it returns.
+/// The site that takes over is itself down for a while, and continues. The lost site does not serve when it returns,
+/// although the other one has ended its turn by then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_site_is_replaced_automatically() -> Result<()> {
-    let sites = two_sites_with_a_lease().await?;
+    let sites =
+        two_sites_with_a_lease(SharedArchive::Directory(ArchiveDirectory::new()?), 2).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     let uri = osaka.pgtandem(&["uri", "--all-sites"]).await?;
-    for node in tokyo.nodes().iter().chain(osaka.nodes()) {
+    for node in sites.nodes() {
         ensure!(uri.text("uri").contains(&format!(":{}", node.port())), "{uri:?}");
     }
-    for node in tokyo.nodes() {
-        node.kill_all()?;
-    }
+    write(tokyo, 11).await?;
+    tokyo.nodes().iter().try_for_each(ClusterNode::kill_all)?;
+    let awaits_lease = |status: &GroupStatus| {
+        status.operation.iter().flat_map(|it| &it.blocked_by).any(|it| it.code == "site_lease")
+    };
+    osaka.wait_until("a takeover", awaits_lease).await?;
+    osaka.monitor().kill()?;
+    osaka.nodes().iter().try_for_each(ClusterNode::kill_all)?;
+    osaka.monitor().start()?;
+    start_keepers(osaka)?;
     has_taken_over(osaka).await?;
-    write(osaka, 11).await?;
-    for node in tokyo.nodes() {
-        node.start_keeper()?;
-    }
-    let follows = |status: &GroupStatus| status.standby_cluster.is_some();
-    tokyo.wait_until("a standby cluster", follows).await?;
+    write(osaka, 21).await?;
+    let shown = osaka.pgtandem(&["site", "status"]).await?;
+    ensure!(shown.stdout.matches("\"active\"").count() == 1, "{shown:?}");
+
+    osaka.perform(&["site", "demote"]).await?;
+    start_keepers(tokyo)?;
+    nodes_wait(tokyo).await?;
+    osaka.perform(&["site", "promote"]).await?;
+    have_rows(osaka, 20).await?;
     sites.pass();
     Ok(())
 }

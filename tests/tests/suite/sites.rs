@@ -3,7 +3,7 @@
 use crate::backups::{backed_up, fill};
 use anyhow::{Context as _, Result, ensure};
 use tests::harness::access::client;
-use tests::harness::pair::{follow, following};
+use tests::harness::pair::{follow, following, monitor_of};
 use tests::harness::repository::BackupRepository;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, TestCluster};
@@ -76,7 +76,8 @@ async fn a_standby_cluster_follows_through_the_archive() -> Result<()> {
     backed_up(&repository, old, 1).await?;
     write(old, "create table t1 (id int); insert into t1 select generate_series(1, 10)").await?;
 
-    let osaka = follow(|number| repository.options(number), old, 3).await?;
+    let osaka = monitor_of(|number| repository.options(10 + number), 3).await?;
+    follow(&osaka, old, &["osaka"]).await?;
     let first = following(&osaka).await?;
     have_rows(&osaka, 10).await?;
     for node in osaka.nodes() {
