@@ -138,6 +138,7 @@ fn asynchronous(group: &GroupSnapshot<'_>) -> Option<String> {
 }
 
 fn irreplaceable(group: &GroupSnapshot<'_>) -> Option<String> {
+    group.record.primary?;
     let text = "if the primary died now, no node could be promoted automatically";
     (!group.could_replace_primary()).then(|| text.to_owned())
 }
