@@ -261,7 +261,7 @@ impl GroupTask {
             return;
         }
         if !self.started {
-            self.view.assume_leases(&self.record, now.mono);
+            self.view.take_over(&self.record, now.mono);
             let decision = self.record.monitor_started(now);
             self.note(|| DecisionCause::Started, &decision, now);
             self.commit(decision);

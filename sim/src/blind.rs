@@ -36,7 +36,10 @@ impl MissingRule {
     pub fn is_checked(&self) -> bool {
         !matches!(
             self.mutation,
-            Mutation::PlainTimelines | Mutation::StaleView | Mutation::DropInherited
+            Mutation::PlainTimelines
+                | Mutation::StaleView
+                | Mutation::DropInherited
+                | Mutation::AppliesAnyRevision
         )
     }
 

@@ -14,6 +14,8 @@ impl SimWorld {
     /// Ends all faults for a while.
     pub(crate) fn recover(&mut self) {
         self.cut.clear();
+        self.mend_store();
+        self.mend_followers();
         self.start_monitor();
         self.thaw_monitor();
         for id in self.ids() {

@@ -68,14 +68,14 @@ impl CommitLedger {
         self.acknowledged.insert(record, epoch);
     }
 
-    /// A node was promoted to this epoch with this log.
+    /// A node was promoted to this epoch with this log. Commits of the same epoch count too: it may have been given twice.
     pub fn promote(&mut self, epoch: Epoch, log: &[RecordId]) {
         let log: BTreeSet<_> = log.iter().copied().filter(|record| record.is_commit()).collect();
         let lost = self
             .acknowledged
             .iter()
             .filter(|(record, _)| !self.forgiven.contains(record))
-            .find(|(record, acknowledged)| **acknowledged < epoch && !log.contains(record))
+            .find(|(record, acknowledged)| **acknowledged <= epoch && !log.contains(record))
             .map(|(record, acknowledged)| (*record, *acknowledged));
         if let Some((record, acknowledged)) = lost {
             self.accuse(BrokenPromise::Lost { record, acknowledged, promoted: epoch });

@@ -1,31 +1,43 @@
 //! The monitor: a durable record, a volatile view, and the real rules. Every decision is checked against the
 //! invariants of the record.
 
+mod followers;
+mod invariants;
+mod proposals;
+
+pub use followers::SimFollower;
+pub use invariants::check;
+pub use proposals::OpenProposals;
+
 use crate::at;
 use crate::blind::MissingRule;
 use crate::ledger::BrokenPromise;
-use crate::orders::{OwedOrders, check_pause};
+use crate::orders::OwedOrders;
 use crate::part::WorldPart;
 use crate::random::RandomSource;
 use crate::world::Mutation;
 use fsm::group::{GroupDecision, GroupRecord, GroupSnapshot, GroupView, goals};
+use fsm::recovery::unknown_assignment;
 use fsm::{Millis, rules};
 use shared::ids::{Epoch, NodeId};
 use shared::lsn::LogPosition;
 use shared::lsn::Lsn;
 use shared::report::{Lease, NodeReport, ReportAnswer};
-use std::collections::BTreeSet;
 
 /// The maximum number of decisions without a new observation. More than that means that two rules undo each other.
 const ROUNDS: usize = 32;
 
-/// The monitor and its database.
+/// The monitor and its database; of several monitors, the leader.
 #[derive(Clone, Debug)]
 pub struct SimMonitor {
     /// The durable record.
     pub record: WorldPart<GroupRecord>,
     /// The volatile view.
     pub view: WorldPart<GroupView>,
+    /// The decisions whose outcome is open.
+    pub proposals: OpenProposals,
+    /// The other monitors.
+    pub followers: Vec<SimFollower>,
     /// The process is running.
     pub up: bool,
     /// All decisions, each with the old record, if they are collected.
@@ -63,6 +75,8 @@ impl SimMonitor {
         Self {
             record: WorldPart::new(record),
             view: WorldPart::default(),
+            proposals: OpenProposals::default(),
+            followers: Vec::new(),
             up: false,
             decisions: None,
             violation: None,
@@ -75,16 +89,25 @@ impl SimMonitor {
         }
     }
 
-    /// Starts the process. It sends nothing before its ticket is durable.
+    /// Starts the process, without any observations.
     pub fn start(&mut self, now: u64) {
         let lease = self.record.settings.timers().lease_ms;
         let reached = self.view.reached.clone();
-        let mut view = GroupView { reached, ..GroupView::starting(Millis(now), lease) };
+        self.view =
+            WorldPart::new(GroupView { reached, ..GroupView::starting(Millis(now), lease) });
+        self.lead(now);
+    }
+
+    /// Takes over with the present view. It sends nothing before its ticket is durable.
+    pub fn lead(&mut self, now: u64) {
         if !self.forgets_leases() {
-            view.assume_leases(&self.record, Millis(now));
+            self.view.change().take_over(&self.record, Millis(now));
         }
-        self.view = WorldPart::new(view);
+        if self.blind.mutation == Mutation::MistakesPredecessor {
+            self.view_mut().leading_since = Millis(0);
+        }
         self.up = true;
+        self.proposals.is_awaited = false;
         let mut decision = self.record.monitor_started(at(now));
         let next = &mut decision.record;
         if self.blind.mutation == Mutation::ReusesNumbers {
@@ -123,12 +146,7 @@ impl SimMonitor {
     /// Receives a report; `false` if it is refused, for example because it is from a second keeper process.
     pub fn take_report(&mut self, id: NodeId, mut report: NodeReport, now: u64) -> bool {
         self.blind.hear(&self.record, id, &mut report);
-        let fresh = self.record.settings.timers().fresh_report_ms();
-        let duplicate = self.view.nodes.get(&id).is_some_and(|evidence| {
-            let other = evidence.report.as_ref().is_some_and(|r| r.keeper != report.keeper);
-            other && !evidence.closed && Millis(now).since(evidence.reported_at) <= fresh
-        });
-        if !self.record.nodes.contains_key(&id) || duplicate {
+        if is_rejected(&self.snapshot(now), id, &report) {
             return false;
         }
         let record = self.record.clone();
@@ -159,9 +177,12 @@ impl SimMonitor {
         self.view_mut().detect_isolation(&timers, Millis(now));
         let mut reasons = Vec::new();
         for _ in 0..ROUNDS {
+            if self.proposals.is_awaited {
+                return;
+            }
             let Some(decision) = self.step(now, random.draw()) else { return };
             reasons = decision.events.iter().map(|event| event.reason.clone()).collect();
-            self.commit(decision, now);
+            self.propose(decision, now);
         }
         self.accuse(format!(
             "not settled after {ROUNDS} decisions in a row, the last: {reasons:?}"
@@ -196,19 +217,15 @@ impl SimMonitor {
         if let Some(decisions) = &mut self.decisions {
             decisions.push((GroupRecord::clone(&self.record), decision));
         }
-        if next.phase != self.record.phase || next.epoch != self.record.epoch {
-            self.view_mut().phase_since = Millis(now);
-        }
-        if self.record.quarantined && !next.quarantined {
-            self.view_mut().assume_leases(&next, Millis(now));
-        }
-        if self.view.unlimited_lease != next.may_hold_endless_lease() && !self.forgets_leases() {
-            self.view_mut().follow_leases(&next);
-        }
-        if self.view.nodes.keys().any(|id| !next.nodes.contains_key(id)) {
-            self.view_mut().nodes.retain(|id, _| next.nodes.contains_key(id));
+        let was_unlimited = self.view.unlimited_lease;
+        self.view.change().follow_decision(&self.record, &next, Millis(now));
+        if self.forgets_leases() {
+            self.view_mut().unlimited_lease = was_unlimited;
         }
         self.record = WorldPart::new(next);
+        for follower in &mut self.followers {
+            follower.unapplied.push_back(self.record.clone());
+        }
         let group = self.snapshot(now);
         let without = group.ids().find(|id| group.assignment(*id).is_none());
         if let Some(id) = without {
@@ -222,11 +239,14 @@ impl SimMonitor {
 
     /// The answer to a report.
     pub fn answer(&mut self, id: NodeId, nonce: u64, now: u64) -> Option<ReportAnswer> {
-        if self.record.quarantined || self.record.nodes.get(&id).is_some_and(|node| node.absent) {
+        let record = self.told_record();
+        // The decision for a quarantine may still be open.
+        let is_old = self.proposals.is_awaited && unknown_assignment(record, &self.view).is_some();
+        if is_old || record.quarantined || record.nodes.get(&id).is_some_and(|node| node.absent) {
             return None;
         }
-        let assignment = self.snapshot(now).assignment(id)?;
-        let lease = goals::lease(&self.record, id);
+        let assignment = GroupSnapshot::new(record, &self.view, at(now)).assignment(id)?;
+        let (lease, revision) = (goals::lease(record, id), record.revision);
         if lease.is_some() {
             self.view_mut().note_lease(lease, Millis(now));
         }
@@ -235,7 +255,7 @@ impl SimMonitor {
         }
         Some(ReportAnswer {
             nonce,
-            revision: self.record.revision,
+            revision,
             assignment,
             lease,
             flushed: Vec::new(),
@@ -249,6 +269,16 @@ impl SimMonitor {
     }
 }
 
+/// Whether a report is from an unknown node, or from a second keeper process.
+fn is_rejected(group: &GroupSnapshot<'_>, id: NodeId, report: &NodeReport) -> bool {
+    let is_duplicate = group.view.nodes.get(&id).is_some_and(|evidence| {
+        let is_other = evidence.report.as_ref().is_some_and(|last| last.keeper != report.keeper);
+        let age = group.now.mono.since(evidence.reported_at);
+        is_other && !evidence.closed && age <= group.timers.fresh_report_ms()
+    });
+    is_duplicate || group.node(id).is_none()
+}
+
 /// The data loss that an election recorded.
 fn loss(before: &GroupRecord, decision: &GroupDecision) -> Option<AcceptedLoss> {
     let event = decision.events.iter().find(|event| event.rule == "elected")?;
@@ -260,87 +290,4 @@ fn loss(before: &GroupRecord, decision: &GroupDecision) -> Option<AcceptedLoss> 
     });
     let (epoch, old) = (decision.record.epoch, before.primary);
     Some(AcceptedLoss { epoch, old, witnesses: witnesses.collect() })
-}
-
-/// Checks the elected node: one with priority 0 needs an operator's request.
-fn check_elected(before: &GroupRecord, after: &GroupRecord) -> Result<(), String> {
-    let Some(election) = before.phase.election() else { return Ok(()) };
-    let Some((id, node)) = after.primary.and_then(|id| Some((id, before.nodes.get(&id)?))) else {
-        return Err("a primary that is no node was elected".to_owned());
-    };
-    let asked_for = election.preferred == Some(id);
-    if node.maintenance || (node.candidate_priority == 0 && !asked_for) {
-        return Err(format!("{} was elected and may not be a primary", node.name));
-    }
-    Ok(())
-}
-
-/// Checks cascading: a node that streams from a standby is in no current spec, and each move is a new admission.
-fn check_cascade(before: &GroupRecord, after: &GroupRecord) -> Result<(), String> {
-    let present = after.specs.iter().filter(|spec| spec.epoch == after.epoch);
-    let waited: BTreeSet<_> = present.flat_map(|spec| &spec.standbys).collect();
-    for (id, node) in &after.nodes {
-        let Some(upstream) = node.cascade.upstream else { continue };
-        let known = before.nodes.get(id).filter(|_| !before.quarantined);
-        if known.is_some_and(|known| known.cascade.upstream != Some(upstream))
-            && known.is_some_and(|known| known.admission >= node.admission)
-        {
-            return Err(format!("node {id} goes to node {upstream} as it was admitted before"));
-        }
-        if waited.contains(id) && !before.quarantined {
-            return Err(format!("commits wait for node {id}, which streams from node {upstream}"));
-        }
-        let mut at = Some(upstream);
-        for _ in 0..after.nodes.len() {
-            at = at.and_then(|id| after.nodes.get(&id)?.cascade.upstream);
-        }
-        if at.is_some() {
-            return Err(format!("node {id} streams from itself, round about"));
-        }
-    }
-    Ok(())
-}
-
-/// Checks what must hold for every decision.
-pub fn check(before: &GroupRecord, decision: &GroupDecision) -> Result<(), String> {
-    let after = &decision.record;
-    let rules: Vec<_> = decision.events.iter().map(|event| event.rule.as_str()).collect();
-    let because = || format!("by {rules:?} at revision {}", before.revision);
-    after.validate().map_err(|error| format!("{error}, {}", because()))?;
-    if after.revision != before.revision.next() {
-        return Err(format!("revision {} after {}", after.revision, before.revision));
-    }
-    let lowered = after.ticket < before.ticket
-        || after.epoch < before.epoch
-        || after.next_generation < before.next_generation
-        || after.next_node < before.next_node
-        || after.next_operation < before.next_operation
-        || after.highest_timeline < before.highest_timeline;
-    if lowered {
-        return Err(format!("a number was lowered {}", because()));
-    }
-    let ids: Vec<_> = decision.events.iter().map(|event| event.id).collect();
-    let expected: Vec<_> = (before.next_event..after.next_event).collect();
-    if ids != expected || ids.is_empty() {
-        return Err(format!("events {ids:?} instead of {expected:?} {}", because()));
-    }
-    check_pause(before, decision)?;
-    let kept = before.specs.iter().all(|spec| after.specs.contains(spec));
-    // A record that could not be trusted is rebuilt.
-    // A standby cluster has no specs: the archive has every commit.
-    let is_standby = |record: &GroupRecord| record.standby_cluster.is_some();
-    let confirmed =
-        rules.contains(&"sync-confirmed") || rules.contains(&"adopted") || is_standby(after);
-    if !kept && !confirmed && !after.nodes.is_empty() {
-        return Err(format!("a spec was dropped {}", because()));
-    }
-    check_cascade(before, after).map_err(|why| format!("{why} {}", because()))?;
-    if after.epoch > before.epoch {
-        if after.ticket <= before.ticket {
-            return Err(format!("an epoch without a new ticket {}", because()));
-        }
-        let is_exempt = before.quarantined || is_standby(after);
-        return if is_exempt { Ok(()) } else { check_elected(before, after) };
-    }
-    Ok(())
 }

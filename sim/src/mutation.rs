@@ -104,11 +104,23 @@ pub enum Mutation {
     TakesTwins,
     /// A monitor makes decisions about nodes that are attached to another one.
     IgnoresOtherMonitors,
+    /// A proposal that the monitor has given up is applied to whatever record it finds.
+    AppliesAnyRevision,
+    /// Keepers get the assignments of a decision whose outcome is open.
+    TellsBeforeCommit,
+    /// A leader answers reports without the acknowledgement of a majority.
+    AnswersUnproven,
+    /// A new leader decides before it has applied its whole log.
+    LeadsUnapplied,
+    /// A new leader takes its predecessor's answers for those of a monitor with another record.
+    MistakesPredecessor,
+    /// A new leader has only the positions of logs that were reported to itself.
+    OwnPositions,
 }
 
 impl Mutation {
     /// All mutations, and `None`.
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 55] = [
         Self::None,
         Self::IgnoreCovers,
         Self::DropInherited,
@@ -158,6 +170,12 @@ impl Mutation {
         Self::ForgetsPositions,
         Self::TakesTwins,
         Self::IgnoresOtherMonitors,
+        Self::AppliesAnyRevision,
+        Self::TellsBeforeCommit,
+        Self::AnswersUnproven,
+        Self::LeadsUnapplied,
+        Self::MistakesPredecessor,
+        Self::OwnPositions,
     ];
 }
 

@@ -15,7 +15,7 @@ impl SimWorld {
 
     /// An operator's request.
     pub fn ask(&mut self, action: &OperatorAction) {
-        if !self.is_watched() {
+        if !self.is_watched() || self.monitor.proposals.is_awaited {
             return;
         }
         let now = self.monitor_now();
@@ -24,7 +24,7 @@ impl SimWorld {
             format!("operator: {action:?}: {}", reply.as_ref().err().map_or("fine", |e| &e.reason))
         });
         if let Ok(RequestReply::Decided(decision, _)) = reply {
-            self.monitor.commit(*decision, now);
+            self.monitor.propose(*decision, now);
             self.decide();
         }
     }
@@ -57,6 +57,10 @@ impl SimWorld {
 
     /// Ends the fencing of a node that serves nevertheless, or has received a later epoch.
     pub(crate) fn lift_fences(&mut self) {
+        // The operator's request may be among them.
+        if !self.monitor.proposals.open.is_empty() {
+            return;
+        }
         let record = &self.monitor.record;
         let machines = &self.machines;
         self.fenced.retain(|id, epoch| {

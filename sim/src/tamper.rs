@@ -13,7 +13,7 @@ pub struct DiskSnapshot(SimMachine);
 
 impl SimWorld {
     /// Takes a snapshot of a node's disk.
-    pub(crate) fn take_snapshot(&mut self, id: NodeId) {
+    pub fn take_snapshot(&mut self, id: NodeId) {
         let Some(machine) = self.machines.get(id).filter(|m| m.has_data() && m.job.is_none())
         else {
             return;

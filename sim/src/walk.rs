@@ -2,7 +2,7 @@
 //! is determined by its seed. Each step has its own random generator, so the fault of one step can be omitted without
 //! changing the others.
 
-use crate::disturb::{DisturbanceMix, EVERYTHING};
+use crate::disturb::{Disturbance, DisturbanceMix, EVERYTHING, MonitorFault};
 use crate::ledger::BrokenPromise;
 use crate::log::RecordId;
 use crate::machine::SimMachine;
@@ -197,6 +197,9 @@ impl WalkPlan {
             world.lags = self.lags;
             world.hooks = self.hooks;
             world.archives = true;
+            if self.mix.iter().any(|(_, it)| *it == Disturbance::Monitors(MonitorFault::Takeover)) {
+                world.add_followers();
+            }
             world
         });
         WalkCourse { worlds: worlds.collect(), disturbed: Vec::new() }
@@ -310,6 +313,8 @@ fn turn(world: &mut SimWorld) {
         9 => world.monitor_turn(),
         _ => world.write(id),
     }
+    world.store_turn();
+    world.followers_turn();
     // Every process gets the same number of turns within a lease, however many there are.
     let pace = 1 + 9 / world.machines.count().max(1);
     let ms = match world.random.below(600) {

@@ -314,7 +314,9 @@ impl SimWorld {
         }
         match message {
             WorldMessage::Report(from, report) => {
-                self.with_monitor_of(from, |world| world.hear_report(from, *report));
+                if self.report_to_followers(from, &report) {
+                    self.with_monitor_of(from, |world| world.hear_report(from, *report));
+                }
             }
             WorldMessage::Answer { to, keeper, seq, answer } => {
                 self.hear_answer(to, &keeper, seq, *answer);
@@ -342,7 +344,7 @@ impl SimWorld {
     }
 
     fn hear_answer(&mut self, to: NodeId, keeper: &str, seq: u64, answer: ReportAnswer) {
-        if !self.reaches(MONITOR, to) {
+        if !self.is_answered(to) {
             return;
         }
         let refused = self.machines.get(to).is_some_and(|machine| machine.refuses(&answer));
@@ -408,7 +410,13 @@ impl SimWorld {
         self.monitor.advance(now, &mut self.random);
         self.forgive();
         self.lift_fences();
-        if self.monitor.record.revision != before && self.keeps > 0 {
+        if self.monitor.record.revision != before {
+            self.say_record();
+        }
+    }
+
+    pub(crate) fn say_record(&mut self) {
+        if self.keeps > 0 {
             let line = outline(&self.monitor.record);
             self.say(|| line);
         }

@@ -13,9 +13,9 @@ use sim::{Mutation, SimWorld, WalkPlan, walk};
 const ROUNDS: usize = 800;
 
 /// A primary `a` and its standbys, which have all records.
-struct SimStage {
-    world: SimWorld,
-    a: NodeId,
+pub struct SimStage {
+    pub world: SimWorld,
+    pub a: NodeId,
     standbys: Vec<NodeId>,
 }
 
@@ -35,14 +35,14 @@ impl SimStage {
     }
 
     /// A group of three with its two standbys; the first would win an election.
-    fn of_three(mutation: Mutation) -> (Self, NodeId, NodeId) {
+    pub fn of_three(mutation: Mutation) -> (Self, NodeId, NodeId) {
         let mut stage = Self::new(3, mutation);
         let (b, c) = (stage.standbys[0], stage.standbys[1]);
         stage.set(b, "candidate-priority", "90");
         (stage, b, c)
     }
 
-    fn set(&mut self, id: NodeId, key: &str, value: &str) {
+    pub fn set(&mut self, id: NodeId, key: &str, value: &str) {
         let node = self.world.monitor.record.nodes[&id].name.clone();
         self.world.ask(&OperatorAction::SetNode {
             node,
@@ -53,7 +53,7 @@ impl SimStage {
 
     /// The monitor cannot reach the primary, and an operator requests a failover. (Standbys that reach the primary
     /// would prevent an automatic one.)
-    fn replace_unheard(&mut self) {
+    pub fn replace_unheard(&mut self) {
         self.world.set_cut(self.a, MONITOR, true);
         self.world.ask(&OperatorAction::Failover { allow_data_loss: false, fenced: false });
     }
@@ -76,7 +76,7 @@ impl SimStage {
     }
 
     /// Lets these nodes act until the condition holds, or a limit is reached.
-    fn act_until(&mut self, ids: &[NodeId], so: impl Fn(&SimWorld) -> bool) {
+    pub fn act_until(&mut self, ids: &[NodeId], so: impl Fn(&SimWorld) -> bool) {
         for _ in 0..ROUNDS {
             if so(&self.world) {
                 return;
@@ -108,7 +108,7 @@ impl SimStage {
     }
 
     /// A client writes on the primary, and a standby receives the record.
-    fn write(&mut self, primary: NodeId, standby: NodeId) {
+    pub fn write(&mut self, primary: NodeId, standby: NodeId) {
         self.world.write(primary);
         for _ in 0..4 {
             self.world.postgres_turn(standby);
@@ -117,7 +117,7 @@ impl SimStage {
     }
 
     /// The violation, if any, when only these nodes are left.
-    fn left(mut self, ids: &[NodeId]) -> Option<BrokenPromise> {
+    pub fn left(mut self, ids: &[NodeId]) -> Option<BrokenPromise> {
         self.leave(ids);
         self.world.violation()
     }
@@ -133,7 +133,7 @@ impl SimStage {
 }
 
 /// Whether a node serves as the primary of this epoch.
-fn serves(world: &SimWorld, id: NodeId, epoch: u64) -> bool {
+pub fn serves(world: &SimWorld, id: NodeId, epoch: u64) -> bool {
     world.monitor.record.epoch.0 == epoch && world.machines.get(id).unwrap().is_writable()
 }
 
@@ -142,7 +142,7 @@ fn epoch(world: &SimWorld) -> u64 {
 }
 
 /// Checks that there is no violation with all rules, and one without this rule.
-fn shows(script: impl Fn(Mutation) -> Option<BrokenPromise>, mutation: Mutation) {
+pub fn shows(script: impl Fn(Mutation) -> Option<BrokenPromise>, mutation: Mutation) {
     assert_eq!(script(Mutation::None), None);
     let found = script(mutation);
     let unsafe_ =
@@ -291,7 +291,7 @@ fn a_keeper_without_state_acts_on_answers_to_itself_only() {
 }
 
 /// Whether the spec of this primary is in force.
-fn is_in_force(world: &SimWorld, primary: NodeId) -> bool {
+pub fn is_in_force(world: &SimWorld, primary: NodeId) -> bool {
     world.monitor.record.is_sync_settled() && world.monitor.record.primary == Some(primary)
 }
 

@@ -8,6 +8,7 @@
 )]
 
 mod counterexamples;
+mod monitors;
 mod mutations;
 mod searches;
 mod second;

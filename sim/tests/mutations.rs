@@ -1,7 +1,7 @@
 //! Verifies that the checks can fail: a rule is switched off in the simulation (never in `fsm`), and walks find the
 //! failure that it prevents. The table is in `docs/proof.md`.
 
-use sim::disturb::{CASCADES, DisturbanceMix, LOSSES, OTHER_DATA};
+use sim::disturb::{CASCADES, DisturbanceMix, LOSSES, OTHER_DATA, SLOW_STORE};
 use sim::ledger::BrokenPromise;
 use sim::{Mutation, WalkPlan};
 
@@ -212,6 +212,11 @@ fn what_was_restored_is_no_witness_before_it_has_caught_up() {
     is_found(&walk(Mutation::TrustsBackups, 3, ExpectedHarm::Unsafe), ExpectedHarm::Unsafe);
 }
 
+#[test]
+fn nothing_is_sent_before_it_is_stored() {
+    is_found(&narrow(Mutation::TellsBeforeCommit, 2, SLOW_STORE), ExpectedHarm::Unsafe);
+}
+
 /// Each new mutation needs a test that finds it, and a row in the table.
 #[test]
 fn each_is_found_and_written_down() {
@@ -222,6 +227,7 @@ fn each_is_found_and_written_down() {
         include_str!("searches.rs"),
         include_str!("takeovers.rs"),
         include_str!("second.rs"),
+        include_str!("monitors.rs"),
         include_str!("../src/twin.rs"),
     ];
     let table = include_str!("../../docs/proof.md");

@@ -205,3 +205,19 @@ fn numbers_of_a_lost_history_are_not_given_again() {
     };
     shows(script, Mutation::ReusesNumbers);
 }
+
+/// C22: A is cut off together with the leader of three monitors. The next leader waits for one lease, and promotes B.
+#[test]
+fn a_replaced_leader_grants_no_lease() {
+    let script = |mutation| {
+        let (mut world, a, b) = asynchronous(&WalkPlan::new(2).settings, mutation);
+        world.add_followers();
+        world.isolate_with_leader(0, a);
+        world.restart(b);
+        accept_loss(&mut world, b);
+        assert!(serves(&world, b), "{}", world.trace().join("\n"));
+        write(&mut world, a);
+        world
+    };
+    shows(script, Mutation::AnswersUnproven);
+}

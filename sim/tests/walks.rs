@@ -3,7 +3,7 @@
 
 use shared::settings::GroupSettings;
 use sim::WalkPlan;
-use sim::disturb::{CASCADES, LOST_RECORDS};
+use sim::disturb::{CASCADES, LOST_RECORDS, MONITORS, SLOW_STORE};
 
 /// The range of seeds, with the default number of walks.
 pub fn seeds(default: u64) -> std::ops::Range<u64> {
@@ -92,6 +92,21 @@ fn four_nodes_below_a_monitor_that_loses_its_record() {
 #[test]
 fn two_nodes_below_a_monitor_that_loses_its_record() {
     walk(&WalkPlan { mix: LOST_RECORDS, ..short(2) }, 700);
+}
+
+/// Rule 16: reports are answered while a decision is being stored.
+#[test]
+fn decisions_are_stored_late_or_not_at_all() {
+    for nodes in [2, 3] {
+        walk(&WalkPlan { mix: SLOW_STORE, ..short(nodes) }, 500);
+    }
+}
+
+#[test]
+fn three_monitors_change_their_leader() {
+    for nodes in [2, 3] {
+        walk(&WalkPlan { mix: MONITORS, ..short(nodes) }, 500);
+    }
 }
 
 /// A node moves to a standby only after that has been streaming for a while.

@@ -1,4 +1,4 @@
-//! Updates the view from incoming data: reports, joins, leases, and the stages of a failover.
+//! Updates the view from incoming data: reports, joins, decisions, leases, and the stages of a failover.
 
 use super::election::{covers, witnesses};
 use super::positions;
@@ -94,7 +94,7 @@ impl GroupView {
     }
 
     /// Stores the end of a granted lease: no node is promoted with data loss before it (rule 12). A limited lease
-    /// that was sent to the primary may not have arrived: see [`Self::follow_leases`].
+    /// that was sent to the primary may not have arrived: see `follow_leases`.
     pub fn note_lease(&mut self, lease: Option<Lease>, now: Millis) {
         match lease {
             Some(Lease::For { ms }) => {
@@ -106,7 +106,7 @@ impl GroupView {
     }
 
     /// Updates whether the primary may hold an unlimited lease, from the answers that it is known to have received.
-    pub fn follow_leases(&mut self, record: &GroupRecord) {
+    fn follow_leases(&mut self, record: &GroupRecord) {
         self.unlimited_lease = record.may_hold_endless_lease();
     }
 
@@ -115,6 +115,27 @@ impl GroupView {
     pub fn assume_leases(&mut self, record: &GroupRecord, now: Millis) {
         self.note_lease(Some(Lease::For { ms: record.longest_lease_ms() }), now);
         self.follow_leases(record);
+    }
+
+    /// This monitor begins to decide, after its start or in place of another one (rule 17). What it has observed so far
+    /// stays valid. [`Self::reached`] must have the stored positions.
+    pub fn take_over(&mut self, record: &GroupRecord, now: Millis) {
+        self.leading_since = now;
+        self.assume_leases(record, now);
+        self.missing = record.primary.and_then(|id| positions::find_missing(record, self, id));
+    }
+
+    /// A stored decision has replaced the record.
+    pub fn follow_decision(&mut self, before: &GroupRecord, record: &GroupRecord, now: Millis) {
+        if record.phase != before.phase || record.epoch != before.epoch {
+            self.phase_since = now;
+        }
+        if before.quarantined && !record.quarantined {
+            // The previous monitor may have granted a lease shortly before it was lost.
+            self.assume_leases(record, now);
+        }
+        self.follow_leases(record);
+        self.nodes.retain(|id, _| record.nodes.contains_key(id));
     }
 
     /// Updates the stages of a failover. To be called after each new observation or decision.

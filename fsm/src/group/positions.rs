@@ -111,7 +111,11 @@ pub(crate) fn missing_from_primary(record: &GroupRecord, view: &GroupView) -> Op
 
 /// Evaluated when the primary's report arrives, and only if that contains the end of the log, so while the primary
 /// takes no writes. What a standby reports later may come from a server that was started since.
-fn find_missing(record: &GroupRecord, view: &GroupView, primary: NodeId) -> Option<MissingLog> {
+pub(super) fn find_missing(
+    record: &GroupRecord,
+    view: &GroupView,
+    primary: NodeId,
+) -> Option<MissingLog> {
     let end = view.report(primary)?.end?;
     let others = record.nodes.keys().filter(|id| **id != primary);
     let reached = others.filter_map(|id| Some((min_position(record, view, *id)?, *id)));

@@ -18,6 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct GroupView {
     /// When this process began to watch, or resumed after it was paused.
     pub watching_since: Millis,
+    /// When this monitor took over. Until then another process answered the keepers.
+    #[serde(default)]
+    pub leading_since: Millis,
     /// When the group's phase was entered, on this process's clock.
     pub phase_since: Millis,
     /// When the last lease that any primary may hold ends. This is at least a whole lease after the start.
@@ -169,7 +172,7 @@ impl GroupView {
         let evidence = self.nodes.get(&id)?;
         let contact = evidence.contact.as_ref()?;
         // The previous monitor process may have answered before this one began.
-        let last = evidence.reported_at.max(self.watching_since);
+        let last = evidence.reported_at.max(self.watching_since).max(self.leading_since);
         let is_other = contact.answered_at > last.plus(timers.report_interval_ms);
         is_other.then_some(&contact.monitor)
     }

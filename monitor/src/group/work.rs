@@ -334,15 +334,7 @@ impl GroupTask {
     /// Applies a stored decision.
     fn adopt(&mut self, decision: GroupDecision, now: Now) {
         let GroupDecision { record, events } = decision;
-        if record.phase != self.record.phase || record.epoch != self.record.epoch {
-            self.view.phase_since = now.mono;
-        }
-        if self.record.quarantined && !record.quarantined {
-            // The previous monitor may have granted a lease shortly before it was lost.
-            self.view.assume_leases(&record, now.mono);
-        }
-        self.view.follow_leases(&record);
-        self.view.nodes.retain(|id, _| record.nodes.contains_key(id));
+        self.view.follow_decision(&self.record, &record, now.mono);
         for event in &events {
             self.context.metrics.event(&event.kind);
             tracing::info!(

@@ -36,6 +36,11 @@ pub enum SearchAction {
     Write(NodeId),
     /// A pause ends.
     Resume,
+    /// An open proposal ends.
+    Settle {
+        /// Whether it reaches the store.
+        arrives: bool,
+    },
     /// Every timer expires.
     Tick,
     /// A fault.
@@ -55,6 +60,10 @@ pub enum SearchFault {
     Host(NodeId),
     /// The monitor is killed and started again.
     Monitor,
+    /// Another monitor takes over, which has received the same reports.
+    Takeover,
+    /// The outcome of the next decision stays open.
+    SlowStore,
     /// The connection between two hosts is cut.
     Cut(NodeId, NodeId),
     /// A disk is lost.

@@ -43,6 +43,10 @@ pub struct FaultBudget {
     pub orders: u8,
     /// Automatic failover is paused. It can be resumed.
     pub pauses: u8,
+    /// Another monitor takes over, which has received the same reports.
+    pub takeovers: u8,
+    /// The outcome of a decision stays open. It can be stored or lost.
+    pub proposals: u8,
 }
 
 impl FaultBudget {
@@ -53,6 +57,8 @@ impl FaultBudget {
                 &mut self.crashes
             }
             SearchFault::Monitor => &mut self.monitor_crashes,
+            SearchFault::Takeover => &mut self.takeovers,
+            SearchFault::SlowStore => &mut self.proposals,
             SearchFault::Cut(..) => &mut self.cuts,
             SearchFault::Disk { .. } => &mut self.lost_disks,
             SearchFault::State(_) => &mut self.lost_states,
@@ -83,7 +89,7 @@ impl FaultBudget {
 pub struct InvalidBudget(String);
 
 /// The names of the bounds: writes, and each kind of fault or request.
-pub(super) const NAMES: [&str; 18] = [
+pub(super) const NAMES: [&str; 20] = [
     "writes",
     "crashes",
     "cuts",
@@ -102,6 +108,8 @@ pub(super) const NAMES: [&str; 18] = [
     "held",
     "orders",
     "pauses",
+    "takeovers",
+    "proposals",
 ];
 
 impl FaultBudget {
@@ -125,6 +133,8 @@ impl FaultBudget {
             &mut self.held,
             &mut self.orders,
             &mut self.pauses,
+            &mut self.takeovers,
+            &mut self.proposals,
         ]
     }
 }

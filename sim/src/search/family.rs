@@ -61,8 +61,8 @@ const TOO_LARGE_PAIRS: [(&str, &str); 4] = [
     ("lost-states", "changes"),
 ];
 
-/// Kinds that are searched only alone and with two nodes. The walks combine them with all others.
-const ALONE_OF_TWO: [&str; 2] = ["orders", "pauses"];
+/// Kinds that are searched with two nodes only, and not in all pairs. The walks combine them with all others.
+const ALONE_OF_TWO: [&str; 4] = ["orders", "pauses", "takeovers", "proposals"];
 
 /// Pairs of these have so many states that checking P3 for each would take minutes.
 const MANY: [&str; 4] = ["lost-disks", "maintenances", "overrides", "joins"];
@@ -89,6 +89,12 @@ pub fn deep() -> Result<Vec<FamilyMember>, InvalidBudget> {
         if !["cuts", "ticks"].contains(kind) {
             let bounds = format!("writes=1,cuts=1,ticks=1,{kind}=1");
             family.push(FamilyMember::new(2, 1, &bounds)?.safety());
+        }
+    }
+    // These two matter while decisions are made.
+    for cause in ["crashes", "switchovers", "changes"] {
+        for kind in ["takeovers", "proposals"] {
+            family.push(FamilyMember::new(2, 1, &format!("writes=1,{cause}=1,{kind}=1"))?);
         }
     }
     family.push(FamilyMember::new(2, 1, "writes=1,crashes=1,changes=1")?.lagging());

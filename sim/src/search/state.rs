@@ -51,6 +51,7 @@ impl PartialEq for SearchState {
             && self.world.ledger == other.world.ledger
             && self.world.fenced == other.world.fenced
             && self.world.monitor.owed == other.world.monitor.owed
+            && self.world.monitor.proposals == other.world.monitor.proposals
     }
 }
 
@@ -66,6 +67,7 @@ impl Hash for SearchState {
         self.world.ledger.hash(hasher);
         self.world.fenced.hash(hasher);
         self.world.monitor.owed.hash(hasher);
+        self.world.monitor.proposals.hash(hasher);
     }
 }
 
@@ -119,6 +121,10 @@ impl SearchState {
                 }
             }
             SearchAction::Resume => self.world.resume(),
+            SearchAction::Settle { arrives } => {
+                self.world.monitor.proposals.is_slow = false;
+                self.world.settle_proposal(arrives);
+            }
             SearchAction::PickUp { node, walsender } => self.pick_up(node, walsender),
             SearchAction::Write(node) => {
                 self.left.writes -= 1;

@@ -9,7 +9,7 @@ use shared::ids::NodeId;
 impl SearchState {
     /// Collects the possible actions.
     pub fn actions(&self, actions: &mut Vec<SearchAction>) {
-        let mut faults = vec![SearchFault::Monitor];
+        let mut faults = vec![SearchFault::Monitor, SearchFault::Takeover, SearchFault::SlowStore];
         let mut requests =
             vec![SearchRequest::Switchover(None), SearchRequest::Join, SearchRequest::Pause];
         requests.extend([false, true].map(|fenced| SearchRequest::AcceptLoss { fenced }));
@@ -22,6 +22,9 @@ impl SearchState {
         actions.push(SearchAction::Look);
         actions.extend(self.world.monitor.record.paused.as_ref().map(|_| SearchAction::Resume));
         actions.extend((self.left.ticks > 0).then_some(SearchAction::Tick));
+        if !self.world.monitor.proposals.open.is_empty() {
+            actions.extend([true, false].map(|arrives| SearchAction::Settle { arrives }));
+        }
         let mut places = self.world.ids();
         places.push(MONITOR);
         for (index, a) in places.iter().enumerate() {

@@ -3,7 +3,7 @@
 use super::super::action::{SearchFault, SearchRequest};
 use super::SearchState;
 use shared::api;
-use shared::ids::{NodeId, NodeName};
+use shared::ids::{NodeId, NodeName, Revision};
 
 impl SearchState {
     pub(super) fn harm(&mut self, fault: SearchFault) {
@@ -18,6 +18,8 @@ impl SearchState {
                 self.forget(node);
             }
             SearchFault::Monitor => self.world.monitor.start(self.world.now),
+            SearchFault::Takeover => self.world.monitor.lead(self.world.now),
+            SearchFault::SlowStore => self.world.monitor.proposals.is_slow = true,
             SearchFault::Cut(a, b) => self.world.set_cut(a, b, true),
             SearchFault::Disk { node, state } => {
                 self.world.wipe(node, state);
@@ -70,13 +72,13 @@ impl SearchState {
                 return self.world.monitor.up && self.world.join(true).is_some();
             }
             SearchRequest::AcceptLoss { fenced } => {
-                let before = self.world.monitor.record.revision;
+                let before = self.decided();
                 let old = self.world.monitor.record.primary.filter(|_| fenced);
                 self.world.fail_over_with_loss(fenced);
                 if let Some(old) = old {
                     self.forget(old);
                 }
-                return fenced || self.world.monitor.record.revision != before;
+                return fenced || self.decided() != before;
             }
             SearchRequest::Quorum(node, on) => {
                 name(node).map(|node| api::OperatorAction::SetNode {
@@ -86,11 +88,16 @@ impl SearchState {
                 })
             }
         };
-        let before = self.world.monitor.record.revision;
+        let before = self.decided();
         if let Some(action) = action {
             self.world.ask(&action);
         }
-        self.world.monitor.record.revision != before
+        self.decided() != before
+    }
+
+    /// Changes with each decision, stored or open.
+    fn decided(&self) -> (Revision, usize) {
+        (self.world.monitor.record.revision, self.world.monitor.proposals.open.len())
     }
 
     pub(super) fn name(&self, node: NodeId) -> Option<NodeName> {

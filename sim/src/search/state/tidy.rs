@@ -18,7 +18,8 @@ impl SearchState {
         }
         let newest_order = self.newest_order();
         let monitor = &mut self.world.monitor;
-        if monitor.record.next_event == 1 {
+        // An open proposal is compared with the revision.
+        if monitor.record.next_event == 1 || !monitor.proposals.open.is_empty() {
             return;
         }
         let record = monitor.record.change();
