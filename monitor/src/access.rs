@@ -6,7 +6,7 @@
 use crate::clock;
 use crate::http::store_failed;
 use crate::secret;
-use crate::store::{RecordStore, StoreError, StoredToken};
+use crate::store::{RecordStore, StoreEntry, StoreError, StoredToken};
 use chrono::Datelike as _;
 use fsm::group::ActionOrigin;
 use sha2::{Digest as _, Sha256};
@@ -232,11 +232,14 @@ impl AccessControl {
         loop {
             self.used.notified().await;
             let now = clock::wall();
-            let is_new = |token: &&StoredToken| token.last_used_at.is_some_and(|at| at >= stored);
-            let used: Vec<_> = self.lock().iter().filter(is_new).cloned().collect();
-            for token in used {
+            let new_use = |token: &StoredToken| {
+                let at = token.last_used_at.filter(|at| *at >= stored)?;
+                Some(StoreEntry::TokenUsed { id: token.id.clone(), at })
+            };
+            let uses: Vec<_> = self.lock().iter().filter_map(new_use).collect();
+            for entry in uses {
                 // It is only for display, and the next use is stored again.
-                if let Err(error) = store.note_token_use(&token.id, token.last_used_at).await {
+                if let Err(error) = store.apply(&entry).await {
                     tracing::debug!("cannot store the use of a token: {error}");
                 }
             }
@@ -273,7 +276,8 @@ impl AccessControl {
             last_used_at: None,
             revoked_at: None,
         };
-        store.add_token(&created).await.map_err(|error| store_failed(&error))?;
+        let entry = StoreEntry::TokenCreated(created.clone());
+        store.apply(&entry).await.map_err(|error| store_failed(&error))?;
         let shown = created.shown(Some(text.to_string()));
         self.lock().push(created);
         Ok(shown)
@@ -290,7 +294,8 @@ impl AccessControl {
             return Ok(false);
         }
         let now = clock::wall();
-        store.revoke_token(id, now).await.map_err(|error| store_failed(&error))?;
+        let entry = StoreEntry::TokenRevoked { id: id.to_owned(), at: now };
+        store.apply(&entry).await.map_err(|error| store_failed(&error))?;
         if let Some(token) = self.lock().iter_mut().find(|token| token.id == id) {
             token.revoked_at = Some(now);
         }

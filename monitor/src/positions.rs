@@ -3,7 +3,7 @@
 //!
 //! They are not decisions: nothing waits until they are stored, and a crash may lose the newest.
 
-use crate::store::{AllReached, ReachedPositions, RecordStore};
+use crate::store::{AllReached, ReachedPositions, RecordStore, StoreEntry};
 use fsm::group::GroupRecord;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -63,7 +63,7 @@ impl StoredPositions {
     pub async fn save(&self, store: &RecordStore) {
         let unsaved = std::mem::take(&mut self.lock().unsaved);
         if !unsaved.is_empty()
-            && let Err(error) = store.save_positions(&unsaved).await
+            && let Err(error) = store.apply(&StoreEntry::Positions(unsaved.clone())).await
         {
             tracing::warn!("cannot store the positions of logs: {error}");
             self.keep(unsaved);

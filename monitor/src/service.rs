@@ -15,7 +15,7 @@ use crate::https::{HttpsMigration, HttpsUse};
 use crate::metrics::MonitorMetrics;
 use crate::positions::StoredPositions;
 use crate::secret;
-use crate::store::{RecordStore, StoreError};
+use crate::store::{RecordStore, StoreEntry, StoreError};
 use crate::trace::MonitorTrace;
 use fsm::group::GroupRecord;
 use postgres::embedded::EmbeddedServer;
@@ -341,7 +341,7 @@ impl MonitorService {
     /// Removes a formation that has no nodes.
     pub async fn drop_formation(&self, formation: &FormationId) -> Result<(), ApiError> {
         let group = self.group(formation)?;
-        let dropped = self.store()?.drop_formation(formation).await;
+        let dropped = self.store()?.apply(&StoreEntry::FormationDropped(formation.clone())).await;
         if !dropped.map_err(|error| store_failed(&error))? {
             return Err(has_nodes(formation, &group).await?);
         }

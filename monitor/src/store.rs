@@ -1,29 +1,30 @@
 //! The monitor's durable state in PostgreSQL, schema `pgtandem`.
 //!
-//! A group can only be changed by [`RecordStore::commit`]. Its transaction stores the record, if the revision is
-//! still the one that the decision was based on, together with the events that explain it. Records are validated when
-//! they are written and when they are read. Every call has a time limit. The store never retries, since only the
-//! caller can decide what to do meanwhile, and it makes no decisions.
+//! Only `RecordStore::apply` writes, besides the migrations. Records are validated when they are written and when they
+//! are read. Every call has a time limit. The store never retries, since only the caller can decide what to do meanwhile,
+//! and it makes no decisions.
 
 mod access;
+mod decisions;
+mod entry;
 mod events;
 mod formations;
 mod hooks;
 mod positions;
 
 pub use access::StoredToken;
+pub use decisions::{CommitError, RequestReceipt};
+pub(crate) use entry::StoreEntry;
 pub use formations::StoredGroup;
 pub use positions::{AllReached, ReachedPositions};
 
-use fsm::group::{GroupDecision, GroupRecord};
-use shared::api::OperationResult;
-use shared::ids::{FormationId, GroupId, Revision};
+use fsm::group::GroupRecord;
+use shared::ids::GroupId;
 use shared::version::SCHEMA;
+use sqlx::PgPool;
 use sqlx::error::DatabaseError;
 use sqlx::migrate::MigrateError;
 use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
-use sqlx::types::Json;
-use sqlx::{PgPool, Postgres, Transaction};
 use std::time::Duration;
 
 /// The schema's migrations, forward only.
@@ -91,31 +92,6 @@ impl From<sqlx::Error> for StoreError {
             );
         if away { Self::Away(Some(error)) } else { Self::Refused(error) }
     }
-}
-
-/// Why a decision was not stored.
-#[derive(Debug, thiserror::Error)]
-pub enum CommitError {
-    /// The record has a different revision than the decision was based on, or has been removed.
-    #[error("the record is no longer at revision {0}")]
-    Stale(Revision),
-    /// The decision violates an invariant: a bug.
-    #[error("the decision is not valid: {0}")]
-    Invalid(String),
-    /// A database error; after [`StoreError::Away`] it is unknown whether the decision was stored.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
-
-/// The answer to a request, kept in case the request is repeated.
-#[derive(Clone, Debug)]
-pub struct RequestReceipt {
-    /// The request's Idempotency-Key.
-    pub key: String,
-    /// The request.
-    pub request: serde_json::Value,
-    /// Its answer.
-    pub result: OperationResult,
 }
 
 /// The monitor's database.
@@ -189,104 +165,6 @@ impl RecordStore {
         })
         .await
     }
-
-    /// Stores a decision that was made on revision `expected`, in one transaction.
-    pub async fn commit(
-        &self,
-        expected: Revision,
-        decision: &GroupDecision,
-        receipt: Option<&RequestReceipt>,
-    ) -> Result<(), CommitError> {
-        check(expected, decision)?;
-        let record = &decision.record;
-        let hit = limited(async {
-            let mut transaction = self.pool.begin().await?;
-            let hit = sqlx::query(
-                "UPDATE group_record SET revision = $1, record = $2
-                 WHERE formation = $3 AND group_id = $4 AND revision = $5",
-            )
-            .bind(bigint(record.revision.0)?)
-            .bind(Json(record))
-            .bind(record.formation.as_str())
-            .bind(group_number(record.group)?)
-            .bind(bigint(expected.0)?)
-            .execute(&mut *transaction)
-            .await?
-            .rows_affected();
-            if hit != 1 {
-                transaction.rollback().await?;
-                return Ok(false);
-            }
-            events::insert(&mut transaction, &decision.events).await?;
-            if let Some(receipt) = receipt {
-                insert_receipt(&mut transaction, &record.formation, receipt).await?;
-            }
-            transaction.commit().await?;
-            Ok(true)
-        })
-        .await?;
-        if hit { Ok(()) } else { Err(CommitError::Stale(expected)) }
-    }
-
-    /// The earlier request with this key, and its result.
-    pub async fn receipt(
-        &self,
-        formation: &FormationId,
-        key: &str,
-    ) -> Result<Option<(serde_json::Value, OperationResult)>, StoreError> {
-        let row: Option<(Json<serde_json::Value>, Json<OperationResult>)> = limited(async {
-            Ok(sqlx::query_as(
-                "SELECT request, result FROM idempotency WHERE formation = $1 AND key = $2",
-            )
-            .bind(formation.as_str())
-            .bind(key)
-            .fetch_optional(&self.pool)
-            .await?)
-        })
-        .await?;
-        Ok(row.map(|(request, result)| (request.0, result.0)))
-    }
-}
-
-/// Validates a decision before it is stored.
-fn check(expected: Revision, decision: &GroupDecision) -> Result<(), CommitError> {
-    let record = &decision.record;
-    record.validate().map_err(|error| CommitError::Invalid(error.to_string()))?;
-    if record.revision != expected.next() {
-        let found = record.revision;
-        return Err(CommitError::Invalid(format!("revision {found} does not follow {expected}")));
-    }
-    let mut id = record.next_event;
-    for event in decision.events.iter().rev() {
-        id = id.saturating_sub(1);
-        if event.id != id || event.formation != record.formation {
-            let found = event.id;
-            return Err(CommitError::Invalid(format!("event {found} where {id} was expected")));
-        }
-    }
-    Ok(())
-}
-
-/// Receipts are kept for a day; no client repeats a request after that.
-async fn insert_receipt(
-    transaction: &mut Transaction<'_, Postgres>,
-    formation: &FormationId,
-    receipt: &RequestReceipt,
-) -> Result<(), StoreError> {
-    sqlx::query("DELETE FROM idempotency WHERE at < now() - interval '1 day'")
-        .execute(&mut **transaction)
-        .await?;
-    sqlx::query(
-        "INSERT INTO idempotency (formation, key, request, result, at) VALUES ($1, $2, $3, $4, now())
-         ON CONFLICT (formation, key) DO NOTHING",
-    )
-    .bind(formation.as_str())
-    .bind(&receipt.key)
-    .bind(&receipt.request)
-    .bind(Json(&receipt.result))
-    .execute(&mut **transaction)
-    .await?;
-    Ok(())
 }
 
 async fn limited<T>(call: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {

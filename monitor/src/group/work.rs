@@ -197,7 +197,7 @@ impl GroupTask {
                     Ok(RequestReply::Decided(mut decision, result)) => {
                         self.note(|| DecisionCause::Action(action.clone()), &decision, now);
                         decision.requested_by(&origin);
-                        let receipt = key.map(|key| receipt(key, &action, &result));
+                        let receipt = key.map(|key| receipt(key, &action, &result, now));
                         let asker = Some(DecisionAsker::Action { result, reply });
                         self.commit(DecisionProposal { decision, asker, receipt });
                     }
@@ -356,7 +356,12 @@ impl GroupTask {
     }
 }
 
-fn receipt(key: String, action: &OperatorAction, result: &OperationResult) -> RequestReceipt {
+fn receipt(
+    key: String,
+    action: &OperatorAction,
+    result: &OperationResult,
+    now: Now,
+) -> RequestReceipt {
     let request = serde_json::to_value(action).unwrap_or_default();
-    RequestReceipt { key, request, result: result.clone() }
+    RequestReceipt { key, request, result: result.clone(), at: now.wall }
 }

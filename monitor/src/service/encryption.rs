@@ -4,7 +4,7 @@
 use super::MonitorService;
 use crate::http::store_failed;
 use crate::https::HttpsUse;
-use crate::store::{RecordStore, StoreError};
+use crate::store::{RecordStore, StoreEntry, StoreError};
 use shared::api::ApiError;
 use shared::ids::{FormationId, NodeId, NodeName};
 use shared::report::ServedCertificate;
@@ -87,7 +87,7 @@ impl MonitorService {
                 return Ok(waiting);
             }
             let removed = async {
-                store.remove_former_authorities().await?;
+                store.apply(&StoreEntry::FormerAuthoritiesRemoved).await?;
                 self.certificate.open(store).await
             };
             removed.await.map_err(|error: StoreError| store_failed(&error))?;

@@ -1,11 +1,12 @@
 //! The authority and the tokens. Only hashes of tokens are stored.
 
-use super::{RecordStore, StoreError, damaged, limited};
+use super::{RecordStore, StoreEntry, StoreError, damaged, limited};
 use crate::clock;
 use crate::https::HttpsUse;
 use shared::Timestamp;
 use shared::api::TokenRole;
 use shared::ids::FormationId;
+use sqlx::PgConnection;
 use tls::TlsError;
 use tls::authority::StoredAuthority;
 
@@ -95,30 +96,9 @@ impl RecordStore {
     /// Creates an authority, which replaces the present one.
     pub async fn add_authority(&self) -> Result<StoredAuthority, StoreError> {
         let created = StoredAuthority::create()?;
-        limited(async {
-            sqlx::query(
-                "INSERT INTO authority (certificate, private_key, created_at) VALUES ($1, $2, $3)",
-            )
-            .bind(&created.certificate)
-            .bind(&created.private_key)
-            .bind(clock::wall())
-            .execute(self.pool())
-            .await?;
-            Ok(())
-        })
-        .await?;
+        let authority = created.clone();
+        self.apply(&StoreEntry::AuthorityCreated { authority, at: clock::wall() }).await?;
         Ok(created)
-    }
-
-    /// Deletes all authorities except the present one.
-    pub async fn remove_former_authorities(&self) -> Result<(), StoreError> {
-        limited(async {
-            sqlx::query("DELETE FROM authority WHERE id < (SELECT max(id) FROM authority)")
-                .execute(self.pool())
-                .await?;
-            Ok(())
-        })
-        .await
     }
 
     /// How far the monitor has moved to HTTPS; `None` if that was never decided.
@@ -136,17 +116,7 @@ impl RecordStore {
 
     /// Stores how far the monitor has moved to HTTPS.
     pub async fn set_https_use(&self, present: HttpsUse) -> Result<(), StoreError> {
-        limited(async {
-            let mut transaction = self.pool().begin().await?;
-            sqlx::query("DELETE FROM https_use").execute(&mut *transaction).await?;
-            sqlx::query("INSERT INTO https_use (present, set_at) VALUES ($1, $2)")
-                .bind(present.as_str())
-                .bind(clock::wall())
-                .execute(&mut *transaction)
-                .await?;
-            Ok(transaction.commit().await?)
-        })
-        .await
+        self.apply(&StoreEntry::HttpsUse { present, at: clock::wall() }).await.map(drop)
     }
 
     /// All tokens, also revoked ones.
@@ -159,52 +129,79 @@ impl RecordStore {
         .await?;
         rows.into_iter().map(TryInto::try_into).collect()
     }
+}
 
-    /// Stores a new token.
-    pub async fn add_token(&self, token: &StoredToken) -> Result<(), StoreError> {
-        limited(async {
-            sqlx::query(
-                "INSERT INTO access_token
-                     (id, formation, role, token_hash, created_at, created_by, expires_at)
-                 VALUES ($1, $2, $3, $4, $5, $6, $7)",
-            )
-            .bind(&token.id)
-            .bind(token.formation.as_ref().map(FormationId::as_str))
-            .bind(token.role.as_str())
-            .bind(&token.hash)
-            .bind(token.created_at)
-            .bind(&token.created_by)
-            .bind(token.expires_at)
-            .execute(self.pool())
-            .await?;
-            Ok(())
-        })
-        .await
-    }
+/// The id does not come from the column's sequence, which a failed transaction advances too.
+pub(super) async fn add_authority(
+    sql: &mut PgConnection,
+    authority: &StoredAuthority,
+    at: Timestamp,
+) -> Result<(), StoreError> {
+    sqlx::query(
+        "INSERT INTO authority (id, certificate, private_key, created_at) OVERRIDING SYSTEM VALUE
+         SELECT coalesce(max(id), 0) + 1, $1, $2, $3 FROM authority",
+    )
+    .bind(&authority.certificate)
+    .bind(&authority.private_key)
+    .bind(at)
+    .execute(sql)
+    .await?;
+    Ok(())
+}
 
-    /// Stores that a token was revoked.
-    pub async fn revoke_token(&self, id: &str, at: Timestamp) -> Result<(), StoreError> {
-        limited(async {
-            sqlx::query("UPDATE access_token SET revoked_at = $2 WHERE id = $1")
-                .bind(id)
-                .bind(at)
-                .execute(self.pool())
-                .await?;
-            Ok(())
-        })
-        .await
-    }
+pub(super) async fn remove_former_authorities(sql: &mut PgConnection) -> Result<(), StoreError> {
+    let query = sqlx::query("DELETE FROM authority WHERE id < (SELECT max(id) FROM authority)");
+    query.execute(sql).await?;
+    Ok(())
+}
 
-    /// Stores when a token was last used.
-    pub async fn note_token_use(&self, id: &str, at: Option<Timestamp>) -> Result<(), StoreError> {
-        limited(async {
-            sqlx::query("UPDATE access_token SET last_used_at = $2 WHERE id = $1")
-                .bind(id)
-                .bind(at)
-                .execute(self.pool())
-                .await?;
-            Ok(())
-        })
-        .await
-    }
+pub(super) async fn set_https_use(
+    sql: &mut PgConnection,
+    present: HttpsUse,
+    at: Timestamp,
+) -> Result<(), StoreError> {
+    sqlx::query("DELETE FROM https_use").execute(&mut *sql).await?;
+    let query = sqlx::query("INSERT INTO https_use (present, set_at) VALUES ($1, $2)");
+    query.bind(present.as_str()).bind(at).execute(sql).await?;
+    Ok(())
+}
+
+pub(super) async fn add_token(
+    sql: &mut PgConnection,
+    token: &StoredToken,
+) -> Result<(), StoreError> {
+    sqlx::query(
+        "INSERT INTO access_token (id, formation, role, token_hash, created_at, created_by, expires_at)
+         VALUES ($1, $2, $3, $4, $5, $6, $7)",
+    )
+    .bind(&token.id)
+    .bind(token.formation.as_ref().map(FormationId::as_str))
+    .bind(token.role.as_str())
+    .bind(&token.hash)
+    .bind(token.created_at)
+    .bind(&token.created_by)
+    .bind(token.expires_at)
+    .execute(sql)
+    .await?;
+    Ok(())
+}
+
+pub(super) async fn revoke_token(
+    sql: &mut PgConnection,
+    id: &str,
+    at: Timestamp,
+) -> Result<(), StoreError> {
+    let query = sqlx::query("UPDATE access_token SET revoked_at = $2 WHERE id = $1");
+    query.bind(id).bind(at).execute(sql).await?;
+    Ok(())
+}
+
+pub(super) async fn note_token_use(
+    sql: &mut PgConnection,
+    id: &str,
+    at: Timestamp,
+) -> Result<(), StoreError> {
+    let query = sqlx::query("UPDATE access_token SET last_used_at = $2 WHERE id = $1");
+    query.bind(id).bind(at).execute(sql).await?;
+    Ok(())
 }

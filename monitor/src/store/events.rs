@@ -5,7 +5,7 @@ use fsm::group::timings::FailoverTimings;
 use shared::Timestamp;
 use shared::event::GroupEvent;
 use shared::ids::{Epoch, FormationId, GroupId, NodeId, TimelineId};
-use sqlx::{FromRow, Postgres, Transaction};
+use sqlx::{FromRow, PgConnection};
 
 /// How many events are searched for changes of the primary: far more than there are between two of them, and few
 /// enough to read at any time.
@@ -32,7 +32,7 @@ struct EventRow {
 }
 
 pub(super) async fn insert(
-    transaction: &mut Transaction<'_, Postgres>,
+    sql: &mut PgConnection,
     events: &[GroupEvent],
 ) -> Result<(), StoreError> {
     for event in events {
@@ -56,7 +56,7 @@ pub(super) async fn insert(
         .bind(event.lsn.map(|lsn| lsn.to_string()))
         .bind(&event.reason)
         .bind(&event.evidence)
-        .execute(&mut **transaction)
+        .execute(&mut *sql)
         .await?;
     }
     Ok(())

@@ -1,9 +1,12 @@
 //! Formations: their groups and the passwords of their roles.
 
-use super::{RecordStore, StoreError, bigint, checked, damaged, group_number, limited, unsigned};
+use super::{
+    RecordStore, StoreEntry, StoreError, bigint, checked, damaged, group_number, limited, unsigned,
+};
 use fsm::group::GroupRecord;
 use shared::api::RolePasswords;
 use shared::ids::{FormationId, GroupId, Revision};
+use sqlx::PgConnection;
 use sqlx::types::Json;
 
 /// A group as it is stored.
@@ -64,45 +67,14 @@ impl RecordStore {
         record: &mut GroupRecord,
         passwords: &RolePasswords,
     ) -> Result<bool, StoreError> {
-        *record = checked(record.clone())?;
-        let formation = record.formation.clone();
-        limited(async {
-            let mut transaction = self.pool().begin().await?;
-            let newest: Option<i64> =
-                sqlx::query_scalar("SELECT max(id) FROM event WHERE formation = $1")
-                    .bind(formation.as_str())
-                    .fetch_one(&mut *transaction)
-                    .await?;
-            record.next_event = unsigned(newest.unwrap_or(0))?.saturating_add(1);
-            let added = sqlx::query(
-                "INSERT INTO group_record (formation, group_id, revision, record)
-                 VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING",
-            )
-            .bind(formation.as_str())
-            .bind(group_number(record.group)?)
-            .bind(bigint(record.revision.0)?)
-            .bind(Json(&*record))
-            .execute(&mut *transaction)
-            .await?
-            .rows_affected();
-            if added == 0 {
-                transaction.rollback().await?;
-                return Ok(false);
-            }
-            sqlx::query(
-                "INSERT INTO formation_secret (formation, replicator, monitor, keeper)
-                 VALUES ($1, $2, $3, $4)",
-            )
-            .bind(formation.as_str())
-            .bind(&passwords.replicator)
-            .bind(&passwords.monitor)
-            .bind(&passwords.keeper)
-            .execute(&mut *transaction)
-            .await?;
-            transaction.commit().await?;
-            Ok(true)
+        let newest: Option<i64> = limited(async {
+            let query = sqlx::query_scalar("SELECT max(id) FROM event WHERE formation = $1");
+            Ok(query.bind(record.formation.as_str()).fetch_one(self.pool()).await?)
         })
-        .await
+        .await?;
+        record.next_event = unsigned(newest.unwrap_or(0))?.saturating_add(1);
+        let group = StoredGroup { record: checked(record.clone())?, passwords: passwords.clone() };
+        self.apply(&StoreEntry::FormationCreated(Box::new(group))).await
     }
 
     /// Replaces the record and the passwords of a formation without nodes; `false` if it has nodes.
@@ -111,67 +83,91 @@ impl RecordStore {
         record: &GroupRecord,
         passwords: &RolePasswords,
     ) -> Result<bool, StoreError> {
-        let record = checked(record.clone())?;
-        limited(async {
-            let mut transaction = self.pool().begin().await?;
-            let replaced = sqlx::query(
-                "UPDATE group_record SET revision = $1, record = $2
-                 WHERE formation = $3 AND revision < $1 AND record -> 'nodes' = '{}'",
-            )
-            .bind(bigint(record.revision.0)?)
-            .bind(Json(&record))
-            .bind(record.formation.as_str())
-            .execute(&mut *transaction)
-            .await?
-            .rows_affected();
-            if replaced == 0 {
-                transaction.rollback().await?;
-                return Ok(false);
-            }
-            sqlx::query(
-                "UPDATE formation_secret SET replicator = $1, monitor = $2, keeper = $3
-                 WHERE formation = $4",
-            )
-            .bind(&passwords.replicator)
-            .bind(&passwords.monitor)
-            .bind(&passwords.keeper)
-            .bind(record.formation.as_str())
-            .execute(&mut *transaction)
-            .await?;
-            transaction.commit().await?;
-            Ok(true)
-        })
-        .await
+        let group = StoredGroup { record: checked(record.clone())?, passwords: passwords.clone() };
+        self.apply(&StoreEntry::FormationReplaced(Box::new(group))).await
     }
+}
 
-    /// Removes a formation without nodes; `false` if it has nodes, or does not exist. Its event log is kept.
-    pub async fn drop_formation(&self, formation: &FormationId) -> Result<bool, StoreError> {
-        limited(async {
-            let mut transaction = self.pool().begin().await?;
-            let removed = sqlx::query(
-                "DELETE FROM group_record WHERE formation = $1 AND record -> 'nodes' = '{}'",
-            )
-            .bind(formation.as_str())
-            .execute(&mut *transaction)
-            .await?
-            .rows_affected();
-            if removed == 0 {
-                transaction.rollback().await?;
-                return Ok(false);
-            }
-            for table in [
-                "DELETE FROM formation_secret WHERE formation = $1",
-                "DELETE FROM access_token WHERE formation = $1",
-                "DELETE FROM idempotency WHERE formation = $1",
-                "DELETE FROM log_position WHERE formation = $1",
-            ] {
-                sqlx::query(table).bind(formation.as_str()).execute(&mut *transaction).await?;
-            }
-            transaction.commit().await?;
-            Ok(true)
-        })
-        .await
+/// A formation of this name may have come and gone since the next event id was chosen.
+pub(super) async fn create(
+    sql: &mut PgConnection,
+    group: &StoredGroup,
+) -> Result<bool, StoreError> {
+    let record = &group.record;
+    let added = sqlx::query(
+        "INSERT INTO group_record (formation, group_id, revision, record)
+         SELECT $1, $2, $3, $4 WHERE NOT EXISTS (SELECT FROM event WHERE formation = $1 AND id >= $5)
+         ON CONFLICT DO NOTHING",
+    )
+    .bind(record.formation.as_str())
+    .bind(group_number(record.group)?)
+    .bind(bigint(record.revision.0)?)
+    .bind(Json(record))
+    .bind(bigint(record.next_event)?)
+    .execute(&mut *sql)
+    .await?;
+    if added.rows_affected() == 0 {
+        return Ok(false);
     }
+    set_passwords(sql, group).await?;
+    Ok(true)
+}
+
+pub(super) async fn replace(
+    sql: &mut PgConnection,
+    group: &StoredGroup,
+) -> Result<bool, StoreError> {
+    let replaced = sqlx::query(
+        "UPDATE group_record SET revision = $1, record = $2
+         WHERE formation = $3 AND revision < $1 AND record -> 'nodes' = '{}'",
+    )
+    .bind(bigint(group.record.revision.0)?)
+    .bind(Json(&group.record))
+    .bind(group.record.formation.as_str())
+    .execute(&mut *sql)
+    .await?;
+    if replaced.rows_affected() == 0 {
+        return Ok(false);
+    }
+    set_passwords(sql, group).await?;
+    Ok(true)
+}
+
+async fn set_passwords(sql: &mut PgConnection, group: &StoredGroup) -> Result<(), StoreError> {
+    sqlx::query(
+        "INSERT INTO formation_secret (formation, replicator, monitor, keeper) VALUES ($1, $2, $3, $4)
+         ON CONFLICT (formation) DO UPDATE SET replicator = $2, monitor = $3, keeper = $4",
+    )
+    .bind(group.record.formation.as_str())
+    .bind(&group.passwords.replicator)
+    .bind(&group.passwords.monitor)
+    .bind(&group.passwords.keeper)
+    .execute(sql)
+    .await?;
+    Ok(())
+}
+
+pub(super) async fn remove(
+    sql: &mut PgConnection,
+    formation: &FormationId,
+) -> Result<bool, StoreError> {
+    let removed =
+        sqlx::query("DELETE FROM group_record WHERE formation = $1 AND record -> 'nodes' = '{}'")
+            .bind(formation.as_str())
+            .execute(&mut *sql)
+            .await?;
+    if removed.rows_affected() == 0 {
+        return Ok(false);
+    }
+    for table in [
+        "DELETE FROM formation_secret WHERE formation = $1",
+        "DELETE FROM access_token WHERE formation = $1",
+        "DELETE FROM idempotency WHERE formation = $1",
+        "DELETE FROM log_position WHERE formation = $1",
+    ] {
+        sqlx::query(table).bind(formation.as_str()).execute(&mut *sql).await?;
+    }
+    Ok(true)
 }
 
 fn parse(

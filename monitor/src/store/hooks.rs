@@ -1,7 +1,8 @@
 //! The hooks' cursors: up to which event each hook has received the event log of a formation.
 
-use super::{RecordStore, StoreError, bigint, limited, unsigned};
+use super::{RecordStore, StoreEntry, StoreError, bigint, limited, unsigned};
 use shared::ids::FormationId;
+use sqlx::PgConnection;
 
 impl RecordStore {
     /// The newest event that a hook has received (by its key, `hooks::Hook::key`). A new hook starts at `newest`, so
@@ -12,28 +13,22 @@ impl RecordStore {
         hook: &str,
         newest: u64,
     ) -> Result<u64, StoreError> {
-        let newest = bigint(newest)?;
-        let delivered: i64 = limited(async {
-            sqlx::query(
-                "INSERT INTO hook_cursor (formation, hook_hash, event_id)
-                 VALUES ($1, decode($2, 'hex'), $3) ON CONFLICT DO NOTHING",
-            )
-            .bind(formation.as_str())
-            .bind(hook)
-            .bind(newest)
-            .execute(self.pool())
-            .await?;
+        let delivered: Option<i64> = limited(async {
             Ok(sqlx::query_scalar(
                 "SELECT event_id FROM hook_cursor
                  WHERE formation = $1 AND hook_hash = decode($2, 'hex')",
             )
             .bind(formation.as_str())
             .bind(hook)
-            .fetch_one(self.pool())
+            .fetch_optional(self.pool())
             .await?)
         })
         .await?;
-        unsigned(delivered)
+        if let Some(delivered) = delivered {
+            return unsigned(delivered);
+        }
+        self.move_hook_cursor(formation, hook, newest).await?;
+        Ok(newest)
     }
 
     /// Stores that the hook has received all events up to this one.
@@ -43,19 +38,25 @@ impl RecordStore {
         hook: &str,
         delivered: u64,
     ) -> Result<(), StoreError> {
-        let delivered = bigint(delivered)?;
-        limited(async {
-            sqlx::query(
-                "UPDATE hook_cursor SET event_id = $3
-                 WHERE formation = $1 AND hook_hash = decode($2, 'hex')",
-            )
-            .bind(formation.as_str())
-            .bind(hook)
-            .bind(delivered)
-            .execute(self.pool())
-            .await?;
-            Ok(())
-        })
-        .await
+        let (formation, hook) = (formation.clone(), hook.to_owned());
+        self.apply(&StoreEntry::HookCursor { formation, hook, delivered }).await.map(drop)
     }
+}
+
+pub(super) async fn move_cursor(
+    sql: &mut PgConnection,
+    formation: &FormationId,
+    hook: &str,
+    delivered: u64,
+) -> Result<(), StoreError> {
+    sqlx::query(
+        "INSERT INTO hook_cursor (formation, hook_hash, event_id) VALUES ($1, decode($2, 'hex'), $3)
+         ON CONFLICT (formation, hook_hash) DO UPDATE SET event_id = $3",
+    )
+    .bind(formation.as_str())
+    .bind(hook)
+    .bind(bigint(delivered)?)
+    .execute(sql)
+    .await?;
+    Ok(())
 }

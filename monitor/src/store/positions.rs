@@ -3,6 +3,7 @@
 use super::{RecordStore, StoreError, damaged, group_number, limited};
 use shared::ids::{FormationId, GroupId, NodeId};
 use shared::lsn::LogPosition;
+use sqlx::PgConnection;
 use sqlx::types::Json;
 use std::collections::BTreeMap;
 
@@ -26,34 +27,30 @@ impl RecordStore {
         };
         rows.into_iter().map(read).collect()
     }
+}
 
-    /// Stores the positions of some groups, in one statement that does not wait for the disk: a crash may lose the
-    /// newest positions anyway.
-    pub async fn save_positions(&self, positions: &AllReached) -> Result<(), StoreError> {
-        let formations: Vec<_> = positions.keys().map(|(name, _)| name.to_string()).collect();
-        let groups: Result<Vec<_>, _> =
-            positions.keys().map(|(_, group)| group_number(*group)).collect();
-        let reached: Vec<_> = positions.values().map(Json).collect();
-        let groups = groups?;
-        limited(async {
-            let mut transaction = self.pool().begin().await?;
-            sqlx::query("SET LOCAL synchronous_commit = off").execute(&mut *transaction).await?;
-            sqlx::query(
-                "INSERT INTO log_position (formation, group_id, reached)
-                 SELECT formation, group_id, reached
-                   FROM unnest($1::text[], $2::integer[], $3::jsonb[]) AS new (formation, group_id, reached)
-                  WHERE EXISTS (SELECT FROM group_record AS r
-                                 WHERE r.formation = new.formation AND r.group_id = new.group_id)
-                 ON CONFLICT (formation, group_id) DO UPDATE SET reached = excluded.reached",
-            )
-            .bind(&formations)
-            .bind(&groups)
-            .bind(&reached)
-            .execute(&mut *transaction)
-            .await?;
-            transaction.commit().await?;
-            Ok(())
-        })
-        .await
-    }
+/// One statement for all groups. Those that were dropped meanwhile are skipped.
+pub(super) async fn write(
+    sql: &mut PgConnection,
+    positions: &AllReached,
+) -> Result<(), StoreError> {
+    let formations: Vec<_> = positions.keys().map(|(name, _)| name.to_string()).collect();
+    let groups: Result<Vec<_>, _> =
+        positions.keys().map(|(_, group)| group_number(*group)).collect();
+    let reached: Vec<_> = positions.values().map(Json).collect();
+    sqlx::query("SET LOCAL synchronous_commit = off").execute(&mut *sql).await?;
+    sqlx::query(
+        "INSERT INTO log_position (formation, group_id, reached)
+         SELECT formation, group_id, reached
+           FROM unnest($1::text[], $2::integer[], $3::jsonb[]) AS new (formation, group_id, reached)
+          WHERE EXISTS (SELECT FROM group_record AS r
+                         WHERE r.formation = new.formation AND r.group_id = new.group_id)
+         ON CONFLICT (formation, group_id) DO UPDATE SET reached = excluded.reached",
+    )
+    .bind(&formations)
+    .bind(&groups?)
+    .bind(&reached)
+    .execute(sql)
+    .await?;
+    Ok(())
 }

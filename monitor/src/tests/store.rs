@@ -2,18 +2,22 @@
 
 use super::harness::{TestDatabase, TestMonitor};
 use crate::clock;
+use crate::https::HttpsUse;
 use crate::run::MonitorRunError;
-use crate::store::{CommitError, RecordStore, RequestReceipt, StoreError};
+use crate::store::{
+    CommitError, RecordStore, RequestReceipt, StoreEntry, StoreError, StoredGroup, StoredToken,
+};
 use fsm::group::GroupRecord;
 use fsm::group::timings::FailoverTimings;
 use serde_json::json;
-use shared::api::{OperationOutcome, OperationResult, RolePasswords};
+use shared::api::{OperationOutcome, OperationResult, RolePasswords, TokenRole};
 use shared::ids::{Epoch, FormationId, GroupId, NodeId};
 use shared::lsn::{LogPosition, Lsn};
 use shared::settings::GroupSettings;
 use shared::version::SCHEMA;
 use sqlx::Connection as _;
 use std::collections::BTreeMap;
+use tls::authority::StoredAuthority;
 
 fn formation() -> FormationId {
     "default".parse().unwrap()
@@ -22,6 +26,21 @@ fn formation() -> FormationId {
 fn passwords() -> RolePasswords {
     let same = || "x".to_owned();
     RolePasswords { replicator: same(), monitor: same(), keeper: same() }
+}
+
+fn receipt() -> RequestReceipt {
+    let result = OperationResult {
+        id: 1,
+        outcome: OperationOutcome::Done,
+        reason: "because".to_owned(),
+        old_primary: None,
+        new_primary: None,
+        timeline: None,
+        started_at: clock::wall(),
+        finished_at: None,
+    };
+    let request = json!({ "action": "x" });
+    RequestReceipt { key: "k".to_owned(), request, result, at: clock::wall() }
 }
 
 async fn with_record(store: &RecordStore) -> GroupRecord {
@@ -132,21 +151,10 @@ async fn a_receipt_is_stored_with_its_decision() {
     let store = database.store();
     let record = with_record(&store).await;
     let decision = record.monitor_started(clock::now());
-    let result = OperationResult {
-        id: 1,
-        outcome: OperationOutcome::Done,
-        reason: "because".to_owned(),
-        old_primary: None,
-        new_primary: None,
-        timeline: None,
-        started_at: clock::wall(),
-        finished_at: None,
-    };
-    let request = serde_json::json!({ "action": "x" });
-    let receipt = RequestReceipt { key: "k".to_owned(), request: request.clone(), result };
+    let receipt = receipt();
     store.commit(record.revision, &decision, Some(&receipt)).await.unwrap();
     let kept = store.receipt(&formation(), "k").await.unwrap();
-    assert_eq!(kept, Some((request, receipt.result)));
+    assert_eq!(kept, Some((receipt.request, receipt.result)));
     assert_eq!(store.receipt(&formation(), "other").await.unwrap(), None);
 }
 
@@ -156,8 +164,8 @@ async fn a_formation_that_is_there_is_not_made_again() {
     let store = database.store();
     let mut record = with_record(&store).await;
     assert!(!store.create_formation(&mut record, &passwords()).await.unwrap());
-    assert!(store.drop_formation(&formation()).await.unwrap());
-    assert!(!store.drop_formation(&formation()).await.unwrap());
+    assert!(store.apply(&StoreEntry::FormationDropped(formation())).await.unwrap());
+    assert!(!store.apply(&StoreEntry::FormationDropped(formation())).await.unwrap());
     assert_eq!(store.load_record(&formation(), GroupId(0)).await.unwrap(), None);
 }
 
@@ -172,10 +180,10 @@ async fn positions_of_logs_outlive_the_process() {
     for lsn in [500, 700] {
         let reached = BTreeMap::from([(NodeId(1), at(lsn)), (NodeId(2), at(300))]);
         let all = BTreeMap::from([(key.clone(), reached.clone()), (gone.clone(), reached.clone())]);
-        store.save_positions(&all).await.unwrap();
+        store.apply(&StoreEntry::Positions(all)).await.unwrap();
         assert_eq!(store.positions().await.unwrap(), BTreeMap::from([(key.clone(), reached)]));
     }
-    assert!(store.drop_formation(&formation()).await.unwrap());
+    assert!(store.apply(&StoreEntry::FormationDropped(formation())).await.unwrap());
     assert!(store.positions().await.unwrap().is_empty());
 }
 
@@ -205,4 +213,78 @@ async fn what_an_earlier_release_stored_is_served() {
     assert_eq!(names(&status), names(&before));
     let (_, events) = monitor.get("/v1/formations/default/events?after=0&limit=100").await;
     assert!(events.to_string().contains("node1 creates a new cluster"), "{events}");
+}
+
+/// Entries of each kind, and whether each has an effect after those before it.
+fn entries() -> Vec<(StoreEntry, bool)> {
+    let (at, id) = (clock::wall(), || "id".to_owned());
+    let group = |record| Box::new(StoredGroup { record, passwords: passwords() });
+    let decided = |record: &GroupRecord| {
+        let decision = Box::new(record.monitor_started(clock::now()));
+        StoreEntry::Decision { decision, receipt: Some(receipt()) }
+    };
+    let first = GroupRecord::new(formation(), GroupId(0), GroupSettings::default());
+    let again = GroupRecord { next_event: 2, ..first.clone() };
+    let replaced = GroupRecord { revision: again.revision.next(), ..again.clone() };
+    let authority =
+        || StoreEntry::AuthorityCreated { authority: StoredAuthority::create().unwrap(), at };
+    let token = StoredToken {
+        id: id(),
+        formation: None,
+        role: TokenRole::Admin,
+        hash: vec![1],
+        created_at: at,
+        created_by: None,
+        expires_at: None,
+        last_used_at: None,
+        revoked_at: None,
+    };
+    let (hook, reached) = ("ab".to_owned(), [((formation(), GroupId(0)), BTreeMap::new())]);
+    vec![
+        (StoreEntry::FormationCreated(group(first.clone())), true),
+        (decided(&first), true),
+        (decided(&first), false),
+        (StoreEntry::FormationDropped(formation()), true),
+        // Its first event would get an id that exists.
+        (StoreEntry::FormationCreated(group(first)), false),
+        (StoreEntry::FormationCreated(group(again)), true),
+        (StoreEntry::FormationReplaced(group(replaced.clone())), true),
+        (decided(&replaced), true),
+        (StoreEntry::Positions(reached.into()), true),
+        (StoreEntry::HookCursor { formation: formation(), hook, delivered: 2 }, true),
+        (StoreEntry::TokenCreated(token), true),
+        (StoreEntry::TokenUsed { id: id(), at }, true),
+        (StoreEntry::TokenRevoked { id: id(), at }, true),
+        (authority(), true),
+        (authority(), true),
+        (StoreEntry::FormerAuthoritiesRemoved, true),
+        (StoreEntry::HttpsUse { present: HttpsUse::Offered, at }, true),
+    ]
+}
+
+/// The rows of each table of a new database, after these entries.
+async fn tables_after(entries: &[(StoreEntry, bool)]) -> Vec<(String, String)> {
+    let database = TestDatabase::start().await;
+    let store = database.store();
+    store.migrate().await.unwrap();
+    for (entry, has_effect) in entries {
+        assert_eq!(store.apply(entry).await.unwrap(), *has_effect, "{entry:?}");
+    }
+    let mut connection = sqlx::PgConnection::connect(&database.embedded.url()).await.unwrap();
+    let query = sqlx::query_as(
+        "SELECT tablename::text, query_to_xml('TABLE pgtandem.' || tablename, true, true, '')::text
+           FROM pg_tables WHERE schemaname = 'pgtandem' AND tablename <> '_sqlx_migrations' ORDER BY 1",
+    );
+    query.fetch_all(&mut connection).await.unwrap()
+}
+
+#[tokio::test]
+async fn the_same_entries_give_the_same_tables() {
+    let entries = entries();
+    let tables = tables_after(&entries).await;
+    assert!(tables.len() > 5);
+    for (name, rows) in &tables {
+        assert!(!rows.is_empty(), "no entry writes to {name}");
+    }
+    assert_eq!(tables, tables_after(&entries).await);
 }

@@ -1,0 +1,140 @@
+//! Decisions: a group's new record, the events that explain it, and the answer to the request that caused it.
+
+use super::{RecordStore, StoreEntry, StoreError, bigint, events, group_number, limited};
+use fsm::group::GroupDecision;
+use shared::Timestamp;
+use shared::api::OperationResult;
+use shared::ids::{FormationId, Revision};
+use sqlx::PgConnection;
+use sqlx::types::Json;
+
+/// Why a decision was not stored.
+#[derive(Debug, thiserror::Error)]
+pub enum CommitError {
+    /// The record has a different revision than the decision was based on, or has been removed.
+    #[error("the record is no longer at revision {0}")]
+    Stale(Revision),
+    /// The decision violates an invariant: a bug.
+    #[error("the decision is not valid: {0}")]
+    Invalid(String),
+    /// A database error; after [`StoreError::Away`] it is unknown whether the decision was stored.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// The answer to a request, kept in case the request is repeated.
+#[derive(Clone, Debug)]
+pub struct RequestReceipt {
+    /// The request's Idempotency-Key.
+    pub key: String,
+    /// The request.
+    pub request: serde_json::Value,
+    /// Its answer.
+    pub result: OperationResult,
+    /// When it was decided.
+    pub at: Timestamp,
+}
+
+impl RecordStore {
+    /// Stores a decision that was made on revision `expected`.
+    pub async fn commit(
+        &self,
+        expected: Revision,
+        decision: &GroupDecision,
+        receipt: Option<&RequestReceipt>,
+    ) -> Result<(), CommitError> {
+        check(expected, decision)?;
+        let (decision, receipt) = (Box::new(decision.clone()), receipt.cloned());
+        let is_stored = self.apply(&StoreEntry::Decision { decision, receipt }).await?;
+        if is_stored { Ok(()) } else { Err(CommitError::Stale(expected)) }
+    }
+
+    /// The earlier request with this key, and its result.
+    pub async fn receipt(
+        &self,
+        formation: &FormationId,
+        key: &str,
+    ) -> Result<Option<(serde_json::Value, OperationResult)>, StoreError> {
+        let row: Option<(Json<serde_json::Value>, Json<OperationResult>)> = limited(async {
+            Ok(sqlx::query_as(
+                "SELECT request, result FROM idempotency WHERE formation = $1 AND key = $2",
+            )
+            .bind(formation.as_str())
+            .bind(key)
+            .fetch_optional(&self.pool)
+            .await?)
+        })
+        .await?;
+        Ok(row.map(|(request, result)| (request.0, result.0)))
+    }
+}
+
+/// Validates a decision before it is stored.
+fn check(expected: Revision, decision: &GroupDecision) -> Result<(), CommitError> {
+    let record = &decision.record;
+    record.validate().map_err(|error| CommitError::Invalid(error.to_string()))?;
+    if record.revision != expected.next() {
+        let found = record.revision;
+        return Err(CommitError::Invalid(format!("revision {found} does not follow {expected}")));
+    }
+    let mut id = record.next_event;
+    for event in decision.events.iter().rev() {
+        id = id.saturating_sub(1);
+        if event.id != id || event.formation != record.formation {
+            let found = event.id;
+            return Err(CommitError::Invalid(format!("event {found} where {id} was expected")));
+        }
+    }
+    Ok(())
+}
+
+/// The revision keeps a late decision from replacing a newer record (docs/safety.md, rule 16).
+pub(super) async fn write(
+    sql: &mut PgConnection,
+    decision: &GroupDecision,
+    receipt: Option<&RequestReceipt>,
+) -> Result<bool, StoreError> {
+    let record = &decision.record;
+    let updated = sqlx::query(
+        "UPDATE group_record SET revision = $1, record = $2
+         WHERE formation = $3 AND group_id = $4 AND revision = $1 - 1",
+    )
+    .bind(bigint(record.revision.0)?)
+    .bind(Json(record))
+    .bind(record.formation.as_str())
+    .bind(group_number(record.group)?)
+    .execute(&mut *sql)
+    .await?;
+    if updated.rows_affected() == 0 {
+        return Ok(false);
+    }
+    events::insert(sql, &decision.events).await?;
+    if let Some(receipt) = receipt {
+        insert_receipt(sql, &record.formation, receipt).await?;
+    }
+    Ok(true)
+}
+
+/// Receipts are kept for a day; no client repeats a request after that.
+async fn insert_receipt(
+    sql: &mut PgConnection,
+    formation: &FormationId,
+    receipt: &RequestReceipt,
+) -> Result<(), StoreError> {
+    sqlx::query("DELETE FROM idempotency WHERE at < $1 - interval '24 hours'")
+        .bind(receipt.at)
+        .execute(&mut *sql)
+        .await?;
+    sqlx::query(
+        "INSERT INTO idempotency (formation, key, request, result, at) VALUES ($1, $2, $3, $4, $5)
+         ON CONFLICT (formation, key) DO NOTHING",
+    )
+    .bind(formation.as_str())
+    .bind(&receipt.key)
+    .bind(&receipt.request)
+    .bind(Json(&receipt.result))
+    .bind(receipt.at)
+    .execute(sql)
+    .await?;
+    Ok(())
+}

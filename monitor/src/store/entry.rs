@@ -1,0 +1,103 @@
+//! Every change of the database is an entry, applied in one transaction.
+//!
+//! An entry contains all that it writes: times, ids and keys are chosen before. So the same entries, in the same order,
+//! give the same tables in any database.
+
+use super::{
+    AllReached, RecordStore, RequestReceipt, StoreError, StoredGroup, StoredToken, limited,
+};
+use super::{access, decisions, formations, hooks, positions};
+use crate::https::HttpsUse;
+use fsm::group::GroupDecision;
+use shared::Timestamp;
+use shared::ids::FormationId;
+use sqlx::PgConnection;
+use tls::authority::StoredAuthority;
+
+/// A change of the database.
+#[derive(Clone, Debug)]
+pub(crate) enum StoreEntry {
+    /// Has an effect only if the record is still at the revision before that of the decision.
+    Decision {
+        decision: Box<GroupDecision>,
+        receipt: Option<RequestReceipt>,
+    },
+    /// Has no effect if the name exists.
+    FormationCreated(Box<StoredGroup>),
+    /// Has no effect if the formation has nodes.
+    FormationReplaced(Box<StoredGroup>),
+    /// Has no effect if the formation has nodes. Its event log is kept.
+    FormationDropped(FormationId),
+    /// The highest known positions of logs. Does not wait for the disk: a crash may lose the newest ones anyway.
+    Positions(AllReached),
+    /// A hook, by `hooks::Hook::key`, has received all events up to this one.
+    HookCursor {
+        formation: FormationId,
+        hook: String,
+        delivered: u64,
+    },
+    TokenCreated(StoredToken),
+    TokenRevoked {
+        id: String,
+        at: Timestamp,
+    },
+    TokenUsed {
+        id: String,
+        at: Timestamp,
+    },
+    /// It replaces the present authority.
+    AuthorityCreated {
+        authority: StoredAuthority,
+        at: Timestamp,
+    },
+    /// Only the present authority is kept.
+    FormerAuthoritiesRemoved,
+    HttpsUse {
+        present: HttpsUse,
+        at: Timestamp,
+    },
+}
+
+impl RecordStore {
+    /// Applies an entry; `false` if its condition does not hold, so that nothing was changed. After [`StoreError::Away`]
+    /// the outcome is unknown.
+    pub(crate) async fn apply(&self, entry: &StoreEntry) -> Result<bool, StoreError> {
+        limited(async {
+            let mut transaction = self.pool().begin().await?;
+            let has_effect = entry.write(&mut transaction).await?;
+            if has_effect {
+                transaction.commit().await?;
+            } else {
+                transaction.rollback().await?;
+            }
+            Ok(has_effect)
+        })
+        .await
+    }
+}
+
+impl StoreEntry {
+    async fn write(&self, sql: &mut PgConnection) -> Result<bool, StoreError> {
+        match self {
+            Self::Decision { decision, receipt } => {
+                return decisions::write(sql, decision, receipt.as_ref()).await;
+            }
+            Self::FormationCreated(group) => return formations::create(sql, group).await,
+            Self::FormationReplaced(group) => return formations::replace(sql, group).await,
+            Self::FormationDropped(name) => return formations::remove(sql, name).await,
+            Self::Positions(groups) => positions::write(sql, groups).await?,
+            Self::HookCursor { formation, hook, delivered } => {
+                hooks::move_cursor(sql, formation, hook, *delivered).await?;
+            }
+            Self::TokenCreated(token) => access::add_token(sql, token).await?,
+            Self::TokenRevoked { id, at } => access::revoke_token(sql, id, *at).await?,
+            Self::TokenUsed { id, at } => access::note_token_use(sql, id, *at).await?,
+            Self::AuthorityCreated { authority, at } => {
+                access::add_authority(sql, authority, *at).await?;
+            }
+            Self::FormerAuthoritiesRemoved => access::remove_former_authorities(sql).await?,
+            Self::HttpsUse { present, at } => access::set_https_use(sql, *present, *at).await?,
+        }
+        Ok(true)
+    }
+}
