@@ -8,11 +8,14 @@ use fsm::requests::{RequestReply, apply};
 use fsm::rules::step;
 use shared::api::{ErrorReason, JoinRequest, OperatorAction, RolePasswords, SiteKey};
 use shared::goal::NodeGoal;
+use shared::history::ServerHistory;
 use shared::ids::{FormationId, GroupId, NodeId, SiteTerm, TimelineId};
 use shared::lsn::Lsn;
 use shared::report::{DataState, NodeReport};
 use shared::settings::GroupSettings;
-use shared::site::{DeclaredTerm, OtherSite, SiteBeat, SiteNumber, SiteReport, SiteTerms};
+use shared::site::{
+    ClaimResult, DeclaredTerm, OtherSite, SiteBeat, SiteNumber, SiteReport, SiteTerms,
+};
 use shared::state::NodeState;
 use sim::at;
 use sim::node::SYSTEM;
@@ -211,4 +214,19 @@ fn a_takeover_that_waits_names_a_way_out() {
     group.ask(&promote(true, true));
     assert!(group.record.standby_cluster.unwrap().takeover.unwrap().is_declared);
     assert_eq!(group.record.site.unwrap().claim, claim, "a term has one content");
+}
+
+/// The leader asks the archive every few seconds, so its last answer does not cover the end of the other site.
+#[test]
+fn a_takeover_asks_the_archive_again_after_its_declaration() {
+    let mut group = Followers::of_a_lost_site(Some(10_000));
+    group.read(|read| read.history = ServerHistory::parse(TimelineId(1), "").ok());
+    group.ask(&AUTOMATIC);
+    let operation = group.record.operation.as_ref().unwrap().id;
+    group.read(|read| read.answered = Some(operation));
+    group.read(|read| read.declared = Some(ClaimResult { term: SiteTerm(2), is_valid: true }));
+    assert_eq!(group.waits_for(), ["archive"]);
+    group.report(NodeId(1), |report| report.site.as_mut().unwrap().takes_over = true);
+    let next = step(&group.group(), 0).unwrap().record;
+    assert_eq!((next.standby_cluster, next.highest_timeline), (None, TimelineId(9)));
 }

@@ -282,6 +282,8 @@ pub struct SiteReport {
     pub stored: Option<LogEnd>,
     /// The archive has no more WAL for this node: since the site has begun its turn, or else in the last seconds.
     pub is_complete: bool,
+    /// The keeper has received that the turn has begun, so `is_complete` counts from then.
+    pub takes_over: bool,
     /// The archive has later WAL than this node, but no longer the next segment.
     pub has_expired: bool,
     /// `archive_timeout` is 0, so a segment is archived only when it is full.

@@ -355,7 +355,7 @@ impl TwoSites {
         if let Some(work) = &work {
             if !self.is_cut_off(site) {
                 report.stored = self.stored(site, id, work);
-                report.is_complete = work.takes_over && is_exhausted;
+                (report.takes_over, report.is_complete) = (work.takes_over, is_exhausted);
                 report.history = self.history(site, id);
             }
             let keeper = (site, id);

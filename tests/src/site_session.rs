@@ -224,7 +224,7 @@ async fn lose(play: &mut SiteSession<'_>) -> Result<()> {
     for node in play.sites.osaka.nodes() {
         node.start_keeper()?;
     }
-    let compares = |node: &NodeStatus| node.timeline == Some(TimelineId(7)) || has_diverged(node);
+    let compares = |node: &NodeStatus| node.timeline == Some(TimelineId(15)) || has_diverged(node);
     let is_compared = |status: &GroupStatus| {
         status.standby_cluster.is_some() && status.nodes.iter().all(compares)
     };

@@ -26,7 +26,9 @@ impl<'a> GroupSnapshot<'a> {
     ) -> Result<LogEnd, ReplayWait> {
         let has_epoch = |end: &LogEnd| self.record.lineage.epoch_of(end.timeline).is_some();
         let end = self.end_of_log(leader).filter(has_epoch).ok_or(ReplayWait::Leader)?;
-        let is_complete = self.site_report(leader).is_some_and(|report| report.is_complete);
+        // The other site may have archived more until its turn was over.
+        let is_complete =
+            self.site_report(leader).is_some_and(|it| it.takes_over && it.is_complete);
         if takeover.new_archive || takeover.loss && is_complete {
             return Ok(end);
         }

@@ -18,6 +18,9 @@ use std::collections::BTreeSet;
 
 /// An active site writes a beat twice within its lease. It counts as lost after this many without a new one.
 const SILENT_BEATS: u64 = 3;
+/// The timeline numbers of two elections at the other site. While it failed, it may have archived only a part of their
+/// history files. Those cannot be found, and must not have the number of the new timeline or a higher one.
+const UNSEEN_TIMELINES: u32 = 8;
 
 /// A keeper has read a new declaration. If the other site has taken over, this one stops.
 pub(super) fn terms_read(context: &RuleContext<'_>) -> Option<RuleChange> {
@@ -264,6 +267,9 @@ pub(super) fn turn_begun(context: &RuleContext<'_>) -> Option<RuleChange> {
     let site = record.site.as_ref()?;
     let mut next = begin(record, ElectionState::because(context.rule));
     next.standby_cluster = None;
+    if takeover.loss {
+        next.highest_timeline.0 = next.highest_timeline.0.saturating_add(UNSEEN_TIMELINES);
+    }
     next.specs = vec![spec_of_replayed(group, leader, end)];
     next.next_generation = next.next_generation.next();
     let name = record.name_of(leader);

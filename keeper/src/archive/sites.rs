@@ -49,7 +49,13 @@ impl SiteKnowledge {
         let now = clock::now();
         let since = self.taking_over_since.unwrap_or_else(|| now.minus(RECENT_MS));
         let other = self.other.as_ref().map(BeatWatch::report);
-        SiteReport { is_complete: nothing_at > Some(since), other, ..self.report.clone() }
+        let takes_over = self.taking_over_since.is_some();
+        SiteReport {
+            is_complete: nothing_at > Some(since),
+            takes_over,
+            other,
+            ..self.report.clone()
+        }
     }
 }
 

@@ -183,10 +183,15 @@ pub async fn nodes_wait(site: &TestCluster) -> Result<()> {
 async fn a_lost_site_returns_and_follows() -> Result<()> {
     let sites = two_equal_sites().await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
-    write(tokyo, 11).await?;
-    for node in tokyo.nodes() {
-        node.kill_all()?;
+    // Its timelines get higher numbers than that of the other site, and are not archived either.
+    sites.set_broken(SiteNumber::First, true)?;
+    for _ in 0..4 {
+        tokyo.settled().await?;
+        tokyo.perform(&["switchover"]).await?;
     }
+    write(tokyo, 11).await?;
+    tokyo.nodes().iter().try_for_each(ClusterNode::kill_all)?;
+    sites.set_broken(SiteNumber::First, false)?;
     let refused = osaka.refused(&["site", "promote"]).await?;
     ensure!(refused.contains("tokyo is active (term 1)"), "{refused}");
     osaka.perform(&["site", "promote", "--allow-data-loss", "--fenced"]).await?;

@@ -7,7 +7,7 @@ use crate::clock;
 use fsm::node::archive::is_confirmed_primary;
 use fsm::node::sites::BeatWatch;
 use postgres::segment;
-use shared::goal::NodeGoal;
+use shared::goal::{Assignment, NodeGoal};
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
 use shared::site::{LogEnd, SiteAssignment, SiteBeat, SiteHost, SiteNumber};
@@ -44,13 +44,6 @@ impl SiteWork for NewsWork {
     }
 
     async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, String> {
-        keeper.known.send_modify(|known| {
-            let since = known.taking_over_since.unwrap_or_else(clock::now);
-            known.taking_over_since = self.takes_over.then_some(since);
-        });
-        if self.takes_over {
-            keeper.hurry();
-        }
         let done = self.exchange(keeper).await;
         if done.is_err() {
             // The other site may also be unable to write.
@@ -69,6 +62,14 @@ impl NewsWork {
     async fn exchange(&self, keeper: &SiteKeeper<'_>) -> Result<(), String> {
         if self.follows {
             keeper.read_timelines().await?;
+        }
+        // Only now, so that the monitor has the newest timeline before it elects.
+        keeper.known.send_modify(|known| {
+            let since = known.taking_over_since.unwrap_or_else(clock::now);
+            known.taking_over_since = self.takes_over.then_some(since);
+        });
+        if self.takes_over {
+            keeper.hurry();
         }
         if self.speaks {
             self.write_beat(keeper).await?;
@@ -151,19 +152,36 @@ impl SiteKeeper<'_> {
     }
 
     /// Finds the newest timeline in the archive like PostgreSQL: by counting up until a history file is missing.
-    async fn read_timelines(&self) -> Result<(), String> {
-        let Some(facts) = self.gate.facts.borrow().clone() else { return Ok(()) };
-        let lineage = &facts.persisted.assignment.lineage.0;
-        let newest = lineage.iter().map(|entry| entry.timeline).max().unwrap_or_default();
-        let own = facts.replayed;
-        let mut timeline = own.as_ref().map_or(newest, |own| own.timeline.max(newest));
-        let mut found = own;
+    async fn newest_after(
+        &self,
+        mut timeline: TimelineId,
+    ) -> Result<Option<ServerHistory>, String> {
+        let mut found = None;
         loop {
             timeline = TimelineId(timeline.0.saturating_add(1));
             let file = format!("{:08X}.history", timeline.0);
-            let Some(text) = direct::fetch(self.gate, &file).await? else { break };
+            let Some(text) = direct::fetch(self.gate, &file).await? else { return Ok(found) };
             let history = ServerHistory::parse(timeline, &String::from_utf8_lossy(&text));
             found = Some(history.map_err(|error| error.to_string())?);
+        }
+    }
+
+    async fn read_timelines(&self) -> Result<(), String> {
+        let Some(facts) = self.gate.facts.borrow().clone() else { return Ok(()) };
+        let Assignment { lineage, epoch, .. } = &facts.persisted.assignment;
+        let present = lineage.entry(*epoch).map(|entry| entry.timeline);
+        let starts = match present.max(facts.replayed.as_ref().map(|own| own.timeline)) {
+            Some(archived) => vec![archived],
+            // This site was replaced. Its last timelines may never have reached the archive, and the other site may
+            // have taken a lower number.
+            None => lineage.0.iter().rev().map(|entry| entry.timeline).collect(),
+        };
+        let mut found = facts.replayed;
+        for start in starts {
+            if let Some(newest) = self.newest_after(start).await? {
+                found = Some(newest);
+                break;
+            }
         }
         self.known.send_if_modified(|known| {
             let is_new = known.report.history != found;
