@@ -4,10 +4,12 @@
 //! A class does not include positions and timelines, which have their own checks, nor external inputs (heard, may
 //! write, stopping), which can change at any time.
 
+use crate::machine::{FrozenProcess, SimMachine};
 use crate::node::{apply, begin_copy};
 use crate::random::RandomSource;
 use crate::walk::{WalkPlan, act, round};
-use crate::world::SimWorld;
+use crate::world::{Mutation, SimWorld};
+use foldhash::{HashMap, HashSet};
 use fsm::node::plan::NextAction;
 use fsm::node::view::{PersistedState, UpstreamMissing};
 use fsm::node::{
@@ -19,7 +21,7 @@ use shared::history::ServerHistory;
 use shared::ids::{Gen, NodeId, TimelineId};
 use shared::settings::GroupSettings;
 use shared::spec::SyncSpec;
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 
 mod happenings;
 
@@ -32,6 +34,8 @@ const HAPPENINGS: u64 = 12;
 /// The number of rounds in which a group must form or recover. Otherwise the walk ends, since it would add few
 /// classes.
 const ROUNDS: usize = 60;
+/// The first walks also show a primary that hangs through an election. They have each number of nodes.
+const HANGING_WALKS: u64 = 8;
 
 /// The class of an observation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -224,7 +228,7 @@ impl SimWorld {
     }
 
     fn classes(&self) -> Vec<(NodeId, ObservationClass)> {
-        let class = |(id, machine): (NodeId, &crate::machine::SimMachine)| {
+        let class = |(id, machine): (NodeId, &SimMachine)| {
             (id, ObservationClass::of(&machine.view, machine.persisted.as_ref()))
         };
         self.machines.iter().map(class).collect()
@@ -299,10 +303,14 @@ impl LearntModel {
         let mut world = walk.world(self.walks);
         self.walks += 1;
         world.sightings = Some(Vec::new());
+        world.keeps = 0;
         if random.one_in(4) {
             self.watch(&mut world, |world| happenings::bring_cluster(world, &mut random));
         }
         self.rounds(&mut world);
+        if self.walks <= HANGING_WALKS {
+            self.hang_through_an_election(&world);
+        }
         world.faulty = true;
         // If files are lost often, a walk reaches few other classes.
         let files = random.one_in(2);
@@ -317,6 +325,31 @@ impl LearntModel {
         }
         world.mend();
         self.rounds(&mut world);
+    }
+
+    /// PostgreSQL of the primary hangs until another node serves. A real keeper gives up its query meanwhile, and may
+    /// accept the next epoch before the lease ends.
+    fn hang_through_an_election(&mut self, formed: &SimWorld) {
+        let Some(id) = formed.monitor.record.primary else { return };
+        let mut replaced = formed.clone();
+        replaced.mutation = Mutation::NoLease;
+        replaced.freeze(id, FrozenProcess::Postgres);
+        happenings::wait_for_another_primary(&mut replaced);
+        round(&mut replaced);
+        let Some(hanging) = replaced.machines.get(id) else { return };
+        let class = |it: &SimMachine| ObservationClass::of(&it.view, it.persisted.as_ref());
+        for (checkpointed, current) in [(false, false), (false, true), (true, false), (true, true)]
+        {
+            let mut machine = hanging.clone();
+            (machine.view.server, machine.view.checkpointed) = (None, checkpointed);
+            let silent = class(&machine);
+            drop(machine.take_assignment(Mutation::None));
+            machine.view.file.current = current;
+            let assigned = class(&machine);
+            machine.stop_postgres(false);
+            self.note(silent, None, assigned);
+            self.note(assigned, None, class(&machine));
+        }
     }
 
     fn rounds(&mut self, world: &mut SimWorld) {

@@ -77,7 +77,7 @@ impl SimWorld {
 
 impl SimMachine {
     /// Accepts the newest assignment, and returns its description.
-    fn take_assignment(&mut self, mutation: Mutation) -> Option<String> {
+    pub(crate) fn take_assignment(&mut self, mutation: Mutation) -> Option<String> {
         let answer = self.keeper.as_ref()?.heard.clone()?;
         self.make_good();
         let before = self.persisted.clone();

@@ -96,7 +96,7 @@ fn may_be_replaced(machine: &SimMachine) -> bool {
     machine.is_writable() && waits && machine.frozen == FrozenProcess::No
 }
 
-fn wait_for_another_primary(world: &mut SimWorld) {
+pub(super) fn wait_for_another_primary(world: &mut SimWorld) {
     let epoch = world.monitor.record.epoch;
     for _ in 0..LONGEST_ELECTION {
         turns(world);

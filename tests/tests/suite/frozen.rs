@@ -39,6 +39,7 @@ async fn the_postmaster_of_the_primary() -> Result<()> {
     cluster
         .checks()
         .expecting("this node cannot serve: PostgreSQL has not accepted", "it says so")
+        .expecting("the lease has expired", "it may hang for longer than its lease")
         .of(workload)
         .await?;
     Ok(())
@@ -67,6 +68,7 @@ async fn all_of_the_primary() -> Result<()> {
     cluster
         .checks()
         .expecting("this node cannot serve: PostgreSQL has not accepted", "it says so")
+        .expecting("the lease has expired", "it may hang for longer than its lease")
         .of(workload)
         .await?;
     Ok(())
@@ -160,6 +162,7 @@ async fn swallows_writes(cluster: TestCluster) -> Result<String> {
     cluster
         .checks()
         .expecting("this node cannot serve: its storage has not finished", "it says so")
+        .expecting("the lease has expired", "it may hang for longer than its lease")
         .of(workload)
         .await?;
     Ok(why)
