@@ -17,10 +17,12 @@ use fsm::node::{
     SyncProgress,
 };
 use fsm::trace::StepOutcome;
+use serde::{Deserialize, Serialize};
 use shared::history::ServerHistory;
 use shared::ids::{Gen, NodeId, TimelineId};
 use shared::settings::GroupSettings;
 use shared::spec::SyncSpec;
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 mod happenings;
@@ -38,7 +40,7 @@ const ROUNDS: usize = 60;
 const HANGING_WALKS: u64 = 8;
 
 /// The class of an observation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "the facts of a view, which has as many")]
 pub struct ObservationClass {
     /// The state of the data directory.
@@ -68,7 +70,7 @@ pub struct ObservationClass {
 }
 
 /// See [`LocalData`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DataClass {
     /// Nothing.
     Empty,
@@ -87,7 +89,7 @@ pub enum DataClass {
 }
 
 /// See [`fsm::node::ServerState`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ServerClass {
     /// It does not answer.
     None,
@@ -103,7 +105,7 @@ pub enum ServerClass {
 }
 
 /// See [`ConfiguredUpstream`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum UpstreamClass {
     /// No upstream.
     None,
@@ -114,7 +116,7 @@ pub enum UpstreamClass {
 }
 
 /// The spec in the file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum SpecClass {
     /// The blocking value: no commit is acknowledged.
     Blocking,
@@ -125,7 +127,7 @@ pub enum SpecClass {
 }
 
 /// See [`SyncProgress`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum SyncClass {
     /// Not observed yet.
     Unknown,
@@ -242,11 +244,25 @@ pub struct LearntModel {
     /// Transitions without a step of the keeper: each class with those that directly followed it.
     moves: HashMap<ObservationClass, HashSet<ObservationClass>>,
     /// The results of steps, complete or interrupted.
-    steps: HashMap<(ObservationClass, &'static str), HashSet<ObservationClass>>,
+    steps: HashMap<(ObservationClass, Cow<'static, str>), HashSet<ObservationClass>>,
     walks: u64,
 }
 
 impl LearntModel {
+    /// For another process of the same build, which would find the same in its walks.
+    pub fn to_json(&self) -> serde_json::Result<Vec<u8>> {
+        let moves: Vec<_> = self.moves.iter().collect();
+        let steps: Vec<_> = self.steps.iter().collect();
+        serde_json::to_vec(&(self.walks, &self.classes, moves, steps))
+    }
+
+    /// Reads the result of [`Self::to_json`].
+    pub fn from_json(text: &[u8]) -> serde_json::Result<Self> {
+        let (walks, classes, moves, steps): (_, _, Vec<_>, Vec<_>) = serde_json::from_slice(text)?;
+        let (moves, steps) = (moves.into_iter().collect(), steps.into_iter().collect());
+        Ok(Self { classes, moves, steps, walks })
+    }
+
     /// The number of walks.
     pub fn walks(&self) -> u64 {
         self.walks
@@ -288,7 +304,7 @@ impl LearntModel {
             StepOutcome::Done => vec![done],
             StepOutcome::NotYet | StepOutcome::Failed => {
                 let before = ObservationClass::of(view, persisted);
-                let known = self.steps.get(&(before, step.name()));
+                let known = self.steps.get(&(before, step.name().into()));
                 known.into_iter().flatten().copied().chain([done, before]).collect()
             }
         }
@@ -376,7 +392,7 @@ impl LearntModel {
     fn note(&mut self, from: ObservationClass, step: Option<&'static str>, to: ObservationClass) {
         self.classes.insert(to);
         match step {
-            Some(step) => self.steps.entry((from, step)).or_default().insert(to),
+            Some(step) => self.steps.entry((from, step.into())).or_default().insert(to),
             None => self.moves.entry(from).or_default().insert(to),
         };
     }

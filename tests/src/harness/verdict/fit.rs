@@ -5,6 +5,8 @@
 //! Every observation must belong to a class that the simulator has, and must have a cause that it allows
 //! (`sim::fit`).
 
+mod cache;
+
 use anyhow::{Context as _, Result, bail};
 use fsm::Millis;
 use fsm::group::GroupSnapshot;
@@ -48,21 +50,27 @@ pub struct TraceFit {
     pub steps: usize,
     /// How many classes of observations there were.
     pub classes: usize,
-    /// The number of walks until all classes were found.
+    /// The number of walks from which the model was learnt.
     pub walks: u64,
 }
 
 /// Replays the traces in a directory.
 pub fn check(dir: &Path) -> Result<TraceFit> {
-    check_within(dir, WALKS)
+    let mut model = cache::load().unwrap_or_default();
+    let known = model.walks();
+    let fit = check_within(dir, WALKS, &mut model)?;
+    if model.walks() > known {
+        // If the directory is read-only, the next test walks again.
+        drop(cache::save(&model));
+    }
+    Ok(fit)
 }
 
-fn check_within(dir: &Path, walks: u64) -> Result<TraceFit> {
+fn check_within(dir: &Path, walks: u64, model: &mut LearntModel) -> Result<TraceFit> {
     let mut fit = TraceFit { walks, ..TraceFit::default() };
     let monitor = dir.join(MONITOR);
     let decisions = if monitor.exists() { read(&monitor)? } else { Vec::new() };
     let assigned = check_decisions(&decisions, &mut fit);
-    let mut model = LearntModel::default();
     let mut paths: Vec<_> = fs::read_dir(dir)?.flatten().map(|entry| entry.path()).collect();
     paths.sort();
     for path in paths.into_iter().filter(|path| *path != monitor) {
@@ -70,7 +78,7 @@ fn check_within(dir: &Path, walks: u64) -> Result<TraceFit> {
         let lines = read(&path)?;
         check_keeper(&name, &lines, &assigned, &mut fit);
         check_seals(&name, &lines, &mut fit);
-        check_moves(&name, &lines, &mut model, &mut fit);
+        check_moves(&name, &lines, model, &mut fit);
     }
     fit.walks = model.walks();
     fit.wrong.truncate(SHOWN);
@@ -393,7 +401,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             fs::write(dir.path().join(MONITOR), text(&self.monitor)).unwrap();
             fs::write(dir.path().join("node1.jsonl"), text(&self.keeper)).unwrap();
-            check_within(dir.path(), FEW).unwrap().wrong
+            check_within(dir.path(), FEW, &mut LearntModel::default()).unwrap().wrong
         }
 
         fn is_refused(&self, why: &str) {
