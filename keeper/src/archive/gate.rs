@@ -330,7 +330,9 @@ impl ArchiveGate {
     async fn take(&self, question: &ArchiveQuestion, outcome: &ArchiveOutcome) {
         self.note_fetched(question, outcome.code);
         if is_fetch(question) && outcome.code == Some(0) {
-            self.condition.send_modify(|condition| condition.given = Some(question.file.clone()));
+            self.condition.send_modify(|condition| {
+                (condition.given, condition.expired) = (Some(question.file.clone()), None);
+            });
             self.note_found(question).await;
         }
         let absent = question.verb == ArchiveVerb::Get && outcome.code == Some(1);

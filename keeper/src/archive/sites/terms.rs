@@ -97,7 +97,15 @@ impl SiteKeeper<'_> {
     /// again with that.
     pub(super) async fn read_terms(&self) -> Result<(), String> {
         let began = clock::now();
-        let mut term = self.terms().newest().next();
+        let known = self.terms();
+        // Two void turns can end with the same term, and only one of these files may have existed at the last reading.
+        let is_behind = |site| {
+            known.is_active(site) && known.of(site).is_some_and(|it| it.term < known.newest())
+        };
+        if is_behind(SiteNumber::First) || is_behind(SiteNumber::Second) {
+            self.read_pair(known.newest()).await?;
+        }
+        let mut term = known.newest().next();
         while self.read_pair(term).await? {
             term = term.next();
         }
