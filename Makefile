@@ -21,7 +21,7 @@ BUILT = target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build release demo test fuzz check-deep chaos calm first-hour reference coverage lint fmt bench-failover bench-clients bench-idle bench-sites calm-sites kill-sites site-session install deb
+.PHONY: help setup build release demo test fuzz check-deep chaos calm first-hour reference coverage lint fmt bench-failover bench-clients bench-idle bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -111,6 +111,19 @@ bench-clients: setup ## Measure the outage for real clients at a failover, for d
 bench-idle: setup ## Measure the CPU time of an idle cluster: IDLE_SECONDS=60
 	$(CARGO) build --locked --release --workspace --bins
 	target/release/bench_idle --seconds $(IDLE_SECONDS)
+
+bench-monitors: ROUNDS = 100
+bench-monitors: setup ## Measure three monitors, and the loss of their leader: ROUNDS=100 ONLY=kills
+	$(CARGO) build --locked --release --workspace --bins
+	target/release/bench_monitors --rounds $(ROUNDS) $(ONLY)
+
+busy-disks: setup ## Check that three monitors keep their leader while pgbench saturates the disk: MINUTES=60
+	$(CARGO) build --locked --release --workspace --bins
+	target/release/bench_monitors busy --minutes $(MINUTES)
+
+elections: ELECTIONS = 1000000
+elections: ## Elect leaders among three monitors in one process, with random faults: ELECTIONS=1000000
+	ELECTIONS=$(ELECTIONS) $(CARGO) test --locked --release -p pgtandem-monitor --lib -- --nocapture random_faults
 
 bench-sites: setup ## Measure changes of the active site, planned and after its loss: ROUNDS=20 ONLY=handover
 	$(CARGO) build --locked --release --workspace --bins

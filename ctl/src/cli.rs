@@ -69,6 +69,9 @@ fn run_command(command: Command, context: &CommandContext) -> Result<CommandExit
         CommandFailure::new(CommandExit::Internal, "runtime", error.to_string())
     })?;
     let result = runtime.block_on(command.run(context));
+    if let (Ok(_), Some(warning)) = (&result, context.warning()) {
+        output::note(&format!("warning: {warning}"));
+    }
     // A pending DNS query blocks its thread, so shutdown does not wait for it.
     runtime.shutdown_background();
     result

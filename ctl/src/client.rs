@@ -9,12 +9,14 @@ mod answer;
 mod credentials;
 mod error;
 mod monitor_url;
+mod monitors;
 mod stream;
 mod transport;
 
 pub use credentials::ClientCredentials;
 pub use error::ClientError;
 pub use monitor_url::{DEFAULT_PORT, InvalidMonitorUrl, MonitorUrl, parse_monitor_urls};
+pub use monitors::ReportCopy;
 pub use stream::{EventStream, StreamItem};
 pub use transport::ClientOptions;
 
@@ -89,12 +91,8 @@ impl MonitorClient {
         timeout: Duration,
     ) -> Result<ReportAnswer, ClientError> {
         let node = identity.node_id.to_string();
-        let call = ClientCall::new(Method::POST, &["v1", "nodes", &node, "report"])
-            .query("formation", &identity.formation)
-            .query("wait_ms", &wait_ms)
-            .bearer(&identity.secret)
-            .body(report)?
-            .limit(CallLimit::Overall(timeout));
+        let call =
+            report_call(&node, identity, report, wait_ms)?.limit(CallLimit::Overall(timeout));
         self.transport.send(&call).await?.dropped_if_gone()?.json()
     }
 
@@ -353,4 +351,17 @@ impl MonitorClient {
     async fn send(&self, call: ClientCall<'_>) -> Result<answer::RawAnswer, ClientError> {
         self.transport.send(&call).await
     }
+}
+
+fn report_call<'a>(
+    node: &'a str,
+    identity: &'a NodeIdentity,
+    report: &NodeReport,
+    wait_ms: u64,
+) -> Result<ClientCall<'a>, ClientError> {
+    ClientCall::new(Method::POST, &["v1", "nodes", node, "report"])
+        .query("formation", &identity.formation)
+        .query("wait_ms", &wait_ms)
+        .bearer(&identity.secret)
+        .body(report)
 }

@@ -16,6 +16,7 @@ mod haproxy;
 mod login;
 mod maintenance;
 mod man;
+mod monitors;
 mod pause;
 mod promote;
 mod reinit;
@@ -81,6 +82,7 @@ commands! {
     Config(config::ConfigCommand),
     Drop(drop::DropCommand),
     Formation(formation::FormationCommand),
+    Monitors(monitors::MonitorsCommand),
     Site(site::SiteCommand),
     Token(token::TokenCommand),
     Login(login::LoginCommand),

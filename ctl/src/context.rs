@@ -10,6 +10,7 @@ use program::logging::LogFormat;
 use shared::api::NodeIdentity;
 use shared::ids::FormationId;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 /// The options that every command takes.
 #[derive(Debug, Default, clap::Args)]
@@ -58,6 +59,8 @@ pub struct CommandContext {
     node: Option<StoredNode>,
     /// The error of a file of this host that may name the monitor.
     unusable_file: Option<String>,
+    /// The first client that the command has used.
+    used: OnceLock<MonitorClient>,
 }
 
 impl CommandContext {
@@ -103,6 +106,7 @@ impl CommandContext {
             socket,
             node,
             unusable_file,
+            used: OnceLock::new(),
         })
     }
 
@@ -129,7 +133,14 @@ impl CommandContext {
             credentials.trust_certificates(node.authority.as_deref());
             credentials.token = node.identity.as_ref().map(NodeIdentity::as_token);
         }
-        Ok(MonitorClient::new(monitors, ClientOptions::default(), credentials)?)
+        let client = MonitorClient::new(monitors, ClientOptions::default(), credentials)?;
+        self.used.get_or_init(|| client.clone());
+        Ok(client)
+    }
+
+    /// Why the command's output may be out of date.
+    pub fn warning(&self) -> Option<String> {
+        self.used.get()?.warning()
     }
 }
 

@@ -3,21 +3,27 @@
 //!
 //! It never waits for the agent: while the agent is busy, the last report is repeated, and the lease is renewed.
 
+mod copies;
+mod news;
 pub(crate) mod urls;
+
+pub use news::is_news;
 
 use crate::attachment::MonitorAttachment;
 use crate::clock;
 use crate::guard::LeaseGuard;
 use crate::health::HealthFindings;
+use copies::{CallTimes, ReportCopies};
 use ctl::client::{ClientError, MonitorClient, MonitorUrl, parse_monitor_urls};
 use fsm::Millis;
 use fsm::node::lease::is_refused;
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use news::is_returning;
 use shared::api::{JoinRequest, NodeIdentity};
-use shared::ids::{Epoch, Gen, NodeId, Revision, Ticket};
+use shared::ids::{NodeId, Revision};
 use shared::lsn::Lsn;
-use shared::pgsettings::SettingsReport;
 use shared::report::{NodeReport, ReportAnswer};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -90,27 +96,40 @@ pub struct MonitorLink {
     pub lease: LeaseGuard,
 }
 
+/// The calls in progress, and when the next one begins.
+struct OpenCalls {
+    calls: FuturesUnordered<BoxFuture<'static, CallResult>>,
+    copies: ReportCopies,
+    /// The URLs from the operator.
+    named: Vec<MonitorUrl>,
+    due: Instant,
+    /// The last call failed or is overdue.
+    trouble: bool,
+}
+
+impl OpenCalls {
+    fn new(named: Vec<MonitorUrl>) -> Self {
+        let (calls, copies) = (FuturesUnordered::new(), ReportCopies::default());
+        Self { calls, copies, named, due: Instant::now(), trouble: false }
+    }
+}
+
 impl MonitorLink {
     /// Calls the monitor until the keeper ends. While an answer is overdue, further calls are started beside the
     /// waiting one. If the first packet of a connection is lost, Linux repeats it only after a second
     /// (`TCP_TIMEOUT_INIT`), which is a third of the default node timeout.
     pub async fn run(mut self) {
-        let mut calls = FuturesUnordered::new();
-        let mut seq = 0;
-        let mut due = Instant::now();
-        let (mut news, mut trouble) = (false, false);
-        let mut named = self.client.monitors();
+        let mut open = OpenCalls::new(self.client.monitors());
+        let (mut seq, mut news) = (0, false);
         loop {
             tokio::select! {
                 changed = self.attachment.changed() => {
                     if changed.is_err() {
                         return;
                     }
-                    // Pending answers of the former monitor must not count for the new one.
-                    calls = FuturesUnordered::new();
                     self.turn();
-                    named = self.client.monitors();
-                    (due, news) = (Instant::now(), true);
+                    // Pending answers of the former monitor must not count for the new one.
+                    (open, news) = (OpenCalls::new(self.client.monitors()), true);
                 }
                 changed = self.outgoing.changed() => {
                     if changed.is_err() {
@@ -124,48 +143,74 @@ impl MonitorLink {
                     }
                     news = true;
                 }
-                Some(called) = calls.next(), if !calls.is_empty() => {
-                    let before = self.heard.borrow().quarantined;
-                    let pause = self.take(called);
-                    self.call_listed(&named);
-                    if !before && self.heard.borrow().quarantined {
-                        // An answer of a lost monitor must be processed before this node sends its stored state, or
-                        // not at all.
-                        calls = FuturesUnordered::new();
-                    }
-                    if calls.is_empty() {
-                        due = Instant::now() + pause;
-                    }
-                    trouble = !pause.is_zero();
+                Some(called) = open.calls.next(), if !open.calls.is_empty() => {
+                    self.end_call(&mut open, called);
                 }
-                () = sleep_until(due) => {}
+                (leader, called) = open.copies.answered() => {
+                    if !self.client.prefers(&leader) {
+                        self.client.prefer(&leader);
+                        open.calls.clear();
+                    }
+                    self.end_call(&mut open, called);
+                }
+                () = sleep_until(open.due) => {}
             }
             if self.attachment.borrow().detached.is_some() {
-                (due, news) = (Instant::now() + self.interval(), false);
+                (open.due, news) = (Instant::now() + self.interval(), false);
                 continue;
             }
-            let overdue = Instant::now() >= due;
-            if (overdue && calls.len() < MOST_CALLS) || (news && calls.len() < CALLS) {
+            let (overdue, count) = (Instant::now() >= open.due, open.calls.len());
+            if (overdue && count < MOST_CALLS) || (news && count < CALLS) {
                 let Some(report) = self.newest(seq + 1) else {
                     if self.outgoing.changed().await.is_err() {
                         return;
                     }
                     continue;
                 };
-                let serves_after = std::mem::take(&mut news) && is_returning(&report);
                 seq += 1;
-                trouble |= overdue && !calls.is_empty();
-                let interval = self.interval();
-                // After a failure, the next call is not delayed.
-                let wait = if trouble || serves_after { Duration::ZERO } else { interval };
-                let (client, identity) = (self.client.clone(), self.identity.clone());
-                let known = (identity, self.join.clone());
-                calls.push(call(client, known, report, (wait, interval)));
-                due = Instant::now() + wait + interval / RETRY_SHARE;
+                let serves_after = std::mem::take(&mut news) && is_returning(&report);
+                self.begin_call(&mut open, report, serves_after);
             } else if overdue {
-                due = Instant::now() + self.interval() / RETRY_SHARE;
+                open.due = Instant::now() + self.interval() / RETRY_SHARE;
             }
         }
+    }
+
+    fn begin_call(&self, open: &mut OpenCalls, report: NodeReport, is_urgent: bool) {
+        if Instant::now() >= open.due && !open.calls.is_empty() {
+            open.trouble = true;
+            if !open.copies.monitors.is_empty() {
+                // A follower forwards the report if only the path to the leader is lost.
+                self.client.prefer_next();
+            }
+        }
+        let interval = self.interval();
+        // After a failure, the next call is not delayed.
+        let wait = if open.trouble || is_urgent { Duration::ZERO } else { interval };
+        let times = CallTimes { wait, interval };
+        open.copies.send(&self.client, &self.identity, &report, times);
+        let (client, identity) = (self.client.clone(), self.identity.clone());
+        open.calls.push(Box::pin(call(client, identity, self.join.clone(), report, times)));
+        open.due = Instant::now() + wait + interval / RETRY_SHARE;
+    }
+
+    fn end_call(&mut self, open: &mut OpenCalls, called: CallResult) {
+        let before = self.heard.borrow().quarantined;
+        if let Ok(answer) = &called.outcome {
+            let urls = answer.report_to.iter().filter_map(|url| url.parse().ok());
+            open.copies.monitors = urls.collect();
+        }
+        let pause = self.take(called);
+        self.call_listed(open);
+        if !before && self.heard.borrow().quarantined {
+            // An answer of a lost monitor must be processed before this node sends its stored state, or not at all.
+            open.calls.clear();
+            open.copies = ReportCopies::default();
+        }
+        if open.calls.is_empty() {
+            open.due = Instant::now() + pause;
+        }
+        open.trouble = !pause.is_zero();
     }
 
     /// Switches to the monitor that an operator has set, or to none.
@@ -192,7 +237,7 @@ impl MonitorLink {
 
     /// Also calls the URLs that the monitor lists. The URLs from the operator come first and are kept: the monitor's
     /// own URLs may not work from this host.
-    fn call_listed(&self, named: &[MonitorUrl]) {
+    fn call_listed(&self, open: &OpenCalls) {
         let heard = self.heard.borrow();
         let Ok(listed) = parse_monitor_urls(&heard.listed.urls.join(",")) else { return };
         let is_present = heard.listed.of(&self.attachment.borrow()).is_some();
@@ -201,7 +246,7 @@ impl MonitorLink {
         {
             tracing::warn!("the monitor has sent an authority that cannot be used: {error}");
         }
-        let all = urls::in_order(named, &listed);
+        let all = urls::in_order(&[&open.named[..], &open.copies.monitors].concat(), &listed);
         if all != self.client.monitors() {
             self.client.set_monitors(all);
         }
@@ -305,17 +350,15 @@ struct CallResult {
 
 async fn call(
     client: MonitorClient,
-    (identity, join): (NodeIdentity, JoinRequest),
+    identity: NodeIdentity,
+    join: JoinRequest,
     report: NodeReport,
-    (wait, interval): (Duration, Duration),
+    times: CallTimes,
 ) -> CallResult {
-    let wait_ms = u64::try_from(wait.as_millis()).unwrap_or_default();
+    let wait_ms = u64::try_from(times.wait.as_millis()).unwrap_or_default();
     let sent = clock::now();
     let nonce = report.nonce;
-    // A call that takes longer than its wait and another interval is lost. Others may succeed before the lease (four
-    // intervals) ends.
-    let limit = interval * 2;
-    let outcome = match client.report(&identity, &report, wait_ms, limit).await {
+    let outcome = match client.report(&identity, &report, wait_ms, times.limit()).await {
         // The monitor may have lost its data.
         Err(error) if is_about(&error, &["unknown_node", "unknown_formation", "duplicate"]) => {
             let join = JoinRequest { data: report.data, ..join };
@@ -344,65 +387,6 @@ pub(crate) fn is_about(error: &ClientError, reasons: &[&str]) -> bool {
         | ClientError::BadToken(_)
         | ClientError::Setup(_) => false,
     }
-}
-
-/// Whether the report contains a change that the monitor needs immediately, not only at the next interval.
-pub fn is_news(before: &NodeReport, after: &NodeReport) -> bool {
-    let rows = |report: &NodeReport| -> Vec<_> {
-        report.replicas.iter().map(|row| (row.node, row.state.clone(), row.slot.clone())).collect()
-    };
-    let essence = |report: &NodeReport| ReportEssence {
-        accepted: report.accepted.map(|a| (a.order.ticket, a.order.generation, a.epoch)),
-        state: report.state,
-        sealed: report.sealed,
-        returning: is_returning(report),
-        in_force: report.in_force,
-        promoted: report.promoted.clone(),
-        data: report.data,
-        running: report.postgres.running,
-        in_recovery: report.postgres.in_recovery,
-        streaming: report.streaming,
-        failed: report.failed.is_some(),
-        vetoes: report.vetoes.is_some(),
-        leaving: report.leaving,
-        rows: rows(report),
-        settings: report.settings.clone(),
-        catalogue: report.catalogue.is_some(),
-        offers: report.saved.is_some(),
-        site: report.site.as_ref().map(|site| site.news()),
-    };
-    essence(before) != essence(after)
-}
-
-/// Whether the report is from a returning primary that has reported the end of its log and serves after the answer.
-fn is_returning(report: &NodeReport) -> bool {
-    report.end.is_some() && report.sealed.is_none()
-}
-
-#[derive(PartialEq)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "the facts of a report, compared and nothing else"
-)]
-struct ReportEssence {
-    accepted: Option<(Ticket, Gen, Epoch)>,
-    state: shared::state::NodeState,
-    sealed: Option<shared::report::SealedLog>,
-    returning: bool,
-    site: Option<shared::site::SiteReport>,
-    in_force: Option<shared::report::InForce>,
-    promoted: Option<shared::report::VerifiedPromotion>,
-    data: shared::report::DataState,
-    running: bool,
-    in_recovery: Option<bool>,
-    streaming: bool,
-    failed: bool,
-    vetoes: bool,
-    leaving: bool,
-    rows: Vec<(NodeId, String, Option<String>)>,
-    settings: SettingsReport,
-    catalogue: bool,
-    offers: bool,
 }
 
 /// The flush positions of the members in the monitor's last answer.

@@ -181,6 +181,21 @@ impl AccessControl {
         Ok(())
     }
 
+    /// Checks the token of a joining monitor, which needs one also while the API is open.
+    pub fn admit_monitor(&self, token: Option<&str>) -> Result<(), ApiError> {
+        let (now, hash) = (clock::wall(), token.map(hash));
+        let mut tokens = self.lock();
+        let mut valid =
+            tokens.iter_mut().filter(|it| it.role == TokenRole::Monitor && it.revoked_at.is_none());
+        let Some(known) = valid.find(|known| Some(&known.hash) == hash.as_ref()) else {
+            let message = "this is not a token for monitors, or it was revoked: create one with 'pgtandem token create --role monitor'";
+            return Err(ApiError::new(ErrorReason::BadToken, message));
+        };
+        known.check_age(now)?;
+        self.note_use(known, now);
+        Ok(())
+    }
+
     /// Who sent an operator's request.
     pub fn requester(&self, origin: RequestOrigin<'_>) -> Result<Requester, ApiError> {
         let by = origin.by.map(ToOwned::to_owned);
@@ -210,7 +225,7 @@ impl AccessControl {
         let mut tokens = self.lock();
         let mut valid = tokens.iter_mut().filter(|known| known.revoked_at.is_none());
         let known = valid.find(|known| known.hash == hash);
-        let Some(known) = known.filter(|known| known.role != TokenRole::Join) else {
+        let Some(known) = known.filter(|known| known.role.includes(TokenRole::Viewer)) else {
             let message = "the monitor does not accept this token: it was revoked, or is not one for operators";
             return Err(ApiError::new(ErrorReason::BadToken, message));
         };
@@ -279,7 +294,7 @@ impl AccessControl {
         let entry = StoreEntry::TokenCreated(created.clone());
         store.apply(&entry).await.map_err(|error| store_failed(&error))?;
         let shown = created.shown(Some(text.to_string()));
-        self.lock().push(created);
+        self.add(created);
         Ok(shown)
     }
 
@@ -296,10 +311,23 @@ impl AccessControl {
         let now = clock::wall();
         let entry = StoreEntry::TokenRevoked { id: id.to_owned(), at: now };
         store.apply(&entry).await.map_err(|error| store_failed(&error))?;
-        if let Some(token) = self.lock().iter_mut().find(|token| token.id == id) {
-            token.revoked_at = Some(now);
-        }
+        self.change(id, |token| token.revoked_at = Some(now));
         Ok(true)
+    }
+
+    /// Adds a stored token, unless it is known.
+    pub(crate) fn add(&self, token: StoredToken) {
+        let mut tokens = self.lock();
+        if !tokens.iter().any(|known| known.id == token.id) {
+            tokens.push(token);
+        }
+    }
+
+    /// Repeats a stored change of a token.
+    pub(crate) fn change(&self, id: &str, change: impl FnOnce(&mut StoredToken)) {
+        if let Some(token) = self.lock().iter_mut().find(|token| token.id == id) {
+            change(token);
+        }
     }
 
     /// Removes the tokens of a dropped formation, whose rows are gone.
@@ -368,8 +396,12 @@ fn after(now: Timestamp, seconds: u64) -> Result<Timestamp, ApiError> {
 }
 
 /// The requests of root and of the monitor's own user need no token on its host.
+pub(crate) fn is_privileged(user: u32) -> bool {
+    user == 0 || user == rustix::process::geteuid().as_raw()
+}
+
 fn local(user: u32, by: Option<String>) -> Result<Requester, ApiError> {
-    if user != 0 && user != rustix::process::geteuid().as_raw() {
+    if !is_privileged(user) {
         let message = "only root and the monitor's user may use its socket; other users need a token: 'pgtandem login URL'";
         return Err(ApiError::new(ErrorReason::LoginRequired, message));
     }

@@ -4,6 +4,7 @@
 use crate::clock;
 use crate::config::OwnCertificate;
 use crate::http::unavailable;
+use crate::peers::client::PeerClient;
 use crate::store::{RecordStore, StoreError};
 use rustls::ServerConfig;
 use shared::Timestamp;
@@ -36,6 +37,7 @@ pub struct MonitorCertificate {
     config: watch::Sender<Option<Arc<ServerConfig>>>,
     present: RwLock<Option<Arc<PresentAuthority>>>,
     nodes: TrustedAuthorities,
+    peers: PeerClient,
     /// When the certificate of the server ends.
     ends_at: RwLock<Option<Timestamp>>,
     reload: Notify,
@@ -56,7 +58,8 @@ impl MonitorCertificate {
         let (config, present) = (watch::Sender::new(None), RwLock::default());
         let nodes = TrustedAuthorities::default();
         let (ends_at, reload) = (RwLock::default(), Notify::new());
-        let certificate = Self { own, names, config, present, nodes, ends_at, reload };
+        let peers = PeerClient::new(&nodes)?;
+        let certificate = Self { own, names, config, present, nodes, peers, ends_at, reload };
         certificate.of_operator()?;
         Ok(certificate)
     }
@@ -93,6 +96,11 @@ impl MonitorCertificate {
     /// The authorities that certify the nodes.
     pub fn nodes(&self) -> &TrustedAuthorities {
         &self.nodes
+    }
+
+    /// The client for other monitors with the same authority.
+    pub(crate) fn peers(&self) -> &PeerClient {
+        &self.peers
     }
 
     fn present(&self) -> Option<Arc<PresentAuthority>> {
@@ -159,6 +167,7 @@ impl MonitorCertificate {
     pub async fn open(&self, store: &RecordStore) -> Result<(), StoreError> {
         let (newest, former) = store.authorities().await?;
         let authority = CertificateAuthority::open(&newest, former.as_ref())?;
+        self.peers.set_authorities(&newest, former.as_ref());
         let mut trusted = newest.certificate;
         trusted.extend(former.map(|former| former.certificate));
         let fingerprints = fingerprints(&trusted)?;
@@ -171,6 +180,13 @@ impl MonitorCertificate {
         let present = PresentAuthority { authority, trusted, fingerprints };
         *self.present.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(present));
         Ok(())
+    }
+
+    /// Opens the stored authority if it has changed.
+    pub(crate) async fn follow(&self, store: &RecordStore) -> Result<(), StoreError> {
+        let (newest, former) = store.authorities().await?;
+        let stored = newest.certificate + &former.map(|it| it.certificate).unwrap_or_default();
+        if self.trusted() == Some(stored) { Ok(()) } else { self.open(store).await }
     }
 
     /// Replaces the certificate in time, for as long as it is polled.
@@ -207,7 +223,7 @@ pub fn names(monitors: &[String], listen: &str) -> Vec<String> {
     names
 }
 
-fn host_of(url: &str) -> Option<String> {
+pub(crate) fn host_of(url: &str) -> Option<String> {
     let (_, rest) = url.split_once("://")?;
     let authority = rest.split('/').next()?;
     let host = match authority.strip_prefix('[') {

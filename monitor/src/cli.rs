@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// The default log levels; `PGTANDEM_LOG` overrides them.
-const LOG_LEVELS: &str = "info,sqlx=warn,hyper=warn,reqwest=warn";
+const LOG_LEVELS: &str = "info,sqlx=warn,hyper=warn,reqwest=warn,openraft=off";
 
 /// The monitor of pgtandem: decides which PostgreSQL server is the primary
 #[derive(Debug, Parser)]
@@ -43,6 +43,8 @@ enum MonitorCommand {
     Run(RunOptions),
     /// Sets up the data directory, without running
     Init(GivenOptions),
+    /// Makes a stopped monitor the only one, if the majority is lost for good or only an old copy is left
+    Rescue(RescueOptions),
     /// Shows the rules of the state machine
     Rules,
     /// Prints a systemd unit that runs the monitor with the same options, or with those of its file
@@ -58,6 +60,15 @@ struct RunOptions {
     /// Rebuilds a lost monitor in an empty directory, from the state that the keepers have saved
     #[arg(long)]
     adopt: bool,
+    #[command(flatten)]
+    given: GivenOptions,
+}
+
+#[derive(Debug, Args)]
+struct RescueOptions {
+    /// Confirms that all other monitors are stopped, and will not be started on their directories again
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     given: GivenOptions,
 }
@@ -103,6 +114,10 @@ enum MonitorFailure {
     Arguments(clap::Error),
     #[error("missing subcommand; see `pgtandem-monitor --help`")]
     NoCommand,
+    #[error(
+        "a rescue makes this the only monitor: make sure that all others are stopped for good, then repeat it with --yes"
+    )]
+    Unconfirmed,
     #[error("{0}")]
     Pages(io::Error),
     #[error("{0}")]
@@ -118,6 +133,7 @@ impl MonitorFailure {
             Self::Run(error) => (error.code(), error.reason()),
             Self::Arguments(_) => (1, "bad_arguments"),
             Self::NoCommand => (1, "no_command"),
+            Self::Unconfirmed => (3, "unconfirmed"),
             Self::Pages(_) => (2, "directory"),
             Self::System(_) => (8, "internal"),
         };
@@ -169,6 +185,10 @@ fn start(cli: MonitorCli, protocol: u32) -> Result<ExitCode, MonitorFailure> {
         MonitorCommand::Rules => Ok(print_rules(cli.json)?),
         MonitorCommand::Run(run) => {
             let config = run.given.config(cli.log_format, protocol)?;
+            if run.adopt && !config.several.join.is_empty() {
+                let message = "--adopt is for the loss of all monitors, and --join needs a running one: leave out one of them";
+                return Err(MonitorConfigError::Value(message.to_owned()).into());
+            }
             let config = MonitorConfig { adopt: run.adopt, ..config };
             if let Some(code) = program::first::serve()? {
                 return Ok(code);
@@ -180,6 +200,14 @@ fn start(cli: MonitorCli, protocol: u32) -> Result<ExitCode, MonitorFailure> {
             let config = given.config(cli.log_format, protocol)?;
             let prepared = runtime()?.block_on(run::prepare(&config))?;
             Ok(print_prepared(cli.json, &config, prepared)?)
+        }
+        MonitorCommand::Rescue(rescue) => {
+            let config = rescue.given.config(cli.log_format, protocol)?;
+            if !rescue.yes {
+                return Err(MonitorFailure::Unconfirmed);
+            }
+            let formations = runtime()?.block_on(run::rescue(&config))?;
+            Ok(print_rescued(cli.json, &config, formations)?)
         }
         MonitorCommand::Systemd(unit) => {
             // Without a directory, the unit runs the monitor that the host's file configures at that time.
@@ -251,6 +279,19 @@ fn print_prepared(
         return print(&serde_json::json!({ "data_dir": config.data_dir, "new": new }).to_string());
     }
     print(&format!("{dir}: {result}"))
+}
+
+fn print_rescued(as_json: bool, config: &MonitorConfig, formations: usize) -> io::Result<ExitCode> {
+    let dir = &config.data_dir;
+    if as_json {
+        return print(
+            &serde_json::json!({ "data_dir": dir, "formations": formations }).to_string(),
+        );
+    }
+    print(&format!(
+        "{}: rescued; start this monitor, and it rebuilds its formations ({formations}) from the keepers' saved state",
+        dir.display()
+    ))
 }
 
 fn print_rules(as_json: bool) -> io::Result<ExitCode> {

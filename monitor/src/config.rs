@@ -6,6 +6,7 @@ use crate::hooks::{HookAudience, kinds};
 use access::AccessOptions;
 use first::FirstSettings;
 use hooks::{Hook, WebSender};
+use several::{SeveralConfig, SeveralOptions};
 use shared::settings::GroupSettings;
 use sqlx::postgres::PgConnectOptions;
 use std::fmt;
@@ -15,6 +16,7 @@ use std::str::FromStr as _;
 
 pub mod access;
 pub mod first;
+pub mod several;
 
 pub use access::OwnCertificate;
 
@@ -30,7 +32,7 @@ pub struct MonitorOptions {
     /// Address and port of the HTTP API [default: 0.0.0.0:7432]
     #[arg(long, env = "PGTANDEM_LISTEN", value_name = "ADDR:PORT")]
     pub listen: Option<String>,
-    /// URLs at which keepers reach this monitor, separated by commas
+    /// URLs at which keepers and other monitors reach this monitor, separated by commas
     #[arg(long, env = "PGTANDEM_ADVERTISE", value_name = "URL")]
     pub advertise: Option<String>,
     /// An existing database to use in place of the monitor's own PostgreSQL
@@ -56,6 +58,9 @@ pub struct MonitorOptions {
     /// The certificates (PEM) of trusted authorities for https:// hooks [default: those of this host]
     #[arg(long, env = "PGTANDEM_HOOK_CA_FILE", value_name = "FILE")]
     pub hook_ca_file: Option<PathBuf>,
+    /// How this monitor works with others
+    #[command(flatten)]
+    pub several: SeveralOptions,
     /// Who may use the API, and how
     #[command(flatten)]
     pub access: AccessOptions,
@@ -89,6 +94,8 @@ pub struct MonitorConfig {
     pub monitors: Vec<String>,
     /// The database for the records.
     pub database: DatabaseChoice,
+    /// How this monitor works with others.
+    pub several: SeveralConfig,
     /// Settings of the first formation.
     pub settings: GroupSettings,
     /// The hooks that receive events.
@@ -141,6 +148,7 @@ impl MonitorOptions {
             hook: self.hook.or(file.hook),
             hook_ca_file: self.hook_ca_file.or(file.hook_ca_file),
             access: self.access.or(file.access),
+            several: self.several.or(file.several),
             first: self.first.or(file.first),
         }
     }
@@ -160,6 +168,7 @@ impl MonitorOptions {
             None => DatabaseChoice::Embedded { bin_dir: self.bin_dir, run_as: self.run_as },
         };
         let monitors = monitors(self.advertise.as_deref(), &listen)?;
+        let several = self.several.check(&monitors, &database)?;
         let access = self.access.policy(&monitors, &listen);
         let certificate = self.access.certificate()?;
         let settings = self.first.settings();
@@ -171,6 +180,7 @@ impl MonitorOptions {
             listen,
             monitors,
             database,
+            several,
             settings,
             hooks,
             access,
@@ -211,8 +221,14 @@ fn monitors(advertise: Option<&str>, listen: &str) -> Result<Vec<String>, Monito
         Some(url) => Err(MonitorConfigError::Value(format!(
             "--advertise takes URLs such as http://monitor:7432, not '{url}'"
         ))),
-        None => Ok(urls),
+        None => Ok(urls.iter().map(|url| with_port(url)).collect()),
     }
+}
+
+/// A URL without a port means the monitor's default, as it does for keepers.
+fn with_port(url: &str) -> String {
+    let address = url.rsplit(['/', ']']).next().unwrap_or_default();
+    if address.contains(':') { url.to_owned() } else { format!("{url}:7432") }
 }
 
 #[cfg(test)]

@@ -4,18 +4,23 @@
 //! The task never blocks on the database: it waits for a commit together with commands and timers. Meanwhile, and
 //! while the database is unavailable, it answers keepers (and renews leases) from the stored record; only new
 //! decisions have to wait.
+//!
+//! On a monitor that does not lead, the task takes in reports and stored decisions, and neither probes nor decides.
 
 mod answers;
 mod command;
 mod feed;
+mod following;
 mod handle;
 mod work;
 
-pub use command::{GroupCommand, JoinReply, ReportRefused, ReportReply, WatchedGroup};
+pub use command::{GroupCommand, JoinReply, ReportHold, ReportRefused, ReportReply, WatchedGroup};
 pub use feed::EventFeed;
+pub use following::GroupLoad;
 pub use handle::{ClosedConnection, GroupHandle};
 
 use crate::clock;
+use crate::leadership::{LeadPeriod, Leadership};
 use crate::metrics::MonitorMetrics;
 use crate::positions::StoredPositions;
 use crate::probe::{GroupProber, ProbeFinding};
@@ -29,7 +34,7 @@ use shared::api::{ApiError, ErrorReason, RolePasswords};
 use shared::ids::NodeId;
 use shared::report::NodeReport;
 use shared::settings::GroupTimers;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tls::trust::TrustedAuthorities;
@@ -61,6 +66,8 @@ pub struct TaskContext {
     pub trace: Option<MonitorTrace>,
     /// The highest known positions of the logs.
     pub positions: Arc<StoredPositions>,
+    /// Whether this monitor leads.
+    pub leadership: Arc<Leadership>,
 }
 
 struct GroupTask {
@@ -78,7 +85,12 @@ struct GroupTask {
     /// The answers to the newest requests with an idempotency key.
     receipts: VecDeque<RequestReceipt>,
     rounds: u32,
-    /// The ticket of this process is stored. Before that, no message is sent (rule 2).
+    /// `None`: this monitor does not lead.
+    period: Option<LeadPeriod>,
+    /// When each node last reported without the help of another monitor.
+    direct: BTreeMap<NodeId, Millis>,
+    load: watch::Sender<GroupLoad>,
+    /// The ticket of this period is stored. Before that, no message is sent (rule 2).
     started: bool,
     /// When the task last began to wait, and for how long at most.
     waiting: (Millis, u64),
@@ -89,13 +101,18 @@ struct GroupTask {
 impl GroupTask {
     async fn run(mut self, mut commands: mpsc::Receiver<GroupCommand>) {
         let mut stopping = self.context.stopping.clone();
-        self.advance(clock::now());
+        let leadership = Arc::clone(&self.context.leadership);
+        let mut role = leadership.role();
+        role.mark_changed();
         while !self.gone {
             let wait = self.next_wake();
+            let unconfirmed = self.unconfirmed();
             tokio::select! {
                 biased;
                 _ = stopping.wait_for(|stopping| *stopping) => break,
                 done = self.work.finished() => self.take_work(done, clock::now()),
+                _ = role.changed() => {}
+                () = following::confirmation(&leadership, unconfirmed) => {}
                 command = commands.recv() => match command {
                     Some(command) => self.take(command),
                     None => break,
@@ -103,6 +120,9 @@ impl GroupTask {
                 () = tokio::time::sleep(Duration::from_millis(wait)) => self.rounds = 0,
             }
             self.notice_freeze();
+            // Read before the commands, which then include all decisions of the previous leader (rule 17).
+            let period = role.borrow_and_update().period();
+            self.set_period(period);
             // Take in everything that has arrived before making a decision.
             for _ in 0..commands.len() {
                 if let Ok(command) = commands.try_recv() {
@@ -113,17 +133,30 @@ impl GroupTask {
             self.view.track_replicas(&self.record, now.mono);
             self.view.detect_isolation(&self.timers(), now.mono);
             self.view.follow_failover(&self.record, now.mono);
-            self.advance(now);
-            if self.started {
-                self.answers.refresh(&GroupSnapshot::new(&self.record, &self.view, now));
-                self.answers.answer(&self.record, &mut self.view, now.mono);
+            self.publish_load(now.mono);
+            match period {
+                Some(period) => self.lead(period, now),
+                None => self.follow(now.mono),
             }
-            self.probe(now);
         }
-        if self.started {
-            self.answers.answer_all(&self.record, &mut self.view, clock::millis());
+        if let Some(period) = self.period
+            && self.started
+        {
+            self.answers.release_all();
+            let confirmed = leadership.confirmed(period);
+            self.answers.answer(&self.record, &mut self.view, confirmed, clock::millis());
         }
         tracing::debug!(formation.id = %self.record.formation, "the group's task has stopped");
+    }
+
+    fn lead(&mut self, period: LeadPeriod, now: Now) {
+        self.advance(now);
+        if self.started {
+            self.answers.refresh(&GroupSnapshot::new(&self.record, &self.view, now));
+            let confirmed = self.context.leadership.confirmed(period);
+            self.answers.answer(&self.record, &mut self.view, confirmed, now.mono);
+        }
+        self.probe(now);
     }
 
     fn snapshot(&self, now: Now) -> GroupSnapshot<'_> {
@@ -138,7 +171,7 @@ impl GroupTask {
     fn next_wake(&mut self) -> u64 {
         let tick = (self.timers().report_interval_ms / 4).max(SHORTEST_TICK_MS);
         let now = clock::millis();
-        let deadline = self.answers.next_deadline();
+        let deadline = if self.started { self.answers.next_deadline() } else { None };
         let wait = deadline.map_or(tick, |deadline| deadline.since(now).clamp(1, tick));
         self.waiting = (now, wait);
         wait
@@ -164,7 +197,11 @@ impl GroupTask {
         match command {
             GroupCommand::Report(incoming) => {
                 let (node, report) = (incoming.node, incoming.report.clone());
+                let is_direct = !incoming.hold.is_forwarded;
                 if self.answers.admit(&self.record, &self.view, incoming, now) {
+                    if is_direct {
+                        self.direct.insert(node, now);
+                    }
                     self.take_report(node, report, now);
                 }
             }
@@ -183,6 +220,11 @@ impl GroupTask {
             GroupCommand::Join { request, reply } => {
                 self.queue(DecisionRequest::Join { request, reply });
             }
+            GroupCommand::Stored { decision, receipt } => {
+                self.take_stored(*decision, receipt.map(|receipt| *receipt), clock::now());
+                // The leader's own decisions are no observations.
+                return;
+            }
             GroupCommand::Gone => self.gone = true,
         }
         self.rounds = 0;
@@ -193,7 +235,9 @@ impl GroupTask {
         if !self.view.take_report(&self.record, node, report, now) {
             tracing::debug!(node.id = node.0, "a late report of node {node} is ignored");
         }
-        self.context.positions.note(&self.record, &self.view.reached);
+        if self.started {
+            self.context.positions.note(&self.record, &self.view.reached);
+        }
         self.show();
     }
 
@@ -261,10 +305,7 @@ impl GroupTask {
             return;
         }
         if !self.started {
-            self.view.take_over(&self.record, now.mono);
-            let decision = self.record.monitor_started(now);
-            self.note(|| DecisionCause::Started, &decision, now);
-            self.commit(decision);
+            self.take_over(now);
             return;
         }
         while let Some(request) = self.requests.pop_front() {

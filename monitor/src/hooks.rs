@@ -2,9 +2,10 @@
 //!
 //! Events are durable and numbered without gaps, so the cursor is the only state. Each event is delivered at least
 //! once and in order, and the cursor advances only after a successful delivery. Hooks read the event log like any
-//! other client, and nothing waits for them.
+//! other client, and nothing waits for them. Of several monitors, only the leader runs them.
 
 use crate::group::WatchedGroup;
+use crate::leadership::Leadership;
 use crate::store::{RecordStore, StoreError};
 use hooks::{Hook, HookNotice, RunOutcome, WebSender, queue};
 use serde_json::{Map, Value};
@@ -44,6 +45,11 @@ impl HookAudience {
     /// The warning if the hook's program does not exist.
     pub fn warning(&self) -> Option<String> {
         hooks::presence::missing(&self.hook)
+    }
+
+    /// Identifies the hook without showing it.
+    pub fn key(&self) -> &str {
+        self.hook.key()
     }
 
     /// The audience of this hook.
@@ -97,15 +103,25 @@ pub struct HookTeller {
     pub troubles: HookTroubles,
     /// Becomes true when the process is shutting down.
     pub stopping: watch::Receiver<bool>,
+    /// Whether this monitor leads.
+    pub leadership: Arc<Leadership>,
 }
 
 impl HookTeller {
     /// Runs until the formation is dropped or the process ends.
     pub async fn run(mut self) {
         let mut stopping = self.stopping.clone();
-        tokio::select! {
-            _ = stopping.wait_for(|stopping| *stopping) => {}
-            () = self.tell() => {}
+        let (mut role, mut watched) = (self.leadership.role(), self.watched.clone());
+        loop {
+            let is_leader = role.borrow_and_update().period().is_some();
+            tokio::select! {
+                _ = stopping.wait_for(|stopping| *stopping) => return,
+                // The formation was dropped.
+                _ = watched.wait_for(|_| false), if !is_leader => return,
+                () = self.tell(), if is_leader => return,
+                _ = role.changed() => {}
+            }
+            self.troubles.note(self.hook(), None);
         }
     }
 

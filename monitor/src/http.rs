@@ -8,13 +8,15 @@ mod events;
 mod explanations;
 mod extract;
 mod formations;
+mod forward;
 mod guard;
 pub mod health;
+mod monitors;
 mod nodes;
 mod stream;
 mod tokens;
 
-pub use error::{internal, store_away, store_failed, unavailable};
+pub use error::{internal, not_leader, store_away, store_failed, unavailable};
 
 use crate::service::MonitorService;
 use axum::Router;
@@ -55,7 +57,9 @@ pub fn router(service: Arc<MonitorService>) -> Router {
         .route("/tokens/{id}", delete(tokens::revoke))
         .route("/follow", post(formations::follow));
     let formation = for_role(TokenRole::Viewer, read).merge(for_role(TokenRole::Admin, manage));
-    let list = Router::new().route("/v1/formations", get(formations::list));
+    let list = Router::new()
+        .route("/v1/formations", get(formations::list))
+        .route("/v1/monitors", get(monitors::list));
     let metrics = Router::new().route("/metrics", get(health::metrics));
     let metrics = if service.access().policy().open_metrics {
         metrics
@@ -66,8 +70,20 @@ pub fn router(service: Arc<MonitorService>) -> Router {
         .route("/v1/https/require", post(tokens::require_https))
         .route("/v1/authority/replace", post(tokens::replace_authority))
         .route("/v1/authority/former", delete(tokens::end_former_authority))
+        .route("/v1/monitors/members/{name}", delete(monitors::remove))
         .route("/v1/formations", post(formations::create))
         .route("/v1/formations/{formation}", delete(formations::remove));
+    let transfer = Router::new().route("/v1/monitors/transfer", post(monitors::transfer));
+    let of_leader = Router::new()
+        .route("/v1/join", post(nodes::join))
+        .route("/v1/nodes/{id}/report", post(nodes::report))
+        .route("/v1/nodes/{id}/certificate", post(nodes::certify))
+        .route("/v1/monitors/join", post(monitors::join))
+        .merge(for_role(TokenRole::Viewer, list))
+        .merge(for_role(TokenRole::Operator, transfer))
+        .merge(for_role(TokenRole::Admin, whole_monitor))
+        .nest("/v1/formations/{formation}", formation)
+        .route_layer(from_fn_with_state(Arc::clone(&service), forward::to_leader));
     Router::new()
         .route("/", get(health::page))
         .route("/healthz", get(health::healthz))
@@ -75,13 +91,9 @@ pub fn router(service: Arc<MonitorService>) -> Router {
         .route("/v1/openapi.json", get(health::openapi))
         .route("/v1/rules", get(health::rules))
         .route("/v1/authority", get(health::authority))
-        .route("/v1/join", post(nodes::join))
-        .route("/v1/nodes/{id}/report", post(nodes::report))
-        .route("/v1/nodes/{id}/certificate", post(nodes::certify))
+        .route("/v1/peer/{protocol}", post(monitors::peer))
         .merge(metrics)
-        .merge(for_role(TokenRole::Viewer, list))
-        .merge(for_role(TokenRole::Admin, whole_monitor))
-        .nest("/v1/formations/{formation}", formation)
+        .merge(of_leader)
         .fallback(error::no_such_path)
         .method_not_allowed_fallback(error::no_such_method)
         .layer(from_fn_with_state(Arc::clone(&service), guard::check_connection))

@@ -6,10 +6,13 @@
 
 use shared::ids::{FormationId, NodeId};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 /// The use of HTTPS by keepers and operators.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
+#[serde(rename_all = "snake_case")]
 pub enum HttpsUse {
     /// Possible, but the keepers are not told.
     Possible,
@@ -51,38 +54,72 @@ impl HttpsUse {
 /// The present use, and which nodes report by HTTPS.
 #[derive(Debug)]
 pub struct HttpsMigration {
-    advertised: Vec<String>,
-    present: RwLock<(HttpsUse, Arc<[String]>)>,
+    present: RwLock<PresentUrls>,
     /// The nodes whose newest report came by HTTPS.
     secure: Mutex<BTreeSet<(FormationId, NodeId)>>,
+}
+
+#[derive(Debug)]
+struct PresentUrls {
+    https: HttpsUse,
+    /// The URLs of each monitor.
+    advertised: Vec<Vec<String>>,
+    for_keepers: Arc<[String]>,
 }
 
 impl HttpsMigration {
     /// For a monitor with these URLs.
     pub fn new(advertised: Vec<String>) -> Self {
-        let present = RwLock::new((HttpsUse::Possible, advertised.clone().into()));
-        Self { advertised, present, secure: Mutex::default() }
+        let (https, for_keepers) = (HttpsUse::Possible, advertised.clone().into());
+        let present = RwLock::new(PresentUrls { https, advertised: vec![advertised], for_keepers });
+        Self { present, secure: Mutex::default() }
     }
 
-    /// Whether the monitor has an `https://` address.
+    /// Whether a monitor has an `https://` address.
     pub fn is_advertised(&self) -> bool {
-        self.advertised.iter().any(|url| url.starts_with("https://"))
+        self.read().advertised.iter().flatten().any(|url| url.starts_with("https://"))
     }
 
     /// The present use.
     pub fn present(&self) -> HttpsUse {
-        self.present.read().unwrap_or_else(PoisonError::into_inner).0
+        self.read().https
     }
 
     /// The URLs for keepers.
     pub fn urls(&self) -> Arc<[String]> {
-        Arc::clone(&self.present.read().unwrap_or_else(PoisonError::into_inner).1)
+        Arc::clone(&self.read().for_keepers)
+    }
+
+    /// One URL of each monitor if there are several, in the scheme that works for a keeper.
+    pub fn of_each_monitor(&self, is_private: bool) -> Vec<String> {
+        let present = self.read();
+        if present.advertised.len() < 2 {
+            return Vec::new();
+        }
+        let scheme = if is_private { "https" } else { "http" };
+        let addresses =
+            present.advertised.iter().filter_map(|urls| urls.first()?.split_once("://"));
+        addresses.map(|(_, address)| format!("{scheme}://{address}")).collect()
     }
 
     /// Sets the use.
     pub fn set(&self, wanted: HttpsUse) {
-        let urls = wanted.urls(&self.advertised).into();
-        *self.present.write().unwrap_or_else(PoisonError::into_inner) = (wanted, urls);
+        self.change(|present| present.https = wanted);
+    }
+
+    /// Sets the URLs of each monitor.
+    pub fn set_monitors(&self, advertised: Vec<Vec<String>>) {
+        self.change(|present| present.advertised = advertised);
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, PresentUrls> {
+        self.present.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut PresentUrls)) {
+        let mut present = self.present.write().unwrap_or_else(PoisonError::into_inner);
+        change(&mut present);
+        present.for_keepers = present.https.urls(&present.advertised.concat()).into();
     }
 
     /// Records how a node has reported.

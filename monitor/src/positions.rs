@@ -3,8 +3,11 @@
 //!
 //! They are not decisions: nothing waits until they are stored, and a crash may lose the newest.
 
-use crate::store::{AllReached, ReachedPositions, RecordStore, StoreEntry};
+use crate::store::{
+    AllReached, GroupPositions, ReachedPositions, RecordStore, StoreEntry, StoreError,
+};
 use fsm::group::GroupRecord;
+use shared::ids::FormationId;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -26,9 +29,16 @@ struct KnownPosition {
 }
 
 impl StoredPositions {
-    /// Loads the stored positions.
-    pub fn load(&self, stored: AllReached) {
-        self.lock().all = stored;
+    /// Takes over stored positions.
+    pub fn load(&self, stored: impl IntoIterator<Item = GroupPositions>) {
+        self.lock().all.extend(stored);
+    }
+
+    /// Removes the positions of a dropped formation, whose name may be used again.
+    pub fn forget(&self, formation: &FormationId) {
+        let mut known = self.lock();
+        known.all.retain(|(name, _), _| name != formation);
+        known.unsaved.retain(|(name, _), _| name != formation);
     }
 
     /// The positions of a group.
@@ -62,11 +72,16 @@ impl StoredPositions {
     /// Stores the changes.
     pub async fn save(&self, store: &RecordStore) {
         let unsaved = std::mem::take(&mut self.lock().unsaved);
-        if !unsaved.is_empty()
-            && let Err(error) = store.apply(&StoreEntry::Positions(unsaved.clone())).await
-        {
-            tracing::warn!("cannot store the positions of logs: {error}");
-            self.keep(unsaved);
+        if unsaved.is_empty() {
+            return;
+        }
+        match store.apply(&StoreEntry::Positions(unsaved.clone().into_iter().collect())).await {
+            // The next leader has the same reports.
+            Ok(_) | Err(StoreError::NotLeader) => {}
+            Err(error) => {
+                tracing::warn!("cannot store the positions of logs: {error}");
+                self.keep(unsaved);
+            }
         }
     }
 

@@ -1,24 +1,25 @@
 //! Runs the monitor: from a configuration to a serving process, until its shutdown.
 
+mod error;
+mod join;
 mod prepare;
 
-pub use prepare::{PreparedMonitor, prepare};
+pub use error::MonitorRunError;
+pub use prepare::{PreparedMonitor, prepare, rescue};
 
 use crate::certificate::{self, MonitorCertificate};
 use crate::config::{DatabaseChoice, MonitorConfig};
 use crate::hooks::HookAudience;
 use crate::http;
-use crate::lock::LockError;
-use crate::service::{MonitorService, ProcessIdentity};
-use crate::store::{RecordStore, StoreError};
-use postgres::embedded::{EmbeddedError, EmbeddedServer};
+use crate::service::{MonitorService, ProcessIdentity, TRANSFER_LIMIT};
+use crate::store::RecordStore;
+use error::cause;
+use postgres::embedded::EmbeddedServer;
 use program::notify::NotifyLine;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::TlsError;
 use tls::server::{ConnectionLimits, WebServer};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -29,9 +30,9 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(5);
 /// The time limit for each stop mode of the embedded PostgreSQL, in a planned stop and in an immediate one.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);
 const STOP_NOW_PATIENCE: Duration = Duration::from_millis(200);
-/// The longest planned stop: the connections, and three stop modes of the embedded PostgreSQL.
+/// The longest planned stop: a change of the leader, the connections, and three stop modes of the embedded PostgreSQL.
 pub(crate) const LONGEST_STOP: Duration =
-    CLOSE_LIMIT.saturating_add(STOP_PATIENCE.saturating_mul(3));
+    TRANSFER_LIMIT.saturating_add(CLOSE_LIMIT).saturating_add(STOP_PATIENCE.saturating_mul(3));
 /// The delay before an external database is tried again: initial and maximum.
 const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 /// Longer than clients keep an idle connection, so that none is closed while a client begins to use it.
@@ -40,87 +41,6 @@ const SILENCE: Duration = Duration::from_mins(2);
 const MOST_CONNECTIONS: usize = 100_000;
 /// The interval of the check that every group's task runs.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Why the monitor cannot run.
-#[derive(Debug, thiserror::Error)]
-pub enum MonitorRunError {
-    /// An error with the data directory.
-    #[error("cannot use data directory {}: {why}", dir.display())]
-    DataDir {
-        /// The directory.
-        dir: PathBuf,
-        /// The cause.
-        why: String,
-    },
-    /// Another monitor uses the data directory.
-    #[error(transparent)]
-    Lock(#[from] LockError),
-    /// The monitor cannot listen on its address.
-    #[error("cannot listen on {address}: {source}")]
-    Listen {
-        /// The address.
-        address: String,
-        /// The cause.
-        source: io::Error,
-    },
-    /// An error with the programs of PostgreSQL, or with their user.
-    #[error("{0}")]
-    Programs(String),
-    /// An error with the embedded PostgreSQL.
-    #[error("cannot run the monitor's own PostgreSQL: {0}")]
-    Embedded(#[from] EmbeddedError),
-    /// An error with the schema or the stored records.
-    #[error("{source}{}", cause(.source))]
-    Store {
-        /// The cause.
-        #[from]
-        source: StoreError,
-    },
-    /// An error with signals or the HTTP server.
-    #[error("{0}")]
-    System(#[from] io::Error),
-    /// An internal error.
-    #[error("a task stopped unexpectedly: see the log")]
-    Broken,
-    /// The operator's certificate cannot be used.
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-}
-
-fn cause(error: &StoreError) -> String {
-    std::error::Error::source(error).map(|source| format!(": {source}")).unwrap_or_default()
-}
-
-impl MonitorRunError {
-    /// The exit code.
-    pub fn code(&self) -> u8 {
-        match self {
-            Self::DataDir { .. }
-            | Self::Lock(_)
-            | Self::Listen { .. }
-            | Self::Programs(_)
-            | Self::Tls(_) => 2,
-            Self::Store { source: StoreError::Newer(_) } => 3,
-            Self::Embedded(_) | Self::Store { .. } => 7,
-            Self::System(_) | Self::Broken => 8,
-        }
-    }
-
-    /// The code for programs.
-    pub fn reason(&self) -> &'static str {
-        match self {
-            Self::DataDir { .. } => "data_directory",
-            Self::Lock(_) => "in_use",
-            Self::Listen { .. } => "port_in_use",
-            Self::Programs(_) => "missing_programs",
-            Self::Tls(_) => "certificate",
-            Self::Embedded(_) => "postgres",
-            Self::Store { source: StoreError::Newer(_) } => "newer_schema",
-            Self::Store { .. } => "store",
-            Self::System(_) | Self::Broken => "internal",
-        }
-    }
-}
 
 /// How the monitor is to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,18 +64,7 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
     let names = certificate::names(&config.monitors, &config.listen);
     let certificate = MonitorCertificate::new(config.certificate.clone(), names)?;
     let (stop, stopping) = watch::channel(false);
-    let identity = ProcessIdentity {
-        protocol: config.protocol,
-        monitors: config.monitors.clone(),
-        storage: match &config.database {
-            DatabaseChoice::Embedded { .. } => "embedded".to_owned(),
-            DatabaseChoice::External(_) => "external".to_owned(),
-        },
-        stopping: stopping.clone(),
-        hooks: config.hooks.clone(),
-        access: config.access,
-    };
-    let service = Arc::new(MonitorService::new(identity, certificate));
+    let service = Arc::new(MonitorService::new(identity(&config, &stopping), certificate));
     let local = prepare::local_socket(&config);
     let mut server = tokio::spawn(serve(listener, local, Arc::clone(&service), stopping));
     let embedded = tokio::select! {
@@ -166,12 +75,17 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
         service.set_embedded(&embedded);
         tokio::spawn(async move { embedded.supervise().await })
     });
+    let mut peers = tokio::spawn(Arc::clone(&service).keep_peers());
     let ended = tokio::select! {
+        excluded = &mut peers => Err(excluded.map_or(MonitorRunError::Broken, Into::into)),
         ended = work(&config, &service, embedded.as_deref(), &mut line) => ended.map(|()| StopRequest::Planned),
         ended = &mut server => ended.map(|()| StopRequest::Planned).map_err(|_| MonitorRunError::Broken),
         stop = signals.stop(&service) => Ok(stop),
     };
     line.stopping();
+    if matches!(ended, Ok(StopRequest::Planned)) {
+        service.hand_over().await;
+    }
     stop.send_replace(true);
     if matches!(ended, Ok(StopRequest::Planned)) {
         tracing::info!("stopping");
@@ -179,7 +93,10 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
             tracing::warn!("some connections did not close in time");
         }
     }
-    service.save_positions().await;
+    if !peers.is_finished() {
+        service.save_positions().await;
+    }
+    peers.abort();
     if let Some(embedded) = embedded {
         let planned = matches!(ended, Ok(StopRequest::Planned));
         embedded.stop(if planned { STOP_PATIENCE } else { STOP_NOW_PATIENCE }).await?;
@@ -188,6 +105,22 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
         supervised.abort();
     }
     ended.map(|_| tracing::info!("stopped"))
+}
+
+fn identity(config: &MonitorConfig, stopping: &watch::Receiver<bool>) -> ProcessIdentity {
+    ProcessIdentity {
+        protocol: config.protocol,
+        monitors: config.monitors.clone(),
+        storage: match &config.database {
+            DatabaseChoice::Embedded { .. } => "embedded".to_owned(),
+            DatabaseChoice::External(_) => "external".to_owned(),
+        },
+        stopping: stopping.clone(),
+        hooks: config.hooks.clone(),
+        access: config.access,
+        name: config.several.name.clone(),
+        shares_database: config.several.shares_database,
+    }
 }
 
 /// Serves the network, and the users of this host.
@@ -222,12 +155,13 @@ fn most_connections() -> usize {
 /// Opens the store, and serves until something fails.
 async fn work(
     config: &MonitorConfig,
-    service: &MonitorService,
+    service: &Arc<MonitorService>,
     embedded: Option<&EmbeddedServer>,
     line: &mut NotifyLine,
 ) -> Result<(), MonitorRunError> {
     let store = prepare::store(config, embedded)?;
-    open(service, store, config).await?;
+    Box::pin(open(service, store, config)).await?;
+    join::copied(service, config).await;
     tracing::info!("ready");
     line.ready("serving");
     let check = async {
@@ -249,14 +183,16 @@ async fn work(
 
 /// Migrates the schema and starts the groups; waits for an unavailable database.
 async fn open(
-    service: &MonitorService,
+    service: &Arc<MonitorService>,
     store: RecordStore,
     config: &MonitorConfig,
 ) -> Result<(), MonitorRunError> {
     let (mut wait, longest) = RETRY;
     loop {
         let opened = async {
+            let _first = prepare::wait_for_others(&store, config).await?;
             prepare::migrate(&store).await?;
+            join::join(&store, config).await?;
             if config.adopt {
                 prepare::check_lost(&store, config).await?;
                 service.open(store.clone(), None).await?;

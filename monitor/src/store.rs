@@ -1,7 +1,9 @@
 //! The monitor's durable state in PostgreSQL, schema `pgtandem`.
 //!
-//! Only `RecordStore::apply` writes, besides the migrations. Records are validated when they are written and when they
-//! are read. Every call has a time limit. The store never retries, since only the caller can decide what to do meanwhile,
+//! All data changes by `RecordStore::apply`. Records are validated when they are written and when they are read. Calls
+//! have a time limit, except those of the replicated log (`replica`).
+//!
+//! The store never retries, since only the caller can decide what to do meanwhile,
 //! and it makes no decisions.
 
 mod access;
@@ -11,21 +13,27 @@ mod events;
 mod formations;
 mod hooks;
 mod positions;
+pub(crate) mod replica;
+mod sharing;
 
 pub use access::StoredToken;
 pub use decisions::{CommitError, RequestReceipt};
-pub(crate) use entry::StoreEntry;
+pub(crate) use entry::{StoreDoor, StoreEntry};
 pub use formations::StoredGroup;
-pub use positions::{AllReached, ReachedPositions};
+pub use positions::{AllReached, GroupPositions, ReachedPositions};
+pub(crate) use replica::MonitorAddress;
+pub(crate) use sharing::{LeaderRow, SharedMember};
 
 use fsm::group::GroupRecord;
 use shared::ids::GroupId;
 use shared::version::SCHEMA;
-use sqlx::PgPool;
 use sqlx::error::DatabaseError;
 use sqlx::migrate::MigrateError;
 use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
+use sqlx::{PgConnection, PgPool};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::RwLock;
 
 /// The schema's migrations, forward only.
 pub static MIGRATOR: sqlx::migrate::Migrator = sqlx::migrate!("../migrations");
@@ -44,6 +52,9 @@ pub enum StoreError {
     /// The database could not be reached, or did not answer in time: retry later.
     #[error("the monitor's database is unavailable")]
     Away(#[source] Option<sqlx::Error>),
+    /// Only the leader writes. If this monitor has led until now, the outcome is unknown.
+    #[error("this monitor is not the leader")]
+    NotLeader,
     /// The database returned an error.
     #[error("the monitor's database refused a statement")]
     Refused(#[source] sqlx::Error),
@@ -70,7 +81,7 @@ impl StoreError {
     /// Whether a retry may succeed.
     pub fn is_away(&self) -> bool {
         match self {
-            Self::Away(_) => true,
+            Self::Away(_) | Self::NotLeader => true,
             Self::Refused(_) | Self::Damaged { .. } | Self::Newer(_) | Self::Migration(_) => false,
         }
     }
@@ -95,15 +106,32 @@ impl From<sqlx::Error> for StoreError {
 }
 
 /// The monitor's database.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct RecordStore {
     pool: PgPool,
+    /// `None`: this monitor is the only one, and writes directly.
+    door: Arc<RwLock<Option<Arc<dyn StoreDoor>>>>,
+}
+
+impl std::fmt::Debug for RecordStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RecordStore")
+    }
 }
 
 impl RecordStore {
     /// A store on this database; it connects on first use.
     pub fn new(options: PgConnectOptions) -> Self {
-        let options = options.application_name("pgtandem-monitor").options([
+        Self::named(options, sharing::ALONE)
+    }
+
+    /// The same for a database that several monitors use.
+    pub fn shared(options: PgConnectOptions) -> Self {
+        Self::named(options, sharing::SHARING)
+    }
+
+    fn named(options: PgConnectOptions, application: &str) -> Self {
+        let options = options.application_name(application).options([
             ("search_path", "pgtandem"),
             // PGOPTIONS is sent as well, before these.
             ("default_transaction_read_only", "off"),
@@ -117,7 +145,7 @@ impl RecordStore {
             .max_connections(CONNECTIONS)
             .acquire_timeout(ACQUIRE_LIMIT)
             .connect_lazy_with(options);
-        Self { pool }
+        Self { pool, door: Arc::default() }
     }
 
     /// Creates or migrates the schema. Returns the versions that were applied.
@@ -155,6 +183,15 @@ impl RecordStore {
 
     fn pool(&self) -> &PgPool {
         &self.pool
+    }
+
+    /// A connection outside of the pool, without time limits. It ends with the server, and is never replaced.
+    async fn own_connection(&self) -> Result<PgConnection, StoreError> {
+        let mut sql = self.pool.acquire().await?.detach();
+        sqlx::raw_sql("SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0")
+            .execute(&mut sql)
+            .await?;
+        Ok(sql)
     }
 
     /// Whether the database answers.

@@ -3,7 +3,7 @@
 mod access;
 mod answers;
 mod database;
-mod harness;
+pub(crate) mod harness;
 mod interface;
 mod operator;
-mod store;
+pub(crate) mod store;

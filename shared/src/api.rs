@@ -6,6 +6,7 @@ mod action;
 mod explanation;
 mod formations;
 mod join;
+mod monitors;
 mod reason;
 mod site;
 mod timelines;
@@ -25,6 +26,7 @@ pub use formations::{
 pub use join::{
     JoinAnswer, JoinRequest, KeeperProcess, MemberAddresses, NodeIdentity, RolePasswords,
 };
+pub use monitors::{MonitorList, MonitorRole, MonitorState, MonitorStatus, TransferLeader};
 pub use reason::ErrorReason;
 pub use site::{FollowSite, SiteKey, SiteStatus};
 pub use timelines::{GroupTimelines, StrayStatus, TimelineState, TimelineStatus};
@@ -105,6 +107,9 @@ pub struct GroupStatus {
     pub lease_left: Option<Lease>,
     /// All nodes, by id.
     pub nodes: Vec<NodeStatus>,
+    /// Set if there are several monitors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub monitors: Option<Box<MonitorList>>,
     /// Problems that need an operator's attention.
     pub warnings: Vec<String>,
     /// When this status was taken, by the monitor's clock.

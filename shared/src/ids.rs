@@ -204,7 +204,7 @@ name!(
     FormationId
 );
 name!(
-    /// The name that the operator gave a node; may change, the [`NodeId`] may not.
+    /// The name that the operator gave a node or a monitor; may change, the [`NodeId`] may not.
     NodeName
 );
 

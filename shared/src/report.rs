@@ -422,6 +422,9 @@ pub struct ReportAnswer {
     pub sync_members: Vec<NodeId>,
     /// The monitor's new URLs, if they have changed.
     pub monitors: Vec<String>,
+    /// One URL of each monitor, if there are several. The keeper sends each report to all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub report_to: Vec<String>,
     /// The certificate (PEM) of the monitor's authority, together with its URLs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<String>,

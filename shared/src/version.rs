@@ -4,7 +4,7 @@ use serde::Serialize;
 use std::fmt;
 
 /// The newest migration of the monitor's schema.
-pub const SCHEMA: i64 = 4;
+pub const SCHEMA: i64 = 5;
 
 /// The version of a program, and of what it is compatible with.
 #[derive(Clone, Copy, Debug, Serialize)]

@@ -261,6 +261,7 @@ impl SimMonitor {
             flushed: Vec::new(),
             sync_members: Vec::new(),
             monitors: Vec::new(),
+            report_to: Vec::new(),
             authority: None,
             renews_certificate: false,
             wants_catalogue: false,

@@ -27,7 +27,7 @@ pub const SERVER_AGE: Duration = DAY.saturating_mul(30);
 pub const RENEWAL_AGE: Duration = DAY.saturating_mul(20);
 
 /// An authority as it is stored: PEM.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct StoredAuthority {
     /// The certificate, which is public.
     pub certificate: String,

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 /// Where a request came from. Each request has it as an extension.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ClientConnection {
     /// The client.
     pub client: ConnectedClient,
@@ -27,7 +27,7 @@ pub struct ClientConnection {
 }
 
 /// The client of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum ConnectedClient {
     /// A client at this address.
     Network(SocketAddr),

@@ -133,11 +133,13 @@ struct MonitorUrls {
     first: usize,
     /// When a request last preferred the `https://` form of the URL that answers.
     tried_https: Instant,
+    /// Why the last answer may be out of date.
+    warning: Option<String>,
 }
 
 impl MonitorUrls {
     fn new(urls: Vec<MonitorUrl>, first: usize) -> Self {
-        Self { urls, first, tried_https: Instant::now() }
+        Self { urls, first, tried_https: Instant::now(), warning: None }
     }
 
     /// Returns from plain HTTP, which answered while HTTPS failed, to HTTPS.
@@ -250,6 +252,16 @@ impl ClientTransport {
         no_use.ok_or(unreachable)
     }
 
+    /// Sends a request to one URL, which need not be the preferred one and does not become it.
+    pub(super) async fn send_to(
+        &self,
+        monitor: &MonitorUrl,
+        call: &ClientCall<'_>,
+        timeout: Duration,
+    ) -> Result<RawAnswer, ClientError> {
+        self.attempt(monitor, call, timeout).await.map_err(|no_answer| no_answer.of(monitor))
+    }
+
     async fn attempt(
         &self,
         monitor: &MonitorUrl,
@@ -258,6 +270,8 @@ impl ClientTransport {
     ) -> Result<RawAnswer, NoAnswer> {
         let request = self.request(monitor, call).timeout(timeout);
         let response = request.send().await.map_err(|error| NoAnswer::new(&error, timeout))?;
+        let warning = response.headers().get(ApiError::WARNING_HEADER);
+        self.lock().warning = warning.and_then(|text| text.to_str().ok()).map(ToOwned::to_owned);
         whole(monitor, response, timeout).await
     }
 
@@ -286,11 +300,9 @@ impl ClientTransport {
         match begun.await {
             Ok(Ok(response)) => Ok((monitor.to_string(), response)),
             Ok(Err(refusal)) => Err(refusal.error()),
-            Err(NoAnswer { why, maybe_delivered }) => {
+            Err(no_answer) => {
                 self.turn_away_from(&monitor);
-                let why = format!("{monitor}: {why}");
-                let tried = vec![monitor.to_string()];
-                Err(ClientError::Unreachable { tried, why, maybe_delivered })
+                Err(no_answer.of(&monitor))
             }
         }
     }
@@ -315,14 +327,18 @@ impl ClientTransport {
     }
 
     /// All URLs, the preferred one first.
-    fn in_order(&self) -> Vec<MonitorUrl> {
+    pub(super) fn in_order(&self) -> Vec<MonitorUrl> {
         let mut monitors = self.lock();
         monitors.prefer_https();
         let all = monitors.urls.iter().cycle().skip(monitors.first);
         all.take(monitors.urls.len()).cloned().collect()
     }
 
-    fn stay_with(&self, monitor: &MonitorUrl) {
+    pub(super) fn warning(&self) -> Option<String> {
+        self.lock().warning.clone()
+    }
+
+    pub(super) fn stay_with(&self, monitor: &MonitorUrl) {
         let mut monitors = self.lock();
         if let Some(index) = monitors.urls.iter().position(|url| url == monitor) {
             monitors.first = index;
@@ -330,7 +346,7 @@ impl ClientTransport {
     }
 
     /// Makes the next request start with another URL, so that it does not spend its time on the same silent one.
-    fn turn_away_from(&self, monitor: &MonitorUrl) {
+    pub(super) fn turn_away_from(&self, monitor: &MonitorUrl) {
         let mut monitors = self.lock();
         if monitors.urls.get(monitors.first) == Some(monitor) {
             monitors.first = (monitors.first + 1) % monitors.urls.len().max(1);
@@ -361,6 +377,11 @@ async fn whole(
 }
 
 impl NoAnswer {
+    fn of(self, monitor: &MonitorUrl) -> ClientError {
+        let (tried, why) = (vec![monitor.to_string()], format!("{monitor}: {}", self.why));
+        ClientError::Unreachable { tried, why, maybe_delivered: self.maybe_delivered }
+    }
+
     fn new(error: &reqwest::Error, timeout: Duration) -> Self {
         let why = match (error.is_connect(), error.is_timeout()) {
             (true, true) => "no connection in time".to_owned(),

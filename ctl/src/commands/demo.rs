@@ -11,10 +11,11 @@ use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::output;
-use ctl::client::{ClientCredentials, ClientOptions, MonitorClient};
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use ctl::client::{ClientCredentials, ClientOptions, MonitorClient, parse_monitor_urls};
 use serde_json::json;
-use shared::api::GroupStatus;
-use shared::ids::FormationId;
+use shared::api::{CreateToken, GroupStatus, TokenRole};
+use shared::ids::{FormationId, NodeName};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,9 @@ pub struct DemoCommand {
     /// How many data nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=5))]
     nodes: u8,
+    /// How many monitors; of several, the leader is killed together with the primary
+    #[arg(long, default_value = "1", value_parser = PossibleValuesParser::new(["1", "3", "5"]).try_map(|it| it.parse::<usize>()))]
+    monitors: usize,
     /// The directory of PostgreSQL's programs
     #[arg(long, value_name = "DIR", env = "PGTANDEM_BIN_DIR")]
     bin_dir: Option<PathBuf>,
@@ -44,6 +48,7 @@ struct DemoResult {
     lost: usize,
     old: String,
     new: String,
+    leader: Option<NodeName>,
 }
 
 impl DemoCommand {
@@ -75,6 +80,7 @@ impl DemoCommand {
                 "lost": measured.lost,
                 "old_primary": measured.old,
                 "new_primary": measured.new,
+                "killed_monitor": measured.leader,
                 "directory": self.keep.then(|| cluster.dir().to_owned()),
             }))?;
         } else {
@@ -86,23 +92,53 @@ impl DemoCommand {
         Ok(if measured.lost == 0 { CommandExit::Done } else { CommandExit::Internal })
     }
 
+    async fn start(
+        &self,
+        context: &CommandContext,
+        cluster: &mut DemoCluster,
+    ) -> Result<DemoRun, CommandFailure> {
+        let monitors = if self.monitors == 1 {
+            "a monitor".to_owned()
+        } else {
+            format!("{} monitors", self.monitors)
+        };
+        output::note(&format!(
+            "{monitors} and {} nodes in {}",
+            self.nodes,
+            cluster.dir().display()
+        ));
+        cluster.start_monitor(None)?;
+        for number in 1..=self.nodes {
+            cluster.start_node(number)?;
+        }
+        let mut demo_run =
+            DemoRun { client: client(cluster)?, formation: formation()?, json: context.json };
+        if self.monitors > 1 {
+            demo_run.until(cluster, "monitor", |_| true).await?;
+            let wanted = CreateToken { role: TokenRole::Monitor, expires_in_s: None };
+            let created = demo_run.client.create_token(&demo_run.formation, &wanted).await?;
+            for _ in 1..self.monitors {
+                cluster.start_monitor(created.token.as_deref())?;
+            }
+            demo_run.client = client(cluster)?;
+        }
+        demo_run
+            .until(cluster, "a primary with synchronous standbys", |it| self.is_complete(it))
+            .await?;
+        Ok(demo_run)
+    }
+
+    fn is_complete(&self, status: &GroupStatus) -> bool {
+        let monitors = status.monitors.as_ref().map_or(1, |list| list.connected);
+        monitors == self.monitors && all_well(status, self.nodes)
+    }
+
     async fn play(
         &self,
         context: &CommandContext,
         cluster: &mut DemoCluster,
     ) -> Result<DemoResult, CommandFailure> {
-        output::note(&format!("a monitor and {} nodes in {}", self.nodes, cluster.dir().display()));
-        cluster.start_monitor()?;
-        for number in 1..=self.nodes {
-            cluster.start_node(number)?;
-        }
-        let demo_run =
-            DemoRun { client: client(cluster)?, formation: formation()?, json: context.json };
-        demo_run
-            .until(cluster, "a primary with synchronous standbys", |status| {
-                all_well(status, self.nodes)
-            })
-            .await?;
+        let demo_run = self.start(context, cluster).await?;
         let mut writer = DemoWriter::start(cluster.addresses()).await.map_err(|e| fault(&e))?;
         tokio::time::sleep(CALM).await;
         let before = demo_run.status().await?;
@@ -110,7 +146,12 @@ impl DemoCommand {
         output::note(&format!(
             "\n{old} is the primary: killing its keeper and its PostgreSQL (SIGKILL)"
         ));
+        let leader = before.monitors.and_then(|list| list.leader);
         let killed = Instant::now();
+        if let Some(leader) = &leader {
+            output::note(&format!("{leader} leads the monitors: killing it too"));
+            cluster.kill_monitor(leader.as_str());
+        }
         cluster.kill(&old)?;
         let after = demo_run
             .until(cluster, "another primary that accepts writes", |status| {
@@ -121,15 +162,23 @@ impl DemoCommand {
         let new = after.primary.as_ref().map(ToString::to_string).unwrap_or_default();
         output::note(&format!("\n{new} took over; restarting the keeper of {old}"));
         cluster.restart(&old)?;
+        cluster.restart_monitor()?;
         demo_run
-            .until(cluster, "the old primary as a standby", |status| all_well(status, self.nodes))
+            .until(cluster, "the old primary as a standby", |status| self.is_complete(status))
             .await?;
         tokio::time::sleep(CALM).await;
         let ledger = writer.stop().await;
         let primary =
             cluster.address_of(&new).ok_or_else(|| fault("the new primary has no address"))?;
         let lost = writer::lost(&primary, &ledger).await.map_err(|e| fault(&e))?;
-        Ok(DemoResult { outage: ledger.outage(killed), acknowledged: ledger.len(), lost, old, new })
+        Ok(DemoResult {
+            outage: ledger.outage(killed),
+            acknowledged: ledger.len(),
+            lost,
+            old,
+            new,
+            leader,
+        })
     }
 }
 
@@ -138,9 +187,9 @@ fn fault(text: &str) -> CommandFailure {
 }
 
 fn client(cluster: &DemoCluster) -> Result<MonitorClient, CommandFailure> {
-    let url = cluster.monitor_url();
-    let url = url.parse().map_err(|_| fault("the monitor has no address"))?;
-    Ok(MonitorClient::new(vec![url], ClientOptions::default(), ClientCredentials::default())?)
+    let urls = parse_monitor_urls(&cluster.monitor_url());
+    let urls = urls.map_err(|_| fault("the monitor has no address"))?;
+    Ok(MonitorClient::new(urls, ClientOptions::default(), ClientCredentials::default())?)
 }
 
 fn formation() -> Result<FormationId, CommandFailure> {

@@ -10,7 +10,7 @@ use shared::Timestamp;
 use shared::api::{AccessToken, CreateToken, TokenRole};
 use shared::settings::parse_duration;
 
-/// Creates, lists and revokes tokens: of keepers that join, and of operators and programs
+/// Creates, lists and revokes tokens: of keepers and monitors that join, and of operators and programs
 #[derive(Debug, clap::Args)]
 pub struct TokenCommand {
     #[command(subcommand)]
@@ -21,8 +21,8 @@ pub struct TokenCommand {
 enum TokenAction {
     /// Creates a token and prints it; it cannot be shown again
     Create {
-        /// join: keepers may join the formation. viewer: may read. operator: may also change settings and the
-        /// primary. admin: may also drop nodes, accept data loss and manage tokens
+        /// join: keepers may join the formation. monitor: further monitors may join. viewer: may read. operator: may
+        /// also change settings and the primary. admin: may also drop nodes, accept data loss and manage tokens
         #[arg(long, default_value_t = TokenRole::Join)]
         role: TokenRole,
         /// When it expires, such as 24h or 90d [default: never]

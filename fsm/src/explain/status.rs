@@ -44,6 +44,7 @@ pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
         operation: operation_status(group),
         lease_left: lease_left(group),
         nodes: record.nodes.iter().map(|(id, node)| node_status(group, *id, node)).collect(),
+        monitors: None,
         warnings: warnings(group),
         taken_at: Some(group.now.wall),
     }

@@ -8,8 +8,10 @@ use super::view::{GroupView, MonitorContact, NodeEvidence, ProbeResult, is_strea
 use crate::Millis;
 use crate::with_drift;
 use shared::ids::NodeId;
+use shared::lsn::LogPosition;
 use shared::pgsettings::SettingCatalogue;
 use shared::report::{Lease, NodeReport};
+use std::collections::BTreeMap;
 
 impl NodeEvidence {
     /// Updates whether the node streams, from its newest report.
@@ -119,10 +121,28 @@ impl GroupView {
 
     /// This monitor begins to decide, after its start or in place of another one (rule 17). What it has observed so far
     /// stays valid. [`Self::reached`] must have the stored positions.
+    ///
+    /// A follower that the primary's reports did not reach has observed only its own lost connection. So if the primary
+    /// has been silent for so long that the previous leader would have noticed, all waiting times begin again.
     pub fn take_over(&mut self, record: &GroupRecord, now: Millis) {
         self.leading_since = now;
+        if let Some(primary) = record.primary {
+            let heard = self.nodes.get(&primary).map(|evidence| evidence.reported_at);
+            let heard = heard.unwrap_or_default().max(self.watching_since);
+            if now.since(heard) >= record.settings.node_timeout_ms {
+                (self.watching_since, self.phase_since) = (now, now);
+            }
+        }
         self.assume_leases(record, now);
         self.missing = record.primary.and_then(|id| positions::find_missing(record, self, id));
+    }
+
+    /// Adds the positions that another monitor process has stored (rule 11).
+    pub fn add_reached(&mut self, stored: &BTreeMap<NodeId, LogPosition>) {
+        for (id, position) in stored {
+            let known = self.reached.entry(*id).or_insert(*position);
+            *known = (*known).max(*position);
+        }
     }
 
     /// A stored decision has replaced the record.

@@ -53,6 +53,7 @@ fn answer() -> Result<ReportAnswer> {
         flushed: Vec::new(),
         sync_members: Vec::new(),
         monitors: Vec::new(),
+        report_to: Vec::new(),
         authority: None,
         renews_certificate: false,
         wants_catalogue: false,

@@ -3,8 +3,12 @@
 //! A report is answered at once if the keeper does not have the node's present assignment. Otherwise it is answered
 //! when the assignment changes, or at the deadline, which renews the lease. The revision in an answer is the one at
 //! which the assignment last changed; the keeper sends it back.
+//!
+//! An answer that is due also waits until a majority of the monitors has confirmed the leader since the report arrived
+//! (docs/safety.md, rule 15). Usually a heartbeat has done that while the report was held.
 
-use super::command::{IncomingReport, ReportRefused, ReportReply};
+use super::command::{IncomingReport, ReportHold, ReportRefused, ReportReply};
+use crate::leadership::ConfirmedLead;
 use crate::secret;
 use fsm::Millis;
 use fsm::group::{GroupRecord, GroupSnapshot, GroupView, goals, join};
@@ -15,6 +19,7 @@ use shared::lsn::Lsn;
 use shared::report::{ArchivedLog, NodeReport, ReportAnswer};
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// The rejected process retries continually; one log message in ten seconds is enough.
 const COMPLAINT_INTERVAL_MS: u64 = 10_000;
@@ -30,7 +35,7 @@ struct AnswerContent {
 
 struct HeldReport {
     report: NodeReport,
-    deadline: Millis,
+    hold: ReportHold,
     reply: oneshot::Sender<ReportReply>,
 }
 
@@ -38,7 +43,7 @@ struct HeldReport {
 pub(super) struct HeldAnswers {
     contents: BTreeMap<NodeId, AnswerContent>,
     held: BTreeMap<NodeId, HeldReport>,
-    /// Reports that are answered at once, because a newer report of the same keeper has arrived.
+    /// Reports that are answered as soon as possible, such as those that a newer one has replaced.
     due: Vec<(NodeId, HeldReport)>,
     /// When a second keeper process was last logged.
     complained: Option<Millis>,
@@ -57,7 +62,7 @@ impl HeldAnswers {
         incoming: Box<IncomingReport>,
         now: Millis,
     ) -> bool {
-        let IncomingReport { node, secret, report, deadline, reply } = *incoming;
+        let IncomingReport { node, secret, report, hold, reply } = *incoming;
         if let Some(refused) = refusal(record, view, node, (&secret, &report), now) {
             if refused == ReportRefused::Duplicate
                 && self.complained.is_none_or(|at| now.since(at) > COMPLAINT_INTERVAL_MS)
@@ -80,7 +85,7 @@ impl HeldAnswers {
             contents.delivered = false;
         }
         let late = known.is_some_and(|k| k.keeper == report.keeper && k.seq >= report.seq);
-        let held = HeldReport { report, deadline, reply };
+        let held = HeldReport { report, hold, reply };
         if late {
             self.due.push((node, held));
             return false;
@@ -105,14 +110,20 @@ impl HeldAnswers {
     }
 
     /// Sends the answers that are due.
-    pub(super) fn answer(&mut self, record: &GroupRecord, view: &mut GroupView, now: Millis) {
+    pub(super) fn answer(
+        &mut self,
+        record: &GroupRecord,
+        view: &mut GroupView,
+        confirmed: ConfirmedLead,
+        now: Millis,
+    ) {
         // This also holds while the quarantine is still being stored.
         let quarantined = record.quarantined || unknown_assignment(record, view).is_some();
         let due: Vec<_> = self
             .held
             .iter()
             .filter(|(id, held)| {
-                held.deadline <= now
+                held.hold.deadline <= now
                     || self.is_news(**id, &held.report)
                     || quarantined
                     || gets_no_orders(record, **id)
@@ -125,6 +136,10 @@ impl HeldAnswers {
             }
         }
         for (id, held) in std::mem::take(&mut self.due) {
+            if !confirmed.covers(held.hold.arrived) {
+                self.due.push((id, held));
+                continue;
+            }
             let reply = if quarantined {
                 Err(ReportRefused::Quarantine)
             } else {
@@ -139,15 +154,28 @@ impl HeldAnswers {
         }
     }
 
-    /// Answers all held reports, because the process is shutting down.
-    pub(super) fn answer_all(&mut self, record: &GroupRecord, view: &mut GroupView, now: Millis) {
+    /// Makes all answers due, because the process is shutting down.
+    pub(super) fn release_all(&mut self) {
         self.due.extend(std::mem::take(&mut self.held));
-        self.answer(record, view, now);
+    }
+
+    /// Ends the reports that a follower may hold no longer.
+    pub(super) fn refuse_as_follower(&mut self, now: Millis) {
+        let ended = self.held.extract_if(.., |_, held| held.hold.follower_deadline <= now);
+        for (_, held) in self.due.drain(..).chain(ended) {
+            drop(held.reply.send(Err(ReportRefused::NotLeader)));
+        }
+        self.contents.clear();
+    }
+
+    /// The arrival of the oldest report whose answer is due.
+    pub(super) fn oldest_due(&self) -> Option<Instant> {
+        self.due.iter().map(|(_, held)| held.hold.arrived).min()
     }
 
     /// When the next answer is due.
     pub(super) fn next_deadline(&self) -> Option<Millis> {
-        self.held.values().map(|held| held.deadline).min()
+        self.held.values().map(|held| held.hold.deadline).min()
     }
 
     fn is_news(&self, id: NodeId, report: &NodeReport) -> bool {
@@ -177,6 +205,7 @@ impl HeldAnswers {
             flushed: flushed(record, view, id),
             sync_members: sync_members(record),
             monitors: Vec::new(),
+            report_to: Vec::new(),
             authority: None,
             renews_certificate: has_moved(record, id, report),
             wants_catalogue: view.wants_catalogue(report),

@@ -2,14 +2,16 @@
 
 use super::handle::ClosedConnection;
 use crate::probe::ProbeFinding;
+use crate::store::RequestReceipt;
 use fsm::Millis;
-use fsm::group::{ActionOrigin, GroupSnapshot};
+use fsm::group::{ActionOrigin, GroupDecision, GroupSnapshot};
 use shared::api::{ApiError, JoinRequest, NodeIdentity, OperationResult, OperatorAction};
 use shared::ids::{GroupId, NodeId, Revision};
 use shared::report::{NodeReport, ReportAnswer};
 use shared::settings::GroupTimers;
 use std::fmt;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// The answer to a report, or the reason for its rejection.
 pub type ReportReply = Result<Box<ReportAnswer>, ReportRefused>;
@@ -46,6 +48,13 @@ pub enum GroupCommand {
         /// Receives the answer.
         reply: oneshot::Sender<JoinReply>,
     },
+    /// The leader, which may be this monitor, has stored a decision.
+    Stored {
+        /// The decision; its events may be missing.
+        decision: Box<GroupDecision>,
+        /// The answer to the request that caused it.
+        receipt: Option<Box<RequestReceipt>>,
+    },
     /// The formation has been dropped.
     Gone,
 }
@@ -59,6 +68,7 @@ impl fmt::Debug for GroupCommand {
             Self::Inspect(_) => "Inspect",
             Self::Action { .. } => "Action",
             Self::Join { .. } => "Join",
+            Self::Stored { .. } => "Stored",
             Self::Gone => "Gone",
         })
     }
@@ -73,10 +83,23 @@ pub struct IncomingReport {
     pub secret: String,
     /// The report.
     pub report: NodeReport,
-    /// The latest time for the answer.
-    pub deadline: Millis,
+    /// When it is answered.
+    pub hold: ReportHold,
     /// Receives the answer.
     pub reply: oneshot::Sender<ReportReply>,
+}
+
+/// How a report has arrived, and how long it may be held.
+#[derive(Clone, Copy, Debug)]
+pub struct ReportHold {
+    /// A majority must confirm the leader after this time (rule 15).
+    pub arrived: Instant,
+    /// The latest time for the answer of the leader.
+    pub deadline: Millis,
+    /// The same for a follower.
+    pub follower_deadline: Millis,
+    /// Another monitor has passed it on.
+    pub is_forwarded: bool,
 }
 
 /// Why a report was rejected.
@@ -99,6 +122,9 @@ pub enum ReportRefused {
     /// Another keeper process reports for this node.
     #[error("another keeper process reports for this node")]
     Duplicate,
+    /// The report was accepted, but only the leader answers it.
+    #[error("this monitor is not the leader")]
+    NotLeader,
 }
 
 /// The state that clients can wait for.

@@ -1,17 +1,20 @@
 //! The interface to a group's task.
 
-use super::command::{GroupCommand, IncomingReport, JoinReply, ReportReply, WatchedGroup};
-use super::{DatabaseWork, EventFeed, GroupTask, HeldAnswers, TaskContext};
+use super::command::{
+    GroupCommand, IncomingReport, JoinReply, ReportHold, ReportReply, WatchedGroup,
+};
+use super::{DatabaseWork, EventFeed, GroupLoad, GroupTask, HeldAnswers, TaskContext};
 use crate::clock;
 use crate::hooks::HookTroubles;
 use crate::http::unavailable;
 use crate::probe::GroupProber;
 use crate::rejections::RejectedKeepers;
-use fsm::group::{ActionOrigin, GroupRecord, GroupSnapshot, GroupView};
+use crate::store::RequestReceipt;
+use fsm::group::{ActionOrigin, GroupDecision, GroupRecord, GroupSnapshot, GroupView};
 use shared::api::{ApiError, JoinRequest, OperationResult, OperatorAction};
 use shared::ids::NodeId;
 use shared::report::NodeReport;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -28,6 +31,7 @@ pub struct GroupHandle {
     commands: mpsc::Sender<GroupCommand>,
     watched: watch::Receiver<WatchedGroup>,
     seen: watch::Receiver<u64>,
+    load: watch::Receiver<GroupLoad>,
     feed: Arc<EventFeed>,
     context: Arc<TaskContext>,
     troubles: HookTroubles,
@@ -70,7 +74,7 @@ impl Drop for ConnectionGuard {
 }
 
 impl GroupHandle {
-    /// Starts the task of a group with a stored record; the task first raises its ticket (rule 2).
+    /// Starts the task of a group with a stored record.
     pub fn start(record: GroupRecord, context: TaskContext) -> Self {
         let (sender, receiver) = mpsc::channel(COMMANDS_WAITING);
         let (publish, watched) = watch::channel(WatchedGroup {
@@ -78,6 +82,7 @@ impl GroupHandle {
             newest_event: record.next_event.saturating_sub(1),
         });
         let (show, seen) = watch::channel(0);
+        let (count, load) = watch::channel(GroupLoad::new(&record, 0));
         let now = clock::millis();
         let context = Arc::new(context);
         let feed = Arc::new(EventFeed::default());
@@ -96,6 +101,9 @@ impl GroupHandle {
             requests: VecDeque::new(),
             receipts: VecDeque::new(),
             rounds: 0,
+            period: None,
+            direct: BTreeMap::new(),
+            load: count,
             started: false,
             waiting: (now, 0),
             gone: false,
@@ -103,7 +111,7 @@ impl GroupHandle {
         };
         drop(tokio::spawn(task.run(receiver)));
         let (troubles, rejections) = (HookTroubles::default(), RejectedKeepers::default());
-        Self { commands: sender, watched, seen, feed, context, troubles, rejections }
+        Self { commands: sender, watched, seen, load, feed, context, troubles, rejections }
     }
 
     /// Whether the task runs. It ends only with its formation, with the process, or because of a bug.
@@ -117,12 +125,11 @@ impl GroupHandle {
         node: NodeId,
         secret: String,
         report: NodeReport,
-        hold_ms: u64,
+        hold: ReportHold,
     ) -> Result<ReportReply, ApiError> {
         let (reply, answer) = oneshot::channel();
         let closed = ClosedConnection { node, keeper: report.keeper.clone(), seq: report.seq };
-        let deadline = clock::millis().plus(hold_ms);
-        let incoming = Box::new(IncomingReport { node, secret, report, deadline, reply });
+        let incoming = Box::new(IncomingReport { node, secret, report, hold, reply });
         self.send(GroupCommand::Report(incoming)).await?;
         let mut guard = ConnectionGuard { commands: self.commands.clone(), closed: Some(closed) };
         let answer = answer.await;
@@ -162,6 +169,16 @@ impl GroupHandle {
         let (reply, answer) = oneshot::channel();
         self.send(GroupCommand::Join { request: Box::new(request), reply }).await?;
         decided(answer).await?
+    }
+
+    /// Passes on a decision that the leader has stored. The formation may have been dropped since.
+    pub async fn stored(&self, decision: Box<GroupDecision>, receipt: Option<RequestReceipt>) {
+        drop(self.send(GroupCommand::Stored { decision, receipt: receipt.map(Box::new) }).await);
+    }
+
+    /// What the group adds to the status of this monitor.
+    pub fn load(&self) -> GroupLoad {
+        *self.load.borrow()
     }
 
     /// Ends the task: the formation has been dropped.
@@ -212,7 +229,9 @@ impl GroupHandle {
 async fn decided<T>(answer: oneshot::Receiver<T>) -> Result<T, ApiError> {
     match tokio::time::timeout(REQUEST_LIMIT, answer).await {
         Ok(Ok(reply)) => Ok(reply),
-        Ok(Err(_)) => Err(unavailable("the monitor is stopping")),
+        Ok(Err(_)) => Err(unavailable(
+            "the monitor is stopping, or no longer leads; try again, with the same Idempotency-Key",
+        )),
         Err(_) => Err(unavailable("the monitor's database did not answer in time")),
     }
 }

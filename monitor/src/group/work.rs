@@ -240,13 +240,9 @@ impl GroupTask {
         match done {
             WorkDone::Committed { decision, asker, begun, receipt, result: Ok(()) } => {
                 self.context.metrics.decision(now.mono.since(begun));
-                self.adopt(*decision, now);
+                self.take_stored(*decision, receipt, now);
                 self.started = true;
                 self.work.wait = 0;
-                self.receipts.extend(receipt);
-                if self.receipts.len() > RECEIPTS_KEPT {
-                    self.receipts.pop_front();
-                }
                 self.store_is_back();
                 if let Some(asker) = asker {
                     asker.tell();
@@ -278,7 +274,7 @@ impl GroupTask {
     fn commit_failed(&mut self, decision: Box<GroupDecision>, error: &CommitError, now: Now) {
         match error {
             CommitError::Store(store) => {
-                if self.work.away.is_none() {
+                if self.work.away.is_none() && !matches!(store, StoreError::NotLeader) {
                     self.log_failure(store);
                 }
                 self.work.unsettled = Some(decision);
@@ -315,14 +311,16 @@ impl GroupTask {
         let unsettled = self.work.unsettled.take();
         let known: Revision = self.record.revision;
         if let Some(decision) = unsettled.filter(|decision| decision.record == record) {
-            self.adopt(*decision, now);
+            self.take_stored(*decision, None, now);
             self.started = true;
         } else if record != self.record {
-            tracing::error!(
-                formation.id = %self.record.formation,
-                "the record was changed by another program (revision {known} became {}): does a second monitor use this database?",
-                record.revision
-            );
+            if self.context.leadership.name().is_none() {
+                tracing::error!(
+                    formation.id = %self.record.formation,
+                    "the record was changed by another program (revision {known} became {}): does a second monitor use this database without --shared-database?",
+                    record.revision
+                );
+            }
             self.feed.clear();
             self.adopt(GroupDecision { record, events: Vec::new() }, now);
             // As after a start of the monitor, raise the ticket first.
@@ -331,7 +329,26 @@ impl GroupTask {
         self.store_is_back();
     }
 
-    /// Applies a stored decision.
+    /// Applies a stored decision of this monitor or another one, unless it is known. Earlier ones may be missing.
+    pub(super) fn take_stored(
+        &mut self,
+        decision: GroupDecision,
+        receipt: Option<RequestReceipt>,
+        now: Now,
+    ) {
+        if decision.record.revision <= self.record.revision {
+            return;
+        }
+        if decision.events.is_empty() && decision.record.next_event != self.record.next_event {
+            self.feed.clear();
+        }
+        self.adopt(decision, now);
+        self.receipts.extend(receipt);
+        if self.receipts.len() > RECEIPTS_KEPT {
+            self.receipts.pop_front();
+        }
+    }
+
     fn adopt(&mut self, decision: GroupDecision, now: Now) {
         let GroupDecision { record, events } = decision;
         self.view.follow_decision(&self.record, &record, now.mono);

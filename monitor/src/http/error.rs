@@ -79,6 +79,7 @@ impl From<ReportRefused> for HttpFailure {
             ReportRefused::Unknown => ErrorReason::NeverKnown,
             ReportRefused::Quarantine => ErrorReason::NotInQuarantine,
             ReportRefused::Duplicate => ErrorReason::Duplicate,
+            ReportRefused::NotLeader => ErrorReason::NotLeader,
         };
         ApiError::new(reason, refused.to_string()).into()
     }
@@ -95,6 +96,13 @@ pub fn store_away() -> ApiError {
     ApiError::new(ErrorReason::StoreAway, message)
 }
 
+/// Another monitor leads, or none; a request that was in progress may have been stored.
+pub fn not_leader() -> ApiError {
+    let message =
+        "the leader of the monitors has changed; try again, with the same Idempotency-Key";
+    ApiError::new(ErrorReason::NotLeader, message)
+}
+
 /// An internal error.
 pub fn internal(message: &str) -> ApiError {
     ApiError::new(ErrorReason::Internal, message)
@@ -102,6 +110,9 @@ pub fn internal(message: &str) -> ApiError {
 
 /// The answer for a failed call of the store.
 pub fn store_failed(error: &StoreError) -> ApiError {
+    if matches!(error, StoreError::NotLeader) {
+        return not_leader();
+    }
     if error.is_away() {
         return store_away();
     }

@@ -10,7 +10,7 @@ use fsm::requests::unknown_node;
 use fsm::{explain as why, whatif};
 use serde::Deserialize;
 use shared::api::{
-    ApiError, ErrorReason, GroupExplanation, GroupTimelines, OperatorAction, Prediction,
+    ApiError, Blocker, ErrorReason, GroupExplanation, GroupTimelines, OperatorAction, Prediction,
 };
 use shared::ids::{FormationId, InvalidName, NodeId, NodeName};
 use std::collections::BTreeSet;
@@ -47,7 +47,15 @@ pub(super) async fn explain(
         explanation.prediction = gone.map(|gone| whatif::if_dies(group, &gone));
         Ok(explanation)
     });
-    Ok(Json(explanation.await?))
+    let mut explanation = explanation.await?;
+    if service.leadership().period().is_none() {
+        // Nothing is decided, so the predictions do not hold.
+        (explanation.succession, explanation.prediction) = (None, None);
+        let text = service.monitor_list().warnings.join("; ");
+        let code = ErrorReason::NoQuorum.as_str().to_owned();
+        explanation.blocked_by.insert(0, Blocker { code, nodes: Vec::new(), text });
+    }
+    Ok(Json(explanation))
 }
 
 /// `POST .../predictions`: the expected result of an action. Nothing is stored.

@@ -24,25 +24,32 @@ pub(super) struct JsonBody<T>(pub(super) T);
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
     type Rejection = HttpFailure;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, HttpFailure> {
-        let length = request.headers().get(CONTENT_LENGTH).and_then(|it| it.to_str().ok());
-        if length.and_then(|length| length.parse().ok()).is_some_and(|it: u64| it > MAX_BYTES) {
-            let message = format!("the body has more than {} MB", MAX_BYTES >> 20);
-            let status = StatusCode::PAYLOAD_TOO_LARGE;
-            return Err(HttpFailure::new(status, ErrorReason::BadValue, &message));
-        }
-        let late = |_| {
-            let message = "the body did not arrive in time";
-            HttpFailure::new(StatusCode::REQUEST_TIMEOUT, ErrorReason::BadValue, message)
-        };
-        let bytes = timeout(BODY_LIMIT, Bytes::from_request(request, state)).await.map_err(late)?;
-        let bytes = bytes.map_err(|error| {
-            HttpFailure::new(error.status(), ErrorReason::BadValue, &error.body_text())
-        })?;
-        serde_json::from_slice(&bytes)
-            .map(Self)
-            .map_err(|error| HttpFailure::bad_value(&format!("the body is invalid: {error}")))
+    async fn from_request(request: Request, _: &S) -> Result<Self, HttpFailure> {
+        parse_body(&whole_body(request).await?).map(Self)
     }
+}
+
+pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpFailure> {
+    serde_json::from_slice(body)
+        .map_err(|error| HttpFailure::bad_value(&format!("the body is invalid: {error}")))
+}
+
+/// Reads a body within the limits of size and time.
+pub(super) async fn whole_body(request: Request) -> Result<Bytes, HttpFailure> {
+    let length = request.headers().get(CONTENT_LENGTH).and_then(|it| it.to_str().ok());
+    if length.and_then(|length| length.parse().ok()).is_some_and(|it: u64| it > MAX_BYTES) {
+        let message = format!("the body has more than {} MB", MAX_BYTES >> 20);
+        let status = StatusCode::PAYLOAD_TOO_LARGE;
+        return Err(HttpFailure::new(status, ErrorReason::BadValue, &message));
+    }
+    let late = |_| {
+        let message = "the body did not arrive in time";
+        HttpFailure::new(StatusCode::REQUEST_TIMEOUT, ErrorReason::BadValue, message)
+    };
+    let bytes = timeout(BODY_LIMIT, Bytes::from_request(request, &())).await.map_err(late)?;
+    bytes.map_err(|error| {
+        HttpFailure::new(error.status(), ErrorReason::BadValue, &error.body_text())
+    })
 }
 
 /// The query parameters.

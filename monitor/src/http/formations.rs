@@ -66,10 +66,12 @@ pub(super) async fn status(
         let wait_ms = parameters.wait_ms.unwrap_or(LONGEST_WAIT_MS).min(LONGEST_WAIT_MS);
         wait_for_revision(&service, &group, Revision(known), wait_ms).await;
     }
-    let mut status = group.inspect(status::status).await?;
+    let (mut status, timers) = group.inspect(|it| (status::status(it), it.timers)).await?;
     status.warnings.extend(group.warnings());
     status.warnings.extend(service.access().warning());
     status.warnings.extend(service.certificate().warning());
+    status.monitors = service.monitors_for(&timers).map(Box::new);
+    status.warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));
     Ok(Json(status))
 }
 

@@ -26,7 +26,14 @@ pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Rejects what plain HTTP may not request, and delays the answers to failed logins.
-pub(super) async fn check_connection(service: HttpState, request: Request, next: Next) -> Response {
+pub(super) async fn check_connection(
+    service: HttpState,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    if let Err(error) = super::forward::restore_client(&service, &mut request) {
+        return HttpFailure::from(error).into_response();
+    }
     let connection = request.extensions().get::<ClientConnection>().copied();
     let is_private = connection.is_some_and(|connection| connection.is_private);
     let path = request.uri().path();

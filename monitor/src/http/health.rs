@@ -82,12 +82,27 @@ pub(super) async fn metrics(service: HttpState) -> HttpResult<impl IntoResponse>
     let written = header(&mut text, "ready", "gauge", "Whether the monitor serves requests.")
         .and_then(|()| writeln!(text, "pgtandem_ready {up}"))
         .and_then(|()| write_certificate(&mut text, service.certificate().ends_at()))
+        .and_then(|()| write_monitors(&mut text, &service))
         .and_then(|()| service.metrics().write(&mut text))
         .and_then(|()| write_groups(&mut text, &all));
     if written.is_err() {
         return Err(super::internal("the metrics could not be written").into());
     }
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4")], text))
+}
+
+fn write_monitors(text: &mut String, service: &HttpState) -> std::fmt::Result {
+    let (list, is_leader) = (service.monitor_list(), service.leadership().period().is_some());
+    header(text, "monitor_leader", "gauge", "Whether this monitor is the leader.")?;
+    writeln!(text, "pgtandem_monitor_leader {}", u8::from(is_leader))?;
+    header(text, "monitor_term", "gauge", "Rises with each election of a leading monitor.")?;
+    writeln!(text, "pgtandem_monitor_term {}", list.term)?;
+    let help = "How many more monitors may fail before failover stops; only on the leader.";
+    header(text, "monitor_losses_tolerated", "gauge", help)?;
+    if is_leader {
+        writeln!(text, "pgtandem_monitor_losses_tolerated {}", list.tolerates)?;
+    }
+    Ok(())
 }
 
 fn write_certificate(text: &mut String, ends_at: Option<Timestamp>) -> std::fmt::Result {

@@ -7,9 +7,11 @@ pub(super) use certificate::certify;
 
 use super::error::HttpFailure;
 use super::extract::{JsonBody, PathPart, UrlParameters};
+use super::forward::ForwardedRequest;
 use super::guard::bearer;
 use super::{HttpResult, HttpState, LONGEST_WAIT_MS, address};
-use crate::group::GroupHandle;
+use crate::clock;
+use crate::group::{GroupHandle, ReportHold};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::{Extension, Json};
@@ -20,14 +22,17 @@ use shared::ids::FormationId;
 use shared::report::{NodeReport, ReportAnswer};
 use std::net::IpAddr;
 use tls::server::{ClientConnection, ConnectedClient};
+use tokio::time::Instant;
 
-/// `?formation=NAME&wait_ms=N`.
+/// `?formation=NAME&wait_ms=N&follower_ms=N`.
 #[derive(Deserialize)]
 pub(super) struct ReportParameters {
     #[serde(default = "default_formation")]
     formation: String,
     #[serde(default)]
     wait_ms: u64,
+    #[serde(default)]
+    follower_ms: u64,
 }
 
 impl ReportParameters {
@@ -149,17 +154,25 @@ pub(super) async fn report(
     let group = service.group(&formation)?;
     let known = report.monitors.clone();
     let authorities = report.certificate.as_ref().map(|found| found.authorities.clone());
-    let hold_ms = parameters.wait_ms.min(LONGEST_WAIT_MS);
+    let now = clock::millis();
+    let hold = ReportHold {
+        arrived: Instant::now(),
+        deadline: now.plus(parameters.wait_ms.min(LONGEST_WAIT_MS)),
+        follower_deadline: now.plus(parameters.follower_ms.min(LONGEST_WAIT_MS)),
+        is_forwarded: extensions.get::<ForwardedRequest>().is_some(),
+    };
     let taken_in = async {
         check_protocol(service.protocol(), report.protocol)?;
         let secret = bearer(&headers).ok_or_else(|| {
             let message = "the node's secret is missing: Authorization: Bearer";
             HttpFailure::unauthorized(ErrorReason::BadSecret, message)
         })?;
-        Ok::<_, HttpFailure>(group.report(node, secret.to_owned(), report, hold_ms).await??)
+        Ok::<_, HttpFailure>(group.report(node, secret.to_owned(), report, hold).await??)
     };
     let answer = taken_in.await;
-    if let Some(why) = answer.as_ref().err().and_then(HttpFailure::rejection) {
+    if let Some(why) = answer.as_ref().err().and_then(HttpFailure::rejection)
+        && service.leadership().period().is_some()
+    {
         let name = group.inspect(move |group| group.record.name_of(node)).await?;
         group.rejections().add(&name, why);
     }
@@ -167,6 +180,7 @@ pub(super) async fn report(
     let connection: Option<&ClientConnection> = extensions.get();
     let is_private = connection.is_some_and(|connection| connection.is_private);
     service.https().note_report(&formation, node, is_private);
+    answer.report_to = service.https().of_each_monitor(is_private);
     let trusts_others =
         authorities.is_some_and(|known| known != service.certificate().fingerprints());
     answer.renews_certificate |= trusts_others;

@@ -7,6 +7,7 @@ use super::events::read;
 use super::extract::{PathPart, UrlParameters};
 use super::{HttpResult, HttpState};
 use crate::group::GroupHandle;
+use crate::service::MonitorService;
 use crate::store::RecordStore;
 use axum::response::Sse;
 use axum::response::sse::{Event as SseEvent, KeepAlive};
@@ -114,6 +115,7 @@ async fn next_status(
 
 /// The statuses for a client.
 struct SentStatuses {
+    service: Arc<MonitorService>,
     seen: watch::Receiver<u64>,
     /// Something was observed since the last status.
     due: bool,
@@ -130,8 +132,14 @@ struct StatusEssence {
 
 impl SentStatuses {
     /// Starts with the present status.
-    fn new(group: &GroupHandle) -> Self {
-        Self { seen: group.seen(), due: true, not_before: Instant::now(), last: None }
+    fn new(service: &Arc<MonitorService>, group: &GroupHandle) -> Self {
+        Self {
+            service: Arc::clone(service),
+            seen: group.seen(),
+            due: true,
+            not_before: Instant::now(),
+            last: None,
+        }
     }
 
     /// The next status that differs from the last; `None` when the formation is dropped. Cancel-safe.
@@ -144,8 +152,11 @@ impl SentStatuses {
             tokio::time::sleep_until(self.not_before).await;
             // Later observations belong to the next status.
             self.seen.mark_unchanged();
-            let (mut status, mut essence) = group.inspect(look).await.ok()?;
-            let warnings = group.warnings();
+            let looked = group.inspect(|group| (look(group), group.timers));
+            let ((mut status, mut essence), timers) = looked.await.ok()?;
+            status.monitors = self.service.monitors_for(&timers).map(Box::new);
+            let mut warnings = group.warnings();
+            warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));
             essence.status.warnings.extend_from_slice(&warnings);
             status.warnings.extend(warnings);
             self.due = false;
@@ -186,7 +197,7 @@ pub(super) async fn stream(
     let follower = StreamFollower {
         store: service.store()?.clone(),
         after: seen.or(parameters.after).unwrap_or(newest),
-        pictures: parameters.status.then(|| SentStatuses::new(&group)),
+        pictures: parameters.status.then(|| SentStatuses::new(&service, &group)),
         group,
         formation,
         read: VecDeque::new(),

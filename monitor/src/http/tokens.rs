@@ -1,7 +1,6 @@
 //! Tokens of keepers, operators and programs, the end of plain HTTP, and the replacement of the authority.
 
-use super::error::HttpFailure;
-use super::extract::PathPart;
+use super::extract::{PathPart, parse_body};
 use super::{HttpResult, HttpState, unavailable};
 use crate::access::{NewToken, Requester};
 use axum::body::Bytes;
@@ -28,12 +27,7 @@ pub(super) async fn create(
 ) -> HttpResult<Json<AccessToken>> {
     let formation: FormationId = path.parse("formation")?;
     service.group(&formation)?;
-    let wanted = if body.is_empty() {
-        CreateToken::default()
-    } else {
-        serde_json::from_slice(&body)
-            .map_err(|error| HttpFailure::bad_value(&format!("the body is invalid: {error}")))?
-    };
+    let wanted = if body.is_empty() { CreateToken::default() } else { parse_body(&body)? };
     let authority = service.certificate().authority();
     let authority = authority.ok_or_else(|| unavailable("the monitor is starting"))?;
     let new = NewToken { formation, wanted, by: requester.describe(), authority };

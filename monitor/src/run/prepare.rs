@@ -39,6 +39,12 @@ pub async fn prepare(config: &MonitorConfig) -> Result<PreparedMonitor, MonitorR
     let store = store(config, embedded.as_deref())?;
     let prepared = async {
         migrate(&store).await?;
+        if store.replica().await?.is_some() {
+            return Ok(false);
+        }
+        if !config.several.join.is_empty() {
+            return Ok(!store.has_data().await?);
+        }
         create_first(&store, config.settings.clone()).await
     };
     let created = prepared.await;
@@ -46,6 +52,41 @@ pub async fn prepare(config: &MonitorConfig) -> Result<PreparedMonitor, MonitorR
         embedded.stop(STOP_PATIENCE).await?;
     }
     Ok(if created? { PreparedMonitor::New } else { PreparedMonitor::Already })
+}
+
+/// Makes a stopped monitor the only one. Returns how many formations its next start rebuilds from their keepers.
+pub async fn rescue(config: &MonitorConfig) -> Result<usize, MonitorRunError> {
+    let empty = || {
+        let why = "it has no data of a monitor; if all directories are lost, use `pgtandem-monitor run --adopt`";
+        MonitorRunError::data_dir(config, why)
+    };
+    let is_embedded = matches!(config.database, DatabaseChoice::Embedded { .. });
+    if is_embedded && !config.data_dir.join("pgdata").exists() {
+        return Err(empty());
+    }
+    let _lock = data_dir(config)?;
+    let embedded = embedded(config).await?;
+    let store = store(config, embedded.as_deref())?;
+    let rescued = async {
+        migrate(&store).await?;
+        if store.has_data().await? { Ok(store.rescue().await?) } else { Err(empty()) }
+    };
+    let rescued = rescued.await;
+    if let Some(embedded) = embedded {
+        embedded.stop(STOP_PATIENCE).await?;
+    }
+    rescued
+}
+
+/// Monitors on a shared database start one after the other: the next waits until the result is dropped.
+pub(super) async fn wait_for_others(
+    store: &RecordStore,
+    config: &MonitorConfig,
+) -> Result<Option<sqlx::PgConnection>, MonitorRunError> {
+    if store.is_used_otherwise().await? {
+        return Err(MonitorRunError::DatabaseInUse);
+    }
+    if config.several.shares_database { Ok(Some(store.lock_start().await?)) } else { Ok(None) }
 }
 
 /// `--adopt` must not replace a valid record; a record in quarantine may continue.
@@ -79,10 +120,7 @@ pub(super) fn local_socket(config: &MonitorConfig) -> Option<UnixListener> {
 /// Creates and locks the data directory.
 pub(super) fn data_dir(config: &MonitorConfig) -> Result<DirectoryLock, MonitorRunError> {
     let dir = &config.data_dir;
-    let failed = |why: &dyn std::fmt::Display| MonitorRunError::DataDir {
-        dir: dir.clone(),
-        why: why.to_string(),
-    };
+    let failed = |why: &dyn std::fmt::Display| MonitorRunError::data_dir(config, why);
     let owner = owner(config)?;
     durable::create_dir(dir, 0o700, &owner).map_err(|error| failed(&error))?;
     if is_empty(dir) {
@@ -142,7 +180,8 @@ pub(super) fn store(
         }
         (DatabaseChoice::Embedded { .. }, None) => return Err(MonitorRunError::Broken),
     };
-    Ok(RecordStore::new(options))
+    let shares = config.several.shares_database;
+    Ok(if shares { RecordStore::shared(options) } else { RecordStore::new(options) })
 }
 
 /// Migrates the schema and logs the migrations.

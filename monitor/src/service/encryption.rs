@@ -15,15 +15,11 @@ type NodeFilter = fn(&MonitorService, &FormationId, NodeId, Option<&ServedCertif
 impl MonitorService {
     /// Continues with the stored use of HTTPS. A new `https://` address is only offered to the keepers of an existing
     /// cluster, which still use plain HTTP.
-    pub(super) async fn open_https(
-        &self,
-        store: &RecordStore,
-        has_nodes: bool,
-    ) -> Result<(), StoreError> {
+    pub(super) async fn open_https(&self, store: &RecordStore) -> Result<(), StoreError> {
         let stored = store.https_use().await?;
         let present = match stored {
             Some(HttpsUse::Possible) | None if self.https.is_advertised() => {
-                if has_nodes {
+                if store.load().await?.iter().any(|group| !group.record.nodes.is_empty()) {
                     HttpsUse::Offered
                 } else {
                     HttpsUse::Required
@@ -35,7 +31,6 @@ impl MonitorService {
         if Some(present) != stored {
             store.set_https_use(present).await?;
         }
-        self.https.set(present);
         Ok(())
     }
 
@@ -74,7 +69,7 @@ impl MonitorService {
             replaced.await.map_err(|error: StoreError| store_failed(&error))?;
             tracing::info!("the authority is being replaced: all nodes get new certificates");
         }
-        self.nodes_with(Self::trusts_others).await
+        self.with_former_authority().await
     }
 
     /// Ends the trust in the former authority, unless a node still needs it. Returns the names of these nodes.
@@ -82,7 +77,7 @@ impl MonitorService {
         let store = self.store()?;
         let _replacing = self.replacing.lock().await;
         if self.certificate.is_being_replaced() {
-            let waiting = self.nodes_with(Self::trusts_others).await?;
+            let waiting = self.with_former_authority().await?;
             if !waiting.is_empty() {
                 return Ok(waiting);
             }
@@ -94,6 +89,12 @@ impl MonitorService {
             tracing::info!("the former authority is trusted no longer");
         }
         Ok(Vec::new())
+    }
+
+    /// The nodes and monitors that still need the former authority.
+    async fn with_former_authority(&self) -> Result<Vec<NodeName>, ApiError> {
+        let nodes = self.nodes_with(Self::trusts_others).await?;
+        Ok([nodes, self.monitors_with_former_authority()].concat())
     }
 
     /// Whether a node trusts other authorities than it should.

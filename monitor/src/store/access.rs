@@ -11,7 +11,7 @@ use tls::TlsError;
 use tls::authority::StoredAuthority;
 
 /// A token as it is stored.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct StoredToken {
     /// Its id.
     pub id: String,

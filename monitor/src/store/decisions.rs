@@ -23,7 +23,7 @@ pub enum CommitError {
 }
 
 /// The answer to a request, kept in case the request is repeated.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct RequestReceipt {
     /// The request's Idempotency-Key.
     pub key: String,

@@ -4,7 +4,7 @@
 //! give the same tables in any database.
 
 use super::{
-    AllReached, RecordStore, RequestReceipt, StoreError, StoredGroup, StoredToken, limited,
+    GroupPositions, RecordStore, RequestReceipt, StoreError, StoredGroup, StoredToken, limited,
 };
 use super::{access, decisions, formations, hooks, positions};
 use crate::https::HttpsUse;
@@ -12,10 +12,12 @@ use fsm::group::GroupDecision;
 use shared::Timestamp;
 use shared::ids::FormationId;
 use sqlx::PgConnection;
+use std::sync::Arc;
 use tls::authority::StoredAuthority;
 
-/// A change of the database.
-#[derive(Clone, Debug)]
+/// A change of the database. Its JSON is stored in the replicated log.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum StoreEntry {
     /// Has an effect only if the record is still at the revision before that of the decision.
     Decision {
@@ -29,7 +31,7 @@ pub(crate) enum StoreEntry {
     /// Has no effect if the formation has nodes. Its event log is kept.
     FormationDropped(FormationId),
     /// The highest known positions of logs. Does not wait for the disk: a crash may lose the newest ones anyway.
-    Positions(AllReached),
+    Positions(Vec<GroupPositions>),
     /// A hook, by `hooks::Hook::key`, has received all events up to this one.
     HookCursor {
         formation: FormationId,
@@ -58,10 +60,33 @@ pub(crate) enum StoreEntry {
     },
 }
 
+/// The way of entries into the tables if there are several monitors.
+#[async_trait::async_trait]
+pub(crate) trait StoreDoor: Send + Sync + std::fmt::Debug {
+    /// See [`RecordStore::apply`].
+    async fn apply(&self, entry: &StoreEntry) -> Result<bool, StoreError>;
+}
+
 impl RecordStore {
+    /// Ends direct writes. `begin` runs after the last of them; if it fails, they continue.
+    pub(crate) async fn use_door(
+        &self,
+        door: Arc<dyn StoreDoor>,
+        begin: impl Future<Output = Result<(), StoreError>>,
+    ) -> Result<(), StoreError> {
+        let mut present = self.door.write().await;
+        begin.await?;
+        *present = Some(door);
+        Ok(())
+    }
+
     /// Applies an entry; `false` if its condition does not hold, so that nothing was changed. After [`StoreError::Away`]
     /// the outcome is unknown.
     pub(crate) async fn apply(&self, entry: &StoreEntry) -> Result<bool, StoreError> {
+        let door = self.door.read().await;
+        if let Some(door) = &*door {
+            return door.apply(entry).await;
+        }
         limited(async {
             let mut transaction = self.pool().begin().await?;
             let has_effect = entry.write(&mut transaction).await?;
@@ -77,7 +102,7 @@ impl RecordStore {
 }
 
 impl StoreEntry {
-    async fn write(&self, sql: &mut PgConnection) -> Result<bool, StoreError> {
+    pub(super) async fn write(&self, sql: &mut PgConnection) -> Result<bool, StoreError> {
         match self {
             Self::Decision { decision, receipt } => {
                 return decisions::write(sql, decision, receipt.as_ref()).await;

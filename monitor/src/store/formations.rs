@@ -10,7 +10,7 @@ use sqlx::PgConnection;
 use sqlx::types::Json;
 
 /// A group as it is stored.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct StoredGroup {
     /// Its record.
     pub record: GroupRecord,
@@ -38,6 +38,13 @@ impl RecordStore {
                 Ok(StoredGroup { record, passwords: RolePasswords { replicator, monitor, keeper } })
             })
             .collect()
+    }
+
+    /// Whether there is a formation, or the history of one.
+    pub async fn has_data(&self) -> Result<bool, StoreError> {
+        let query =
+            sqlx::query_scalar("SELECT EXISTS (TABLE group_record) OR EXISTS (TABLE event)");
+        limited(async { Ok(query.fetch_one(self.pool()).await?) }).await
     }
 
     /// The record of a group; `None` if the formation has been dropped.

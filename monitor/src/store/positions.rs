@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 
 /// The positions of a group's nodes.
 pub type ReachedPositions = BTreeMap<NodeId, LogPosition>;
+/// A group and its positions.
+pub type GroupPositions = ((FormationId, GroupId), ReachedPositions);
 /// The positions of all groups.
 pub type AllReached = BTreeMap<(FormationId, GroupId), ReachedPositions>;
 
@@ -32,12 +34,12 @@ impl RecordStore {
 /// One statement for all groups. Those that were dropped meanwhile are skipped.
 pub(super) async fn write(
     sql: &mut PgConnection,
-    positions: &AllReached,
+    positions: &[GroupPositions],
 ) -> Result<(), StoreError> {
-    let formations: Vec<_> = positions.keys().map(|(name, _)| name.to_string()).collect();
+    let formations: Vec<_> = positions.iter().map(|((name, _), _)| name.to_string()).collect();
     let groups: Result<Vec<_>, _> =
-        positions.keys().map(|(_, group)| group_number(*group)).collect();
-    let reached: Vec<_> = positions.values().map(Json).collect();
+        positions.iter().map(|((_, group), _)| group_number(*group)).collect();
+    let reached: Vec<_> = positions.iter().map(|(_, reached)| Json(reached)).collect();
     sqlx::query("SET LOCAL synchronous_commit = off").execute(&mut *sql).await?;
     sqlx::query(
         "INSERT INTO log_position (formation, group_id, reached)

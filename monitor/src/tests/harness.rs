@@ -31,13 +31,13 @@ use tokio::sync::watch;
 const HANG: Duration = Duration::from_mins(2);
 
 /// A database that is removed when this is dropped.
-pub(super) struct TestDatabase {
-    pub(super) embedded: Arc<EmbeddedServer>,
+pub(crate) struct TestDatabase {
+    pub(crate) embedded: Arc<EmbeddedServer>,
     _dir: tempfile::TempDir,
 }
 
 impl TestDatabase {
-    pub(super) async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         // The user of PostgreSQL needs access to the directory.
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -47,7 +47,7 @@ impl TestDatabase {
         Self { embedded: Arc::new(embedded), _dir: dir }
     }
 
-    pub(super) fn store(&self) -> RecordStore {
+    pub(crate) fn store(&self) -> RecordStore {
         RecordStore::new(PgConnectOptions::from_str(&self.embedded.url()).unwrap())
     }
 
@@ -118,6 +118,8 @@ impl TestMonitor {
             stopping,
             hooks: Vec::new(),
             access,
+            name: None,
+            shares_database: false,
         };
         let certificate = MonitorCertificate::new(None, Vec::new()).unwrap();
         let service = Arc::new(MonitorService::new(identity, certificate));

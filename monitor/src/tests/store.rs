@@ -180,7 +180,7 @@ async fn positions_of_logs_outlive_the_process() {
     for lsn in [500, 700] {
         let reached = BTreeMap::from([(NodeId(1), at(lsn)), (NodeId(2), at(300))]);
         let all = BTreeMap::from([(key.clone(), reached.clone()), (gone.clone(), reached.clone())]);
-        store.apply(&StoreEntry::Positions(all)).await.unwrap();
+        store.apply(&StoreEntry::Positions(all.into_iter().collect())).await.unwrap();
         assert_eq!(store.positions().await.unwrap(), BTreeMap::from([(key.clone(), reached)]));
     }
     assert!(store.apply(&StoreEntry::FormationDropped(formation())).await.unwrap());
@@ -216,7 +216,7 @@ async fn what_an_earlier_release_stored_is_served() {
 }
 
 /// Entries of each kind, and whether each has an effect after those before it.
-fn entries() -> Vec<(StoreEntry, bool)> {
+pub(crate) fn entries() -> Vec<(StoreEntry, bool)> {
     let (at, id) = (clock::wall(), || "id".to_owned());
     let group = |record| Box::new(StoredGroup { record, passwords: passwords() });
     let decided = |record: &GroupRecord| {
@@ -263,19 +263,26 @@ fn entries() -> Vec<(StoreEntry, bool)> {
 }
 
 /// The rows of each table of a new database, after these entries.
-async fn tables_after(entries: &[(StoreEntry, bool)]) -> Vec<(String, String)> {
+async fn tables_after(entries: &[(StoreEntry, bool)]) -> BTreeMap<String, String> {
     let database = TestDatabase::start().await;
     let store = database.store();
     store.migrate().await.unwrap();
     for (entry, has_effect) in entries {
         assert_eq!(store.apply(entry).await.unwrap(), *has_effect, "{entry:?}");
     }
+    let mut tables = tables_of(&database).await;
+    tables.retain(|name, _| !name.starts_with("raft_") && !name.starts_with("shared_"));
+    tables
+}
+
+/// The rows of each table.
+pub(crate) async fn tables_of(database: &TestDatabase) -> BTreeMap<String, String> {
     let mut connection = sqlx::PgConnection::connect(&database.embedded.url()).await.unwrap();
     let query = sqlx::query_as(
-        "SELECT tablename::text, query_to_xml('TABLE pgtandem.' || tablename, true, true, '')::text
+        "SELECT tablename::text, query_to_xml(format('SELECT * FROM pgtandem.%I AS t ORDER BY t::text', tablename), true, true, '')::text
            FROM pg_tables WHERE schemaname = 'pgtandem' AND tablename <> '_sqlx_migrations' ORDER BY 1",
     );
-    query.fetch_all(&mut connection).await.unwrap()
+    query.fetch_all(&mut connection).await.unwrap().into_iter().collect()
 }
 
 #[tokio::test]

@@ -11,6 +11,8 @@ named! {
     TokenRole {
         /// A keeper may join with it.
         Join => "join",
+        /// A monitor may join with it, and gets a copy of all data and secrets.
+        Monitor => "monitor",
         /// May read everything except tokens.
         Viewer => "viewer",
         /// May also change settings and the primary, and restart nodes.
@@ -23,7 +25,7 @@ named! {
 impl TokenRole {
     /// Whether the holder may do what needs the role `needed`.
     pub fn includes(self, needed: Self) -> bool {
-        self == needed || (self > needed && needed != Self::Join)
+        self == needed || (self > needed && needed >= Self::Viewer)
     }
 }
 
@@ -159,10 +161,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_of_a_keeper_opens_nothing_else() {
+    fn a_token_for_joining_opens_nothing_else() {
         for role in TokenRole::ALL {
             assert_eq!(role.includes(TokenRole::Join), *role == TokenRole::Join);
-            assert_eq!(role.includes(TokenRole::Viewer), *role != TokenRole::Join);
+            assert_eq!(role.includes(TokenRole::Monitor), *role == TokenRole::Monitor);
+            let joins = [TokenRole::Join, TokenRole::Monitor].contains(role);
+            assert_eq!(role.includes(TokenRole::Viewer), !joins);
         }
         assert!(TokenRole::Admin.includes(TokenRole::Operator));
         assert!(!TokenRole::Viewer.includes(TokenRole::Operator));

@@ -36,6 +36,8 @@ reasons! {
     UnknownFormation => "unknown_formation", 1;
     /// There is no node of this name.
     UnknownNode => "unknown_node", 1;
+    /// There is no monitor of this name.
+    UnknownMonitor => "unknown_monitor", 1;
     /// There is no setting of this name.
     UnknownSetting => "unknown_setting", 1;
     /// There is no such path.
@@ -90,6 +92,8 @@ reasons! {
     IsDropping => "is_dropping", 3;
     /// The timeline is the group's.
     IsKnown => "is_known", 3;
+    /// The monitor is the leader.
+    IsLeader => "is_leader", 3;
     /// The node is the primary.
     IsPrimary => "is_primary", 3;
     /// A node cannot replicate from itself.
@@ -122,6 +126,8 @@ reasons! {
     Protocol => "protocol", 3;
     /// The monitor decides nothing before the keepers have reported what they know.
     Quarantine => "quarantine", 3;
+    /// The remaining monitors would tolerate no loss, or have no majority.
+    TooFewMonitors => "too_few_monitors", 3;
     /// Commits would have too few standbys to wait for.
     TooFewStandbys => "too_few_standbys", 3;
     /// There is no such timeline to accept.
@@ -132,6 +138,10 @@ reasons! {
     ChangedMeanwhile => "changed_meanwhile", 6;
     /// No keeper has reported yet which settings its server has.
     NoCatalogue => "no_catalogue", 6;
+    /// No monitor leads, since no majority of them is connected.
+    NoQuorum => "no_quorum", 6;
+    /// This monitor does not lead.
+    NotLeader => "not_leader", 6;
     /// No node can join or report before the monitor has left quarantine.
     NotInQuarantine => "quarantine", 6;
     /// The monitor's database is unavailable.
@@ -145,6 +155,8 @@ reasons! {
 impl ApiError {
     /// The header of a request with the operator's name.
     pub const USER_HEADER: &str = "pgtandem-user";
+    /// The header of an answer that may be out of date, with the reason.
+    pub const WARNING_HEADER: &str = "pgtandem-warning";
 
     /// An error that concerns no particular node.
     pub fn new(reason: ErrorReason, message: impl Into<String>) -> Self {

@@ -88,7 +88,7 @@ impl SimWorld {
         while self.mutation != Mutation::LeadsUnapplied && new.apply(self.now) {}
         // The positions of the logs are entries too: a follower may have missed the reports.
         if self.mutation != Mutation::OwnPositions {
-            new.view.change().reached.clone_from(&self.monitor.view.reached);
+            new.view.change().add_reached(&self.monitor.view.reached);
         }
         for id in ids {
             self.set_cut(MONITOR, id, new.cut.contains(&id));

@@ -27,7 +27,7 @@ pub(super) const EXPECTED: &[(&str, &str)] = &[
     (" UTC [", "PostgreSQL has much to say about what is done to it; what it holds is judged"),
 ];
 
-/// Runs an episode with this seed; it ends early when its time is over.
+/// Runs an episode with this seed, and with three monitors if it is odd. It ends early when its time is over.
 pub fn episode(seed: u64, until: Instant, tally: &mut ChaosTally) -> Result<()> {
     let mut random = StdRng::seed_from_u64(seed);
     let nodes = random.random_range(3..=5);
@@ -35,8 +35,11 @@ pub fn episode(seed: u64, until: Instant, tally: &mut ChaosTally) -> Result<()> 
     network.block_on(async {
         let add = |builder: ClusterBuilder, host: &_| builder.on(host).on_volume(MEGABYTES);
         // Traces of this much activity would take longer to replay than the test itself.
-        let site =
-            NetworkSite::start(&network, ClusterBuilder::default().untraced(), nodes, add).await?;
+        let mut builder = ClusterBuilder::default().untraced();
+        if seed % 2 == 1 {
+            builder = builder.three_monitors_in(&network)?;
+        }
+        let site = NetworkSite::start(&network, builder, nodes, add).await?;
         let before = site.cluster().settled().await?;
         let workload = site.workload().await?;
         for _ in 0..DISTURBANCES {
@@ -92,6 +95,7 @@ async fn disturb(
         one.heal(site)?;
     }
     site.cluster().settled_within(RECOVERY).await?;
+    site.cluster().monitors_settled().await?;
     workload.goes_on().await?;
     let kinds: Vec<_> = befallen.iter().map(FaultOnNode::kind).collect();
     let outage = workload.so_far().outage_since(begun);

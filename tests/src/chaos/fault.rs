@@ -1,12 +1,12 @@
 //! The faults: what fails, on which node, and how it is healed.
 
 use crate::harness::ClusterNode;
+use crate::harness::monitor::ClusterMonitor;
 use crate::harness::site::{NetworkSite, host_of};
 use crate::network::LinkFault as Packets;
 use anyhow::{Context as _, Result};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use rustix::process::Signal;
 
 /// The kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,8 +93,10 @@ pub enum FaultVictim {
     Primary,
     /// The n-th node, from 0.
     Node(usize),
-    /// The monitor, or no node.
+    /// The monitor that leads at that time, or no node.
     None,
+    /// A monitor that does not lead, if there is one.
+    Follower,
 }
 
 /// A fault that has been drawn.
@@ -145,6 +147,7 @@ impl ChaosFault {
         let primary = random.random();
         let node = random.random_range(0..nodes);
         let victim = match (kind.is_of_a_node(), primary) {
+            (false, _) if node == 0 => FaultVictim::Follower,
             (false, _) => FaultVictim::None,
             (true, true) => FaultVictim::Primary,
             (true, false) => FaultVictim::Node(node),
@@ -163,6 +166,7 @@ impl ChaosFault {
 pub struct FaultOnNode<'a> {
     kind: FaultKind,
     node: Option<&'a ClusterNode>,
+    monitor: Option<&'a ClusterMonitor>,
 }
 
 impl<'a> FaultOnNode<'a> {
@@ -170,16 +174,20 @@ impl<'a> FaultOnNode<'a> {
     pub async fn find(fault: &ChaosFault, site: &'a NetworkSite<'_>) -> Result<Self> {
         let cluster = site.cluster();
         let node = match fault.victim {
-            FaultVictim::None => None,
+            FaultVictim::None | FaultVictim::Follower => None,
             FaultVictim::Primary => cluster.primary().await.ok().or(cluster.nodes().first()),
             FaultVictim::Node(number) => cluster.nodes().get(number),
         };
-        Ok(Self { kind: fault.kind, node })
+        let mut monitor = cluster.leader().await?;
+        if fault.victim == FaultVictim::Follower {
+            monitor = cluster.follower().await.unwrap_or(monitor);
+        }
+        Ok(Self { kind: fault.kind, node, monitor: Some(monitor) })
     }
 
     /// A fault of this node.
     pub fn of(kind: FaultKind, node: &'a ClusterNode) -> Self {
-        Self { kind, node: Some(node) }
+        Self { kind, node: Some(node), monitor: None }
     }
 
     /// The kind of fault.
@@ -187,9 +195,11 @@ impl<'a> FaultOnNode<'a> {
         self.kind
     }
 
-    /// Whether both concern the same node.
+    /// Whether both concern the same node or the same monitor.
     pub fn is_of(&self, other: &Self) -> bool {
-        self.node.map(ClusterNode::name) == other.node.map(ClusterNode::name)
+        let name =
+            |it: &Self| it.node.map(ClusterNode::name).or(it.monitor.map(ClusterMonitor::name));
+        name(self) == name(other)
     }
 
     fn node(&self) -> Result<&'a ClusterNode> {
@@ -198,13 +208,13 @@ impl<'a> FaultOnNode<'a> {
 
     /// Causes the fault.
     pub async fn happen(&self, site: &NetworkSite<'_>) -> Result<()> {
-        let monitor = site.cluster().monitor();
+        let monitor = self.monitor.unwrap_or(site.cluster().monitor());
         match self.kind {
             FaultKind::PowerOff => self.node()?.power_off(),
             FaultKind::CutOff => site.isolate(host_of(self.node()?)?),
             FaultKind::Refused => site.disturb(host_of(self.node()?)?, Packets::Reject),
             FaultKind::Muted => site.mute(host_of(self.node()?)?),
-            FaultKind::CutFromMonitor => site.cut_from_monitor(self.node()?),
+            FaultKind::CutFromMonitor => site.cut_from(self.node()?, monitor),
             FaultKind::CutFromPeers => site.cut_between(self.node()?, &self.peers(site)?),
             FaultKind::Loss => site.disturb(host_of(self.node()?)?, Packets::Lose(20)),
             FaultKind::KillPostmaster => self.node()?.kill_postmaster(),
@@ -219,9 +229,9 @@ impl<'a> FaultOnNode<'a> {
             FaultKind::FreezeDisk => self.node()?.volume()?.freeze(),
             FaultKind::FillDisk => self.node()?.volume()?.fill(),
             FaultKind::KillMonitor => monitor.kill(),
-            FaultKind::FreezeMonitor => monitor.signal(Signal::STOP),
+            FaultKind::FreezeMonitor => monitor.freeze(),
             FaultKind::PowerOffMonitor => monitor.power_off(),
-            FaultKind::CutOffMonitor => site.isolate(site.monitor_host()),
+            FaultKind::CutOffMonitor => site.isolate(monitor.host()?),
             // The monitor may reject it because of another fault.
             FaultKind::Switchover => site.cluster().pgtandem(&["switchover"]).await.map(drop),
         }
@@ -234,7 +244,7 @@ impl<'a> FaultOnNode<'a> {
 
     /// Heals the fault.
     pub fn heal(&self, site: &NetworkSite<'_>) -> Result<()> {
-        let monitor = site.cluster().monitor();
+        let monitor = self.monitor.unwrap_or(site.cluster().monitor());
         match self.kind {
             FaultKind::PowerOff => {
                 let node = self.node()?;
@@ -260,12 +270,12 @@ impl<'a> FaultOnNode<'a> {
             FaultKind::FreezeDisk => self.node()?.volume()?.thaw(),
             FaultKind::FillDisk => self.node()?.volume()?.free(),
             FaultKind::KillMonitor => monitor.start(),
-            FaultKind::FreezeMonitor => monitor.signal(Signal::CONT),
+            FaultKind::FreezeMonitor => monitor.thaw(),
             FaultKind::PowerOffMonitor => {
                 monitor.power_on()?;
                 monitor.start()
             }
-            FaultKind::CutOffMonitor => site.join(site.monitor_host()),
+            FaultKind::CutOffMonitor => site.join(monitor.host()?),
         }
     }
 }

@@ -1,6 +1,9 @@
 //! A monitor and its nodes.
 
-use super::access::MonitorAccess;
+mod builder;
+
+pub use builder::ClusterBuilder;
+
 use super::binaries;
 use super::monitor::ClusterMonitor;
 use super::node::{ClusterNode, NodeOptions};
@@ -9,10 +12,8 @@ use super::process::command;
 use super::sandbox::Sandbox;
 use super::verdict::logs;
 use super::verdict::states;
-use super::volume::NodeStorage;
 use super::wait::{DEADLINE, WaitLook, eventually};
 use super::workload::ClientWorkload;
-use crate::network::NetworkHost;
 use anyhow::{Context as _, Result, ensure};
 use shared::api::{GroupStatus, NodeStatus};
 use std::fmt::Write as _;
@@ -23,129 +24,13 @@ use std::time::{Duration, Instant};
 /// How many lines of each log are shown when a test fails.
 const SHOWN_LINES: usize = 30;
 
-/// The configuration of a cluster.
-#[derive(Clone, Debug, Default)]
-pub struct ClusterBuilder {
-    nodes: Vec<NodeOptions>,
-    order: Option<Vec<usize>>,
-    untraced: bool,
-    own_clocks: bool,
-    is_secure: bool,
-    monitor: ProcessPlace,
-}
-
-impl ClusterBuilder {
-    /// Adds so many nodes with default options.
-    #[must_use]
-    pub fn nodes(mut self, count: usize) -> Self {
-        self.nodes.extend(std::iter::repeat_n(NodeOptions::default(), count));
-        self
-    }
-
-    /// Adds a node.
-    #[must_use]
-    pub fn node(mut self, options: NodeOptions) -> Self {
-        self.nodes.push(options);
-        self
-    }
-
-    /// The order in which the keepers are started, by number from 1; others are not started.
-    #[must_use]
-    pub fn starting(mut self, order: &[usize]) -> Self {
-        self.order = Some(order.to_vec());
-        self
-    }
-
-    /// Adds a node on a host of a network.
-    #[must_use]
-    pub fn on(self, host: &Arc<NetworkHost>) -> Self {
-        self.node(NodeOptions {
-            place: ProcessPlace::Host(Arc::clone(host)),
-            ..NodeOptions::default()
-        })
-    }
-
-    /// Puts the data of the last node on a separate volume of this size.
-    #[must_use]
-    pub fn on_volume(self, megabytes: u32) -> Self {
-        self.storing(NodeStorage::Data(megabytes))
-    }
-
-    /// Puts only the WAL of the last node on a separate volume of this size.
-    #[must_use]
-    pub fn wal_on_volume(self, megabytes: u32) -> Self {
-        self.storing(NodeStorage::Wal(megabytes))
-    }
-
-    fn storing(mut self, storage: NodeStorage) -> Self {
-        if let Some(node) = self.nodes.last_mut() {
-            node.storage = storage;
-        }
-        self
-    }
-
-    /// The monitor runs on a host of a network.
-    #[must_use]
-    pub fn monitor_on(mut self, host: &Arc<NetworkHost>) -> Self {
-        self.monitor = ProcessPlace::Host(Arc::clone(host));
-        self
-    }
-
-    /// Gives the monitor and each node a wall clock that the test can set.
-    #[must_use]
-    pub fn with_clocks(mut self) -> Self {
-        self.own_clocks = true;
-        self
-    }
-
-    /// All connections to the monitor use HTTPS and tokens.
-    #[must_use]
-    pub fn secure(mut self) -> Self {
-        self.is_secure = true;
-        self
-    }
-
-    /// Disables traces, for measurements.
-    #[must_use]
-    pub fn untraced(mut self) -> Self {
-        self.untraced = true;
-        self
-    }
-
-    /// Starts the monitor and the keepers, and waits until the cluster has settled.
-    pub async fn start(self) -> Result<TestCluster> {
-        let sandbox = Sandbox::new()?;
-        let sandbox = if self.untraced { sandbox.untraced() } else { sandbox };
-        let sandbox = if self.own_clocks { sandbox.with_clocks() } else { sandbox };
-        let monitor =
-            ClusterMonitor::new(&sandbox, self.monitor, MonitorAccess::new(self.is_secure))?;
-        let nodes = self.nodes.into_iter().zip(1..).map(|(options, number)| {
-            ClusterNode::new(&sandbox, &format!("node{number}"), &monitor, options)
-        });
-        let nodes = nodes.collect::<Result<Vec<_>>>()?;
-        let cluster = TestCluster { sandbox, monitor, nodes, passed: AtomicBool::new(false) };
-        cluster.monitor.start()?;
-        cluster.monitor.ready().await?;
-        let order = self.order.unwrap_or_else(|| (1..=cluster.nodes.len()).collect());
-        for number in &order {
-            cluster.node(&format!("node{number}"))?.start_keeper()?;
-        }
-        if !order.is_empty() {
-            cluster.settled().await?;
-            for node in cluster.nodes.iter().filter(|node| node.is_up()) {
-                node.admit_clients().await?;
-            }
-        }
-        Ok(cluster)
-    }
-}
-
 /// A monitor and its nodes. Dropping it ends all its processes. Its directory is kept if the test has not passed, or
 /// if `KEEP_TEST_DIRS` is set.
 #[derive(Debug)]
 pub struct TestCluster {
     sandbox: Sandbox,
     monitor: ClusterMonitor,
+    further: Vec<ClusterMonitor>,
     nodes: Vec<ClusterNode>,
     passed: AtomicBool,
 }
@@ -161,9 +46,21 @@ impl TestCluster {
         Self::builder().nodes(nodes).start().await
     }
 
-    /// The monitor.
+    /// The monitor; of several, the first that is usable.
     pub fn monitor(&self) -> &ClusterMonitor {
-        &self.monitor
+        self.monitors().find(|monitor| monitor.is_usable()).unwrap_or(&self.monitor)
+    }
+
+    /// All monitors.
+    pub fn monitors(&self) -> impl Iterator<Item = &ClusterMonitor> {
+        std::iter::once(&self.monitor).chain(&self.further)
+    }
+
+    /// Adds a monitor without starting it.
+    pub fn add_monitor(&mut self, place: ProcessPlace) -> Result<()> {
+        let (number, access) = (self.further.len() + 2, self.monitor.access().clone());
+        self.further.push(ClusterMonitor::numbered(&self.sandbox, number, place, access)?);
+        Ok(())
     }
 
     /// The cluster's directory.
@@ -196,7 +93,7 @@ impl TestCluster {
 
     /// The primary; an error if there is none.
     pub async fn primary(&self) -> Result<&ClusterNode> {
-        let status = self.monitor.status().await?;
+        let status = self.monitor().status().await?;
         let name = status.primary.context("the group has no primary")?;
         self.node(name.as_str())
     }
@@ -258,7 +155,7 @@ impl TestCluster {
     ) -> Result<()> {
         let until = Instant::now() + span;
         let watch = eventually(what, span + DEADLINE, async || {
-            let status = self.monitor.status().await?;
+            let status = self.monitor().status().await?;
             ensure!(holds(&status), "not {what} any more: {}", summary(&status));
             Ok(if Instant::now() >= until { Ok(()) } else { Err(String::new()) })
         });
@@ -274,7 +171,7 @@ impl TestCluster {
     ) -> Result<GroupStatus> {
         let wait = eventually(what, limit, async || {
             self.all_processes_run()?;
-            let status = match self.monitor.status().await {
+            let status = match self.monitor().status().await {
                 Ok(status) => status,
                 Err(error) => return Ok(Err(format!("no status: {error:#}"))),
             };
@@ -299,8 +196,10 @@ impl TestCluster {
 
     /// Fails if a program has ended unexpectedly.
     pub fn all_processes_run(&self) -> Result<()> {
-        let ended = self.monitor.unexpected_end()?;
-        ensure!(ended.is_none(), "the monitor has ended: {ended:?}");
+        for monitor in self.monitors() {
+            let ended = monitor.unexpected_end()?;
+            ensure!(ended.is_none(), "monitor {} has ended: {ended:?}", monitor.name());
+        }
         for node in &self.nodes {
             let ended = node.unexpected_end()?;
             ensure!(ended.is_none(), "the keeper of {} has ended: {ended:?}", node.name());
@@ -314,8 +213,8 @@ impl TestCluster {
         for arguments in [&["status"][..], &["events", "--count", "60"], &["explain"]] {
             let output = binaries::ours("pgtandem").and_then(|program| {
                 let mut timeout = command("timeout".as_ref());
-                timeout.arg("5").arg(program).args(["--monitor", &self.monitor.url()]);
-                self.monitor.access().of_operator(&mut timeout);
+                timeout.arg("5").arg(program).args(["--monitor", &self.monitor().url()]);
+                self.monitor().access().of_operator(&mut timeout);
                 Ok(timeout.args(arguments).output()?)
             });
             let _ = match output {
@@ -341,7 +240,9 @@ impl Drop for TestCluster {
         if !passed {
             eprintln!("{}", self.report());
         }
+        let of_monitors: Vec<_> = self.monitors().filter_map(ClusterMonitor::take_volume).collect();
         let volumes = self.nodes.iter().filter_map(|node| node.volume().ok());
+        let volumes = volumes.chain(of_monitors.iter().map(Arc::as_ref));
         for volume in volumes.filter(|volume| volume.is_frozen()) {
             // Processes that wait for a frozen volume cannot be killed. The volume may have thawed already.
             drop(volume.thaw());
@@ -349,6 +250,7 @@ impl Drop for TestCluster {
         self.sandbox.end_processes();
         // This also removes their volumes, which are mounted in the directory.
         self.nodes.clear();
+        drop(of_monitors);
         if passed && std::env::var_os("KEEP_TEST_DIRS").is_none() {
             self.sandbox.remove();
         }

@@ -7,15 +7,18 @@ use super::place::ProcessPlace;
 use super::ports::TestPort;
 use super::process::{TRACE, TestDaemon, kill_all_in, signal};
 use super::sandbox::Sandbox;
+use super::volume::TestVolume;
 use super::wait::{DEADLINE, eventually};
+use crate::network::NetworkHost;
 use anyhow::{Context as _, Result, bail};
 use rustix::process::Signal;
-use shared::api::{GroupExplanation, GroupStatus, ReadyStatus};
+use shared::api::{GroupExplanation, GroupStatus, MonitorList, ReadyStatus};
 use shared::event::GroupEvent;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// In the data directory.
 const SOCKET: &str = "api.socket";
@@ -23,6 +26,10 @@ const SOCKET: &str = "api.socket";
 /// A monitor, running or not.
 #[derive(Debug)]
 pub struct ClusterMonitor {
+    name: String,
+    /// Frozen or cut off, so that the test uses another one.
+    is_avoided: AtomicBool,
+    volume: Mutex<Option<Arc<TestVolume>>>,
     place: ProcessPlace,
     access: MonitorAccess,
     dir: PathBuf,
@@ -41,15 +48,30 @@ pub struct ClusterMonitor {
 impl ClusterMonitor {
     /// Prepares a monitor in a sandbox without starting it.
     pub fn new(sandbox: &Sandbox, place: ProcessPlace, access: MonitorAccess) -> Result<Self> {
-        let dir = sandbox.dir("monitor")?;
+        Self::numbered(sandbox, 1, place, access)
+    }
+
+    /// The same for one of several, from 1. All write to one trace.
+    pub fn numbered(
+        sandbox: &Sandbox,
+        number: usize,
+        place: ProcessPlace,
+        access: MonitorAccess,
+    ) -> Result<Self> {
+        let name = format!("mon{number}");
+        let file = if number == 1 { "monitor" } else { &name };
+        let (dir, log) = (sandbox.dir(file)?, sandbox.log(file));
         let local = client()?.unix_socket(dir.join("data").join(SOCKET)).build()?;
         Ok(Self {
             place,
             access,
-            dir,
-            log: sandbox.log("monitor"),
+            name,
+            is_avoided: AtomicBool::new(false),
+            volume: Mutex::default(),
+            log,
             trace: sandbox.trace("monitor"),
-            clock: sandbox.clock(&sandbox.dir("monitor")?)?,
+            clock: sandbox.clock(&dir)?,
+            dir,
             port: Mutex::new(TestPort::take()?),
             http: client()?.build()?,
             local,
@@ -57,6 +79,64 @@ impl ClusterMonitor {
             process: Mutex::new(None),
             arguments: Mutex::default(),
         })
+    }
+
+    /// Its name among several.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Its host, if it has a separate one.
+    pub fn host(&self) -> Result<&Arc<NetworkHost>> {
+        self.place.host().context("the monitor has no host")
+    }
+
+    /// What it has logged.
+    pub fn log(&self) -> Result<String> {
+        Ok(std::fs::read_to_string(&self.log)?)
+    }
+
+    /// Puts its data directory on a separate volume, before its first start.
+    pub fn use_volume(&self, megabytes: u32) -> Result<Arc<TestVolume>> {
+        let volume = Arc::new(TestVolume::new(&self.data_dir(), megabytes)?);
+        *self.volume.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&volume));
+        Ok(volume)
+    }
+
+    pub(super) fn take_volume(&self) -> Option<Arc<TestVolume>> {
+        self.volume.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    /// Whether the test sends its requests to another monitor, if there is one.
+    pub fn avoid(&self, is_avoided: bool) {
+        self.is_avoided.store(is_avoided, Ordering::Relaxed);
+    }
+
+    /// Whether it runs and is not avoided.
+    pub fn is_usable(&self) -> bool {
+        self.is_up() && !self.is_avoided.load(Ordering::Relaxed)
+    }
+
+    /// Freezes its process alone.
+    pub fn freeze(&self) -> Result<()> {
+        self.avoid(true);
+        self.signal(Signal::STOP)
+    }
+
+    /// Continues a frozen monitor.
+    pub fn thaw(&self) -> Result<()> {
+        self.avoid(false);
+        self.signal(Signal::CONT)
+    }
+
+    /// Waits until it ends without a signal of the test, or with its host.
+    pub async fn ends(&self) -> Result<ExitStatus> {
+        self.take()?.wait().await
+    }
+
+    /// All monitors.
+    pub async fn list(&self) -> Result<MonitorList> {
+        self.get("/v1/monitors").await
     }
 
     /// Its URL.
@@ -69,7 +149,8 @@ impl ClusterMonitor {
         &self.access
     }
 
-    fn address(&self) -> SocketAddr {
+    /// The address on which it listens.
+    pub fn address(&self) -> SocketAddr {
         let port = self.port.lock().unwrap_or_else(PoisonError::into_inner);
         self.place.address(port.number())
     }
@@ -109,6 +190,12 @@ impl ClusterMonitor {
     pub fn takes(&self, arguments: &[String]) {
         let mut taken = self.arguments.lock().unwrap_or_else(PoisonError::into_inner);
         taken.extend_from_slice(arguments);
+    }
+
+    /// Replaces the added arguments from its next start on.
+    pub fn takes_only(&self, arguments: &[&str]) {
+        let arguments = arguments.iter().map(ToString::to_string).collect();
+        *self.arguments.lock().unwrap_or_else(PoisonError::into_inner) = arguments;
     }
 
     /// Starts it.
@@ -187,13 +274,13 @@ impl ClusterMonitor {
 
     /// Powers its host off.
     pub fn power_off(&self) -> Result<()> {
-        self.place.host().context("the monitor has no host")?.power_off()?;
+        self.host()?.power_off()?;
         self.take()?.take_in()
     }
 
     /// Powers its host on, without starting anything.
     pub fn power_on(&self) -> Result<()> {
-        self.place.host().context("the monitor has no host")?.power_on()
+        self.host()?.power_on()
     }
 
     /// Stops it with SIGTERM and waits for its end.
@@ -264,7 +351,8 @@ impl ClusterMonitor {
         Ok(newest.last().map_or(0, |event| event.id))
     }
 
-    async fn get<T: for<'de> serde::Deserialize<'de>>(&self, path: &str) -> Result<T> {
+    /// The answer to a GET request.
+    pub async fn get<T: for<'de> serde::Deserialize<'de>>(&self, path: &str) -> Result<T> {
         let client = if self.access.is_secure() { &self.local } else { &self.http };
         // The client of the socket ignores the address.
         let answer = client.get(format!("http://{}{path}", self.address())).send().await?;

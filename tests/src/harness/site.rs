@@ -1,7 +1,9 @@
 //! A cluster on separate hosts, connected by one switch.
 
 use super::cluster::{ClusterBuilder, TestCluster};
+use super::monitor::ClusterMonitor;
 use super::node::ClusterNode;
+use super::place::ProcessPlace;
 use super::workload::ClientWorkload;
 use crate::network::{LinkFault, NetworkHost, TestNetwork};
 use anyhow::{Context as _, Result};
@@ -36,6 +38,27 @@ impl<'a> NetworkSite<'a> {
         Ok(Self { network, cluster: builder.start().await?, monitor })
     }
 
+    /// The same with three hosts, each with a node and a monitor.
+    pub async fn beside_keepers(
+        network: &'a TestNetwork,
+        cluster: ClusterBuilder,
+        add: impl Fn(ClusterBuilder, &Arc<NetworkHost>) -> ClusterBuilder,
+    ) -> Result<Self> {
+        let monitor = network.host("node1")?;
+        let mut builder = add(cluster.monitor_on(&monitor), &monitor);
+        for name in ["node2", "node3"] {
+            let host = network.host(name)?;
+            builder = add(builder, &host).further_monitor(ProcessPlace::Host(host));
+        }
+        Ok(Self { network, cluster: builder.start().await?, monitor })
+    }
+
+    /// The monitor on the host of a node.
+    pub fn monitor_beside(&self, node: &ClusterNode) -> Option<&ClusterMonitor> {
+        let address = node.address().ip();
+        self.cluster.monitors().find(|monitor| monitor.address().ip() == address)
+    }
+
     /// The cluster.
     pub fn cluster(&self) -> &TestCluster {
         &self.cluster
@@ -49,7 +72,7 @@ impl<'a> NetworkSite<'a> {
     /// All other hosts.
     fn others(&self, host: &NetworkHost) -> impl Iterator<Item = &Arc<NetworkHost>> {
         let nodes = self.cluster.nodes().iter().filter_map(ClusterNode::host);
-        let all = nodes.chain([&self.monitor]);
+        let all = nodes.chain(self.cluster.monitors().filter_map(|monitor| monitor.host().ok()));
         let own = host.address();
         all.filter(move |other| other.address() != own)
     }
@@ -103,7 +126,22 @@ impl<'a> NetworkSite<'a> {
 
     /// Cuts a node off from the monitor alone.
     pub fn cut_from_monitor(&self, node: &ClusterNode) -> Result<()> {
-        self.network.cut(host_of(node)?, &self.monitor)
+        self.cut_from(node, self.cluster.monitor())
+    }
+
+    /// The same for one of several.
+    pub fn cut_from(&self, node: &ClusterNode, monitor: &ClusterMonitor) -> Result<()> {
+        self.network.cut(host_of(node)?, monitor.host()?)
+    }
+}
+
+impl ClusterBuilder {
+    /// Adds two monitors, each on a host of its own.
+    pub fn three_monitors_in(self, network: &TestNetwork) -> Result<Self> {
+        let (second, third) = (network.host("mon2")?, network.host("mon3")?);
+        Ok(self
+            .further_monitor(ProcessPlace::Host(second))
+            .further_monitor(ProcessPlace::Host(third)))
     }
 }
 

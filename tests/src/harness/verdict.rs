@@ -5,7 +5,7 @@
 //! 3. two servers have never acknowledged commits at the same time ([`reigns`]);
 //! 4. every node has reached its goal, and exactly one is the primary ([`states`]);
 //! 5. the primary's synchronous standbys are those that the monitor shows ([`states`]);
-//! 6. the standbys have the same data as the primary;
+//! 6. the standbys have the same data as the primary, and all monitors have the same tables;
 //! 7. no program has ended unexpectedly, and no log has an unexpected error ([`logs`]);
 //! 8. all decisions, plans and observations are possible in the model ([`fit`]).
 
@@ -112,6 +112,7 @@ impl ClusterVerdict<'_> {
             Ok(if wrong.is_empty() { Ok(()) } else { Err(wrong.join("; ")) })
         });
         wrong.extend(states.await.err().map(|error| format!("{error:#}")));
+        wrong.extend(self.cluster.same_on_monitors().await.err().map(|error| format!("{error:#}")));
         self.finish(wrong)
     }
 

@@ -82,6 +82,8 @@ const ROWS: &[CommandRow] = &[
     row("pgtandem formation list", Looks, "", ("--config /nonexistent", 2)),
     row("pgtandem formation create", Changes, "reports", ("not/a/name", 1)),
     row("pgtandem formation drop", Changes, "reports", ("default", 3)),
+    row("pgtandem monitors transfer", Elsewhere("monitors"), "", ("", 3)),
+    row("pgtandem monitors remove", Elsewhere("monitor_members"), "", ("mon1", 3)),
     row("pgtandem site init", Elsewhere("site_turns"), "", ("tokyo --lease 1s", 1)),
     row("pgtandem site follow", Elsewhere("sites"), "", ("--key /nonexistent", 2)),
     row("pgtandem site status", Elsewhere("site_turns"), "", ("--formation nowhere", 1)),
@@ -125,6 +127,7 @@ const ROWS: &[CommandRow] = &[
     row("pgtandem-monitor completions", Writes, "fish", ("sh", 1)),
     row("pgtandem-monitor man", Writes, "", ("--dir /dev/null/man", 2)),
     row("pgtandem-monitor init", Changes, "{monitor}", ("{monitor} --node-timeout soon", 1)),
+    row("pgtandem-monitor rescue", Elsewhere("monitor_members"), "", ("{monitor}", 3)),
     row("pgtandem-monitor run", Elsewhere("stops"), "", ("", 2)),
 ];
 

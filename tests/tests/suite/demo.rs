@@ -13,11 +13,22 @@ const LIMIT: Duration = Duration::from_mins(3);
 /// The demo prints its measurements and removes everything.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shows_a_failover() -> Result<()> {
+    run(&[]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kills_the_leader_of_three_monitors_too() -> Result<()> {
+    let figures = run(&["--monitors", "3", "--nodes", "2"]).await?;
+    ensure!(figures.get("killed_monitor").is_some_and(Value::is_string), "{figures}");
+    Ok(())
+}
+
+async fn run(arguments: &[&str]) -> Result<Value> {
     let sandbox = Sandbox::new()?;
     let dir = sandbox.root().join("tmp");
     std::fs::create_dir(&dir)?;
     let mut demo = Command::from(command(&binaries::ours("pgtandem")?));
-    demo.args(["demo", "--json"]).env("TMPDIR", &dir).kill_on_drop(true);
+    demo.args(["demo", "--json"]).args(arguments).env("TMPDIR", &dir).kill_on_drop(true);
     let output = tokio::time::timeout(LIMIT, demo.output()).await;
     let left = working_in(&dir);
     sandbox.end_processes();
@@ -32,5 +43,5 @@ async fn shows_a_failover() -> Result<()> {
     let files: Vec<_> = std::fs::read_dir(&dir)?.flatten().map(|entry| entry.path()).collect();
     ensure!(files.is_empty(), "it left files: {files:?}");
     sandbox.remove();
-    Ok(())
+    Ok(figures)
 }

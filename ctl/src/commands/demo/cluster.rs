@@ -20,9 +20,16 @@ const STOP_PATIENCE: Duration = Duration::from_secs(15);
 pub(super) struct DemoCluster {
     dir: PathBuf,
     bin_dir: Option<PathBuf>,
-    monitor: Option<(Child, SocketAddr)>,
+    monitors: Vec<DemoMonitor>,
     nodes: Vec<DemoNode>,
     kept: bool,
+}
+
+#[derive(Debug)]
+struct DemoMonitor {
+    name: String,
+    address: SocketAddr,
+    process: Option<Child>,
 }
 
 #[derive(Debug)]
@@ -56,7 +63,7 @@ impl DemoCluster {
         // If this process is root, PostgreSQL runs as another user, which needs access.
         std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o755))
             .map_err(|error| fault(format!("cannot set the mode of {}: {error}", dir.display())))?;
-        Ok(Self { dir, bin_dir, monitor: None, nodes: Vec::new(), kept: false })
+        Ok(Self { dir, bin_dir, monitors: Vec::new(), nodes: Vec::new(), kept: false })
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -77,13 +84,44 @@ impl DemoCluster {
         })
     }
 
-    pub(super) fn start_monitor(&mut self) -> Result<(), CommandFailure> {
-        let address = free_address()?;
+    /// Starts the first monitor, or with a token a further one.
+    pub(super) fn start_monitor(&mut self, token: Option<&str>) -> Result<(), CommandFailure> {
+        let name = format!("mon{}", self.monitors.len() + 1);
+        let mut monitor = DemoMonitor { name, address: free_address()?, process: None };
+        monitor.process = Some(self.run_monitor(&monitor, token)?);
+        self.monitors.push(monitor);
+        Ok(())
+    }
+
+    fn run_monitor(
+        &self,
+        monitor: &DemoMonitor,
+        token: Option<&str>,
+    ) -> Result<Child, CommandFailure> {
         let mut command = Command::new(program("pgtandem-monitor"));
-        command.arg("run").arg("--data-dir").arg(self.dir.join("monitor"));
-        command.arg("--listen").arg(address.to_string());
-        let child = self.spawn(&mut command, "monitor.log")?;
-        self.monitor = Some((child, address));
+        command.arg("run").arg("--data-dir").arg(self.dir.join(&monitor.name));
+        command.args(["--name", &monitor.name, "--listen", &monitor.address.to_string()]);
+        if let Some(token) = token {
+            command.args(["--join", &self.monitor_url()]).env("PGTANDEM_JOIN_TOKEN", token);
+        }
+        self.spawn(&mut command, &format!("{}.log", monitor.name))
+    }
+
+    pub(super) fn kill_monitor(&mut self, name: &str) {
+        let monitor = self.monitors.iter_mut().find(|monitor| monitor.name == name);
+        if let Some(mut process) = monitor.and_then(|monitor| monitor.process.take()) {
+            wait(&mut process, Instant::now());
+        }
+    }
+
+    pub(super) fn restart_monitor(&mut self) -> Result<(), CommandFailure> {
+        let Some(killed) = self.monitors.iter().find(|it| it.process.is_none()) else {
+            return Ok(());
+        };
+        let process = self.run_monitor(killed, None)?;
+        if let Some(killed) = self.monitors.iter_mut().find(|it| it.process.is_none()) {
+            killed.process = Some(process);
+        }
         Ok(())
     }
 
@@ -119,7 +157,9 @@ impl DemoCluster {
     }
 
     pub(super) fn monitor_url(&self) -> String {
-        self.monitor.as_ref().map(|(_, address)| format!("http://{address}")).unwrap_or_default()
+        let urls: Vec<_> =
+            self.monitors.iter().map(|it| format!("http://{}", it.address)).collect();
+        urls.join(",")
     }
 
     /// The addresses of the nodes' PostgreSQL.
@@ -138,7 +178,7 @@ impl DemoCluster {
 
     /// Kills the keeper and the PostgreSQL of a node at the same time.
     pub(super) fn kill(&mut self, name: &str) -> Result<(), CommandFailure> {
-        let postmaster = self.postmaster(name);
+        let postmaster = self.postmaster(name, "data");
         let node = self.node_mut(name)?;
         if let Some(mut keeper) = node.keeper.take() {
             drop(keeper.kill());
@@ -158,9 +198,9 @@ impl DemoCluster {
         Ok(())
     }
 
-    /// The pid of a node's postmaster, if it runs and belongs to the demo.
-    fn postmaster(&self, name: &str) -> Option<u32> {
-        let data = self.dir.join(name).join("data");
+    /// The pid of the postmaster of a node or a monitor, if it runs and belongs to the demo.
+    fn postmaster(&self, name: &str, data: &str) -> Option<u32> {
+        let data = self.dir.join(name).join(data);
         let text = std::fs::read_to_string(data.join("postmaster.pid")).ok()?;
         let pid: u32 = text.lines().next()?.parse().ok()?;
         let cwd = std::fs::read_link(format!("/proc/{pid}/cwd")).ok()?;
@@ -178,8 +218,10 @@ impl DemoCluster {
             }
             Ok(None) | Err(_) => Ok(()),
         };
-        if let Some((monitor, _)) = &mut self.monitor {
-            ended(monitor, "monitor")?;
+        for monitor in &mut self.monitors {
+            if let Some(process) = &mut monitor.process {
+                ended(process, &monitor.name)?;
+            }
         }
         for node in &mut self.nodes {
             if let Some(keeper) = &mut node.keeper {
@@ -192,7 +234,7 @@ impl DemoCluster {
     /// The last log lines, for an error message.
     pub(super) fn last_words(&self) -> String {
         let logs =
-            std::iter::once("monitor".to_owned()).chain(self.nodes.iter().map(|n| n.name.clone()));
+            self.monitors.iter().map(|it| &it.name).chain(self.nodes.iter().map(|it| &it.name));
         let mut text = String::new();
         for name in logs {
             let log =
@@ -220,7 +262,9 @@ impl DemoCluster {
 
     fn pids(&self) -> Vec<u32> {
         let keepers = self.nodes.iter().filter_map(|node| node.keeper.as_ref()).map(Child::id);
-        keepers.chain(self.monitor.as_ref().map(|(child, _)| child.id())).collect()
+        keepers
+            .chain(self.monitors.iter().filter_map(|it| it.process.as_ref()).map(Child::id))
+            .collect()
     }
 
     pub(super) fn keep(&mut self) {
@@ -240,15 +284,14 @@ impl DemoCluster {
                 wait(&mut keeper, deadline);
             }
         }
-        if let Some((mut monitor, _)) = self.monitor.take() {
+        for mut monitor in self.monitors.iter_mut().filter_map(|monitor| monitor.process.take()) {
             signal(monitor.id(), "-INT");
             wait(&mut monitor, Instant::now() + STOP_PATIENCE);
         }
-        let names: Vec<_> = self.nodes.iter().map(|node| node.name.clone()).collect();
-        for name in names {
-            if let Some(pid) = self.postmaster(&name) {
-                signal(pid, "-QUIT");
-            }
+        let of_nodes = self.nodes.iter().map(|node| self.postmaster(&node.name, "data"));
+        let of_monitors = self.monitors.iter().map(|it| self.postmaster(&it.name, "pgdata"));
+        for pid in of_nodes.chain(of_monitors).flatten() {
+            signal(pid, "-QUIT");
         }
         drop(std::fs::remove_dir_all(&self.dir));
         self.kept = true;

@@ -138,4 +138,15 @@ impl GroupRecord {
         let note = note.change(self.ticket.to_string(), next.ticket.to_string());
         self.decide(next, vec![note], now)
     }
+
+    /// The decision of `pgtandem-monitor rescue`: later decisions may be missing, so the record is rebuilt from the
+    /// keepers' saved state (rule 14). `None` if there is no keeper, or it is in quarantine already.
+    pub fn rescued(&self, now: Now) -> Option<GroupDecision> {
+        if self.nodes.is_empty() || self.quarantined {
+            return None;
+        }
+        let reason = "the monitor was rescued: it decides nothing until the keepers have sent their saved state";
+        let note = EventNote::new(EventKind::Monitor, "monitor-rescued", reason);
+        Some(self.decide(Self { quarantined: true, ..self.clone() }, vec![note], now))
+    }
 }

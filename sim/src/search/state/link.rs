@@ -36,6 +36,7 @@ impl SearchState {
             flushed: Vec::new(),
             sync_members: Vec::new(),
             monitors: Vec::new(),
+            report_to: Vec::new(),
             authority: None,
             renews_certificate: false,
             wants_catalogue: false,

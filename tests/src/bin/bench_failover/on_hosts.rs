@@ -44,6 +44,42 @@ const FAST: &[HostScenario] = &[HostScenario {
     kind: FaultKind::PowerOff,
 }];
 
+/// Three hosts with a monitor beside each keeper, by `node-timeout`. The leader is on the host of the primary.
+const WITH_LEADER: &[(&str, HostScenario)] = &[
+    (
+        "3s",
+        HostScenario {
+            name: "with the leader powered off",
+            goal: "p50 + 0.1, max + 0.4",
+            kind: FaultKind::PowerOff,
+        },
+    ),
+    (
+        "1s",
+        HostScenario {
+            name: "with the leader powered off, node-timeout 1s",
+            goal: "p50 + 0.1, max + 0.4",
+            kind: FaultKind::PowerOff,
+        },
+    ),
+    (
+        "3s",
+        HostScenario {
+            name: "leader, keeper and PostgreSQL killed",
+            goal: "",
+            kind: FaultKind::KillBoth,
+        },
+    ),
+];
+
+/// The hosts of a cluster.
+#[derive(Clone, Copy)]
+enum HostLayout {
+    /// So many nodes, and a monitor on a further host.
+    Nodes(usize),
+    MonitorsBesideKeepers,
+}
+
 const STANDBY_OF_TWO: &str = "a standby of two dies, 1 is waited for";
 const ONLY_STANDBY: &str = "the only standby dies, 0 are waited for";
 
@@ -62,7 +98,7 @@ pub fn run(wanted: &WantedRounds) -> Result<Vec<MeasuredFigure>> {
         |scenarios: &[HostScenario]| scenarios.iter().any(|scenario| wanted.has(scenario.name));
     let mut figures = Vec::new();
     if any(PRIMARY) || wanted.has(STANDBY_OF_TWO) {
-        figures.extend(with_nodes(3, None, &async |site, workload| {
+        figures.extend(with_nodes(HostLayout::Nodes(3), None, &async |site, workload| {
             let mut figures = primaries(PRIMARY, site, workload).await?;
             if wanted.has(STANDBY_OF_TWO) {
                 let stall = MeasuredFigure::new(STANDBY_OF_TWO, "no stall");
@@ -72,12 +108,19 @@ pub fn run(wanted: &WantedRounds) -> Result<Vec<MeasuredFigure>> {
         })?);
     }
     if any(FAST) {
-        figures.extend(with_nodes(3, Some("1s"), &async |site, workload| {
+        figures.extend(with_nodes(HostLayout::Nodes(3), Some("1s"), &async |site, workload| {
             primaries(FAST, site, workload).await
         })?);
     }
+    for (timeout, scenario) in WITH_LEADER.iter().filter(|(_, it)| wanted.has(it.name)) {
+        figures.extend(with_nodes(
+            HostLayout::MonitorsBesideKeepers,
+            Some(timeout),
+            &async |site, workload| primary(site, workload, scenario, rounds).await,
+        )?);
+    }
     if wanted.has(ONLY_STANDBY) {
-        figures.extend(with_nodes(2, None, &async |site, workload| {
+        figures.extend(with_nodes(HostLayout::Nodes(2), None, &async |site, workload| {
             let stall = MeasuredFigure::new(ONLY_STANDBY, "");
             Ok(vec![standby(site, workload, stall, rounds).await?])
         })?);
@@ -87,15 +130,20 @@ pub fn run(wanted: &WantedRounds) -> Result<Vec<MeasuredFigure>> {
 
 /// Starts a cluster on separate hosts, and checks the written rows at the end.
 fn with_nodes(
-    nodes: usize,
+    layout: HostLayout,
     timeout: Option<&str>,
     measure: &impl AsyncFn(&NetworkSite<'_>, &ClientWorkload) -> Result<Vec<MeasuredFigure>>,
 ) -> Result<Vec<MeasuredFigure>> {
     let network = TestNetwork::new()?;
     network.block_on(async {
         let add = |builder: ClusterBuilder, host: &_| builder.on(host).on_volume(MEGABYTES);
-        let site =
-            NetworkSite::start(&network, ClusterBuilder::default().untraced(), nodes, add).await?;
+        let builder = ClusterBuilder::default().untraced();
+        let site = match layout {
+            HostLayout::Nodes(nodes) => NetworkSite::start(&network, builder, nodes, add).await?,
+            HostLayout::MonitorsBesideKeepers => {
+                NetworkSite::beside_keepers(&network, builder, add).await?
+            }
+        };
         if let Some(timeout) = timeout {
             site.cluster().pgtandem(&["set", "formation", "node-timeout", timeout]).await?;
             site.cluster().settled().await?;
@@ -119,9 +167,25 @@ async fn primary(
     for round in 1..=rounds {
         let old = site.cluster().primary().await?;
         let befallen = FaultOnNode::of(scenario.kind, old);
+        let leader = site.monitor_beside(old);
+        if let Some(leader) = leader {
+            site.cluster().monitors_settled().await?;
+            site.cluster().make_leader(leader).await?;
+            site.cluster().settled().await?;
+        }
         at_any_moment().await;
         let fault = Instant::now();
-        befallen.happen(site).await?;
+        match leader {
+            Some(leader) if scenario.kind == FaultKind::PowerOff => {
+                befallen.happen(site).await?;
+                leader.ends().await?;
+            }
+            Some(leader) => {
+                leader.kill()?;
+                befallen.happen(site).await?;
+            }
+            None => befallen.happen(site).await?,
+        }
         if scenario.kind == FaultKind::CutOff {
             fenced.times.0.push(fences_itself(old, fault).await?);
         }
@@ -129,6 +193,9 @@ async fn primary(
         workload.goes_on().await?;
         outage.times.0.push(workload.so_far().outage_since(fault));
         befallen.heal(site)?;
+        if let Some(leader) = leader {
+            leader.start()?;
+        }
         site.cluster().settled().await?;
         workload.goes_on().await?;
         say(&format!("{} {round:3}: {:.3}", scenario.name, outage.times.newest()))?;

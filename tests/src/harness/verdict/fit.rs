@@ -129,7 +129,9 @@ impl FirstLine for MonitorLine {
 /// that could have been sent.
 fn check_decisions(lines: &NumberedLines<MonitorLine>, fit: &mut TraceFit) -> AssignedSince {
     let mut assigned = AssignedSince::new();
-    let mut last: BTreeMap<&FormationId, &MonitorLine> = BTreeMap::new();
+    // The decisions on the newest stored record, of which one at most is stored; and the records before it.
+    let mut open: BTreeMap<&FormationId, Vec<&MonitorLine>> = BTreeMap::new();
+    let mut earlier: Vec<&GroupRecord> = Vec::new();
     fit.decisions = lines.len();
     for (number, line) in lines {
         let at = format!("{MONITOR}:{number}");
@@ -142,25 +144,33 @@ fn check_decisions(lines: &NumberedLines<MonitorLine>, fit: &mut TraceFit) -> As
         if let Err(why) = sim::monitor::check(&line.before, &line.decision) {
             fit.wrong.push(format!("{at}: {why}"));
         }
-        match last.insert(&line.before.formation, line) {
-            Some(last) if last.decision.record == line.before => {
-                tell(&mut assigned, &line.before, last.now.mono);
-                // The answer to a report may reflect its content before a decision follows.
-                tell_as_seen(&mut assigned, &line.before, &line.view, last.now.mono);
+        let open = open.entry(&line.before.formation).or_default();
+        if let Some(stored) = open.iter().find(|last| last.decision.record == line.before) {
+            tell(&mut assigned, &line.before, stored.now.mono);
+            // The answer to a report may reflect its content before a decision follows.
+            tell_as_seen(&mut assigned, &line.before, &line.view, stored.now.mono);
+            earlier.push(&stored.before);
+            *open = vec![line];
+            continue;
+        }
+        match open.last() {
+            Some(last) if last.before == line.before => open.push(line),
+            Some(last) if line.before.revision != Revision(1) => {
+                // A leader that was replaced may still decide, without an effect.
+                if !earlier.contains(&&line.before) {
+                    fit.wrong.push(format!(
+                        "{at}: decided on revision {}, which does not follow on revision {}",
+                        line.before.revision, last.decision.record.revision
+                    ));
+                }
             }
-            // The decision could not be stored.
-            Some(last) if last.before == line.before => {}
-            None => tell(&mut assigned, &line.before, Millis(0)),
-            Some(_) if line.before.revision == Revision(1) => {
+            Some(_) | None => {
                 tell(&mut assigned, &line.before, Millis(0));
+                *open = vec![line];
             }
-            Some(last) => fit.wrong.push(format!(
-                "{at}: decided on revision {}, which does not follow on revision {}",
-                line.before.revision, last.decision.record.revision
-            )),
         }
     }
-    for line in last.values() {
+    for line in open.values().flatten() {
         tell(&mut assigned, &line.decision.record, line.now.mono);
     }
     assigned

@@ -1,0 +1,94 @@
+//! The list of monitors and its changes, and the messages between them.
+
+use super::error::HttpFailure;
+use super::extract::{JsonBody, PathPart, UrlParameters, parse_body};
+use super::guard::bearer;
+use super::{HttpResult, HttpState, address};
+use crate::peers::PEER_PROTOCOL;
+use crate::service::{JoinedMonitor, MonitorJoin};
+use axum::body::{Body, Bytes};
+use axum::http::{HeaderMap, StatusCode};
+use axum::{Extension, Json};
+use serde::Deserialize;
+use shared::api::{ApiError, ErrorReason, MonitorList, TransferLeader};
+use tls::server::{ClientConnection, ConnectedClient};
+
+/// The largest message is a copy of all tables without the events: some kilobytes for each formation.
+const MESSAGE_BYTES: usize = 1 << 30;
+
+/// `GET /v1/monitors`.
+pub(super) async fn list(service: HttpState) -> Json<MonitorList> {
+    Json(service.monitor_list())
+}
+
+/// `POST /v1/monitors/transfer`. Without a body, the monitor chooses.
+pub(super) async fn transfer(service: HttpState, body: Bytes) -> HttpResult<StatusCode> {
+    let wanted = if body.is_empty() { TransferLeader::default() } else { parse_body(&body)? };
+    service.transfer(wanted.to.as_ref()).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `?yes=true`.
+#[derive(Deserialize)]
+pub(super) struct RemoveParameters {
+    #[serde(default)]
+    yes: bool,
+}
+
+/// `DELETE /v1/monitors/members/{name}`.
+pub(super) async fn remove(
+    service: HttpState,
+    path: PathPart,
+    UrlParameters(parameters): UrlParameters<RemoveParameters>,
+) -> HttpResult<Json<MonitorList>> {
+    service.remove_monitor(&path.parse("name")?, parameters.yes).await?;
+    Ok(Json(service.monitor_list()))
+}
+
+/// `POST /v1/monitors/join`: the answer contains the authority's private key.
+pub(super) async fn join(
+    service: HttpState,
+    Extension(connection): Extension<ClientConnection>,
+    headers: HeaderMap,
+    JsonBody(join): JsonBody<MonitorJoin>,
+) -> HttpResult<Json<JoinedMonitor>> {
+    if !connection.is_private {
+        return Err(
+            ApiError::new(ErrorReason::HttpsRequired, "a monitor joins only over HTTPS").into()
+        );
+    }
+    service.store()?;
+    service.access().admit_monitor(bearer(&headers))?;
+    let url = join.urls.first().map_or("", String::as_str);
+    let host = crate::certificate::host_of(url).unwrap_or_default();
+    if let ConnectedClient::Network(client) = connection.client
+        && address::check(&host, address::other_host(client)).is_err()
+    {
+        let message = format!(
+            "other hosts cannot reach '{url}': give --advertise an address such as {}",
+            client.ip()
+        );
+        return Err(HttpFailure::bad_value(&message));
+    }
+    Ok(Json(service.add_monitor(join).await?))
+}
+
+/// `POST /v1/peer/{protocol}`.
+pub(super) async fn peer(
+    service: HttpState,
+    path: PathPart,
+    headers: HeaderMap,
+    body: Body,
+) -> HttpResult<Json<serde_json::Value>> {
+    service.certificate().peers().check_sender(&headers)?;
+    let protocol: u32 = path.parse("protocol")?;
+    if protocol != PEER_PROTOCOL {
+        let message = format!(
+            "it uses protocol {PEER_PROTOCOL} between monitors, not {protocol}: run the same version on all monitors"
+        );
+        return Err(ApiError::new(ErrorReason::Protocol, message).into());
+    }
+    let body = axum::body::to_bytes(body, MESSAGE_BYTES).await;
+    let request = parse_body(&body.map_err(|error| HttpFailure::bad_value(&error.to_string()))?)?;
+    Ok(Json(service.raft()?.answer(request).await?))
+}

@@ -1,0 +1,83 @@
+//! The monitors as operators see them, with their problems.
+
+use super::{MemberView, MonitorFacts, PeersView};
+use shared::api::{MonitorList, MonitorRole, MonitorState, MonitorStatus};
+
+impl PeersView {
+    pub(crate) fn list(&self) -> MonitorList {
+        let newest = self.members.iter().filter_map(|member| member.applied).max();
+        let mut monitors: Vec<_> = self.members.iter().filter_map(|it| it.status(newest)).collect();
+        monitors.sort_by(|one, other| one.name.cmp(&other.name));
+        let voters = || monitors.iter().filter(|monitor| monitor.role != MonitorRole::Learner);
+        let connected = voters().filter(|monitor| monitor.state == MonitorState::Ok).count();
+        let leader = voters().find(|monitor| monitor.role == MonitorRole::Leader);
+        let mut list = MonitorList {
+            leader: leader.map(|leader| leader.name.clone()),
+            term: self.term,
+            voters: voters().count(),
+            connected,
+            tolerates: connected.saturating_sub(self.needed),
+            monitors,
+            warnings: Vec::new(),
+        };
+        list.warnings = self.warnings(&list);
+        list
+    }
+
+    fn warnings(&self, list: &MonitorList) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if list.leader.is_none() {
+            warnings.push(format!(
+                "no monitor leads, so there is no failover: that needs {} of the {} monitors with a vote",
+                self.needed, list.voters
+            ));
+        }
+        let failing = list.monitors.iter().filter(|monitor| monitor.state != MonitorState::Ok);
+        warnings
+            .extend(failing.map(|it| format!("monitor {} {}", it.name, it.state.description())));
+        if list.voters == 1 && list.monitors.len() == 2 {
+            let warning =
+                "with two monitors, the loss of the leader still stops failover: add a third";
+            warnings.push(warning.to_owned());
+        }
+        if let Some(pair) = self.differing(|facts| &facts.hooks) {
+            warnings.push(format!(
+                "{pair} have different --hook options, and only those of the leader run: give all monitors the same"
+            ));
+        }
+        if let Some(pair) = self.differing(|facts| &facts.needs_tokens) {
+            warnings.push(format!(
+                "only one of {pair} advertises an https:// URL, so the need for tokens changes with the leader: give all monitors the same scheme"
+            ));
+        }
+        warnings
+    }
+
+    /// The names of two connected monitors that differ in this.
+    fn differing<T: PartialEq>(&self, value: fn(&MonitorFacts) -> &T) -> Option<String> {
+        let mut known = self
+            .members
+            .iter()
+            .filter_map(|it| Some((&it.address.name, value(it.facts.as_ref()?))));
+        let (first, expected) = known.next()?;
+        let (other, _) = known.find(|(_, found)| *found != expected)?;
+        Some(format!("monitors {} and {}", first.min(other), first.max(other)))
+    }
+}
+
+impl MemberView {
+    fn status(&self, newest: Option<u64>) -> Option<MonitorStatus> {
+        let facts = self.facts.as_ref();
+        Some(MonitorStatus {
+            name: self.address.name.parse().ok()?,
+            url: self.address.urls.first().cloned(),
+            role: self.role,
+            state: self.state,
+            applied: self.applied,
+            behind: newest.zip(self.applied).map(|(newest, applied)| newest - applied),
+            keepers: facts.map(|facts| facts.keepers),
+            nodes: facts.map(|facts| facts.nodes),
+            version: facts.map(|facts| facts.version.clone()),
+        })
+    }
+}

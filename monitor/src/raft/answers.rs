@@ -1,0 +1,68 @@
+//! Answers the messages of other monitors.
+
+use super::RaftMonitor;
+use super::engine::RaftEngine;
+use super::machine::snapshot_of;
+use super::messages::{PeerMessage, PeerRequest};
+use crate::http::unavailable;
+use crate::store::replica::{LogChange, MonitorId, TableCopy};
+use openraft::Vote;
+use serde::Serialize;
+use serde_json::{Value, json};
+use shared::api::{ApiError, MonitorState};
+use shared::version::SCHEMA;
+
+impl RaftMonitor {
+    pub(crate) async fn answer(&self, request: PeerRequest) -> Result<Value, ApiError> {
+        if request.to != self.context.id {
+            return Err(unavailable("the monitor at this URL has another data directory"));
+        }
+        match request.message {
+            PeerMessage::Heartbeat(heartbeat) => as_json(self.answer_heartbeat(heartbeat).await),
+            PeerMessage::PreVote(asked) => Ok(json!(self.answer_pre_vote(request.from, asked))),
+            PeerMessage::Vote(vote) => as_json(self.voting()?.raft.vote(vote).await),
+            PeerMessage::Append(rows) => as_json(self.voting()?.raft.append_entries(rows).await),
+            PeerMessage::NewestEvents => as_json(self.voting()?.storage.newest_events().await),
+            PeerMessage::Events(page) => {
+                as_json(self.voting()?.storage.receive_events(&page).await)
+            }
+            PeerMessage::Snapshot { vote, copy } => self.install(vote, copy).await,
+            PeerMessage::CheckDisk => {
+                as_json(self.voting()?.storage.write(LogChange::Nothing).await)
+            }
+            PeerMessage::TakeOver(term) => {
+                if self.look(|state| state.newest_term() != term || state.is_outdated) {
+                    return Err(unavailable("this monitor cannot take over at the moment"));
+                }
+                tracing::info!("the leader hands over: starting an election");
+                as_json(self.voting()?.raft.trigger().elect().await)
+            }
+        }
+    }
+
+    /// The engine, unless this monitor has lost entries, and perhaps votes.
+    fn voting(&self) -> Result<RaftEngine, ApiError> {
+        if self.look(|state| state.went_back) {
+            return Err(unavailable(&format!("it {}", MonitorState::WentBack.description())));
+        }
+        self.engine()
+    }
+
+    async fn install(&self, vote: Vote<MonitorId>, copy: TableCopy) -> Result<Value, ApiError> {
+        if copy.schema > SCHEMA {
+            self.update(|state| state.is_outdated = true);
+            return Err(unavailable(&format!("it {}", MonitorState::Outdated.description())));
+        }
+        let engine = self.voting()?;
+        // The lock is held to the end, also if the leader closes the connection.
+        let installed = tokio::spawn(async move {
+            let _installing = engine.installing.lock().await;
+            as_json(engine.raft.install_full_snapshot(vote, snapshot_of(copy)).await)
+        });
+        installed.await.map_err(|error| unavailable(&error.to_string()))?
+    }
+}
+
+fn as_json(result: Result<impl Serialize, impl ToString>) -> Result<Value, ApiError> {
+    result.map(|value| json!(value)).map_err(|error| unavailable(&error.to_string()))
+}

@@ -1,0 +1,136 @@
+//! When an election is held: after the peer timeout without a heartbeat.
+//!
+//! A monitor first asks the others whether it could win. So one that was cut off does not replace a working leader
+//! when it returns.
+
+use super::RaftMonitor;
+use super::engine::RaftEngine;
+use super::messages::{PeerAnswer, PeerMessage, PreVote};
+use super::state::ReplicaState;
+use crate::peers::ExcludedMonitor;
+use crate::store::replica::MonitorId;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use shared::api::MonitorState;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+impl RaftMonitor {
+    pub(super) async fn keep_electing(self: &Arc<Self>, engine: &RaftEngine) -> Infallible {
+        self.look_for_original().await;
+        let mut tried = self.started;
+        loop {
+            if self.look(|state| self.may_lead(state) && state.of_majority(|id| id == state.id)) {
+                drop(engine.raft.trigger().elect().await);
+            }
+            let quiet_since = self.look(|state| state.quiet_since);
+            let patience = self.peer_timeout().mul_f64(rand::random_range(0.75..1.25));
+            sleep_until(quiet_since.max(tried) + patience).await;
+            let is_quiet = |state: &ReplicaState| state.quiet_since == quiet_since;
+            if !self.look(is_quiet) {
+                continue;
+            }
+            tried = Instant::now();
+            if self.look(|state| state.has_majority(self.peer_timeout())) {
+                continue;
+            }
+            // The engine of a replaced leader holds no election before one of its messages was rejected.
+            drop(engine.raft.trigger().heartbeat().await);
+            // If all monitors were paused together, the next heartbeat arrives meanwhile.
+            let (could_win, ()) = tokio::join!(self.could_win(), sleep(self.peer_timeout() / 4));
+            if could_win && self.look(|state| is_quiet(state) && self.may_lead(state)) {
+                let silence = quiet_since.elapsed().as_millis();
+                tracing::info!("no heartbeat of a leader for {silence} ms: starting an election");
+                drop(engine.raft.trigger().elect().await);
+            }
+        }
+    }
+
+    fn may_lead(&self, state: &ReplicaState) -> bool {
+        state.own_state(self.peer_timeout()) == MonitorState::Ok
+            && state.members().voter_ids().any(|id| id == state.id)
+            && state.own_term().is_none()
+            && state.writing_since.is_none()
+            && state.excluded.is_none()
+    }
+
+    fn pre_vote(&self) -> PeerMessage {
+        PeerMessage::PreVote(PreVote {
+            last: self.look(|state| state.last),
+            process: self.process,
+            uptime: self.started.elapsed(),
+            urls: self.context.urls.clone(),
+        })
+    }
+
+    /// If another process answers at the stored URL of this monitor, the directory is a copy.
+    async fn look_for_original(&self) {
+        if let Ok(PeerAnswer { excluded, .. }) = self.ask(self.context.id, self.pre_vote()).await {
+            self.update(|state| state.excluded = excluded);
+        }
+    }
+
+    async fn could_win(self: &Arc<Self>) -> bool {
+        // Late answers still count for the list of monitors, and keep their connections open.
+        let ask = |to| {
+            let monitor = Arc::clone(self);
+            tokio::spawn(async move {
+                let answer: Result<PeerAnswer, _> = monitor.ask(to, monitor.pre_vote()).await;
+                let agrees = answer.as_ref().is_ok_and(|answer| answer.agrees);
+                monitor.update(|state| state.take_answer(to, answer));
+                agrees.then_some(to)
+            })
+        };
+        let mut answers: FuturesUnordered<_> =
+            self.look(ReplicaState::others).into_iter().map(ask).collect();
+        let mut agreed = BTreeSet::from([self.context.id]);
+        let counted = async {
+            while let Some(answer) = answers.next().await {
+                agreed.extend(answer.ok().flatten());
+                if self.look(|state| state.of_majority(|id| agreed.contains(&id))) {
+                    return true;
+                }
+            }
+            false
+        };
+        timeout(self.peer_timeout(), counted).await.unwrap_or(false)
+    }
+
+    pub(super) fn answer_pre_vote(&self, from: MonitorId, asked: PreVote) -> PeerAnswer {
+        let excluded = self.look(|state| self.why_excluded(state, from, &asked));
+        let agrees = self.look(|state| {
+            // A write may be the vote of an election that is still running.
+            let can_vote =
+                state.engine.is_some() && state.writing_since.is_none() && !state.went_back;
+            let has_leader = state.has_majority(self.peer_timeout())
+                || state.quiet_since.elapsed() < self.peer_timeout() * 2 / 3;
+            can_vote && !has_leader && asked.last >= state.last
+        });
+        if excluded.is_none() && self.look(|state| state.is_down(from)) {
+            self.update(|state| state.peers.entry(from).or_default().urls = asked.urls);
+        }
+        PeerAnswer { agrees, excluded, report: self.own_report() }
+    }
+
+    fn why_excluded(
+        &self,
+        state: &ReplicaState,
+        from: MonitorId,
+        asked: &PreVote,
+    ) -> Option<ExcludedMonitor> {
+        if from == state.id {
+            return (asked.process != self.process).then_some(ExcludedMonitor::Copy);
+        }
+        self.context.leadership.period()?;
+        // A monitor with a longer log may have joined under a later leader.
+        if !state.others().contains(&from) && asked.last <= state.applied {
+            return Some(ExcludedMonitor::Removed);
+        }
+        let peer = state.peers.get(&from)?;
+        let ran_together = peer.acknowledged?.elapsed() < asked.uptime / 2;
+        let is_other = peer.report.as_ref()?.process != asked.process;
+        (ran_together && is_other).then_some(ExcludedMonitor::Copy)
+    }
+}

@@ -1,0 +1,203 @@
+//! Which monitors there are, and which of them vote: one, three or five. An even number tolerates no further loss.
+
+use super::RaftMonitor;
+use super::engine::RaftEngine;
+use super::state::ReplicaState;
+use crate::http::{not_leader, unavailable};
+use crate::peers::free_name;
+use crate::store::replica::{MonitorAddress, MonitorId};
+use openraft::ChangeMembers;
+use shared::api::{ApiError, ErrorReason, MonitorState};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+
+const MOST_VOTERS: usize = 5;
+/// Keepers send each report to all monitors.
+const MOST_MONITORS: usize = 7;
+/// A learner gets a vote once it is no more rows behind.
+const NEARLY_APPLIED: u64 = 10;
+
+type MemberChange = ChangeMembers<MonitorId, MonitorAddress>;
+
+impl ReplicaState {
+    fn voters(&self) -> BTreeSet<MonitorId> {
+        self.members().membership().get_joint_config().last().cloned().unwrap_or_default()
+    }
+
+    fn is_ready(&self, id: MonitorId) -> bool {
+        let applied = self.applied.map(|applied| applied.index.saturating_sub(NEARLY_APPLIED));
+        let report = self.report_of(id);
+        id == self.id
+            || report.is_some_and(|it| it.state == MonitorState::Ok && it.applied >= applied)
+    }
+
+    /// A voter that is down keeps its vote until a monitor is removed.
+    fn wanted_voters(&self, removed: Option<MonitorId>) -> BTreeSet<MonitorId> {
+        let voters = self.voters();
+        let mut able = self.others();
+        able.retain(|id| Some(*id) != removed && (voters.contains(id) || self.is_ready(*id)));
+        able.sort_by_key(|id| (!voters.contains(id), !self.is_ready(*id)));
+        able.truncate((able.len() / 2 * 2).min(MOST_VOTERS - 1));
+        able.into_iter().chain([self.id]).collect()
+    }
+
+    /// The change that the leader makes by itself: a new address, or new voters.
+    fn due_change(&self, own_urls: &[String]) -> Option<MemberChange> {
+        if !self.is_established() {
+            return None;
+        }
+        let members = self.members();
+        let moved = members.nodes().find_map(|(id, stored)| {
+            let urls = if *id == self.id { own_urls } else { &self.peers.get(id)?.urls };
+            let address = || MonitorAddress { name: stored.name.clone(), urls: urls.to_vec() };
+            (!urls.is_empty() && urls != stored.urls).then(|| [(*id, address())].into())
+        });
+        if let Some(moved) = moved {
+            return Some(ChangeMembers::SetNodes(moved));
+        }
+        let wanted = self.wanted_voters(None);
+        let is_due = members.membership().get_joint_config() != std::slice::from_ref(&wanted);
+        is_due.then_some(ChangeMembers::ReplaceAllVoters(wanted))
+    }
+}
+
+impl RaftMonitor {
+    pub(super) async fn keep_members(&self, engine: &RaftEngine) -> Infallible {
+        let due = |state: &ReplicaState| state.due_change(&self.context.urls);
+        loop {
+            self.until(|state| due(state).is_some()).await;
+            let changing = self.changing.lock().await;
+            let Some(change) = self.look(due) else { continue };
+            if let Err(error) = self.change_members(engine, change).await {
+                drop(changing);
+                tracing::debug!("{error}");
+                tokio::time::sleep(self.peer_timeout()).await;
+            }
+        }
+    }
+
+    async fn change_members(
+        &self,
+        engine: &RaftEngine,
+        change: MemberChange,
+    ) -> Result<(), ApiError> {
+        // A leader that was alone needs confirmations before another monitor gets a vote.
+        self.update(|_| ());
+        let changed = async {
+            let written = engine.raft.change_membership(change, true).await;
+            let written = written
+                .map_err(|error| unavailable(&format!("cannot change the monitors: {error}")))?;
+            self.until(|state| *state.members().log_id() >= Some(written.log_id)).await;
+            Ok::<_, ApiError>(())
+        };
+        self.in_this_term(changed).await.ok_or_else(not_leader)??;
+        let (members, voters) = self.look(|state| (state.members(), state.voters()));
+        let describe = |(id, address): (&MonitorId, &MonitorAddress)| {
+            let role = if voters.contains(id) { "voter" } else { "learner" };
+            format!("{} at {} ({role})", address.name, address.url())
+        };
+        let all: BTreeSet<_> = members.nodes().map(describe).collect();
+        tracing::info!("the monitors are {}", Vec::from_iter(all).join(", "));
+        Ok(())
+    }
+
+    pub(super) fn member_named(&self, name: &str) -> Result<MonitorId, ApiError> {
+        let members = self.look(ReplicaState::members);
+        let found = members.nodes().find(|(_, address)| address.name == name).map(|(id, _)| *id);
+        found.ok_or_else(|| {
+            ApiError::new(ErrorReason::UnknownMonitor, format!("there is no monitor {name}"))
+        })
+    }
+
+    /// Adds a learner, and returns its name. The request may be repeated, also with other URLs.
+    pub(crate) async fn add_member(
+        &self,
+        id: MonitorId,
+        name: Option<String>,
+        urls: Vec<String>,
+    ) -> Result<String, ApiError> {
+        self.until(ReplicaState::is_established).await;
+        let _changing = self.changing.lock().await;
+        let members = self.look(ReplicaState::members);
+        let others: Vec<_> = members.nodes().filter(|it| *it.0 != id).map(|it| it.1).collect();
+        let names: Vec<_> = others.iter().map(|other| other.name.as_str()).collect();
+        let address = MonitorAddress { name: name.unwrap_or_else(|| free_name(&names)), urls };
+        check_new(&address, &others)?;
+        let name = address.name.clone();
+        self.change_members(&self.engine()?, ChangeMembers::SetNodes([(id, address)].into()))
+            .await?;
+        Ok(name)
+    }
+
+    pub(super) async fn remove_member(
+        &self,
+        name: &str,
+        is_confirmed: bool,
+    ) -> Result<(), ApiError> {
+        let _changing = self.changing.lock().await;
+        let id = self.member_named(name)?;
+        let wanted = self.look(|state| check_removal(state, id, is_confirmed))?;
+        let engine = self.engine()?;
+        if wanted != self.look(ReplicaState::voters) {
+            self.change_members(&engine, ChangeMembers::ReplaceAllVoters(wanted)).await?;
+        }
+        self.change_members(&engine, ChangeMembers::RemoveNodes([id].into())).await
+    }
+}
+
+fn check_new(new: &MonitorAddress, others: &[&MonitorAddress]) -> Result<(), ApiError> {
+    let refuse = |reason, problem: String, other: &str| {
+        let message = format!(
+            "{problem}; if this monitor replaces it, first run 'pgtandem monitors remove {other}'"
+        );
+        Err(ApiError::new(reason, message))
+    };
+    for other in others {
+        let name = &other.name;
+        if other.url().rsplit("://").next() == new.url().rsplit("://").next() {
+            let problem = format!("monitor {name} has the URL {}", other.url());
+            return refuse(ErrorReason::DuplicateAddress, problem, name);
+        }
+        if *name == new.name {
+            return refuse(ErrorReason::DuplicateName, format!("there is a monitor {name}"), name);
+        }
+    }
+    if others.len() >= MOST_MONITORS {
+        let message =
+            format!("there are {MOST_MONITORS} monitors, which is the limit: remove one first");
+        return Err(ApiError::new(ErrorReason::Exists, message));
+    }
+    Ok(())
+}
+
+/// Returns the remaining voters.
+fn check_removal(
+    state: &ReplicaState,
+    id: MonitorId,
+    is_confirmed: bool,
+) -> Result<BTreeSet<MonitorId>, ApiError> {
+    let (name, voters) = (state.address_of(id).name, state.voters());
+    let too_few = |message| Err(ApiError::new(ErrorReason::TooFewMonitors, message));
+    if voters == [id].into() {
+        return too_few(format!(
+            "{name} is the only monitor with a vote: add monitors until there are three"
+        ));
+    }
+    let able = state.others().into_iter().filter(|it| voters.contains(it) || state.is_ready(*it));
+    if voters.contains(&id) && able.count() < 3 && !is_confirmed {
+        return too_few(format!(
+            "without {name}, one monitor has a vote, and its loss stops failover: add another monitor first, or use --yes"
+        ));
+    }
+    if id == state.id {
+        let message = format!("{name} is the leader: use 'pgtandem monitors transfer' first");
+        return Err(ApiError::new(ErrorReason::IsLeader, message));
+    }
+    let wanted = state.wanted_voters(Some(id));
+    if wanted.iter().filter(|id| state.is_ready(**id)).count() <= wanted.len() / 2 {
+        return too_few(format!(
+            "without {name}, no majority works: remove the failed monitors first"
+        ));
+    }
+    Ok(wanted)
+}

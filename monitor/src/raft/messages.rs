@@ -1,0 +1,129 @@
+//! The messages between monitors.
+
+use super::RaftMonitor;
+use super::engine::EngineTypes;
+use crate::http::{internal, unavailable};
+use crate::peers::{ExcludedMonitor, MonitorFacts};
+use crate::store::replica::{EntryId, LeaderTerm, MonitorId, TableCopy};
+use async_trait::async_trait;
+use openraft::Vote;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use shared::api::{ApiError, MonitorState};
+use std::time::Duration;
+
+/// The shortest time limit of a message that needs no disk. A new connection has to fit in.
+const SHORTEST_LIMIT: Duration = Duration::from_secs(1);
+
+/// Delivers requests. Tests of elections have a network in memory.
+#[async_trait]
+pub(crate) trait PeerNetwork: Send + Sync + std::fmt::Debug {
+    async fn send(&self, url: &str, request: PeerRequest) -> Result<serde_json::Value, ApiError>;
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PeerRequest {
+    pub(super) from: MonitorId,
+    /// Another monitor at the same URL refuses the request.
+    pub(super) to: MonitorId,
+    pub(super) message: PeerMessage,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum PeerMessage {
+    Heartbeat(LeaderHeartbeat),
+    PreVote(PreVote),
+    Vote(VoteRequest<MonitorId>),
+    Append(AppendEntriesRequest<EngineTypes>),
+    /// Which events the receiver has.
+    NewestEvents,
+    /// A page of those that it lacks.
+    Events(String),
+    Snapshot {
+        vote: Vote<MonitorId>,
+        copy: TableCopy,
+    },
+    /// Answered after a write to the disk.
+    CheckDisk,
+    /// This leader requests an election.
+    TakeOver(LeaderTerm),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct LeaderHeartbeat {
+    pub term: LeaderTerm,
+    pub url: String,
+    /// A leader without a majority must not keep the others from electing one.
+    pub has_majority: bool,
+    /// The receiver lacks entries that it has acknowledged.
+    pub went_back: bool,
+}
+
+/// The sender receives no heartbeats, and asks whether it could win an election.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct PreVote {
+    pub last: Option<EntryId>,
+    pub process: u64,
+    pub uptime: Duration,
+    /// The leader may be calling a former address.
+    pub urls: Vec<String>,
+}
+
+/// The answer to a heartbeat or a pre-vote.
+#[derive(Serialize, Deserialize)]
+pub(super) struct PeerAnswer {
+    pub agrees: bool,
+    /// The sender of the request must end.
+    pub excluded: Option<ExcludedMonitor>,
+    pub report: PeerReport,
+}
+
+/// What a monitor reports about itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct PeerReport {
+    pub process: u64,
+    pub urls: Vec<String>,
+    pub state: MonitorState,
+    pub applied: Option<u64>,
+    pub facts: MonitorFacts,
+}
+
+impl RaftMonitor {
+    pub(super) fn own_report(&self) -> PeerReport {
+        let facts = self.context.local.facts();
+        self.look(|state| PeerReport {
+            process: self.process,
+            urls: self.context.urls.clone(),
+            state: state.own_state(self.peer_timeout()),
+            applied: state.applied.map(|applied| applied.index),
+            facts,
+        })
+    }
+
+    /// Sends a message without a time limit.
+    pub(super) async fn send<T: DeserializeOwned>(
+        &self,
+        to: MonitorId,
+        url: &str,
+        message: PeerMessage,
+    ) -> Result<T, ApiError> {
+        let request = PeerRequest { from: self.context.id, to, message };
+        let answer = self.context.network.send(url, request).await?;
+        serde_json::from_value(answer)
+            .map_err(|error| internal(&format!("invalid answer: {error}")))
+    }
+
+    /// Sends a message that a member answers at once.
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        to: MonitorId,
+        message: PeerMessage,
+    ) -> Result<T, ApiError> {
+        let address = self.look(|state| state.address_of(to));
+        let limit = SHORTEST_LIMIT.max(self.peer_timeout() * 2);
+        let answer = tokio::time::timeout(limit, self.send(to, address.url(), message)).await;
+        answer.map_err(|_| unavailable(&format!("no answer within {} ms", limit.as_millis())))?
+    }
+}

@@ -1,0 +1,259 @@
+//! What a replica has stored and observed, and the role that follows from it.
+
+use super::engine::RaftEngine;
+use super::messages::{PeerAnswer, PeerReport};
+use crate::leadership::{ConfirmedLead, Leadership};
+use crate::peers::{ExcludedMonitor, MemberView, PeersView};
+use crate::store::replica::{EntryId, LeaderTerm, MonitorAddress, MonitorId, StoredReplica};
+use openraft::StoredMembership;
+use openraft::metrics::RaftServerMetrics;
+use shared::api::{ApiError, MonitorRole, MonitorState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// A write that takes this number of peer timeouts, which is one `node-timeout`, has stalled.
+const STALL_TIMEOUTS: u32 = 10;
+
+pub(super) struct ReplicaState {
+    pub id: MonitorId,
+    /// `None` while the database is unavailable.
+    pub engine: Option<RaftEngine>,
+    /// Has the members; that of the last engine stays.
+    pub metrics: watch::Receiver<RaftServerMetrics<MonitorId, MonitorAddress>>,
+    pub vote: LeaderTerm,
+    /// When this monitor won the election of `vote`.
+    elected_at: Option<Instant>,
+    /// The term of the present period of [`Leadership`].
+    led: LeaderTerm,
+    pub last: Option<EntryId>,
+    pub applied: Option<EntryId>,
+    pub writing_since: Option<Instant>,
+    pub applying_since: Option<Instant>,
+    /// The newest heartbeat of a leader with a majority.
+    pub heard: Option<HeardLeader>,
+    /// The last heartbeat or vote. The time until an election counts from it.
+    pub quiet_since: Instant,
+    /// The vote has been read, so heartbeats can be acknowledged.
+    pub is_loaded: bool,
+    pub went_back: bool,
+    pub is_outdated: bool,
+    pub excluded: Option<ExcludedMonitor>,
+    pub peers: BTreeMap<MonitorId, PeerState>,
+}
+
+pub(super) struct HeardLeader {
+    pub term: LeaderTerm,
+    pub url: String,
+    pub at: Instant,
+}
+
+/// What was observed of another monitor since the last vote.
+#[derive(Default)]
+pub(super) struct PeerState {
+    /// Its last answer, unless a later message has failed.
+    pub report: Option<PeerReport>,
+    /// The last message has failed.
+    pub is_down: bool,
+    /// When the newest heartbeat that it has acknowledged was sent.
+    pub acknowledged: Option<Instant>,
+    /// The newest entry that it has acknowledged.
+    pub matched: Option<u64>,
+    pub went_back: bool,
+    /// The URLs that it advertises.
+    pub urls: Vec<String>,
+}
+
+impl ReplicaState {
+    pub(super) fn new(id: MonitorId) -> Self {
+        Self {
+            id,
+            engine: None,
+            metrics: watch::channel(RaftServerMetrics::default()).1,
+            vote: LeaderTerm::default(),
+            elected_at: None,
+            led: LeaderTerm::default(),
+            last: None,
+            applied: None,
+            writing_since: None,
+            applying_since: None,
+            heard: None,
+            quiet_since: Instant::now(),
+            is_loaded: false,
+            went_back: false,
+            is_outdated: false,
+            excluded: None,
+            peers: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn load(&mut self, stored: &StoredReplica) {
+        self.set_vote(stored.vote.unwrap_or_default(), false);
+        (self.last, self.applied) = (stored.last, stored.applied.last);
+        (self.writing_since, self.applying_since) = (None, None);
+        (self.went_back, self.is_loaded) = (stored.went_back, true);
+    }
+
+    pub(super) fn set_vote(&mut self, vote: LeaderTerm, has_won: bool) {
+        (self.vote, self.quiet_since) = (vote, Instant::now());
+        self.elected_at = (has_won && vote.leader == self.id).then_some(self.quiet_since);
+        self.peers.clear();
+    }
+
+    pub(super) fn members(&self) -> Arc<StoredMembership<MonitorId, MonitorAddress>> {
+        Arc::clone(&self.metrics.borrow().membership_config)
+    }
+
+    pub(super) fn address_of(&self, id: MonitorId) -> MonitorAddress {
+        self.members().membership().get_node(&id).cloned().unwrap_or_default()
+    }
+
+    /// All members except this one.
+    pub(super) fn others(&self) -> Vec<MonitorId> {
+        self.members().nodes().map(|(id, _)| *id).filter(|id| *id != self.id).collect()
+    }
+
+    /// The highest value that a majority of each set of voters has reached.
+    pub(super) fn of_majority<T: Ord + Default>(&self, value: impl Fn(MonitorId) -> T) -> T {
+        let of_set = |voters: &BTreeSet<MonitorId>| {
+            let mut values: Vec<_> = voters.iter().map(|id| value(*id)).collect();
+            values.sort();
+            values.into_iter().nth_back(voters.len() / 2).unwrap_or_default()
+        };
+        self.members().membership().get_joint_config().iter().map(of_set).min().unwrap_or_default()
+    }
+
+    /// The newest leader or candidate. A heartbeat may be ahead of the vote, which waits for the disk.
+    pub(super) fn newest_term(&self) -> LeaderTerm {
+        self.heard.as_ref().map_or(self.vote, |heard| heard.term.max(self.vote))
+    }
+
+    /// The term that this monitor has won, unless a later one is known or it cannot lead.
+    pub(super) fn own_term(&self) -> Option<LeaderTerm> {
+        let can_lead = self.engine.is_some() && !self.is_outdated;
+        (can_lead && self.elected_at.is_some() && self.newest_term() == self.vote)
+            .then_some(self.vote)
+    }
+
+    /// Whether it is elected, and has applied all entries of earlier leaders (rule 17).
+    pub(super) fn is_established(&self) -> bool {
+        self.own_term().is_some() && self.applied.map(|applied| applied.by) == Some(self.vote)
+    }
+
+    /// When the newest heartbeats that a majority has acknowledged were sent.
+    fn acknowledged(&self) -> Option<Instant> {
+        let now = Instant::now();
+        self.of_majority(
+            |id| if id == self.id { Some(now) } else { self.peers.get(&id)?.acknowledged },
+        )
+    }
+
+    /// Whether it is elected, and a majority has confirmed that recently (rule 16).
+    pub(super) fn has_majority(&self, timeout: Duration) -> bool {
+        let is_recent = |at: Instant| at.elapsed() < timeout * 2;
+        self.own_term().is_some() && self.acknowledged().max(self.elected_at).is_some_and(is_recent)
+    }
+
+    /// Whether no other monitor can get a vote: that needs three.
+    fn is_alone(&self) -> bool {
+        let members = self.members();
+        members.nodes().count() < 3 && members.voter_ids().all(|id| id == self.id)
+    }
+
+    fn followed(&self, timeout: Duration) -> Option<&HeardLeader> {
+        self.heard.as_ref().filter(|it| it.term >= self.vote && it.at.elapsed() < timeout * 2)
+    }
+
+    /// Sets the role of this process.
+    pub(super) fn publish(&mut self, leadership: &Leadership) {
+        if let Some(address) = self.members().membership().get_node(&self.id) {
+            leadership.set_name(&address.name);
+        }
+        let timeout = leadership.peer_timeout();
+        let is_leading = leadership.period().is_some();
+        if self.is_alone() && (is_leading || self.is_established()) {
+            // Like a single monitor, it answers keepers while its database is unavailable.
+            self.led = self.vote;
+            leadership.lead(ConfirmedLead::Always);
+        } else if self.is_established() && self.has_majority(timeout) {
+            if std::mem::replace(&mut self.led, self.vote) != self.vote && is_leading {
+                leadership.lose_leader();
+            }
+            leadership
+                .lead(self.acknowledged().map_or(ConfirmedLead::Never, ConfirmedLead::Before));
+        } else if let Some(leader) = self.followed(timeout) {
+            leadership.follow(&leader.url);
+        } else {
+            leadership.lose_leader();
+        }
+    }
+
+    pub(super) fn has_stalled(&self, timeout: Duration) -> bool {
+        let mut begun = self.writing_since.into_iter().chain(self.applying_since);
+        begun.any(|since| since.elapsed() > timeout * STALL_TIMEOUTS)
+    }
+
+    pub(super) fn own_state(&self, timeout: Duration) -> MonitorState {
+        if self.went_back {
+            MonitorState::WentBack
+        } else if self.is_outdated {
+            MonitorState::Outdated
+        } else if self.applied.is_none() {
+            MonitorState::Joining
+        } else if self.engine.is_none() || self.has_stalled(timeout) {
+            MonitorState::StoreAway
+        } else {
+            MonitorState::Ok
+        }
+    }
+
+    pub(super) fn report_of(&self, id: MonitorId) -> Option<&PeerReport> {
+        self.peers.get(&id)?.report.as_ref()
+    }
+
+    pub(super) fn is_down(&self, id: MonitorId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.is_down)
+    }
+
+    /// Records the result of a heartbeat or a pre-vote.
+    pub(super) fn take_answer(&mut self, from: MonitorId, answer: Result<PeerAnswer, ApiError>) {
+        if answer.is_err() != self.is_down(from) {
+            let address = self.address_of(from);
+            let (name, url) = (&address.name, address.url());
+            match &answer {
+                Ok(_) => tracing::info!("monitor {name} is connected"),
+                Err(error) => tracing::warn!("cannot reach monitor {name} at {url}: {error}"),
+            }
+        }
+        let peer = self.peers.entry(from).or_default();
+        (peer.is_down, peer.report) = (answer.is_err(), None);
+        if let Ok(answer) = answer {
+            self.excluded = self.excluded.or(answer.excluded);
+            peer.urls.clone_from(&answer.report.urls);
+            peer.report = Some(answer.report);
+        }
+    }
+
+    pub(super) fn view(&self, own: &PeerReport, leadership: &Leadership) -> PeersView {
+        let followed = self.followed(leadership.peer_timeout()).map(|heard| heard.term.leader);
+        let leader = leadership.period().map(|_| self.id).or(followed);
+        let members = self.members();
+        let voters: BTreeSet<_> = members.voter_ids().collect();
+        let view = |(id, address): (&MonitorId, &MonitorAddress)| {
+            let report = if *id == self.id { Some(own) } else { self.report_of(*id) };
+            let other =
+                if voters.contains(id) { MonitorRole::Follower } else { MonitorRole::Learner };
+            MemberView {
+                address: address.clone(),
+                role: if leader == Some(*id) { MonitorRole::Leader } else { other },
+                state: report.map_or(MonitorState::Unreachable, |report| report.state),
+                applied: report.and_then(|report| report.applied),
+                facts: report.map(|report| report.facts.clone()),
+            }
+        };
+        let members = members.nodes().map(view).collect();
+        PeersView { term: self.vote.term, needed: voters.len() / 2 + 1, members }
+    }
+}

@@ -1,0 +1,324 @@
+//! Several adapters in one process.
+
+use super::memory::{MemoryDisk, MemoryStorage, MemoryWorld};
+use crate::leadership::Leadership;
+use crate::peers::{ExcludedMonitor, MonitorPeers as _};
+use crate::raft::{RaftContext, RaftMonitor};
+use crate::store::StoreEntry;
+use crate::store::replica::{EntryBatch, LeaderTerm, MonitorAddress, MonitorId, StoredReplica};
+use shared::api::MonitorState;
+use shared::version::SCHEMA;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+const STEP: Duration = Duration::from_millis(50);
+/// The faults of one seed.
+const FAULTS: u64 = 200;
+
+struct MemoryCluster {
+    world: MemoryWorld,
+    ids: Vec<MonitorId>,
+    tasks: BTreeMap<MonitorId, JoinHandle<ExcludedMonitor>>,
+    ledger: Arc<Mutex<LeaderLedger>>,
+}
+
+#[derive(Default)]
+struct LeaderLedger {
+    /// When each leader began to decide.
+    began: BTreeMap<LeaderTerm, Instant>,
+    /// The arrival of the last request that each one could answer.
+    answered: BTreeMap<LeaderTerm, Instant>,
+    acknowledged: Vec<u64>,
+    proposed: u64,
+}
+
+fn entry(number: u64) -> StoreEntry {
+    StoreEntry::HookCursor {
+        formation: "f".parse().unwrap(),
+        hook: String::new(),
+        delivered: number,
+    }
+}
+
+impl MemoryCluster {
+    async fn start(seed: u64, count: usize) -> Self {
+        let (ids, tasks, ledger) = Default::default();
+        let mut cluster = Self { world: MemoryWorld::new(seed), ids, tasks, ledger };
+        cluster.add(StoredReplica::first(MonitorAddress {
+            name: "mon1".to_owned(),
+            urls: Vec::new(),
+        }));
+        for _ in 1..count {
+            let id = cluster.add(StoredReplica::joining());
+            cluster.leader().await.add_member(id, None, vec![id.to_string()]).await.unwrap();
+        }
+        cluster.settled(count).await;
+        cluster
+    }
+
+    fn add(&mut self, stored: StoredReplica) -> MonitorId {
+        let id = stored.identity;
+        self.ids.push(id);
+        self.world.lock().disks.insert(id, MemoryDisk::new(stored));
+        self.run(id);
+        id
+    }
+
+    fn run(&mut self, id: MonitorId) {
+        let (world, leadership) = (self.world.clone(), Arc::new(Leadership::default()));
+        leadership.set_node_timeout(3000);
+        let monitor = RaftMonitor::new(RaftContext {
+            id,
+            urls: vec![id.to_string()],
+            database: Arc::new(MemoryStorage { world: world.clone(), id, generation: 0 }),
+            network: Arc::new(world.clone()),
+            local: Arc::new(world),
+            leadership,
+        });
+        self.world.lock().monitors.insert(id, Arc::clone(&monitor));
+        let ledger = Arc::clone(&self.ledger);
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                excluded = Arc::clone(&monitor).run() => excluded,
+                never = use_leadership(&monitor, &ledger) => match never {},
+            }
+        });
+        self.tasks.insert(id, task);
+    }
+
+    fn crash(&mut self, id: MonitorId) {
+        let Some(task) = self.tasks.remove(&id) else { return };
+        task.abort();
+        self.disk(id, MemoryDisk::crash);
+        let monitor = self.world.lock().monitors.remove(&id).unwrap();
+        drop(tokio::spawn(async move { monitor.stop_engine().await }));
+    }
+
+    fn disk(&self, id: MonitorId, change: impl FnOnce(&mut MemoryDisk)) {
+        change(self.world.lock().disks.get_mut(&id).unwrap());
+    }
+
+    fn isolate(&self, id: MonitorId) {
+        self.world
+            .lock()
+            .cut
+            .extend(self.ids.iter().flat_map(|other| [(id, *other), (*other, id)]));
+    }
+
+    fn heal(&mut self) {
+        self.world.lock().cut.clear();
+        for id in self.ids.clone() {
+            self.disk(id, |disk| disk.delay = Duration::from_millis(2));
+            if !self.tasks.contains_key(&id) {
+                self.run(id);
+            }
+        }
+    }
+
+    fn leading(&self) -> Option<Arc<RaftMonitor>> {
+        let monitors = self.world.lock().monitors.clone().into_values();
+        let leaders = monitors.filter(|monitor| monitor.context.leadership.period().is_some());
+        leaders.max_by_key(|monitor| monitor.look(|state| state.vote))
+    }
+
+    async fn until(&self, what: &str, holds: impl Fn() -> bool) {
+        let end = Instant::now() + Duration::from_mins(1);
+        while !holds() {
+            let monitors = self.world.lock().monitors.clone();
+            let views = || monitors.values().map(|it| it.view().list()).collect::<Vec<_>>();
+            assert!(Instant::now() < end, "waited for {what}: {:#?}", views());
+            sleep(STEP).await;
+        }
+    }
+
+    async fn leader(&self) -> Arc<RaftMonitor> {
+        self.until("a leader", || self.leading().is_some()).await;
+        self.leading().unwrap()
+    }
+
+    async fn settled(&self, voters: usize) {
+        let connected = || self.leading().map(|leader| leader.view().list().connected);
+        self.until("all voters", || connected() == Some(voters)).await;
+    }
+
+    fn leaders(&self) -> usize {
+        self.ledger.lock().unwrap().began.len()
+    }
+
+    fn disturb(&mut self) {
+        let any = || self.ids[usize::try_from(self.world.below(3)).unwrap()];
+        let (leader, other) = (self.leading(), any());
+        let mut victim = leader.as_ref().map_or(other, |leader| leader.context.id);
+        if self.world.below(5) == 0 {
+            victim = any();
+        }
+        match (self.world.below(10), leader) {
+            (0..3, _) => self.crash(victim),
+            (3, _) => self.disk(victim, MemoryDisk::crash),
+            (4, _) => self.disk(victim, |disk| disk.delay = Duration::from_millis(800)),
+            (5, _) => self.world.lock().cut.extend([(victim, other)]),
+            (6 | 7, Some(leader)) => {
+                drop(tokio::spawn(async move { leader.hand_over(other).await }))
+            }
+            _ => self.isolate(victim),
+        }
+    }
+
+    /// Checks the whole run, and returns the number of its leaders.
+    async fn verdict(mut self) -> usize {
+        self.world.lock().trouble = 0.0;
+        self.heal();
+        let before = self.ledger.lock().unwrap().acknowledged.len();
+        self.until("a commit", || self.ledger.lock().unwrap().acknowledged.len() > before).await;
+        let tables = || -> BTreeSet<_> {
+            self.ids.iter().map(|id| self.world.lock().disks[id].table.clone()).collect()
+        };
+        self.until("the same tables", || tables().len() == 1).await;
+        let table = tables().pop_first().unwrap();
+        let applied: BTreeSet<_> = table.iter().collect();
+        assert_eq!(applied.len(), table.len(), "an entry was applied twice");
+        let ledger = std::mem::take(&mut *self.ledger.lock().unwrap());
+        assert_eq!(ledger.acknowledged.iter().find(|it| !applied.contains(it)), None, "lost");
+        for (term, arrived) in &ledger.answered {
+            let next = ledger.began.range(term..).skip(1).map(|(_, began)| began).min();
+            assert!(next.is_none_or(|began| arrived < began), "rule 15: {term:?} answered late");
+        }
+        self.ids.clone().into_iter().for_each(|id| self.crash(id));
+        sleep(STEP).await;
+        ledger.began.len()
+    }
+}
+
+/// Answers requests and proposes entries whenever the monitor leads.
+async fn use_leadership(
+    monitor: &RaftMonitor,
+    ledger: &Mutex<LeaderLedger>,
+) -> std::convert::Infallible {
+    let leadership = &monitor.context.leadership;
+    loop {
+        let period = leadership.role().wait_for(|it| it.period().is_some()).await.unwrap().period();
+        let (period, term) = (period.unwrap(), monitor.look(|state| state.vote));
+        ledger.lock().unwrap().began.entry(term).or_insert_with(Instant::now);
+        let answering = async {
+            loop {
+                let arrived = Instant::now();
+                if leadership.confirm(period, arrived).await {
+                    ledger.lock().unwrap().answered.insert(term, arrived);
+                }
+                sleep(STEP).await;
+            }
+        };
+        let proposing = async {
+            loop {
+                ledger.lock().unwrap().proposed += 1;
+                let number = ledger.lock().unwrap().proposed;
+                if monitor.propose(&entry(number)).await.is_ok() {
+                    ledger.lock().unwrap().acknowledged.push(number);
+                }
+                sleep(STEP * 4).await;
+            }
+        };
+        tokio::select! {
+            () = leadership.ended(period) => {}
+            () = answering => {}
+            () = proposing => {}
+        }
+    }
+}
+
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+async fn leaders_of(seed: u64) -> usize {
+    let mut cluster = MemoryCluster::start(seed, 3).await;
+    cluster.world.lock().trouble = 0.01;
+    for _ in 0..FAULTS {
+        cluster.disturb();
+        sleep(Duration::from_millis(cluster.world.below(900))).await;
+        if cluster.world.below(4) > 0 {
+            cluster.heal();
+        }
+    }
+    cluster.verdict().await
+}
+
+/// `make elections` runs more of them. A panic in a task of the engine would only restart it, so it ends the test.
+#[test]
+fn random_faults() {
+    let report = std::panic::take_hook();
+    let own = std::thread::current().id();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        if std::thread::current().id() == own {
+            std::process::abort();
+        }
+    }));
+    let wanted = std::env::var("ELECTIONS").map_or(500, |number| number.parse().unwrap());
+    let (mut leaders, mut seed) = (0, 0);
+    while leaders < wanted {
+        seed += 1;
+        leaders += leaders_of(seed);
+        if seed % 500 == 0 || leaders >= wanted {
+            writeln!(std::io::stdout(), "{leaders} leaders elected in {seed} runs").unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_returns_gets_a_copy_and_holds_no_election() {
+    let mut cluster = MemoryCluster::start(1, 3).await;
+    cluster.isolate(cluster.ids[2]);
+    sleep(Duration::from_mins(2)).await;
+    let purged = cluster.leader().await.engine().unwrap().storage.stored().await.unwrap().purged;
+    assert!(purged > cluster.world.lock().monitors[&cluster.ids[2]].look(|state| state.last));
+    cluster.heal();
+    assert_eq!(cluster.verdict().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_disks_keep_their_leader_and_can_elect_one() {
+    let mut cluster = MemoryCluster::start(1, 3).await;
+    for id in &cluster.ids {
+        cluster.disk(*id, |disk| disk.delay = Duration::from_secs(4));
+    }
+    let leadership = Arc::clone(&cluster.leader().await.context.leadership);
+    let period = leadership.period().unwrap();
+    for _ in 0..600 {
+        let arrived = Instant::now();
+        assert!(leadership.confirm(period, arrived).await && arrived.elapsed() < STEP * 3);
+    }
+    cluster.crash(cluster.ids[0]);
+    cluster.until("another leader", || cluster.leaders() == 2).await;
+    cluster.verdict().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_five_two_may_fail_and_be_removed() {
+    let mut cluster = MemoryCluster::start(1, 5).await;
+    for id in cluster.ids.drain(..2).collect::<Vec<_>>() {
+        cluster.crash(id);
+    }
+    cluster.settled(3).await;
+    let leader = cluster.leader().await;
+    for name in ["mon1", "mon2"] {
+        leader.remove(name, false).await.unwrap();
+        assert_eq!((leader.view().list().voters, leader.view().list().tolerates), (3, 1));
+    }
+    cluster.verdict().await;
+}
+
+/// Here all three are outdated, since they are one program.
+#[tokio::test(start_paused = true)]
+async fn entries_of_a_newer_schema_are_stored_and_not_applied() {
+    let cluster = MemoryCluster::start(1, 3).await;
+    let newer = EntryBatch { schema: SCHEMA + 1, entries: vec!["{\"unknown\":1}".to_owned()] };
+    drop(cluster.leader().await.engine().unwrap().raft.client_write_ff(newer).await);
+    sleep(Duration::from_secs(5)).await;
+    assert!(cluster.leading().is_none());
+    for monitor in cluster.world.lock().monitors.values() {
+        assert_eq!(monitor.own_report().state, MonitorState::Outdated);
+        assert!(monitor.look(|state| state.last > state.applied));
+    }
+}

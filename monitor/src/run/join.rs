@@ -1,0 +1,105 @@
+//! `--join`: a monitor without data registers with the leader, which then sends it a copy.
+
+use super::{MonitorRunError, RETRY};
+use crate::config::MonitorConfig;
+use crate::peers::PEER_PROTOCOL;
+use crate::peers::client::{PeerClient, read_answer};
+use crate::service::{JoinedMonitor, MonitorJoin, MonitorService};
+use crate::store::RecordStore;
+use crate::store::replica::{MonitorId, StoredReplica};
+use reqwest::Method;
+use shared::api::{ApiError, ErrorReason};
+use shared::version::SCHEMA;
+use std::time::Duration;
+use tls::token::TokenText;
+use tls::trust::TrustedAuthorities;
+
+/// The limit for the leader's answer, and the interval of the warning that its copy is missing.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// Joins if that is configured and not complete. The identity is stored first, so a repeated request has the same.
+pub(super) async fn join(
+    store: &RecordStore,
+    config: &MonitorConfig,
+) -> Result<(), MonitorRunError> {
+    let unusable = |why: &str| Err(MonitorRunError::data_dir(config, why));
+    let (replica, several) = (store.replica().await?, &config.several);
+    match &replica {
+        Some(_) if several.shares_database => {
+            return unusable(
+                "its database is replicated to other monitors: leave out --shared-database",
+            );
+        }
+        Some(replica) if replica.applied.last.is_some() => return Ok(()),
+        Some(_) if several.join.is_empty() => {
+            return unusable(
+                "it has not finished joining other monitors: give --join again, or empty it",
+            );
+        }
+        None if several.join.is_empty() => return Ok(()),
+        None if store.has_data().await? => {
+            return unusable(
+                "it has the data of a single monitor: --join needs an empty directory, and the first monitor runs without --join",
+            );
+        }
+        Some(_) | None => {}
+    }
+    let Some(token) = &several.token else {
+        return unusable(
+            "to join, it needs --join-token, from 'pgtandem token create --role monitor'",
+        );
+    };
+    let identity = if let Some(replica) = replica {
+        replica.identity
+    } else {
+        let replica = StoredReplica::joining();
+        store.begin_replica(&replica).await?;
+        replica.identity
+    };
+    let joined = register(config, identity, token).await?;
+    tracing::info!("joined as monitor {}", joined.name);
+    Ok(store.set_authorities(&joined.authorities).await?)
+}
+
+/// Waits for monitors that are unavailable.
+async fn register(
+    config: &MonitorConfig,
+    id: MonitorId,
+    token: &TokenText,
+) -> Result<JoinedMonitor, MonitorRunError> {
+    let client = PeerClient::new(&TrustedAuthorities::from_iter([token.authority]))?;
+    let (mut wait, longest) = RETRY;
+    loop {
+        for url in &config.several.join {
+            let (name, urls) = (config.several.name.clone(), config.monitors.clone());
+            let join = MonitorJoin {
+                protocol: PEER_PROTOCOL,
+                schema: SCHEMA,
+                id,
+                name,
+                urls,
+                called: url.clone(),
+            };
+            let call = client.request(Method::POST, url, "/v1/monitors/join").bearer_auth(token);
+            let error: ApiError =
+                match read_answer(call.json(&join).timeout(PATIENCE).send().await).await {
+                    Ok(joined) => return Ok(joined),
+                    Err(error) => error,
+                };
+            if error.code != ErrorReason::Unavailable.code() {
+                return Err(MonitorRunError::Join { url: url.clone(), error });
+            }
+            tracing::warn!("cannot join the monitor at {url}: {error}; retrying");
+        }
+        tokio::time::sleep(wait).await;
+        wait = longest.min(wait * 2);
+    }
+}
+
+/// Waits until this monitor has its data.
+pub(super) async fn copied(service: &MonitorService, config: &MonitorConfig) {
+    while tokio::time::timeout(PATIENCE, service.joined()).await.is_err() {
+        let url = config.monitors.first().map_or("its URL", String::as_str);
+        tracing::warn!("waiting for a copy of the data: check that the leader can reach {url}");
+    }
+}

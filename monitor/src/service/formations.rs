@@ -1,0 +1,170 @@
+//! Creates, replaces and drops formations.
+
+use super::MonitorService;
+use crate::group::GroupHandle;
+use crate::http::store_failed;
+use crate::secret;
+use crate::store::{RecordStore, StoreEntry, StoreError, StoredGroup};
+use fsm::group::GroupRecord;
+use shared::api::{
+    ApiError, CreateFormation, ErrorReason, FollowSite, FormationSummary, JoinRequest,
+    RolePasswords,
+};
+use shared::ids::{FormationId, GroupId, NodeName};
+use shared::settings::GroupSettings;
+use std::sync::atomic::Ordering;
+
+/// The first formation of a new monitor.
+const FIRST_FORMATION: &str = "default";
+
+impl MonitorService {
+    /// The group of a joining keeper. With `--adopt`, a missing group is created in quarantine: it makes no decisions
+    /// before its keepers have reported.
+    pub async fn group_or_lost(&self, request: &JoinRequest) -> Result<GroupHandle, ApiError> {
+        let formation = &request.formation;
+        let Err(unknown) = self.group(formation) else { return self.group(formation) };
+        if !unknown.is(ErrorReason::UnknownFormation) {
+            return Err(unknown);
+        }
+        if !self.adopts.load(Ordering::Relaxed) {
+            let name = &request.name;
+            let message = format!(
+                "this monitor has no formation {formation}, and {name} belongs to it; if the monitor's directory was lost, start the monitor on an empty one with `pgtandem-monitor run --adopt`"
+            );
+            return Err(ApiError::about(ErrorReason::LostFormation, message, &[name]));
+        }
+        let store = self.store()?;
+        let mut record = GroupRecord::lost(formation.clone(), GroupId(0), GroupSettings::default());
+        let passwords = request.passwords.clone().unwrap_or_else(new_passwords);
+        let created = store.create_formation(&mut record, &passwords).await;
+        if created.map_err(|error| store_failed(&error))? {
+            tracing::warn!(
+                formation.id = %formation,
+                "formation {formation} is unknown, and {} belongs to it: created in quarantine until its keepers have reported",
+                request.name
+            );
+            self.take_group(store, StoredGroup { record, passwords }).await;
+        }
+        self.group(formation)
+    }
+
+    /// Adds a formation.
+    pub async fn create_formation(
+        &self,
+        wanted: CreateFormation,
+    ) -> Result<FormationSummary, ApiError> {
+        let store = self.store()?;
+        let checked = wanted.settings.validate();
+        checked.map_err(|error| ApiError::new(ErrorReason::BadValue, error.to_string()))?;
+        let mut record = GroupRecord::new(wanted.name.clone(), GroupId(0), wanted.settings.clone());
+        let passwords = new_passwords();
+        let created = store.create_formation(&mut record, &passwords).await;
+        if created.map_err(|error| store_failed(&error))? {
+            tracing::info!(formation.id = %wanted.name, "formation {} was created", wanted.name);
+            self.take_group(store, StoredGroup { record, passwords }).await;
+        }
+        let group = self.group(&wanted.name)?;
+        let summary = group.inspect(|group| (summary(group.record), group.record.settings.clone()));
+        let (summary, settings) = summary.await?;
+        if settings == wanted.settings {
+            Ok(summary)
+        } else {
+            let message = format!("formation {} exists, with other settings", wanted.name);
+            Err(ApiError::new(ErrorReason::Exists, message))
+        }
+    }
+
+    /// Makes a formation without nodes a standby cluster. Its data contains the roles of the other cluster, so it gets
+    /// their passwords.
+    pub async fn follow_site(
+        &self,
+        formation: &FormationId,
+        FollowSite { name, key, read_only }: FollowSite,
+    ) -> Result<FormationSummary, ApiError> {
+        let group = self.group(formation)?;
+        let name = name.unwrap_or_else(|| formation.to_string());
+        let name: FormationId = name
+            .trim()
+            .parse()
+            .map_err(|e| ApiError::new(ErrorReason::BadValue, format!("{e}")))?;
+        if name.as_str() == key.site {
+            let message = format!(
+                "both sites have the name {name}: name this one with `pgtandem site follow NAME --key FILE`"
+            );
+            return Err(ApiError::new(ErrorReason::DuplicateName, message));
+        }
+        let present = group.inspect(|group| group.record.clone()).await?;
+        let revision = present.revision.next();
+        let mut next = GroupRecord { revision, ..present }.following(name.to_string(), &key);
+        if let Some(site) = &mut next.site {
+            site.read_only = read_only;
+        }
+        let store = self.store()?;
+        let replaced = store.replace_formation(&next, &key.passwords).await;
+        if !replaced.map_err(|error| store_failed(&error))? {
+            return Err(has_nodes(formation, &group).await?);
+        }
+        let summary = summary(&next);
+        self.take_group(store, StoredGroup { record: next, passwords: key.passwords }).await;
+        tracing::info!(formation.id = %formation, "formation {formation} is a standby cluster");
+        Ok(summary)
+    }
+
+    /// Removes a formation that has no nodes.
+    pub async fn drop_formation(&self, formation: &FormationId) -> Result<(), ApiError> {
+        let group = self.group(formation)?;
+        let dropped = self.store()?.apply(&StoreEntry::FormationDropped(formation.clone())).await;
+        if !dropped.map_err(|error| store_failed(&error))? {
+            return Err(has_nodes(formation, &group).await?);
+        }
+        self.end_group(formation).await;
+        tracing::info!(formation.id = %formation, "formation {formation} was dropped");
+        Ok(())
+    }
+}
+
+async fn has_nodes(formation: &FormationId, group: &GroupHandle) -> Result<ApiError, ApiError> {
+    let names =
+        group.inspect(|group| group.record.nodes.values().map(|n| n.name.clone()).collect());
+    let nodes: Vec<NodeName> = names.await?;
+    let message = format!("formation {formation} still has nodes: drop them first");
+    Ok(ApiError::about(ErrorReason::HasNodes, message, &nodes.iter().collect::<Vec<_>>()))
+}
+
+/// The summary of a formation.
+pub fn summary(record: &GroupRecord) -> FormationSummary {
+    FormationSummary {
+        name: record.formation.clone(),
+        nodes: record.nodes.len(),
+        primary: record.primary_name(),
+        phase: record.phase_name().to_owned(),
+    }
+}
+
+/// Creates the first formation if there is none. Returns whether it did.
+pub async fn create_first(
+    store: &RecordStore,
+    settings: GroupSettings,
+) -> Result<bool, StoreError> {
+    if store.load().await?.is_empty()
+        && let Ok(name) = FIRST_FORMATION.parse()
+    {
+        let mut record = GroupRecord::new(name, GroupId(0), settings);
+        if store.create_formation(&mut record, &new_passwords()).await? {
+            tracing::info!(
+                formation.id = %FIRST_FORMATION,
+                "formation {FIRST_FORMATION} was created as the first one"
+            );
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn new_passwords() -> RolePasswords {
+    RolePasswords {
+        replicator: secret::generate(),
+        monitor: secret::generate(),
+        keeper: secret::generate(),
+    }
+}

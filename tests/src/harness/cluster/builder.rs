@@ -1,0 +1,156 @@
+//! The configuration of a cluster, and its start.
+
+use super::TestCluster;
+use crate::harness::access::MonitorAccess;
+use crate::harness::monitor::ClusterMonitor;
+use crate::harness::node::{ClusterNode, NodeOptions};
+use crate::harness::place::ProcessPlace;
+use crate::harness::sandbox::Sandbox;
+use crate::harness::volume::NodeStorage;
+use crate::network::NetworkHost;
+use anyhow::Result;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+/// The configuration of a cluster.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterBuilder {
+    nodes: Vec<NodeOptions>,
+    order: Option<Vec<usize>>,
+    untraced: bool,
+    own_clocks: bool,
+    is_secure: bool,
+    monitor: ProcessPlace,
+    further: Vec<ProcessPlace>,
+}
+
+impl ClusterBuilder {
+    /// Adds so many nodes with default options.
+    #[must_use]
+    pub fn nodes(mut self, count: usize) -> Self {
+        self.nodes.extend(std::iter::repeat_n(NodeOptions::default(), count));
+        self
+    }
+
+    /// Adds a node.
+    #[must_use]
+    pub fn node(mut self, options: NodeOptions) -> Self {
+        self.nodes.push(options);
+        self
+    }
+
+    /// The order in which the keepers are started, by number from 1; others are not started.
+    #[must_use]
+    pub fn starting(mut self, order: &[usize]) -> Self {
+        self.order = Some(order.to_vec());
+        self
+    }
+
+    /// Adds a node on a host of a network.
+    #[must_use]
+    pub fn on(self, host: &Arc<NetworkHost>) -> Self {
+        self.node(NodeOptions {
+            place: ProcessPlace::Host(Arc::clone(host)),
+            ..NodeOptions::default()
+        })
+    }
+
+    /// Puts the data of the last node on a separate volume of this size.
+    #[must_use]
+    pub fn on_volume(self, megabytes: u32) -> Self {
+        self.storing(NodeStorage::Data(megabytes))
+    }
+
+    /// Puts only the WAL of the last node on a separate volume of this size.
+    #[must_use]
+    pub fn wal_on_volume(self, megabytes: u32) -> Self {
+        self.storing(NodeStorage::Wal(megabytes))
+    }
+
+    fn storing(mut self, storage: NodeStorage) -> Self {
+        if let Some(node) = self.nodes.last_mut() {
+            node.storage = storage;
+        }
+        self
+    }
+
+    /// The monitor runs on a host of a network.
+    #[must_use]
+    pub fn monitor_on(mut self, host: &Arc<NetworkHost>) -> Self {
+        self.monitor = ProcessPlace::Host(Arc::clone(host));
+        self
+    }
+
+    /// Adds a monitor that joins the first one.
+    #[must_use]
+    pub fn further_monitor(mut self, place: ProcessPlace) -> Self {
+        self.further.push(place);
+        self
+    }
+
+    /// Adds two monitors on loopback.
+    #[must_use]
+    pub fn three_monitors(self) -> Self {
+        self.further_monitor(ProcessPlace::Loopback).further_monitor(ProcessPlace::Loopback)
+    }
+
+    /// Gives the monitor and each node a wall clock that the test can set.
+    #[must_use]
+    pub fn with_clocks(mut self) -> Self {
+        self.own_clocks = true;
+        self
+    }
+
+    /// All connections to the monitor use HTTPS and tokens.
+    #[must_use]
+    pub fn secure(mut self) -> Self {
+        self.is_secure = true;
+        self
+    }
+
+    /// Disables traces, for measurements.
+    #[must_use]
+    pub fn untraced(mut self) -> Self {
+        self.untraced = true;
+        self
+    }
+
+    /// Starts the monitor and the keepers, and waits until the cluster has settled.
+    pub async fn start(self) -> Result<TestCluster> {
+        let sandbox = Sandbox::new()?;
+        let sandbox = if self.untraced { sandbox.untraced() } else { sandbox };
+        let sandbox = if self.own_clocks { sandbox.with_clocks() } else { sandbox };
+        let monitor =
+            ClusterMonitor::new(&sandbox, self.monitor, MonitorAccess::new(self.is_secure))?;
+        let nodes = self.nodes.into_iter().zip(1..).map(|(options, number)| {
+            ClusterNode::new(&sandbox, &format!("node{number}"), &monitor, options)
+        });
+        let nodes = nodes.collect::<Result<Vec<_>>>()?;
+        let mut cluster = TestCluster {
+            sandbox,
+            monitor,
+            further: Vec::new(),
+            nodes,
+            passed: AtomicBool::new(false),
+        };
+        cluster.monitor.start()?;
+        cluster.monitor.ready().await?;
+        let order = self.order.unwrap_or_else(|| (1..=cluster.nodes.len()).collect());
+        for number in &order {
+            cluster.node(&format!("node{number}"))?.start_keeper()?;
+        }
+        if !self.further.is_empty() {
+            for place in self.further {
+                cluster.add_monitor(place)?;
+            }
+            cluster.join_further().await?;
+        }
+        if !order.is_empty() {
+            cluster.settled().await?;
+            for node in cluster.nodes.iter().filter(|node| node.is_up()) {
+                node.admit_clients().await?;
+            }
+        }
+        Ok(cluster)
+    }
+}
