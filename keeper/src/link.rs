@@ -176,9 +176,11 @@ impl MonitorLink {
         }
     }
 
-    fn begin_call(&self, open: &mut OpenCalls, report: NodeReport, is_urgent: bool) {
+    fn begin_call(&self, open: &mut OpenCalls, mut report: NodeReport, is_urgent: bool) {
         if Instant::now() >= open.due && !open.calls.is_empty() {
             open.trouble = true;
+            // The monitor may be overloaded, and this is by far the largest part.
+            report.catalogue = None;
             if !open.copies.monitors.is_empty() {
                 // A follower forwards the report if only the path to the leader is lost.
                 self.client.prefer_next();
@@ -188,7 +190,9 @@ impl MonitorLink {
         // After a failure, the next call is not delayed.
         let wait = if open.trouble || is_urgent { Duration::ZERO } else { interval };
         let times = CallTimes { wait, interval };
-        open.copies.send(&self.client, &self.identity, &report, times);
+        if !open.trouble || open.copies.are_older_than(interval) {
+            open.copies.send(&self.client, &self.identity, &report, times);
+        }
         let (client, identity) = (self.client.clone(), self.identity.clone());
         open.calls.push(Box::pin(call(client, identity, self.join.clone(), report, times)));
         open.due = Instant::now() + wait + interval / RETRY_SHARE;
@@ -323,12 +327,19 @@ impl MonitorLink {
                 if quarantined != self.heard.borrow().quarantined && !answered {
                     self.heard.send_modify(|heard| heard.quarantined = quarantined);
                 }
-                if !answered {
+                if !answered && !self.is_repeated(&error) {
                     self.note_trouble(text);
                 }
                 self.interval() / RETRY_SHARE
             }
         }
+    }
+
+    /// While no leader answers, each of several monitors fails in its own way.
+    fn is_repeated(&self, error: &ClientError) -> bool {
+        let is_outage =
+            matches!(error, ClientError::Unreachable { .. } | ClientError::Api { status: 503, .. });
+        is_outage && self.heard.borrow().unreachable.is_some() && self.client.monitors().len() > 1
     }
 
     /// Logs a failure once until it changes.

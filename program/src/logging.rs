@@ -13,9 +13,14 @@ pub enum LogFormat {
     Json,
 }
 
-/// Starts logging. `PGTANDEM_LOG` sets the levels, such as `debug`; the default is `levels`.
+/// Starts logging. `PGTANDEM_LOG` sets the levels, such as `debug`; the default is `levels`. A library that is off
+/// there stays off unless the variable names it.
 pub fn start(format: LogFormat, levels: &str) {
-    let filter = EnvFilter::try_from_env("PGTANDEM_LOG").unwrap_or_else(|_| EnvFilter::new(levels));
+    let given = std::env::var("PGTANDEM_LOG").ok().and_then(|given| {
+        let off = levels.split(',').filter(|level| level.ends_with("=off"));
+        EnvFilter::try_new(off.chain([given.as_str()]).collect::<Vec<_>>().join(",")).ok()
+    });
+    let filter = given.unwrap_or_else(|| EnvFilter::new(levels));
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)

@@ -11,6 +11,7 @@ use shared::api::NodeIdentity;
 use shared::report::NodeReport;
 use std::collections::HashMap;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Simultaneous copies for one monitor. One that works ends each copy when the next arrives.
 const MOST_COPIES: usize = 4;
@@ -21,9 +22,15 @@ pub(super) struct ReportCopies {
     pub(super) monitors: Vec<MonitorUrl>,
     calls: FuturesUnordered<BoxFuture<'static, (MonitorUrl, Option<CallResult>)>>,
     open: HashMap<MonitorUrl, usize>,
+    sent: Option<Instant>,
 }
 
 impl ReportCopies {
+    /// Retries need no copies of their own, which would multiply the load of monitors that are late already.
+    pub(super) fn are_older_than(&self, age: Duration) -> bool {
+        self.sent.is_none_or(|sent| sent.elapsed() >= age)
+    }
+
     /// Sends a report to all monitors except the one that the client prefers.
     pub(super) fn send(
         &mut self,
@@ -32,6 +39,7 @@ impl ReportCopies {
         report: &NodeReport,
         times: CallTimes,
     ) {
+        self.sent = Some(Instant::now());
         for to in self.monitors.iter().filter(|monitor| !client.prefers(monitor)) {
             let open = self.open.entry(to.clone()).or_default();
             if *open >= MOST_COPIES {

@@ -64,7 +64,9 @@ impl HeldAnswers {
     ) -> bool {
         let IncomingReport { node, secret, report, hold, reply } = *incoming;
         if let Some(refused) = refusal(record, view, node, (&secret, &report), now) {
+            // Only the leader has assignments. The record of a follower may lack the newest process.
             if refused == ReportRefused::Duplicate
+                && !self.contents.is_empty()
                 && self.complained.is_none_or(|at| now.since(at) > COMPLAINT_INTERVAL_MS)
             {
                 self.complained = Some(now);

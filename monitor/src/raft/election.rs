@@ -26,7 +26,8 @@ impl RaftMonitor {
                 drop(engine.raft.trigger().elect().await);
             }
             let quiet_since = self.look(|state| state.quiet_since);
-            let patience = self.peer_timeout().mul_f64(rand::random_range(0.75..1.25));
+            let patience = self.look(|state| state.gaps.patience(self.peer_timeout()));
+            let patience = patience.mul_f64(rand::random_range(0.75..1.25));
             sleep_until(quiet_since.max(tried) + patience).await;
             let is_quiet = |state: &ReplicaState| state.quiet_since == quiet_since;
             if !self.look(is_quiet) {

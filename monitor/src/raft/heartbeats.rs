@@ -10,7 +10,33 @@ use crate::store::replica::{LeaderTerm, LogChange, MonitorId};
 use futures::future::join_all;
 use shared::api::{ApiError, MonitorState};
 use std::convert::Infallible;
+use std::time::Duration;
 use tokio::time::Instant;
+
+/// For how long a late heartbeat makes a follower more patient.
+const GAP_MEMORY: Duration = Duration::from_secs(10);
+
+/// The longest recent time between two heartbeats, and when it ended.
+#[derive(Default)]
+pub(super) struct HeartbeatGaps(Option<(Duration, Instant)>);
+
+impl HeartbeatGaps {
+    fn longest(&self) -> Duration {
+        self.0.filter(|(_, at)| at.elapsed() < GAP_MEMORY).map_or(Duration::ZERO, |(gap, _)| gap)
+    }
+
+    /// A gap of several timeouts was a lost connection, not a delay.
+    fn note(&mut self, gap: Duration, timeout: Duration) {
+        if gap >= self.longest() && gap < timeout * 3 {
+            self.0 = Some((gap, Instant::now()));
+        }
+    }
+
+    /// The silence after which the leader counts as lost. On overloaded hosts an election would only add to the load.
+    pub(super) fn patience(&self, timeout: Duration) -> Duration {
+        (self.longest() * 2).clamp(timeout, timeout * 3)
+    }
+}
 
 impl RaftMonitor {
     pub(super) async fn keep_heartbeats(&self, engine: &RaftEngine) -> Infallible {
@@ -81,6 +107,9 @@ impl RaftMonitor {
             let is_newest = term >= state.newest_term();
             agrees = is_newest && state.is_loaded && !state.went_back;
             if is_newest && has_majority {
+                if let Some(last) = state.heard.as_ref().filter(|last| last.term == term) {
+                    state.gaps.note(last.at.elapsed(), self.peer_timeout());
+                }
                 state.quiet_since = Instant::now();
                 state.heard = Some(HeardLeader { term, url, at: state.quiet_since });
             }

@@ -1,6 +1,7 @@
 //! What a replica has stored and observed, and the role that follows from it.
 
 use super::engine::RaftEngine;
+use super::heartbeats::HeartbeatGaps;
 use super::messages::{PeerAnswer, PeerReport};
 use crate::leadership::{ConfirmedLead, Leadership};
 use crate::peers::{ExcludedMonitor, MemberView, PeersView};
@@ -16,6 +17,9 @@ use tokio::time::Instant;
 
 /// A write that takes this number of peer timeouts, which is one `node-timeout`, has stalled.
 const STALL_TIMEOUTS: u32 = 10;
+/// After this number of peer timeouts without a majority, or without a heartbeat, there is no leader. Safety does not
+/// depend on it, and each new period costs a decision in every group.
+const LOST_TIMEOUTS: u32 = 4;
 
 pub(super) struct ReplicaState {
     pub id: MonitorId,
@@ -36,6 +40,7 @@ pub(super) struct ReplicaState {
     pub heard: Option<HeardLeader>,
     /// The last heartbeat or vote. The time until an election counts from it.
     pub quiet_since: Instant,
+    pub gaps: HeartbeatGaps,
     /// The vote has been read, so heartbeats can be acknowledged.
     pub is_loaded: bool,
     pub went_back: bool,
@@ -81,6 +86,7 @@ impl ReplicaState {
             applying_since: None,
             heard: None,
             quiet_since: Instant::now(),
+            gaps: HeartbeatGaps::default(),
             is_loaded: false,
             went_back: false,
             is_outdated: false,
@@ -152,7 +158,7 @@ impl ReplicaState {
 
     /// Whether it is elected, and a majority has confirmed that recently (rule 16).
     pub(super) fn has_majority(&self, timeout: Duration) -> bool {
-        let is_recent = |at: Instant| at.elapsed() < timeout * 2;
+        let is_recent = |at: Instant| at.elapsed() < timeout * LOST_TIMEOUTS;
         self.own_term().is_some() && self.acknowledged().max(self.elected_at).is_some_and(is_recent)
     }
 
@@ -163,7 +169,9 @@ impl ReplicaState {
     }
 
     fn followed(&self, timeout: Duration) -> Option<&HeardLeader> {
-        self.heard.as_ref().filter(|it| it.term >= self.vote && it.at.elapsed() < timeout * 2)
+        self.heard
+            .as_ref()
+            .filter(|it| it.term >= self.vote && it.at.elapsed() < timeout * LOST_TIMEOUTS)
     }
 
     /// Sets the role of this process.

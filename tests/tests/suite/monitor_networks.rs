@@ -49,7 +49,7 @@ fn leader_and_primary_are_cut_off_together() -> Result<()> {
         leader.avoid(true);
         site.isolate(host_of(old)?)?;
         eventually("a primary that stops", DEADLINE, async || {
-            Ok(if old.has_postgres() { Err("it runs".to_owned()) } else { Ok(()) })
+            Ok(if old.postmaster().is_ok() { Err("it runs".to_owned()) } else { Ok(()) })
         })
         .await?;
         let is_replaced = |status: &GroupStatus| status.writable && status.epoch > before.epoch;
