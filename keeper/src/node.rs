@@ -6,6 +6,7 @@
 
 pub(crate) mod address;
 pub(crate) mod adoption;
+mod consistency;
 pub(crate) mod continuity;
 pub(crate) mod crashes;
 pub(crate) mod damage;
@@ -94,6 +95,7 @@ pub struct LocalNode {
 /// What was observed since PostgreSQL was last started, stopped or reconfigured.
 #[derive(Debug)]
 pub struct SeenSigns {
+    consistency: consistency::ConsistencyCheck,
     /// How far the steps of rule 9 are.
     pub sync: SyncProgress,
     /// A spec has been in force since the start.
@@ -146,6 +148,7 @@ pub struct IdleServer {
 impl Default for SeenSigns {
     fn default() -> Self {
         Self {
+            consistency: consistency::ConsistencyCheck::default(),
             sync: SyncProgress::Unknown,
             settled: false,
             barrier: None,

@@ -1,4 +1,4 @@
-//! Finds the end of the log of a cleanly stopped primary.
+//! Finds the end of the log of a cleanly stopped primary, and whether that of a standby is complete.
 //!
 //! A fast shutdown ends the log with a shutdown checkpoint, whose *start* is in the control file. Its length differs
 //! between major versions, so it is read with `pg_waldump`; its end follows from the page layout of WAL
@@ -11,12 +11,14 @@ use crate::control::{ClusterState, ControlData, ControlError};
 use crate::instance::ServerInstance;
 use crate::programs::PostgresProgram;
 use crate::run::{self, ProgramError};
-use crate::segment;
+use crate::{segment, timelines};
 use shared::lsn::Lsn;
 use std::time::Duration;
 
 /// The program reads one record of one segment.
 const LIMIT: Duration = Duration::from_secs(10);
+/// The program reads all WAL since the last checkpoint.
+const READ_LIMIT: Duration = Duration::from_mins(10);
 
 /// `SizeOfXLogShortPHD` and `SizeOfXLogLongPHD` in PostgreSQL's `xlog_internal.h`: the header of each
 /// WAL page, and of the first page of a segment.
@@ -65,6 +67,32 @@ pub async fn end_of_wal_after_clean_shutdown(
     length.and_then(|length| end_of_record(location, length, page, segment)).ok_or_else(|| {
         EndOfWalError::NoShutdownCheckpoint { location, output: run::last_lines(&output.stdout, 2) }
     })
+}
+
+/// Whether the WAL files end before the position at which a standby becomes consistent; `None` if that is unknown. Only
+/// the newest timeline is read.
+pub async fn ends_before_consistency(instance: &ServerInstance) -> Option<bool> {
+    let control = instance.control_data().await.ok()?;
+    let (end, timeline) = control.min_recovery_end.zip(control.min_recovery_timeline)?;
+    let history = timelines::own_history(&instance.data_dir, &control).ok()?;
+    let start = control.redo.max(history.start());
+    if history.timeline != timeline || start >= end {
+        return None;
+    }
+    let mut command = run::command(instance, PostgresProgram::PgWaldump);
+    command.arg("-q").arg("-p").arg(instance.data_dir.wal_dir());
+    command.args(["-s", &start.to_string(), "-e", &end.to_string()]);
+    command.args(
+        [start, Lsn(end.0 - 1)].map(|it| segment::name(timeline, it, control.wal_segment_size)),
+    );
+    let Err(error) = run::run(command, PostgresProgram::PgWaldump, "", READ_LIMIT).await else {
+        return Some(false);
+    };
+    // A restartpoint may have removed the first files meanwhile.
+    let is_same = instance.control_data().await.ok()?.redo == control.redo;
+    let has_failed =
+        matches!(error, ProgramError::Failed { status, .. } if status.code() == Some(1));
+    (is_same && has_failed).then_some(true)
 }
 
 /// The segment of the checkpoint, and the next one if it exists, since the record may cross the boundary. Without a

@@ -9,6 +9,8 @@ const KEPT_MS: u64 = 600_000;
 #[derive(Clone, Debug, Default)]
 pub struct CrashHistory {
     recent: Vec<ServerCrash>,
+    /// The keeper has stopped a standby that cannot become consistent.
+    pub lacks_wal: bool,
     /// Since when the server is down or fails to start, without having accepted connections.
     down_since: Option<Millis>,
     /// It has accepted connections since its last start.
@@ -62,7 +64,7 @@ impl CrashHistory {
     }
 
     pub fn is_starting(&mut self) {
-        self.ready = false;
+        (self.ready, self.lacks_wal) = (false, false);
     }
 
     /// The server accepts connections.

@@ -131,6 +131,7 @@ impl LocalNode {
         }
         self.look_at_encryption(managed.as_ref(), server.is_some()).await;
         let file = self.file_in(managed.as_ref());
+        self.check_consistency(&file, process).await;
         let upstream_lacks = self.upstream_lacks(&file, process, server.as_ref()).await;
         let archive = self.look_at_archive(&file, server.as_ref(), circumstances.fetched);
         if server.as_ref().is_some_and(|server| server.streaming || self.follows_archive()) {
@@ -191,7 +192,7 @@ impl LocalNode {
             let is_primary = self.persisted().is_some_and(|p| p.assignment.goal.spec().is_some());
             // The guard stops the server slightly before the lease ends.
             let by_guard = fenced == Some(ended.pid());
-            if !by_guard && (may_write || !is_primary) {
+            if !by_guard && !self.crashes.lacks_wal && (may_write || !is_primary) {
                 self.note_crash(&ended).await;
             }
         }
@@ -527,7 +528,7 @@ impl LocalNode {
 
     fn is_broken(&self) -> bool {
         let budget = self.persisted().map_or(0, |p| p.assignment.timers.restart_budget_ms);
-        is_broken(&self.crashes.times_as_standby(), clock::now(), budget)
+        self.crashes.lacks_wal || is_broken(&self.crashes.times_as_standby(), clock::now(), budget)
     }
 
     async fn is_checkpointed(&mut self, postgres: &PostgresView) -> bool {

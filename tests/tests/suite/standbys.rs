@@ -177,3 +177,27 @@ async fn one_whose_slot_is_dropped() -> Result<()> {
 const TERMINATE: &str =
     "select pg_terminate_backend(active_pid) from pg_replication_slots where slot_name = $1";
 const IS_USED: &str = "select count(*) from pg_replication_slots where slot_name = $1 and active";
+
+/// As after a rewind, the standby needs WAL from the primary to become consistent, but that has changed meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_that_cannot_become_consistent_gets_a_copy() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let standby = *cluster.standbys().await?.first().context("no standby")?;
+    let (sql, there) = (cluster.primary().await?.sql().await?, standby.sql().await?);
+    sql.run("select pg_switch_wal(); create table late ()").await?;
+    let segment: String = sql.value("select pg_walfile_name(pg_current_wal_lsn())", &[]).await?;
+    eventually("the table on the standby", DEADLINE, async || {
+        let exists: bool = there.value("select to_regclass('late') is not null", &[]).await?;
+        Ok(if exists { Ok(()) } else { Err("it is missing".to_owned()) })
+    })
+    .await?;
+    there.run("checkpoint").await?;
+    standby.kill_all()?;
+    std::fs::remove_file(standby.pgdata().join("pg_wal").join(segment))?;
+    cluster.settled().await?;
+    cluster.perform(&["switchover"]).await?;
+    standby.start_keeper()?;
+    cluster.settled().await?;
+    ensure!(standby.keeper_log()?.contains("ends before PostgreSQL is consistent"));
+    cluster.checks().without_workload().await
+}

@@ -1,0 +1,69 @@
+//! A standby that cannot become consistent without an upstream.
+//!
+//! A rewound server may need WAL from its source before it accepts connections. If the primary or the admission changes
+//! before that, its log has to be proved again (docs/safety.md, rule 10), which needs a server that accepts connections.
+//! PostgreSQL would wait for ever. So the data counts as broken, and a copy replaces it.
+
+use crate::clock;
+use crate::node::LocalNode;
+use fsm::Millis;
+use fsm::node::{ManagedFile, PostmasterState};
+use postgres::postmaster::ServerSignal;
+use postgres::waldump::ends_before_consistency;
+use shared::goal::NodeGoal;
+use tokio::task::JoinHandle;
+
+/// Most servers accept connections within this time, so their WAL is not read.
+const PATIENCE_MS: u64 = 3000;
+
+/// The check of one start.
+#[derive(Debug, Default)]
+pub enum ConsistencyCheck {
+    #[default]
+    NotNeeded,
+    WaitingSince(Millis),
+    Reading(JoinHandle<Option<bool>>),
+    Done,
+}
+
+impl LocalNode {
+    /// Only a node that follows a primary is checked, so there is a source for the copy.
+    pub(super) async fn check_consistency(&mut self, file: &ManagedFile, process: PostmasterState) {
+        let goal = self.persisted().map(|persisted| &persisted.assignment.goal);
+        let gets_no_wal = matches!(goal, Some(NodeGoal::Follow { .. }))
+            && process == PostmasterState::Starting
+            && file.upstream.is_none()
+            && !file.restore;
+        let now = clock::now();
+        self.seen.consistency = match std::mem::take(&mut self.seen.consistency) {
+            _ if !gets_no_wal => ConsistencyCheck::NotNeeded,
+            ConsistencyCheck::NotNeeded => ConsistencyCheck::WaitingSince(now),
+            ConsistencyCheck::WaitingSince(since) if now.since(since) >= PATIENCE_MS => {
+                let instance = self.instance.clone();
+                ConsistencyCheck::Reading(tokio::spawn(async move {
+                    ends_before_consistency(&instance).await
+                }))
+            }
+            ConsistencyCheck::Reading(task) if task.is_finished() => {
+                if matches!(task.await, Ok(Some(true))) {
+                    self.give_up_data();
+                }
+                ConsistencyCheck::Done
+            }
+            same @ (ConsistencyCheck::WaitingSince(_)
+            | ConsistencyCheck::Reading(_)
+            | ConsistencyCheck::Done) => same,
+        };
+    }
+
+    fn give_up_data(&mut self) {
+        tracing::warn!(
+            node.id = self.id.0,
+            "the local WAL ends before PostgreSQL is consistent: this node needs a new copy"
+        );
+        self.crashes.lacks_wal = true;
+        if let Some(Err(error)) = self.running().map(|it| it.signal(ServerSignal::ImmediateStop)) {
+            tracing::warn!("{error}");
+        }
+    }
+}
