@@ -38,6 +38,22 @@ pub struct StoredNode {
     /// The certificate (PEM) by which the monitor is recognized.
     #[serde(default)]
     pub authority: Option<String>,
+    /// The URLs of all monitors.
+    #[serde(default)]
+    monitors: Vec<String>,
+}
+
+impl StoredNode {
+    /// Adds the other monitors. A token for HTTPS is never sent without it.
+    pub fn add_monitors(&self, given: &mut Vec<MonitorUrl>) {
+        let is_secure = given.iter().any(MonitorUrl::is_https);
+        for url in self.monitors.iter().filter_map(|url| url.parse::<MonitorUrl>().ok()) {
+            let url = if is_secure { url.as_https() } else { url };
+            if !given.contains(&url) {
+                given.push(url);
+            }
+        }
+    }
 }
 
 impl CommandFile {
@@ -53,13 +69,27 @@ impl CommandFile {
         for path in OF_HOST.into_iter().filter_map(file::of_host) {
             match Self::read(&path) {
                 Ok(file) if !file.monitors().is_empty() || file.socket().is_some() => {
-                    return Ok(file);
+                    let monitor = file::of_host("monitor.toml").and_then(|it| Self::read(&it).ok());
+                    return Ok(file.beside(monitor.unwrap_or_default()));
                 }
                 Ok(_) => {}
                 Err(why) => unusable = unusable.or(Some(why)),
             }
         }
         unusable.map_or_else(|| Ok(Self::default()), Err)
+    }
+
+    /// Adds the directory of the monitor on this host to a keeper's file, unless that monitor is of another cluster.
+    fn beside(mut self, monitor: Self) -> Self {
+        let mut known = self.monitors().to_vec();
+        if let Some(node) = self.node() {
+            node.add_monitors(&mut known);
+        }
+        let is_known = |url: &MonitorUrl| known.iter().any(|it| it.as_https() == url.as_https());
+        if self.pgdata.is_some() && monitor.advertise.iter().any(is_known) {
+            self.data_dir = monitor.data_dir;
+        }
+        self
     }
 
     /// The socket of a monitor on this host, if this user may use it.
@@ -129,6 +159,24 @@ mod tests {
         std::fs::write(dir.path().join("data.pgtandem/keeper.json"), state).unwrap();
         let node = file(&text).node().unwrap();
         assert!(node.identity.is_some() && node.authority.is_none());
+    }
+
+    #[test]
+    fn a_data_host_knows_all_monitors_and_uses_its_own() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = r#"{"identity": null, "monitors": ["https://m1:7432", "http://m2:7432"]}"#;
+        std::fs::write(dir.path().join("keeper.json"), state).unwrap();
+        let text = format!(
+            "monitor = 'https://m1'\npgdata = '/d'\nstate-dir = '{}'",
+            dir.path().display()
+        );
+        let mut all = file(&text).monitors().to_vec();
+        file(&text).node().unwrap().add_monitors(&mut all);
+        assert_eq!(all, ["https://m1".parse().unwrap(), "https://m2".parse().unwrap()]);
+        let beside =
+            |url| file(&text).beside(file(&format!("data-dir = '/m'\nadvertise = '{url}'")));
+        assert_eq!(beside("https://m2").data_dir, Some("/m".into()));
+        assert_eq!(beside("https://of-another-cluster").data_dir, None);
     }
 
     #[test]

@@ -91,6 +91,11 @@ impl CommandContext {
         if let Some(login) = login.filter(|_| monitors.is_empty()) {
             monitors = login.monitor.iter().filter_map(|url| url.parse().ok()).collect();
         }
+        if let Some(node) = &node
+            && !monitors.is_empty()
+        {
+            node.add_monitors(&mut monitors);
+        }
         let formation = match args.formation.or(file.common.formation) {
             Some(formation) => formation,
             None => "default".parse().map_err(|error: shared::ids::InvalidName| {
