@@ -163,3 +163,14 @@ fn a_late_proposal_needs_its_revision() {
     };
     shows(script, Mutation::AppliesAnyRevision);
 }
+
+/// The follower has had no report of A for long, and so none that shows the standbys streaming.
+#[test]
+fn a_new_leader_does_not_act_on_its_own_lost_connection() {
+    let (mut stage, all) = three_monitors(Mutation::None);
+    stage.world.monitor.followers[0].cut.insert(stage.a);
+    act_for(&mut stage, &all, 1000);
+    stage.world.change_leader(0);
+    let view = &stage.world.monitor.view;
+    assert_eq!((view.watching_since, view.phase_since), (view.leading_since, view.leading_since));
+}

@@ -352,7 +352,9 @@ impl GroupTask {
     fn adopt(&mut self, decision: GroupDecision, now: Now) {
         let GroupDecision { record, events } = decision;
         self.view.follow_decision(&self.record, &record, now.mono);
-        for event in &events {
+        // A follower may apply events long after they happened.
+        let own = if self.period.is_some() { events.as_slice() } else { &[] };
+        for event in own {
             self.context.metrics.event(&event.kind);
             tracing::info!(
                 formation.id = %record.formation,

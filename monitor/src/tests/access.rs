@@ -181,3 +181,23 @@ async fn an_existing_cluster_moves_to_https() {
     let (status, answer) = monitor.get(STATUS).await;
     assert_eq!((status.as_u16(), &answer["reason"]), (403, &json!("https_required")));
 }
+
+/// Otherwise any client could pose as root on the host of a follower.
+#[tokio::test]
+async fn only_monitors_forward_requests_and_send_messages() {
+    let database = TestDatabase::start().await;
+    let mut monitor = TestMonitor::start(database.store()).await;
+    let as_root = r#"{"client":{"Local":0},"is_private":true}"#;
+    for proof in ["", &"0".repeat(64)] {
+        let forwarded = monitor.client.get(format!("{}/v1/monitors", monitor.url));
+        let message = monitor.client.post(format!("{}/v1/peer/1", monitor.url));
+        for request in [forwarded.header("pgtandem-client", as_root), message] {
+            let answer = request.header("pgtandem-peer", proof).send().await.unwrap();
+            assert_eq!(answer.status(), StatusCode::UNAUTHORIZED);
+        }
+    }
+    monitor.token = Some(monitor.token(TokenRole::Monitor, None).await);
+    assert_eq!(monitor.get("/v1/monitors").await.0, StatusCode::UNAUTHORIZED);
+    let join = serde_json::json!({ "protocol": 1, "schema": 5, "id": 1, "urls": [], "called": "" });
+    assert_eq!(monitor.post("/v1/monitors/join", &join).await.1["reason"], "https_required");
+}

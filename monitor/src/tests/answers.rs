@@ -1,6 +1,7 @@
 //! When reports are answered, and which are rejected.
 
 use super::harness::{TestDatabase, TestMonitor, join_request};
+use crate::leadership::ConfirmedLead;
 use reqwest::StatusCode;
 use serde_json::json;
 use shared::PROTOCOL;
@@ -205,4 +206,31 @@ async fn the_urls_of_the_monitor_are_sent_once() {
     assert_eq!(received, ["http://monitor:7432"]);
     keeper.report.monitors = Some(received);
     assert!(keeper.talk(0).await.monitors.is_empty());
+}
+
+/// Rule 15: a confirmation from before the report does not count, and the end of the leadership ends the wait.
+#[tokio::test]
+async fn an_answer_waits_for_a_majority() {
+    let database = TestDatabase::start().await;
+    let monitor = TestMonitor::start(database.store()).await;
+    let mut keeper = monitor.join("one").await;
+    keeper.settle().await;
+    let leadership = monitor.service.leadership();
+    let confirm = || leadership.lead(ConfirmedLead::Before(tokio::time::Instant::now()));
+    let group = monitor.service.group(&keeper.joined.identity.formation).unwrap();
+    for expected in [StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE] {
+        confirm();
+        let (id, seq) = (keeper.joined.identity.node_id, keeper.report.seq + 1);
+        let after_its_arrival = async {
+            let mut seen = group.seen();
+            let has_arrived =
+                || group.inspect(move |it| it.report(id).is_some_and(|it| it.seq == seq));
+            while !has_arrived().await.unwrap() {
+                seen.changed().await.unwrap();
+            }
+            if expected == StatusCode::OK { confirm() } else { leadership.lose_leader() }
+        };
+        let ((status, answer), ()) = tokio::join!(keeper.send(0), after_its_arrival);
+        assert_eq!(status, expected, "{answer}");
+    }
 }

@@ -187,6 +187,20 @@ async fn positions_of_logs_outlive_the_process() {
     assert!(store.positions().await.unwrap().is_empty());
 }
 
+#[tokio::test]
+async fn a_new_formation_has_no_positions_of_a_dropped_one() {
+    let database = TestDatabase::start().await;
+    let monitor = TestMonitor::start(database.store()).await;
+    let name: FormationId = "default".parse().unwrap();
+    let group = monitor.service.group(&name).unwrap();
+    let reached = [(NodeId(1), LogPosition { epoch: Epoch(1), lsn: Lsn(500) })].into();
+    group.context().positions.note(&group.inspect(|it| it.record.clone()).await.unwrap(), &reached);
+    monitor.service.drop_formation(&name).await.unwrap();
+    monitor.post("/v1/formations", &json!({ "name": name, "settings": {} })).await;
+    let group = monitor.service.group(&name).unwrap();
+    assert!(group.inspect(|it| it.view.reached.is_empty()).await.unwrap());
+}
+
 /// With the database of the first release, the monitor serves its groups unchanged, under a higher ticket.
 #[tokio::test]
 async fn what_an_earlier_release_stored_is_served() {

@@ -72,6 +72,9 @@ impl TestCluster {
 
     /// Waits until exactly the running monitors are listed, have their votes, and get the reports of all keepers.
     pub async fn monitors_settled(&self) -> Result<MonitorList> {
+        for monitor in self.monitors().filter(|monitor| monitor.is_up()) {
+            monitor.ready().await?;
+        }
         let (count, keepers) =
             (self.monitors().filter(|it| it.is_up()).count(), self.names_up().len());
         let works =

@@ -78,13 +78,16 @@ fn cut_links_are_not_noticed() -> Result<()> {
         let workload = cluster.workload().await?;
         let calm = cluster.calm().await?;
 
-        // A follower that returns does not start an election.
+        // A follower that is cut off does not start an election.
         let follower = cluster.follower().await?;
         follower.avoid(true);
         site.isolate(follower.host()?)?;
         cluster.wait_for_state(follower, MonitorState::Unreachable).await?;
-        let (own, others) = (follower.list().await?, cluster.monitor().list().await?);
-        ensure!(own.leader.is_none() && own.term <= others.term, "{own:?}");
+        let own = eventually("a follower without a leader", DEADLINE, async || {
+            let list = follower.list().await.ok().filter(|list| list.leader.is_none());
+            Ok(list.ok_or_else(|| "it has one".to_owned()))
+        });
+        ensure!(own.await?.term <= cluster.monitor().list().await?.term);
         site.join(follower.host()?)?;
         follower.avoid(false);
         cluster.monitors_settled().await?;

@@ -17,6 +17,7 @@ pub(super) const PAST_THE_LEASE: Duration = Duration::from_millis(4200);
 /// Makes the primary depend on the monitors.
 pub(super) async fn depend_on_leases(cluster: &TestCluster) -> Result<()> {
     cluster.perform(&["set", "formation", "node-timeout", NODE_TIMEOUT]).await?;
+    cluster.perform(&["set", "formation", "report-interval", "500ms"]).await?;
     cluster.make_asynchronous().await
 }
 
@@ -79,8 +80,13 @@ async fn requests_and_events_outlive_their_leader() -> Result<()> {
         ensure!(monitor.stop().await?.success());
         monitor.takes(&["--hook".to_owned(), hook.clone()]);
         monitor.start()?;
-        let differs = cluster.monitors_settled().await?.warnings.concat().contains("--hook");
-        ensure!(differs == (monitor.name() != "mon3"), "after {}", monitor.name());
+        cluster.monitors_settled().await?;
+        let differs = monitor.name() != "mon3";
+        cluster
+            .wait_for_monitors("a warning, or its end", |it| {
+                it.warnings.concat().contains("--hook") == differs
+            })
+            .await?;
     }
     let (formation, client) = ("default".parse()?, client(cluster.follower().await?)?);
     let first = cluster.monitor().newest_event().await? + 1;

@@ -162,7 +162,7 @@ impl MemoryCluster {
             (4, _) => self.disk(victim, |disk| disk.delay = Duration::from_millis(800)),
             (5, _) => self.world.lock().cut.extend([(victim, other)]),
             (6 | 7, Some(leader)) => {
-                drop(tokio::spawn(async move { leader.hand_over(other).await }))
+                drop(tokio::spawn(async move { leader.hand_over(other).await }));
             }
             _ => self.isolate(victim),
         }

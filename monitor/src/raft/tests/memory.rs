@@ -123,7 +123,7 @@ impl MemoryDisk {
         match change {
             LogChange::Vote(vote) => self.stored.vote = Some(vote),
             LogChange::Append(rows) => {
-                self.log.extend(rows.into_iter().map(|it| (it.id.index, it)))
+                self.log.extend(rows.into_iter().map(|it| (it.id.index, it)));
             }
             LogChange::Truncate(index) => drop(self.log.split_off(&index)),
             LogChange::Purge(id) => {

@@ -69,13 +69,15 @@ pub fn check(dir: &Path) -> Result<TraceFit> {
 fn check_within(dir: &Path, walks: u64, model: &mut LearntModel) -> Result<TraceFit> {
     let mut fit = TraceFit { walks, ..TraceFit::default() };
     let monitor = dir.join(MONITOR);
-    let decisions = if monitor.exists() { read(&monitor)? } else { Vec::new() };
-    let assigned = check_decisions(&decisions, &mut fit);
     let mut paths: Vec<_> = fs::read_dir(dir)?.flatten().map(|entry| entry.path()).collect();
     paths.sort();
-    for path in paths.into_iter().filter(|path| *path != monitor) {
+    paths.retain(|path| *path != monitor);
+    // The cluster still runs, so the decisions are read after what the keepers have followed.
+    let keepers = paths.iter().map(|path| read(path)).collect::<Result<Vec<_>>>()?;
+    let decisions = if monitor.exists() { read(&monitor)? } else { Vec::new() };
+    let assigned = check_decisions(&decisions, &mut fit);
+    for (path, lines) in paths.iter().zip(keepers) {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let lines = read(&path)?;
         check_keeper(&name, &lines, &assigned, &mut fit);
         check_seals(&name, &lines, &mut fit);
         check_moves(&name, &lines, model, &mut fit);
