@@ -9,8 +9,8 @@ use tls::token::TokenText;
 pub struct SeveralOptions {
     /// The URL of a running monitor, or several with commas. With an empty directory, this monitor joins them; later the
     /// option has no effect
-    #[arg(long, env = "PGTANDEM_JOIN", value_name = "URL")]
-    pub join: Option<String>,
+    #[arg(long, env = "PGTANDEM_JOIN", value_name = "URL", value_delimiter = ',')]
+    pub join: Option<Vec<String>>,
     /// The token for --join, from `pgtandem token create --role monitor`
     #[arg(long, env = "PGTANDEM_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     pub join_token: Option<String>,
@@ -55,7 +55,7 @@ impl SeveralOptions {
         database: &DatabaseChoice,
     ) -> Result<SeveralConfig, MonitorConfigError> {
         let given = self.join.unwrap_or_default();
-        let given = given.split(',').map(str::trim).filter(|url| !url.is_empty());
+        let given = given.iter().map(|url| url.trim()).filter(|url| !url.is_empty());
         let join = given.map(join_url).collect::<Result<Vec<_>, _>>()?;
         let shares_database = self.shared_database.unwrap_or(false);
         if shares_database && !join.is_empty() {
@@ -89,4 +89,26 @@ fn join_url(given: &str) -> Result<String, MonitorConfigError> {
     let message =
         format!("--join takes URLs such as https://monitor:7432, not '{}'", given.escape_debug());
     Err(MonitorConfigError::Value(message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use program::file::{OtherKeys, parse};
+
+    fn join(text: &str) -> Result<Vec<String>, MonitorConfigError> {
+        let options: SeveralOptions = parse(text, OtherKeys::Rejected).unwrap();
+        let database = DatabaseChoice::Embedded { bin_dir: None, run_as: None };
+        options.check(&["https://own:7432".to_owned()], &database).map(|config| config.join)
+    }
+
+    #[test]
+    fn urls_are_written_as_for_keepers() {
+        for text in ["join = 'm1, http://[::1]:80/'", "join = ['https://m1', 'http://[::1]:80']"] {
+            assert_eq!(join(text).unwrap(), ["https://m1:7432", "http://[::1]:80"]);
+        }
+        for text in ["join = 'https://'", "join = 'm1/v1'", "shared-database = true"] {
+            assert!(join(text).is_err(), "{text}");
+        }
+    }
 }

@@ -5,7 +5,8 @@ use shared::api::{MonitorList, MonitorRole, MonitorState, MonitorStatus};
 
 impl PeersView {
     pub(crate) fn list(&self) -> MonitorList {
-        let newest = self.members.iter().filter_map(|member| member.applied).max();
+        let rank = |member: &&MemberView| (member.role == MonitorRole::Leader, member.applied);
+        let newest = self.members.iter().max_by_key(rank).and_then(|member| member.applied);
         let mut monitors: Vec<_> = self.members.iter().filter_map(|it| it.status(newest)).collect();
         monitors.sort_by(|one, other| one.name.cmp(&other.name));
         let voters = || monitors.iter().filter(|monitor| monitor.role != MonitorRole::Learner);
@@ -28,7 +29,7 @@ impl PeersView {
         let mut warnings = Vec::new();
         if list.leader.is_none() {
             warnings.push(format!(
-                "no monitor leads, so there is no failover: that needs {} of the {} monitors with a vote",
+                "no monitor leads, so there is no failover: that needs {} of the {} monitors with a vote; if they are lost for good, use 'pgtandem-monitor rescue'",
                 self.needed, list.voters
             ));
         }
@@ -74,7 +75,9 @@ impl MemberView {
             role: self.role,
             state: self.state,
             applied: self.applied,
-            behind: newest.zip(self.applied).map(|(newest, applied)| newest - applied),
+            behind: newest
+                .zip(self.applied)
+                .map(|(newest, applied)| newest.saturating_sub(applied)),
             keepers: facts.map(|facts| facts.keepers),
             nodes: facts.map(|facts| facts.nodes),
             version: facts.map(|facts| facts.version.clone()),

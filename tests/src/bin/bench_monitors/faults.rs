@@ -39,11 +39,11 @@ async fn kills_in(group: &str, rounds: usize) -> Result<()> {
     say(&format!("  no failed write, no stop, no failover, same tables; {}", history.summary()))
 }
 
-#[tokio::main]
-pub async fn steps() -> Result<()> {
-    tokio::try_join!(steps_with(LeaderFault::Killed), steps_with(LeaderFault::Paused)).map(drop)
+pub fn steps() -> Result<()> {
+    [LeaderFault::Paused, LeaderFault::Killed].into_iter().try_for_each(steps_with)
 }
 
+#[tokio::main]
 async fn steps_with(fault: LeaderFault) -> Result<()> {
     let cluster = TestCluster::builder().nodes(3).three_monitors().start().await?;
     let workload = cluster.workload().await?;
