@@ -162,6 +162,13 @@ async fn a_segment_that_was_received_in_part_is_archived() -> Result<()> {
     signal(receiver, Signal::STOP)?;
     // The system's buffers have room for a part of it.
     let names = fill(old, 1).await?;
+    let sql = old.sql().await?;
+    eventually("a part of the segment on its way", DEADLINE, async || {
+        // The walsender counts a message of 128 kB before it sends it.
+        let query = "select sent_lsn - flush_lsn > 131072 from pg_stat_replication";
+        Ok(if sql.value(query, &[]).await? { Ok(()) } else { Err("nothing was sent".to_owned()) })
+    })
+    .await?;
     old.kill_all()?;
     signal(receiver, Signal::CONT)?;
     cluster.wait_until("another primary", |it| it.epoch.0 == 2 && it.writable).await?;
