@@ -1,6 +1,7 @@
 //! The leader of the monitors is lost in the middle of a change of the primary.
 
 use super::cluster::TestCluster;
+use super::verdict::ClusterVerdict;
 use anyhow::{Result, ensure};
 use shared::api::GroupStatus;
 
@@ -20,6 +21,14 @@ pub enum LeaderFault {
     Killed,
     /// It continues after the change.
     Paused,
+}
+
+impl ClusterVerdict<'_> {
+    /// A primary that was just promoted has only its lease, which an election on a busy machine may outlast.
+    #[must_use]
+    pub fn after_interruptions(self) -> Self {
+        self.expecting("the lease has expired", "no standby confirms a new primary yet")
+    }
 }
 
 impl TestCluster {

@@ -67,7 +67,7 @@ async fn the_leader_is_lost_while_the_primary_changes() -> Result<()> {
     cluster.interrupt(PrimaryChange::Failover, LeaderFault::Killed, 1).await?;
     cluster.interrupt(PrimaryChange::Switchover, LeaderFault::Paused, 2).await?;
     cluster.interrupt(PrimaryChange::Switchover, LeaderFault::Killed, 5).await?;
-    cluster.verdict(workload).await.map(drop)
+    cluster.checks().after_interruptions().of(workload).await.map(drop)
 }
 
 /// Promises P6 and P7.

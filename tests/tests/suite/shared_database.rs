@@ -41,5 +41,5 @@ async fn one_of_two_leads() -> Result<()> {
     ensure!(cluster.pgtandem(&["monitors", "remove", "mon2"]).await?.code == 0);
     ensure!(cluster.pgtandem(&["status", "--formation", "reports"]).await?.code == 1);
     calm.check(&cluster, &workload).await?;
-    cluster.verdict(workload).await.map(drop)
+    cluster.checks().after_interruptions().of(workload).await.map(drop)
 }

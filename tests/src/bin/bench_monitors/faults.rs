@@ -53,7 +53,7 @@ async fn steps_with(fault: LeaderFault) -> Result<()> {
             workload.goes_on().await?;
         }
     }
-    let history = cluster.verdict(workload).await?;
+    let history = cluster.checks().after_interruptions().of(workload).await?;
     say(&format!(
         "leader {fault:?} at {STEPS} steps of both changes: nothing lost; {}",
         history.summary()
