@@ -21,7 +21,7 @@ BUILT = target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build release demo test fuzz check-deep chaos calm first-hour reference coverage lint fmt bench-failover bench-clients bench-idle bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
+.PHONY: help setup build release demo test fuzz check-deep chaos calm first-hour reference coverage lint fmt bench-failover bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -45,10 +45,10 @@ demo: ## Run a cluster on this machine, kill its primary and measure the outage
 
 test: setup build ## Run all tests: unit tests, the monitor's database, and real clusters
 	@if $(CARGO) nextest --version >/dev/null 2>&1; then \
-	  set -x; $(CARGO) nextest run --locked --workspace --profile $(NEXTEST_PROFILE); \
+	  set -x; .ci/in-memory $(CARGO) nextest run --locked --workspace --profile $(NEXTEST_PROFILE); \
 	else \
 	  echo 'cargo-nextest is not installed: cargo test instead, clusters one after the other'; \
-	  set -x; $(CARGO) test --locked --workspace --lib --bins --tests -- --test-threads 1; \
+	  set -x; .ci/in-memory $(CARGO) test --locked --workspace --lib --bins --tests -- --test-threads 1; \
 	fi
 	$(CARGO) test --locked --workspace --doc
 
@@ -112,6 +112,10 @@ bench-idle: setup ## Measure the CPU time of an idle cluster: IDLE_SECONDS=60
 	$(CARGO) build --locked --release --workspace --bins
 	target/release/bench_idle --seconds $(IDLE_SECONDS)
 
+bench-scale: setup ## Measure one monitor with many scripted keepers: NODES='100 1000 10000' TLS=1
+	$(CARGO) build --locked --release --workspace --bins
+	target/release/bench_scale --plot target/scale.svg $(if $(TLS),--tls) $(NODES)
+
 bench-monitors: ROUNDS = 100
 bench-monitors: setup ## Measure three monitors, and the loss of their leader: ROUNDS=100 ONLY=kills
 	$(CARGO) build --locked --release --workspace --bins
@@ -122,7 +126,7 @@ busy-disks: setup ## Check that three monitors keep their leader while pgbench s
 	target/release/bench_monitors busy --minutes $(MINUTES)
 
 elections: ELECTIONS = 1000000
-elections: ## Elect leaders among three monitors in one process, with random faults: ELECTIONS=1000000
+elections: ## Elect leaders among three monitors in one process, with random faults: ELECTIONS=1000000 SEED=0
 	ELECTIONS=$(ELECTIONS) $(CARGO) test --locked --release -p pgtandem-monitor --lib -- --nocapture random_faults
 
 bench-sites: setup ## Measure changes of the active site, planned and after its loss: ROUNDS=20 ONLY=handover

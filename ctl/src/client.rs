@@ -10,13 +10,14 @@ mod credentials;
 mod error;
 mod monitor_url;
 mod monitors;
+mod reports;
 mod stream;
 mod transport;
 
 pub use credentials::ClientCredentials;
 pub use error::ClientError;
 pub use monitor_url::{DEFAULT_PORT, InvalidMonitorUrl, MonitorUrl, parse_monitor_urls};
-pub use monitors::ReportCopy;
+pub use reports::ReportCopy;
 pub use stream::{EventStream, StreamItem};
 pub use transport::ClientOptions;
 
@@ -30,7 +31,6 @@ use shared::api::{
 use shared::event::GroupEvent;
 use shared::ids::{FormationId, NodeName, Revision};
 use shared::pgsettings::PostgresConfig;
-use shared::report::{NodeReport, ReportAnswer};
 use std::sync::Arc;
 use std::time::Duration;
 use transport::{CallLimit, ClientCall, ClientTransport};
@@ -39,6 +39,7 @@ use transport::{CallLimit, ClientCall, ClientTransport};
 #[derive(Clone, Debug)]
 pub struct MonitorClient {
     transport: Arc<ClientTransport>,
+    channels: Arc<reports::ReportChannels>,
 }
 
 /// A key that allows a request to be repeated without being executed twice.
@@ -54,7 +55,7 @@ impl MonitorClient {
         credentials: ClientCredentials,
     ) -> Result<Self, ClientError> {
         let transport = ClientTransport::new(monitors, options, credentials)?;
-        Ok(Self { transport: Arc::new(transport) })
+        Ok(Self { transport: Arc::new(transport), channels: Arc::default() })
     }
 
     /// The URLs of the monitor, in the given order.
@@ -71,6 +72,7 @@ impl MonitorClient {
     /// preferred if the new list contains it.
     pub fn set_monitors(&self, monitors: Vec<MonitorUrl>) {
         self.transport.set_monitors(monitors);
+        self.channels.keep_only(&self.monitors());
     }
 
     /// Registers a node, or reports its new address.
@@ -79,21 +81,6 @@ impl MonitorClient {
             .idempotency_key(&idempotency_key())
             .body(request)?;
         self.send(call).await?.dropped_if_gone()?.json()
-    }
-
-    /// Sends a report and waits up to `wait_ms` for a new goal. `timeout` limits the whole call, including connecting
-    /// and trying other URLs.
-    pub async fn report(
-        &self,
-        identity: &NodeIdentity,
-        report: &NodeReport,
-        wait_ms: u64,
-        timeout: Duration,
-    ) -> Result<ReportAnswer, ClientError> {
-        let node = identity.node_id.to_string();
-        let call =
-            report_call(&node, identity, report, wait_ms)?.limit(CallLimit::Overall(timeout));
-        self.transport.send(&call).await?.dropped_if_gone()?.json()
     }
 
     /// Requests a certificate for a node's key.
@@ -351,17 +338,4 @@ impl MonitorClient {
     async fn send(&self, call: ClientCall<'_>) -> Result<answer::RawAnswer, ClientError> {
         self.transport.send(&call).await
     }
-}
-
-fn report_call<'a>(
-    node: &'a str,
-    identity: &'a NodeIdentity,
-    report: &NodeReport,
-    wait_ms: u64,
-) -> Result<ClientCall<'a>, ClientError> {
-    ClientCall::new(Method::POST, &["v1", "nodes", node, "report"])
-        .query("formation", &identity.formation)
-        .query("wait_ms", &wait_ms)
-        .bearer(&identity.secret)
-        .body(report)
 }

@@ -1,5 +1,7 @@
 //! Formats values and tables.
 
+pub use shared::size::format_bytes as bytes;
+
 use shared::api::Blocker;
 use shared::ids::NodeName;
 
@@ -65,18 +67,6 @@ pub fn blocker(blocker: &Blocker) -> String {
 /// A host and port; IPv6 addresses in brackets.
 pub fn host_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-/// A number of bytes with a unit, like `pg_size_pretty`.
-pub fn bytes(count: u64) -> String {
-    let mut count = count;
-    for unit in ["B", "kB", "MB", "GB"] {
-        if count < 10 * 1024 {
-            return format!("{count} {unit}");
-        }
-        count = (count + 512) / 1024;
-    }
-    format!("{count} TB")
 }
 
 /// A time span in the format of settings.

@@ -38,6 +38,17 @@ pub fn if_dies(group: &GroupSnapshot<'_>, gone: &BTreeSet<NodeId>) -> Prediction
     prediction
 }
 
+/// The WAL that may be acknowledged and that the best candidate lacks, without a simulation. `None`: there is no primary
+/// or no candidate.
+pub fn wal_at_risk(group: &GroupSnapshot<'_>) -> Option<u64> {
+    let end = group.primary_report()?.postgres.lsn?;
+    let all_wait = group.record.specs.iter().all(|spec| !spec.is_asynchronous());
+    if all_wait && group.weak_commits().is_none() {
+        return Some(0);
+    }
+    best_left(group).map(|best| end.bytes_since(best))
+}
+
 /// Predicts the result of a request: the same refusal as for the request itself, or what would happen.
 pub fn ask(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Result<Prediction, ApiError> {
     let (decision, result) = match requests::apply(group, action)? {
@@ -172,7 +183,7 @@ fn bytes_at_risk(world: &PredictedWorld, has_primary: bool) -> Option<u64> {
     let end = |id: NodeId| world.view.report(id).and_then(|report| report.postgres.lsn);
     if !has_primary {
         let end = end(record.primary?)?;
-        return best_left(world).map(|best| end.bytes_since(best));
+        return best_left(&world.snapshot()).map(|best| end.bytes_since(best));
     }
     let Some(old) = world.gave_up.filter(|old| Some(*old) != record.primary) else {
         return Some(0);
@@ -181,8 +192,7 @@ fn bytes_at_risk(world: &PredictedWorld, has_primary: bool) -> Option<u64> {
     end(old).map(|end| end.bytes_since(start))
 }
 
-fn best_left(world: &PredictedWorld) -> Option<Lsn> {
-    let group = world.snapshot();
-    let ranked = rank(&group, &ElectionState::because(""), &group.successors(), 0);
+fn best_left(group: &GroupSnapshot<'_>) -> Option<Lsn> {
+    let ranked = rank(group, &ElectionState::because(""), &group.successors(), 0);
     ranked.first().map(|(_, rank)| rank.position.lsn)
 }

@@ -58,7 +58,7 @@ fn catalogue() -> SettingCatalogue {
 /// A healthy group of three, whose servers have reported their settings.
 fn world() -> SimWorld {
     let mut world = healthy(3);
-    world.monitor.view_mut().catalogues.insert("15.18".to_owned(), catalogue());
+    world.monitor.view_mut().catalogues.insert("15.18".to_owned(), catalogue().into());
     world
 }
 
@@ -289,7 +289,7 @@ impl SettingGroup {
         let value = value.map(|value| value.to_string());
         let changes = [(NAME.to_owned(), value)].into();
         let action = OperatorAction::Configure { node: None, changes, if_revision: None, by: None };
-        self.view.catalogues.insert("15".to_owned(), catalogue());
+        self.view.catalogues.insert("15".to_owned(), catalogue().into());
         if let RequestReply::Decided(decision, _) =
             apply(&GroupSnapshot::new(&self.record, &self.view, at(0)), &action).unwrap()
         {

@@ -4,6 +4,7 @@
 mod calm;
 mod describe;
 mod returning;
+mod starting;
 
 use crate::archive::ArchiveClient;
 use crate::attachment::MonitorAttachment;
@@ -16,6 +17,7 @@ use crate::node::LocalNode;
 use crate::node::look::{LOOK_LIMIT, LocalLook, LookContext, streaming};
 use crate::steps::{LONGEST_STEP, StepError};
 use crate::trace::KeeperTrace;
+use calm::WakeCause;
 use describe::room;
 use fsm::Millis;
 use fsm::node::lease::WriteConditions;
@@ -26,7 +28,6 @@ use postgres::postmaster::ServerSignal;
 use postgres::session::primary::WalsenderRow;
 use postgres::storage::FreeSpace;
 use program::notify::NotifyLine;
-use returning::ReturningPrimary;
 use shared::goal::NodeGoal;
 use shared::ids::Epoch;
 use shared::report::NodeReport;
@@ -42,6 +43,8 @@ const LOOK_AT_COPY: Duration = Duration::from_millis(100);
 /// Poll interval of a primary that holds its lease only by the replies of its standbys. It must be shorter than the
 /// time in which one of them could be sealed and promoted.
 const LOOK_AT_STANDBYS: Duration = Duration::from_millis(100);
+/// Longer than the usual waits in a change of the primary.
+const SHORT_WAIT_MS: u64 = 250;
 /// How long a planned stop waits for the monitor's consent.
 pub(crate) const STOP_PATIENCE_MS: u64 = 30_000;
 
@@ -107,7 +110,8 @@ pub struct KeeperAgent {
     /// `None` if WAL is not archived.
     pub archive: Option<ArchiveClient>,
     /// Set while a restarted primary waits for the monitor to confirm its log position.
-    pub returning: Option<ReturningPrimary>,
+    pub returning: bool,
+    pub started_at: Millis,
 }
 
 impl KeeperAgent {
@@ -157,7 +161,7 @@ impl KeeperAgent {
             }
             let pause = self.act(&plan, &look, rebuilding).await;
             if plan.next == NextAction::Reached && look.overview.is_some() && self.is_calm() {
-                self.rest(&look, pause).await;
+                self.rest(&look, &plan, pause).await;
             } else {
                 self.wait(pause).await;
             }
@@ -417,11 +421,13 @@ impl KeeperAgent {
     async fn act(&mut self, plan: &NodePlan, look: &LocalLook, rebuilding: bool) -> Duration {
         let interval = self.interval();
         match &plan.next {
-            NextAction::Do(step) => self.act_on(step).await,
+            NextAction::Do(step) => self.act_on(step, look).await,
             NextAction::Wait(what) => {
                 if !rebuilding {
-                    self.look_after_settings(look).await;
                     self.begin(what);
+                    if self.has_waited() {
+                        self.look_after_settings(look).await;
+                    }
                     let since = self.since.1;
                     self.node.show_step(what, None, since);
                 }
@@ -432,6 +438,10 @@ impl KeeperAgent {
             NextAction::Reached => {
                 self.node.step.send_replace(None);
                 self.trouble = None;
+                if self.node.persisted().is_some_and(|it| it.sealed.is_some()) && !self.has_waited()
+                {
+                    return interval / 4;
+                }
                 self.look_after_settings(look).await;
                 if look.view.server.is_some() {
                     self.node.look_after_origin();
@@ -444,6 +454,11 @@ impl KeeperAgent {
                 if alone { LOOK_AT_STANDBYS.min(interval / 4) } else { interval / 4 }
             }
         }
+    }
+
+    /// Whether the last step or wait began a while ago. Before that, other work could prolong a change of the primary.
+    fn has_waited(&self) -> bool {
+        clock::now().since(self.since.1) > SHORT_WAIT_MS
     }
 
     /// Requests replies from the standbys if the lease is about to end. Skipped if the server has not answered:
@@ -467,7 +482,7 @@ impl KeeperAgent {
         }
     }
 
-    async fn act_on(&mut self, step: &PlanStep) -> Duration {
+    async fn act_on(&mut self, step: &PlanStep, look: &LocalLook) -> Duration {
         self.begin(step.name());
         let since = self.since.1;
         self.node.show_work(step, since);
@@ -475,6 +490,9 @@ impl KeeperAgent {
         if left > 0 {
             self.show_wait(step);
             return Duration::from_millis(left);
+        }
+        if self.postpones(step, look) {
+            return LOOK_AGAIN;
         }
         let Some(result) = self.carry_out(step).await else { return Duration::ZERO };
         self.refused = matches!(result, Err(StepError::NoRoom { .. }));
@@ -557,10 +575,10 @@ impl KeeperAgent {
         timers.map_or(Duration::from_millis(500), |timers| timers.report_interval())
     }
 
-    /// Waits for an event, at most for `pause`. Returns whether there was one.
-    async fn wait(&mut self, pause: Duration) -> bool {
+    /// Waits for an event, at most for `pause`.
+    async fn wait(&mut self, pause: Duration) -> WakeCause {
         if pause.is_zero() {
-            return true;
+            return WakeCause::Event;
         }
         let postmaster = self.node.running();
         let ended = async {
@@ -582,15 +600,15 @@ impl KeeperAgent {
             }
         };
         tokio::select! {
-            () = tokio::time::sleep(pause.min(self.line.pause())) => return false,
+            () = tokio::time::sleep(pause.min(self.line.pause())) => return WakeCause::Time,
             () = site_news => {}
-            _ = self.heard.changed() => {}
+            _ = self.heard.changed() => return WakeCause::Answer,
             _ = self.attachment.changed() => {}
             _ = self.ending.changed() => {}
             () = ended => {}
             () = job => {}
             () = self.hooks.answered() => {}
         }
-        true
+        WakeCause::Event
     }
 }

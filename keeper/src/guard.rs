@@ -66,8 +66,18 @@ impl Default for LeaseGuard {
 
 impl LeaseGuard {
     pub fn update(&self, change: impl FnOnce(&mut PrimaryLease)) {
-        change(&mut self.lock());
-        self.changed.notify_one();
+        let status = self.status().unwrap_or_default();
+        let ends = |lease: &PrimaryLease| {
+            let of_group = lease.fence_at(status.in_force.as_ref(), status.lease_ms, None);
+            [of_group, lease.turn_fence_at()].map(|end| end.unwrap_or(Millis(u64::MAX)))
+        };
+        let mut lease = self.lock();
+        let before = ends(&lease);
+        change(&mut lease);
+        // The guard finds a later end when it checks again.
+        if ends(&lease).iter().zip(before).any(|(end, before)| *end < before) {
+            self.changed.notify_one();
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, PrimaryLease> {

@@ -19,7 +19,7 @@ use postgres::postmaster::Postmaster;
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
 use postgres::storage::{self, FreeSpace};
 use shared::settings::{GroupSettings, GroupTimers};
-use std::io;
+use std::io::{self, Read as _};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -238,7 +238,12 @@ async fn ask_new_session(target: &SessionTarget, limit: Duration) -> ServerWord 
 /// Whether a process was suspended by a signal or a debugger, or waits for a disk.
 fn is_stopped(pid: i32) -> bool {
     // `pid (name) state ...` (proc_pid_stat(5)); the name may contain any character.
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let mut start = [0; 64];
+    drop(
+        std::fs::File::open(format!("/proc/{pid}/stat"))
+            .and_then(|mut file| file.read_exact(&mut start)),
+    );
+    let stat = String::from_utf8_lossy(&start);
     let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
     matches!(state, Some('T' | 't' | 'D'))
 }

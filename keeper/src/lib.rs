@@ -23,5 +23,6 @@ mod run;
 mod state;
 mod steps;
 mod trace;
-
 mod watchdog;
+
+pub use link::scripted::ScriptedLink;

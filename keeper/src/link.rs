@@ -1,10 +1,11 @@
-//! The connection to the monitor: one HTTP call, repeated continuously. It sends the newest report, the monitor holds
+//! The connection to the monitor: one call, repeated continuously. It sends the newest report, the monitor holds
 //! it until there is something new, and the answer contains the assignment and the lease.
 //!
 //! It never waits for the agent: while the agent is busy, the last report is repeated, and the lease is renewed.
 
 mod copies;
 mod news;
+pub(crate) mod scripted;
 pub(crate) mod urls;
 
 pub use news::is_news;
@@ -25,6 +26,7 @@ use shared::api::{JoinRequest, NodeIdentity};
 use shared::ids::{NodeId, Revision};
 use shared::lsn::Lsn;
 use shared::report::{NodeReport, ReportAnswer};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -32,10 +34,8 @@ use tokio::time::{Instant, sleep_until};
 /// A fraction of the report interval: the delay after a failed call, and the tolerance before an answer counts as
 /// overdue.
 const RETRY_SHARE: u32 = 4;
-/// The normal number of simultaneous calls: one that the monitor holds, and one with news.
+/// News waits while so many calls are open: one that the monitor holds, and one with earlier news.
 const CALLS: usize = 2;
-/// The number of simultaneous calls while answers are overdue, limited by the time for them.
-const MOST_CALLS: usize = 8;
 
 /// The state of the link for the agent.
 #[derive(Clone, Debug, Default)]
@@ -56,7 +56,7 @@ pub struct LinkNews {
     /// The monitor has answered that this node was dropped from the formation.
     pub dropped: bool,
     /// The monitor's URLs according to its last answer.
-    pub listed: ListedUrls,
+    pub listed: Arc<ListedUrls>,
 }
 
 /// The monitor's own list of its URLs.
@@ -84,7 +84,7 @@ pub struct MonitorLink {
     /// The node that the reports belong to.
     pub identity: NodeIdentity,
     /// The join request for a monitor that does not have this node in its records.
-    pub join: JoinRequest,
+    pub join: Arc<JoinRequest>,
     pub attachment: watch::Receiver<MonitorAttachment>,
     /// A random identifier of this process.
     pub keeper: String,
@@ -103,6 +103,8 @@ struct OpenCalls {
     /// The URLs from the operator.
     named: Vec<MonitorUrl>,
     due: Instant,
+    /// The `seq` of the last call.
+    newest: u64,
     /// The last call failed or is overdue.
     trouble: bool,
 }
@@ -110,14 +112,14 @@ struct OpenCalls {
 impl OpenCalls {
     fn new(named: Vec<MonitorUrl>) -> Self {
         let (calls, copies) = (FuturesUnordered::new(), ReportCopies::default());
-        Self { calls, copies, named, due: Instant::now(), trouble: false }
+        Self { calls, copies, named, due: Instant::now(), newest: 0, trouble: false }
     }
 }
 
 impl MonitorLink {
-    /// Calls the monitor until the keeper ends. While an answer is overdue, further calls are started beside the
-    /// waiting one. If the first packet of a connection is lost, Linux repeats it only after a second
-    /// (`TCP_TIMEOUT_INIT`), which is a third of the default node timeout.
+    /// Calls the monitor until the keeper ends. If an answer is overdue, a second call shows whether the network is at
+    /// fault (`tls::channel`). Further ones follow at the usual interval, so a late monitor gets no more reports than a
+    /// punctual one.
     pub async fn run(mut self) {
         let mut open = OpenCalls::new(self.client.monitors());
         let (mut seq, mut news) = (0, false);
@@ -159,8 +161,7 @@ impl MonitorLink {
                 (open.due, news) = (Instant::now() + self.interval(), false);
                 continue;
             }
-            let (overdue, count) = (Instant::now() >= open.due, open.calls.len());
-            if (overdue && count < MOST_CALLS) || (news && count < CALLS) {
+            if Instant::now() >= open.due || (news && open.calls.len() < CALLS) {
                 let Some(report) = self.newest(seq + 1) else {
                     if self.outgoing.changed().await.is_err() {
                         return;
@@ -170,48 +171,59 @@ impl MonitorLink {
                 seq += 1;
                 let serves_after = std::mem::take(&mut news) && is_returning(&report);
                 self.begin_call(&mut open, report, serves_after);
-            } else if overdue {
-                open.due = Instant::now() + self.interval() / RETRY_SHARE;
             }
         }
     }
 
     fn begin_call(&self, open: &mut OpenCalls, mut report: NodeReport, is_urgent: bool) {
-        if Instant::now() >= open.due && !open.calls.is_empty() {
+        let is_overdue = Instant::now() >= open.due && !open.calls.is_empty();
+        // On the same channel, the second call releases the answer to the first, and simply is the next report.
+        let is_held =
+            !open.trouble && !is_urgent && (!is_overdue || open.copies.monitors().is_empty());
+        if is_overdue {
             open.trouble = true;
             // The monitor may be overloaded, and this is by far the largest part.
             report.catalogue = None;
-            if !open.copies.monitors.is_empty() {
+            if !open.copies.monitors().is_empty() {
                 // A follower forwards the report if only the path to the leader is lost.
                 self.client.prefer_next();
             }
         }
         let interval = self.interval();
-        // After a failure, the next call is not delayed.
-        let wait = if open.trouble || is_urgent { Duration::ZERO } else { interval };
-        let times = CallTimes { wait, interval };
+        let usual = self.stretched(&report).unwrap_or(interval);
+        let wait = if is_held { usual } else { Duration::ZERO };
+        report.stretched = usual > interval;
+        let times = CallTimes { wait, interval: usual };
         if !open.trouble || open.copies.are_older_than(interval) {
             open.copies.send(&self.client, &self.identity, &report, times);
         }
         let (client, identity) = (self.client.clone(), self.identity.clone());
-        open.calls.push(Box::pin(call(client, identity, self.join.clone(), report, times)));
-        open.due = Instant::now() + wait + interval / RETRY_SHARE;
+        open.newest = report.seq;
+        open.calls.push(Box::pin(call(client, identity, Arc::clone(&self.join), report, times)));
+        let patience = if is_overdue && !is_held { usual } else { wait + usual / RETRY_SHARE };
+        open.due = Instant::now() + patience;
     }
 
     fn end_call(&mut self, open: &mut OpenCalls, called: CallResult) {
         let before = self.heard.borrow().quarantined;
-        if let Ok(answer) = &called.outcome {
-            let urls = answer.report_to.iter().filter_map(|url| url.parse().ok());
-            open.copies.monitors = urls.collect();
-        }
+        let is_newest = called.seq == open.newest;
+        let has_urls = called.outcome.as_ref().is_ok_and(|answer| {
+            open.copies.set_monitors(&answer.report_to) || !answer.monitors.is_empty()
+        });
         let pause = self.take(called);
-        self.call_listed(open);
+        if has_urls {
+            self.call_listed(open);
+        }
+        if is_newest && pause.is_zero() {
+            // The older calls are lost, and must not count as overdue.
+            open.calls.clear();
+        }
         if !before && self.heard.borrow().quarantined {
             // An answer of a lost monitor must be processed before this node sends its stored state, or not at all.
             open.calls.clear();
             open.copies = ReportCopies::default();
         }
-        if open.calls.is_empty() {
+        if is_newest || open.calls.is_empty() {
             open.due = Instant::now() + pause;
         }
         open.trouble = !pause.is_zero();
@@ -228,14 +240,15 @@ impl MonitorLink {
         {
             tracing::error!("{error}");
         }
-        self.join.token = attachment.token.or(self.join.token.take());
+        let join = Arc::make_mut(&mut self.join);
+        join.token = attachment.token.or(join.token.take());
         let unreachable =
             attachment.detached.map(|_| "detached from the monitor by an operator".to_owned());
         self.heard.send_modify(|heard| {
             heard.unreachable = unreachable;
             heard.quarantined = false;
             heard.since_attached = false;
-            heard.listed = ListedUrls::default();
+            heard.listed = Arc::default();
         });
     }
 
@@ -250,7 +263,7 @@ impl MonitorLink {
         {
             tracing::warn!("the monitor has sent an authority that cannot be used: {error}");
         }
-        let all = urls::in_order(&[&open.named[..], &open.copies.monitors].concat(), &listed);
+        let all = urls::in_order(&[open.named.clone(), open.copies.monitors()].concat(), &listed);
         if all != self.client.monitors() {
             self.client.set_monitors(all);
         }
@@ -270,6 +283,13 @@ impl MonitorLink {
         Some(report)
     }
 
+    /// The longer interval that a monitor with many nodes requests of a standby.
+    fn stretched(&self, report: &NodeReport) -> Option<Duration> {
+        let heard = self.heard.borrow();
+        let answer = heard.answer.as_ref().filter(|answer| answer.stretches && report.streaming)?;
+        Some(Duration::from_millis(answer.assignment.timers.stretched_interval_ms()))
+    }
+
     fn interval(&self) -> Duration {
         let heard = self.heard.borrow();
         let timers = heard.answer.as_ref().map(|answer| answer.assignment.timers);
@@ -277,7 +297,7 @@ impl MonitorLink {
     }
 
     /// Processes the result of a call; returns the delay before the next one.
-    fn take(&mut self, CallResult { sent, says_end, outcome }: CallResult) -> Duration {
+    fn take(&mut self, CallResult { sent, says_end, outcome, .. }: CallResult) -> Duration {
         match outcome {
             Ok(answer) => {
                 // The older answer may contain a lease without an end that the monitor has revoked since.
@@ -297,11 +317,11 @@ impl MonitorLink {
                 }
                 self.lease.update(|lease| lease.grant(answer.lease, answer.assignment.order, sent));
                 let listed = if answer.monitors.is_empty() {
-                    self.heard.borrow().listed.clone()
+                    Arc::clone(&self.heard.borrow().listed)
                 } else {
                     let attached = self.attachment.borrow().monitors.clone();
                     let authority = answer.authority.clone();
-                    ListedUrls { urls: answer.monitors.clone(), authority, attached }
+                    Arc::new(ListedUrls { urls: answer.monitors.clone(), authority, attached })
                 };
                 self.heard.send_replace(LinkNews {
                     answer: Some(answer),
@@ -352,6 +372,7 @@ impl MonitorLink {
 }
 
 struct CallResult {
+    seq: u64,
     /// When the report was sent.
     sent: Millis,
     /// The report contained the end of the log.
@@ -362,7 +383,7 @@ struct CallResult {
 async fn call(
     client: MonitorClient,
     identity: NodeIdentity,
-    join: JoinRequest,
+    join: Arc<JoinRequest>,
     report: NodeReport,
     times: CallTimes,
 ) -> CallResult {
@@ -372,8 +393,8 @@ async fn call(
     let outcome = match client.report(&identity, &report, wait_ms, times.limit()).await {
         // The monitor may have lost its data.
         Err(error) if is_about(&error, &["unknown_node", "unknown_formation", "duplicate"]) => {
-            let join = JoinRequest { data: report.data, ..join };
-            client.join(&join).await.and(Err(error))
+            let join = JoinRequest { data: report.data, ..Arc::unwrap_or_clone(join) };
+            Box::pin(client.join(&join)).await.and(Err(error))
         }
         outcome => outcome,
     };
@@ -385,7 +406,7 @@ async fn call(
             Err(ClientError::Setup("the answer belongs to a different report".to_owned()))
         }
     });
-    CallResult { sent, says_end: report.end.is_some(), outcome }
+    CallResult { seq: report.seq, sent, says_end: report.end.is_some(), outcome }
 }
 
 /// Whether the monitor returned one of these error codes.

@@ -120,6 +120,8 @@ pub struct SeenSigns {
     pub moved: BTreeMap<NodeId, (Lsn, Millis)>,
     /// When the replication slots were last maintained.
     pub slots_at: Option<Millis>,
+    /// The oldest position that a slot had then.
+    pub retained_from: Option<Lsn>,
     /// A running query to an upstream that sends no WAL.
     pub question: Option<UpstreamQuestion>,
     /// Set while WAL is restored from the archive.
@@ -136,10 +138,10 @@ pub struct ArchiveFetch {
     pub came: (u64, Option<Lsn>),
 }
 
-/// The processes and the overview of an idle server.
+/// The replication processes and the overview of an idle server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdleServer {
-    pub processes: String,
+    pub streams: Vec<i32>,
     pub overview: ServerOverview,
     /// When this state was first observed.
     pub since: Millis,
@@ -161,6 +163,7 @@ impl Default for SeenSigns {
             version: None,
             moved: BTreeMap::new(),
             slots_at: None,
+            retained_from: None,
             question: None,
             fetching: None,
             stands: None,
@@ -172,6 +175,8 @@ impl Default for SeenSigns {
 #[derive(Debug)]
 pub enum CheckpointState {
     Unknown,
+    /// The server has just been promoted.
+    Due,
     /// The checkpoint is running.
     Running(JoinHandle<bool>),
     Done,

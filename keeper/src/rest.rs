@@ -6,6 +6,7 @@
 //! the query parameters, and `show` the documents. What must hold: nothing here changes anything, or waits for
 //! PostgreSQL, for the disk or for the monitor.
 
+mod metrics;
 mod peers;
 mod role;
 mod show;
@@ -107,6 +108,8 @@ impl RestInterface {
             looked: *self.looked.borrow(),
             now: clock::now(),
             granted: self.lease.is_granted() || self.lease.is_suspended(),
+            lease_end: self.lease.until(),
+            in_force: self.lease.status().and_then(|status| status.in_force),
             // Read last, so that no other value delays it.
             primary_epoch: self.lease.primary_epoch(),
         }
@@ -186,7 +189,7 @@ fn routes(source: SnapshotSource) -> Router {
         .route("/liveness", all(|snapshot, _| alive(snapshot)))
         .route("/node", all(|snapshot, _| show::node(snapshot)))
         .route("/cluster", all(|snapshot, _| show::cluster(snapshot)))
-        .route("/metrics", all(|snapshot, _| show::metrics(snapshot)))
+        .route("/metrics", all(|snapshot, _| metrics::metrics(snapshot)))
         .route("/peers/{id}", get(peers::answer))
         .with_state(source)
 }

@@ -153,9 +153,9 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
         return Err(failure(8, "internal", "the monitor assigned no identity"));
     };
     identity::is_node(&identity);
-    tokio::spawn(claimed.keep());
     request.unchanged = state.announced.as_ref() == Some(&config.announcement());
     let mut node = LocalNode::new(identity.node_id, config.clone(), instance, store, state);
+    tokio::spawn(claimed.keep(node.postmaster.subscribe()));
     node.watchdog = watchdog;
     request.identity = Some(identity);
     request.passwords.clone_from(&node.state.passwords);
@@ -469,9 +469,8 @@ async fn supervise(
     if let Some(watchdog) = &node.watchdog {
         watchdog.attach(lease.clone(), node.postmaster.subscribe());
     }
-    let (health, room) =
-        (watch::Sender::new(HealthFindings::default()), watch::Sender::new(Vec::new()));
-    watch_health(&node, &heard, &health, &room);
+    let (health, room) = (watch::Sender::default(), watch::Sender::default());
+    doors.reporting.spawn(health_watch(&node, &heard, &health, &room).run());
     let (trace, state_dir) = (KeeperTrace::begin(node.id), node.config.state_dir.clone());
     let (hooks, how) = (HookClient::open(&node, lease.fences()), ending.subscribe());
     let last_moments = hooks.last_moments();
@@ -495,14 +494,15 @@ async fn supervise(
         reload: reload.subscribe(),
         hooks,
         archive,
-        returning: None,
+        returning: false,
+        started_at: crate::clock::now(),
     };
     let certified = (doors.listener, doors.certificates);
     answer_others(&agent, certified, health.subscribe(), (client.clone(), identity.clone()));
     let link = MonitorLink {
         client,
         identity,
-        join,
+        join: join.into(),
         attachment: attachment.subscribe(),
         keeper: identity::process().to_owned(),
         outgoing: outgoing.subscribe(),
@@ -510,7 +510,7 @@ async fn supervise(
         heard,
         lease,
     };
-    tokio::spawn(link.run());
+    doors.reporting.spawn(link.run());
     tokio::spawn(attachment::follow(state_dir, attachment));
     tokio::spawn(signals::take(ending.clone(), reload));
     if until == RunUntil::Reached {
@@ -529,21 +529,20 @@ async fn supervise(
     ExitCode::SUCCESS
 }
 
-fn watch_health(
+fn health_watch(
     node: &LocalNode,
     heard: &watch::Sender<LinkNews>,
     health: &watch::Sender<HealthFindings>,
     room: &watch::Sender<Vec<FreeSpace>>,
-) {
-    let health_watch = HealthWatch {
+) -> HealthWatch {
+    HealthWatch {
         instance: node.instance.clone(),
         target: node.target(),
         postmaster: node.postmaster.subscribe(),
         heard: heard.subscribe(),
         health: health.clone(),
         room: room.clone(),
-    };
-    tokio::spawn(health_watch.run());
+    }
 }
 
 async fn end_when_reached(

@@ -251,7 +251,8 @@ impl GivenOptions {
 }
 
 fn runtime() -> io::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_multi_thread().enable_all().build()
+    // After a burst of reports, tasks wait in the global queue. By default newer ones overtake them for long.
+    tokio::runtime::Builder::new_multi_thread().global_queue_interval(8).enable_all().build()
 }
 
 fn print(text: &str) -> io::Result<ExitCode> {

@@ -12,6 +12,7 @@ mod command;
 mod feed;
 mod following;
 mod handle;
+mod waking;
 mod work;
 
 pub use command::{GroupCommand, JoinReply, ReportHold, ReportRefused, ReportReply, WatchedGroup};
@@ -19,25 +20,27 @@ pub use feed::EventFeed;
 pub use following::GroupLoad;
 pub use handle::{ClosedConnection, GroupHandle};
 
+use crate::catalogues::SharedCatalogues;
 use crate::clock;
 use crate::leadership::{LeadPeriod, Leadership};
-use crate::metrics::MonitorMetrics;
+use crate::metrics::{MonitorMetrics, RunningChange};
 use crate::positions::StoredPositions;
-use crate::probe::{GroupProber, ProbeFinding};
+use crate::probe::{GroupProber, ProbeFinding, SharedProbes};
 use crate::store::{RecordStore, RequestReceipt};
 use crate::trace::MonitorTrace;
 use answers::HeldAnswers;
 use fsm::group::{GroupRecord, GroupSnapshot, GroupView, detector};
 use fsm::trace::DecisionCause;
 use fsm::{Millis, Now, rules};
+use futures::stream::{StreamExt as _, unfold};
 use shared::api::{ApiError, ErrorReason, RolePasswords};
 use shared::ids::NodeId;
 use shared::report::NodeReport;
 use shared::settings::GroupTimers;
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::trust::TrustedAuthorities;
 use tokio::sync::{mpsc, watch};
 use work::{DatabaseWork, DecisionRequest};
 
@@ -46,8 +49,6 @@ const REQUESTS_WAITING: usize = 256;
 /// Decisions in a row without a new observation. A group settles within a few; more means that two rules undo each
 /// other, which must not fill the disk with events.
 const ROUNDS: u32 = 32;
-/// The shortest interval between two checks of the timers.
-const SHORTEST_TICK_MS: u64 = 25;
 
 /// What a group's task shares with the rest of the process.
 #[derive(Debug)]
@@ -58,8 +59,10 @@ pub struct TaskContext {
     pub metrics: Arc<MonitorMetrics>,
     /// The passwords of the formation's roles.
     pub passwords: RolePasswords,
-    /// The authorities of the nodes' certificates.
-    pub nodes: TrustedAuthorities,
+    /// The clients and limits of probes.
+    pub probes: Arc<SharedProbes>,
+    /// The catalogues of all groups.
+    pub catalogues: Arc<SharedCatalogues>,
     /// Becomes true when the process is shutting down.
     pub stopping: watch::Receiver<bool>,
     /// The trace of decisions, if a test has enabled it.
@@ -94,69 +97,89 @@ struct GroupTask {
     started: bool,
     /// When the task last began to wait, and for how long at most.
     waiting: (Millis, u64),
+    /// It may check its timers frequently.
+    may_hurry: bool,
     /// The group was dropped.
     gone: bool,
+    change: Option<RunningChange>,
 }
 
 impl GroupTask {
     async fn run(mut self, mut commands: mpsc::Receiver<GroupCommand>) {
         let mut stopping = self.context.stopping.clone();
         let leadership = Arc::clone(&self.context.leadership);
-        let mut role = leadership.role();
-        role.mark_changed();
+        // All groups wait for these two, so each registers once, not at every turn.
+        let mut stopped = pin!(async { drop(stopping.wait_for(|stopping| *stopping).await) });
+        let mut roles = pin!(unfold(leadership.role(), |mut role| async {
+            role.changed().await.ok().map(|()| ((), role))
+        }));
+        self.turn(&mut commands);
         while !self.gone {
             let wait = self.next_wake();
             let unconfirmed = self.unconfirmed();
             tokio::select! {
                 biased;
-                _ = stopping.wait_for(|stopping| *stopping) => break,
+                () = &mut stopped => break,
                 done = self.work.finished() => self.take_work(done, clock::now()),
-                _ = role.changed() => {}
+                _ = roles.next() => {}
                 () = following::confirmation(&leadership, unconfirmed) => {}
                 command = commands.recv() => match command {
                     Some(command) => self.take(command),
                     None => break,
                 },
-                () = tokio::time::sleep(Duration::from_millis(wait)) => self.rounds = 0,
-            }
-            self.notice_freeze();
-            // Read before the commands, which then include all decisions of the previous leader (rule 17).
-            let period = role.borrow_and_update().period();
-            self.set_period(period);
-            // Take in everything that has arrived before making a decision.
-            for _ in 0..commands.len() {
-                if let Ok(command) = commands.try_recv() {
-                    self.take(command);
+                () = tokio::time::sleep(Duration::from_millis(wait)) => {
+                    if !self.needs_turn() {
+                        self.answer(clock::millis());
+                        continue;
+                    }
                 }
             }
-            let now = clock::now();
-            self.view.track_replicas(&self.record, now.mono);
-            self.view.detect_isolation(&self.timers(), now.mono);
-            self.view.follow_failover(&self.record, now.mono);
-            self.publish_load(now.mono);
-            match period {
-                Some(period) => self.lead(period, now),
-                None => self.follow(now.mono),
-            }
+            self.notice_freeze();
+            self.turn(&mut commands);
         }
-        if let Some(period) = self.period
-            && self.started
-        {
-            self.answers.release_all();
-            let confirmed = leadership.confirmed(period);
-            self.answers.answer(&self.record, &mut self.view, confirmed, clock::millis());
-        }
+        self.answers.release_all();
+        self.answer(clock::millis());
         tracing::debug!(formation.id = %self.record.formation, "the group's task has stopped");
     }
 
-    fn lead(&mut self, period: LeadPeriod, now: Now) {
+    fn turn(&mut self, commands: &mut mpsc::Receiver<GroupCommand>) {
+        // Read before the commands, which then include all decisions of the previous leader (rule 17).
+        let period = self.context.leadership.period();
+        self.set_period(period);
+        // Take in everything that has arrived before making a decision.
+        for _ in 0..commands.len() {
+            if let Ok(command) = commands.try_recv() {
+                self.take(command);
+            }
+        }
+        let now = clock::now();
+        self.view.track_replicas(&self.record, now.mono);
+        self.view.detect_isolation(&self.timers(), now.mono);
+        self.view.follow_failover(&self.record, now.mono);
+        self.publish_load(now.mono);
+        self.feed.expire(now.wall);
+        match period {
+            Some(_) => self.lead(now),
+            None => self.follow(now.mono),
+        }
+    }
+
+    fn lead(&mut self, now: Now) {
         self.advance(now);
         if self.started {
-            self.answers.refresh(&GroupSnapshot::new(&self.record, &self.view, now));
-            let confirmed = self.context.leadership.confirmed(period);
-            self.answers.answer(&self.record, &mut self.view, confirmed, now.mono);
+            self.answers.refresh(&GroupSnapshot::new(&self.record, &self.view, now), &self.context);
         }
+        self.answer(now.mono);
         self.probe(now);
+    }
+
+    fn answer(&mut self, now: Millis) {
+        if let Some(period) = self.period
+            && self.started
+        {
+            let confirmed = self.context.leadership.confirmed(period);
+            self.answers.answer(&self.record, &mut self.view, confirmed, now);
+        }
     }
 
     fn snapshot(&self, now: Now) -> GroupSnapshot<'_> {
@@ -167,42 +190,16 @@ impl GroupTask {
         self.record.settings.timers()
     }
 
-    /// How long the task can wait before the next check, in milliseconds.
-    fn next_wake(&mut self) -> u64 {
-        let tick = (self.timers().report_interval_ms / 4).max(SHORTEST_TICK_MS);
-        let now = clock::millis();
-        let deadline = if self.started { self.answers.next_deadline() } else { None };
-        let wait = deadline.map_or(tick, |deadline| deadline.since(now).clamp(1, tick));
-        self.waiting = (now, wait);
-        wait
-    }
-
-    /// After the process was paused or the machine was suspended, observations are out of date.
-    fn notice_freeze(&mut self) {
-        let now = clock::millis();
-        let (since, wait) = self.waiting;
-        let late = now.since(since).saturating_sub(wait);
-        if late > self.timers().node_timeout_ms / 2 {
-            self.view.woke(now);
-            tracing::warn!(
-                formation.id = %self.record.formation,
-                duration_ms = late,
-                "the monitor was paused for {late} ms; failure detection restarts"
-            );
-        }
-    }
-
     fn take(&mut self, command: GroupCommand) {
         let now = clock::millis();
         match command {
             GroupCommand::Report(incoming) => {
-                let (node, report) = (incoming.node, incoming.report.clone());
-                let is_direct = !incoming.hold.is_forwarded;
-                if self.answers.admit(&self.record, &self.view, incoming, now) {
+                let (node, is_direct) = (incoming.node, !incoming.hold.is_forwarded);
+                if let Some(report) = self.answers.admit(&self.record, &self.view, *incoming, now) {
                     if is_direct {
                         self.direct.insert(node, now);
                     }
-                    self.take_report(node, report, now);
+                    self.take_report(node, *report, now);
                 }
             }
             GroupCommand::Closed(closed) => {
@@ -215,7 +212,8 @@ impl GroupTask {
             }
             GroupCommand::Inspect(look) => look(&self.snapshot(clock::now())),
             GroupCommand::Action { action, key, origin, reply } => {
-                self.queue(DecisionRequest::Action { action, key, origin, reply });
+                self.answers.requests_catalogue = true;
+                self.queue(DecisionRequest::Action { action: *action, key, origin, reply });
             }
             GroupCommand::Join { request, reply } => {
                 self.queue(DecisionRequest::Join { request, reply });
@@ -231,9 +229,15 @@ impl GroupTask {
     }
 
     fn take_report(&mut self, node: NodeId, report: NodeReport, now: Millis) {
-        self.context.metrics.report();
+        self.context.metrics.reports.inc();
+        let has_catalogue = report.catalogue.is_some();
         if !self.view.take_report(&self.record, node, report, now) {
             tracing::debug!(node.id = node.0, "a late report of node {node} is ignored");
+        }
+        if has_catalogue {
+            for catalogue in self.view.catalogues.values_mut() {
+                self.context.catalogues.share(catalogue);
+            }
         }
         if self.started {
             self.context.positions.note(&self.record, &self.view.reached);
@@ -243,7 +247,10 @@ impl GroupTask {
 
     /// Wakes the clients that follow the status.
     fn show(&self) {
-        self.seen.send_modify(|seen| *seen = seen.wrapping_add(1));
+        // The handle has one receiver.
+        if self.seen.receiver_count() > 1 {
+            self.seen.send_modify(|seen| *seen = seen.wrapping_add(1));
+        }
     }
 
     /// A keeper, or its host, has closed the connection of a held report.

@@ -3,6 +3,7 @@
 
 mod actions;
 mod address;
+mod dashboard;
 mod error;
 mod events;
 mod explanations;
@@ -11,6 +12,7 @@ mod formations;
 mod forward;
 mod guard;
 pub mod health;
+mod metrics;
 mod monitors;
 mod nodes;
 mod stream;
@@ -59,8 +61,9 @@ pub fn router(service: Arc<MonitorService>) -> Router {
     let formation = for_role(TokenRole::Viewer, read).merge(for_role(TokenRole::Admin, manage));
     let list = Router::new()
         .route("/v1/formations", get(formations::list))
-        .route("/v1/monitors", get(monitors::list));
-    let metrics = Router::new().route("/metrics", get(health::metrics));
+        .route("/v1/monitors", get(monitors::list))
+        .route("/dashboard/stream", get(dashboard::stream));
+    let metrics = Router::new().route("/metrics", get(metrics::metrics));
     let metrics = if service.access().policy().open_metrics {
         metrics
     } else {
@@ -76,7 +79,6 @@ pub fn router(service: Arc<MonitorService>) -> Router {
     let transfer = Router::new().route("/v1/monitors/transfer", post(monitors::transfer));
     let of_leader = Router::new()
         .route("/v1/join", post(nodes::join))
-        .route("/v1/nodes/{id}/report", post(nodes::report))
         .route("/v1/nodes/{id}/certificate", post(nodes::certify))
         .route("/v1/monitors/join", post(monitors::join))
         .merge(for_role(TokenRole::Viewer, list))
@@ -85,15 +87,18 @@ pub fn router(service: Arc<MonitorService>) -> Router {
         .nest("/v1/formations/{formation}", formation)
         .route_layer(from_fn_with_state(Arc::clone(&service), forward::to_leader));
     Router::new()
-        .route("/", get(health::page))
+        .merge(dashboard::files())
         .route("/healthz", get(health::healthz))
         .route("/readyz", get(health::readyz))
         .route("/v1/openapi.json", get(health::openapi))
         .route("/v1/rules", get(health::rules))
         .route("/v1/authority", get(health::authority))
-        .route("/v1/peer/{protocol}", post(monitors::peer))
+        .route("/v1/peer/{protocol}", get(monitors::peer_channel).post(monitors::peer))
+        .route("/v1/reports", get(nodes::reports::channel))
+        .route("/v1/nodes/{id}/report", post(nodes::reports::post))
         .merge(metrics)
         .merge(of_leader)
+        .route_layer(from_fn_with_state(Arc::clone(&service), metrics::time_request))
         .fallback(error::no_such_path)
         .method_not_allowed_fallback(error::no_such_method)
         .layer(from_fn_with_state(Arc::clone(&service), guard::check_connection))

@@ -115,11 +115,16 @@ impl Leadership {
 
     /// Waits until the next heartbeat is due: after its interval, or at once if a request needs one.
     pub(crate) async fn next_heartbeat(&self, last_sent: Instant) {
+        self.next_request(last_sent, self.heartbeat_interval()).await;
+    }
+
+    /// Waits until a later request needs a confirmation, at most until `limit` after this time.
+    pub(crate) async fn next_request(&self, after: Instant, limit: Duration) {
         let mut wanted = self.wanted.subscribe();
-        let needed = async { drop(wanted.wait_for(|arrived| *arrived > last_sent).await) };
+        let needed = async { drop(wanted.wait_for(|arrived| *arrived > after).await) };
         tokio::select! {
             () = needed => {}
-            () = tokio::time::sleep_until(last_sent + self.heartbeat_interval()) => {}
+            () = tokio::time::sleep_until(after + limit) => {}
         }
     }
 

@@ -2,10 +2,13 @@
 //! sends the keepers their assignments. See `docs/architecture.md`.
 
 pub mod access;
+mod budget;
+mod catalogues;
 pub mod certificate;
 pub mod cli;
 pub mod clock;
 pub mod config;
+mod dashboard;
 pub mod group;
 pub mod hooks;
 pub mod http;
@@ -22,6 +25,7 @@ pub mod run;
 pub mod secret;
 pub mod service;
 pub mod store;
+pub mod stretch;
 pub mod trace;
 
 #[cfg(test)]

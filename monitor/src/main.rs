@@ -2,6 +2,11 @@
 
 use std::process::ExitCode;
 
+/// With thousands of nodes, the allocator of the system takes a quarter of the time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
+    monitor::stretch::use_huge_pages(false);
     monitor::cli::main(shared::PROTOCOL, std::env::args_os())
 }

@@ -3,17 +3,18 @@
 //!
 //! They are not decisions: nothing waits until they are stored, and a crash may lose the newest.
 
-use crate::store::{
-    AllReached, GroupPositions, ReachedPositions, RecordStore, StoreEntry, StoreError,
-};
+use crate::store::{GroupPositions, ReachedPositions, RecordStore, StoreEntry, StoreError};
 use fsm::group::GroupRecord;
-use shared::ids::FormationId;
+use shared::ids::{FormationId, GroupId};
+use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 
 /// Changes within this time are stored together: positions move with every commit.
 const COALESCE: Duration = Duration::from_secs(1);
+
+type GroupKey = (FormationId, GroupId);
 
 /// The positions.
 #[derive(Debug, Default)]
@@ -24,8 +25,8 @@ pub struct StoredPositions {
 
 #[derive(Debug, Default)]
 struct KnownPosition {
-    all: AllReached,
-    unsaved: AllReached,
+    all: HashMap<GroupKey, ReachedPositions>,
+    unsaved: HashSet<GroupKey>,
 }
 
 impl StoredPositions {
@@ -38,7 +39,7 @@ impl StoredPositions {
     pub fn forget(&self, formation: &FormationId) {
         let mut known = self.lock();
         known.all.retain(|(name, _), _| name != formation);
-        known.unsaved.retain(|(name, _), _| name != formation);
+        known.unsaved.retain(|(name, _)| name != formation);
     }
 
     /// The positions of a group.
@@ -55,7 +56,7 @@ impl StoredPositions {
             return;
         }
         known.all.insert(key.clone(), reached.clone());
-        known.unsaved.insert(key, reached.clone());
+        known.unsaved.insert(key);
         drop(known);
         self.changed.notify_one();
     }
@@ -75,21 +76,14 @@ impl StoredPositions {
         if unsaved.is_empty() {
             return;
         }
-        match store.apply(&StoreEntry::Positions(unsaved.clone().into_iter().collect())).await {
+        let of = |key: &GroupKey| Some((key.clone(), self.lock().all.get(key)?.clone()));
+        match store.apply(&StoreEntry::Positions(unsaved.iter().filter_map(of).collect())).await {
             // The next leader has the same reports.
             Ok(_) | Err(StoreError::NotLeader) => {}
             Err(error) => {
                 tracing::warn!("cannot store the positions of logs: {error}");
-                self.keep(unsaved);
+                self.lock().unsaved.extend(unsaved);
             }
-        }
-    }
-
-    /// Keeps positions that could not be stored, unless there are newer ones.
-    fn keep(&self, unsaved: AllReached) {
-        let mut known = self.lock();
-        for (group, reached) in unsaved {
-            known.unsaved.entry(group).or_insert(reached);
         }
     }
 

@@ -3,6 +3,9 @@
 //! verified, so no other host can answer in place of a node or of its peers.
 
 mod answers;
+mod sharing;
+
+pub use sharing::SharedProbes;
 
 use crate::clock;
 use crate::group::{GroupCommand, TaskContext};
@@ -13,17 +16,14 @@ use fsm::group::{GroupSnapshot, NodeRecord};
 use postgres::insist::insist;
 use postgres::session::who::is_node_at;
 use postgres::session::{SessionError, SessionTarget};
-use rustls::ClientConfig;
 use shared::api::KeeperProcess;
 use shared::ids::{FormationId, NodeId, SystemIdentifier};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::TlsError;
 use tls::node::node_name;
 use tls::nodes::{KeeperAddress, KeeperClient};
-use tls::trust::{ServerKind, TrustedAuthorities};
 use tokio::sync::mpsc;
 
 /// The role with which the monitor connects to the nodes' PostgreSQL.
@@ -80,23 +80,8 @@ pub struct GroupProber {
     commands: mpsc::Sender<GroupCommand>,
     /// The password of [`ROLE`].
     password: String,
-    /// `None`: it could not be set up. Every keeper then stays unknown, and no node is declared dead.
-    clients: Option<ProbeClients>,
+    shared: Arc<SharedProbes>,
     rounds: BTreeMap<NodeId, ProbeRound>,
-}
-
-/// The clients accept only the node that they look for.
-#[derive(Clone)]
-struct ProbeClients {
-    keepers: KeeperClient,
-    postgres: Arc<ClientConfig>,
-}
-
-impl ProbeClients {
-    fn new(nodes: &TrustedAuthorities) -> Result<Self, TlsError> {
-        let postgres = Arc::new(nodes.client_config(ServerKind::Node)?);
-        Ok(Self { keepers: KeeperClient::new(nodes)?, postgres })
-    }
 }
 
 struct ProbeRound {
@@ -126,12 +111,8 @@ impl std::fmt::Debug for GroupProber {
 impl GroupProber {
     /// `commands` receives the results.
     pub fn new(commands: mpsc::Sender<GroupCommand>, context: &TaskContext) -> Self {
-        let clients = ProbeClients::new(&context.nodes);
-        if let Err(error) = &clients {
-            tracing::error!("keepers cannot be probed: {error}");
-        }
         let password = context.passwords.monitor.clone();
-        Self { commands, password, clients: clients.ok(), rounds: BTreeMap::new() }
+        Self { commands, password, shared: Arc::clone(&context.probes), rounds: BTreeMap::new() }
     }
 
     /// Starts a round for a node unless one is running or has just ended. Returns the peers that are queried.
@@ -148,10 +129,10 @@ impl GroupProber {
             let recent = now.since(round.began) < pause;
             round.under_way || (recent && round.began >= reported_at)
         });
-        if too_soon {
+        if too_soon || !self.shared.allow(group, id) {
             return None;
         }
-        let clients = self.clients.clone()?;
+        let clients = self.shared.clients.clone()?;
         let node = record.nodes.get(&id)?;
         let name = |id: NodeId| node_name(record.formation.as_str(), id.0);
         let keeper = |id: NodeId, node: &NodeRecord| KeeperAddress {

@@ -175,7 +175,7 @@ impl RaftMonitor {
             if let Some(excluded) = self.look(|state| state.excluded) {
                 return excluded;
             }
-            self.context.leadership.next_heartbeat(now).await;
+            self.context.leadership.next_request(now, self.peer_timeout()).await;
         }
     }
 }

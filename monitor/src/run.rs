@@ -16,6 +16,7 @@ use crate::store::RecordStore;
 use error::cause;
 use postgres::embedded::EmbeddedServer;
 use program::notify::NotifyLine;
+use program::thread::OwnThread;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
 use std::sync::Arc;
@@ -40,7 +41,7 @@ const SILENCE: Duration = Duration::from_mins(2);
 /// The number of simultaneous connections, if the limit on open files allows as many.
 const MOST_CONNECTIONS: usize = 100_000;
 /// The interval of the check that every group's task runs.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How the monitor is to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,10 +76,12 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
         service.set_embedded(&embedded);
         tokio::spawn(async move { embedded.supervise().await })
     });
-    let mut peers = tokio::spawn(Arc::clone(&service).keep_peers());
+    // Heartbeats and commits must not wait behind the work of thousands of groups.
+    let thread = OwnThread::start("commits")?;
+    let mut peers = thread.spawn(Arc::clone(&service).keep_peers());
     let ended = tokio::select! {
         excluded = &mut peers => Err(excluded.map_or(MonitorRunError::Broken, Into::into)),
-        ended = work(&config, &service, embedded.as_deref(), &mut line) => ended.map(|()| StopRequest::Planned),
+        ended = work(&config, &service, embedded.as_deref(), &thread, &mut line) => ended.map(|()| StopRequest::Planned),
         ended = &mut server => ended.map(|()| StopRequest::Planned).map_err(|_| MonitorRunError::Broken),
         stop = signals.stop(&service) => Ok(stop),
     };
@@ -157,9 +160,10 @@ async fn work(
     config: &MonitorConfig,
     service: &Arc<MonitorService>,
     embedded: Option<&EmbeddedServer>,
+    thread: &OwnThread,
     line: &mut NotifyLine,
 ) -> Result<(), MonitorRunError> {
-    let store = prepare::store(config, embedded)?;
+    let store = thread.create(|| prepare::store(config, embedded))?;
     Box::pin(open(service, store, config)).await?;
     join::copied(service, config).await;
     tracing::info!("ready");
@@ -175,7 +179,7 @@ async fn work(
     };
     tokio::select! {
         () = check => Err(MonitorRunError::Broken),
-        () = service.watch_store() => Err(MonitorRunError::Broken),
+        _ = thread.spawn(Arc::clone(service).keep_checking()) => Err(MonitorRunError::Broken),
         () = service.keep_positions() => Err(MonitorRunError::Broken),
         () = service.keep_access() => Err(MonitorRunError::Broken),
     }

@@ -14,6 +14,7 @@ pub(crate) use joining::{JoinedMonitor, MonitorJoin};
 pub(crate) use monitors::TRANSFER_LIMIT;
 
 use crate::access::{AccessControl, AccessPolicy, PlainHttp};
+use crate::catalogues::SharedCatalogues;
 use crate::certificate::MonitorCertificate;
 use crate::clock;
 use crate::group::GroupHandle;
@@ -23,21 +24,29 @@ use crate::https::{HttpsMigration, HttpsUse};
 use crate::leadership::{ConfirmedLead, Leadership};
 use crate::metrics::MonitorMetrics;
 use crate::positions::StoredPositions;
+use crate::probe::SharedProbes;
 use crate::store::{RecordStore, StoreError};
+use crate::stretch::ReportStretch;
+use fsm::group::GroupSnapshot;
 use monitors::SeveralMonitors;
 use postgres::embedded::EmbeddedServer;
 use shared::Timestamp;
-use shared::api::{ApiError, ErrorReason, ReadyStatus, StorageStatus};
+use shared::api::{ApiError, ErrorReason, GroupStatus, ReadyStatus, StorageStatus};
 use shared::ids::{FormationId, NodeName};
-use shared::settings::GroupSettings;
-use std::collections::BTreeMap;
+use shared::settings::{GroupSettings, GroupTimers};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
-use tokio::sync::{Mutex, watch};
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, SetOnce, watch};
 
+/// So many groups are read in a few milliseconds, which reports can wait.
+const INSPECTED_AT_ONCE: usize = 100;
+/// How many formations an error lists.
+const NAMES_SHOWN: usize = 20;
 /// The interval of the database check.
-const PING_INTERVAL: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The fixed properties of a monitor process.
 #[derive(Clone, Debug)]
@@ -71,15 +80,20 @@ pub struct MonitorService {
     replacing: Mutex<()>,
     started_at: Timestamp,
     metrics: Arc<MonitorMetrics>,
-    store: OnceLock<RecordStore>,
+    store: SetOnce<RecordStore>,
     store_up: AtomicBool,
     schema_version: AtomicI64,
     embedded: OnceLock<Arc<EmbeddedServer>>,
-    groups: RwLock<BTreeMap<FormationId, GroupHandle>>,
+    groups: RwLock<HashMap<FormationId, GroupHandle>>,
     /// Formations are rebuilt from what keepers have stored (`run --adopt`).
     adopts: AtomicBool,
     /// The highest known positions of all logs.
     positions: Arc<StoredPositions>,
+    probes: Arc<SharedProbes>,
+    stretch: ReportStretch,
+    /// Runs the groups, whichever task starts them.
+    runtime: Handle,
+    catalogues: Arc<SharedCatalogues>,
     leadership: Arc<Leadership>,
     several: SeveralMonitors,
 }
@@ -90,16 +104,20 @@ impl MonitorService {
         Self {
             access: AccessControl::new(identity.access),
             https: HttpsMigration::new(identity.monitors.clone()),
+            probes: Arc::new(SharedProbes::new(certificate.nodes())),
+            catalogues: Arc::default(),
+            stretch: ReportStretch::default(),
+            runtime: Handle::current(),
             identity,
             certificate,
             replacing: Mutex::default(),
             started_at: clock::wall(),
             metrics: Arc::new(MonitorMetrics::default()),
-            store: OnceLock::new(),
+            store: SetOnce::new(),
             store_up: AtomicBool::new(false),
             schema_version: AtomicI64::new(0),
             embedded: OnceLock::new(),
-            groups: RwLock::new(BTreeMap::new()),
+            groups: RwLock::new(HashMap::new()),
             adopts: AtomicBool::new(false),
             positions: Arc::default(),
             leadership: Arc::default(),
@@ -134,7 +152,7 @@ impl MonitorService {
             None => self.leadership.lead(ConfirmedLead::Always),
         }
         // From here on the monitor serves requests.
-        self.store.get_or_init(|| store);
+        drop(self.store.set(store));
         self.store_up.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -176,11 +194,13 @@ impl MonitorService {
         }
     }
 
-    /// Checks the database regularly, for `/readyz`.
-    pub async fn watch_store(&self) {
+    /// Regularly counts the groups, and checks the database for `/readyz`.
+    pub async fn keep_checking(self: Arc<Self>) {
         loop {
             tokio::time::sleep(PING_INTERVAL).await;
+            self.count_groups();
             if let Some(store) = self.store.get() {
+                let _timer = self.metrics.store_check.start_timer();
                 self.store_up.store(store.ping().await.is_ok(), Ordering::Relaxed);
             }
         }
@@ -203,6 +223,10 @@ impl MonitorService {
             started_at: self.started_at,
             storage: StorageStatus { kind: self.identity.storage.clone(), pid },
         }
+    }
+
+    pub(crate) fn stretch(&self) -> &ReportStretch {
+        &self.stretch
     }
 
     /// The metrics.
@@ -242,12 +266,22 @@ impl MonitorService {
         self.store.get().ok_or_else(|| unavailable("the monitor is starting"))
     }
 
+    /// Waits until the monitor serves requests.
+    pub async fn opened(&self) {
+        self.store.wait().await;
+    }
+
     /// The group of a formation.
     pub fn group(&self, formation: &FormationId) -> Result<GroupHandle, ApiError> {
         self.store()?;
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
         groups.get(formation).cloned().ok_or_else(|| {
-            let known: Vec<_> = groups.keys().map(ToString::to_string).collect();
+            let mut known: Vec<_> =
+                groups.keys().take(NAMES_SHOWN).map(ToString::to_string).collect();
+            known.sort();
+            if groups.len() > NAMES_SHOWN {
+                known.push(format!("and {} more", groups.len() - NAMES_SHOWN));
+            }
             let message =
                 format!("there is no formation {formation}; there is: {}", known.join(", "));
             ApiError::new(ErrorReason::UnknownFormation, message)
@@ -258,7 +292,38 @@ impl MonitorService {
     pub fn groups(&self) -> Result<Vec<(FormationId, GroupHandle)>, ApiError> {
         self.store()?;
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
-        Ok(groups.iter().map(|(name, group)| (name.clone(), group.clone())).collect())
+        let mut all: Vec<_> =
+            groups.iter().map(|(name, group)| (name.clone(), group.clone())).collect();
+        all.sort_by(|one, other| one.0.cmp(&other.0));
+        Ok(all)
+    }
+
+    /// Reads the state of each group, except of those that are dropped meanwhile.
+    pub async fn inspect_all<T: Send + 'static>(
+        &self,
+        look: impl Fn(&GroupSnapshot<'_>) -> T + Clone + Send + 'static,
+    ) -> Result<Vec<T>, ApiError> {
+        let mut all = Vec::new();
+        for groups in self.groups()?.chunks(INSPECTED_AT_ONCE) {
+            let looks = groups.iter().map(|(_, group)| group.inspect(look.clone()));
+            all.extend(futures::future::join_all(looks).await.into_iter().flatten());
+        }
+        Ok(all)
+    }
+
+    /// Adds to the status of a group what its task does not have: the monitors, and warnings.
+    pub fn complete_status(
+        &self,
+        group: &GroupHandle,
+        status: &mut GroupStatus,
+        timers: &GroupTimers,
+    ) {
+        status.warnings.extend(group.warnings());
+        status.warnings.extend(self.access.warning());
+        status.warnings.extend(self.certificate.warning());
+        status.warnings.extend(self.stretch.warning());
+        status.monitors = self.monitors_for(timers).map(Box::new);
+        status.warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));
     }
 
     /// Whether a group's task has ended unexpectedly.

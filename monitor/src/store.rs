@@ -8,6 +8,7 @@
 
 mod access;
 mod decisions;
+mod direct;
 mod entry;
 mod events;
 mod formations;
@@ -30,7 +31,7 @@ use shared::version::SCHEMA;
 use sqlx::error::DatabaseError;
 use sqlx::migrate::MigrateError;
 use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
-use sqlx::{PgConnection, PgPool};
+use sqlx::{PgConnection, PgPool, PgTransaction};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::RwLock;
@@ -38,7 +39,7 @@ use tokio::sync::RwLock;
 /// The schema's migrations, forward only.
 pub static MIGRATOR: sqlx::migrate::Migrator = sqlx::migrate!("../migrations");
 
-/// One connection for each group's commit and some for readers; PostgreSQL allows 100 by default.
+/// Connections for commits and for readers; PostgreSQL allows 100 by default.
 const CONNECTIONS: u32 = 8;
 /// The time limit of a call. Statements take about a millisecond. A database that needs longer than this counts as
 /// unavailable, and the group continues without it.
@@ -111,6 +112,7 @@ pub struct RecordStore {
     pool: PgPool,
     /// `None`: this monitor is the only one, and writes directly.
     door: Arc<RwLock<Option<Arc<dyn StoreDoor>>>>,
+    direct: Arc<direct::DirectWrites>,
 }
 
 impl std::fmt::Debug for RecordStore {
@@ -145,7 +147,7 @@ impl RecordStore {
             .max_connections(CONNECTIONS)
             .acquire_timeout(ACQUIRE_LIMIT)
             .connect_lazy_with(options);
-        Self { pool, door: Arc::default() }
+        Self { pool, door: Arc::default(), direct: Arc::default() }
     }
 
     /// Creates or migrates the schema. Returns the versions that were applied.
@@ -183,6 +185,15 @@ impl RecordStore {
 
     fn pool(&self) -> &PgPool {
         &self.pool
+    }
+
+    /// Begins a transaction, in a task of its own. If sqlx is cancelled while it waits for `BEGIN`, it returns the
+    /// connection to the pool within that transaction, and later statements on it are never committed.
+    pub(crate) async fn begin(&self) -> Result<PgTransaction<'static>, StoreError> {
+        let pool = self.pool.clone();
+        #[expect(clippy::disallowed_methods, reason = "nothing cancels this task")]
+        let begun = tokio::spawn(async move { pool.begin().await });
+        Ok(begun.await.map_err(|_| StoreError::Away(None))??)
     }
 
     /// A connection outside of the pool, without time limits. It ends with the server, and is never replaced.

@@ -2,6 +2,7 @@
 
 mod access;
 mod answers;
+mod channel;
 mod database;
 pub(crate) mod harness;
 mod interface;

@@ -253,12 +253,6 @@ impl Postmaster {
         self.process.is_alive()
     }
 
-    /// The process IDs of its server processes; `None` if the kernel does not provide a list. This needs no query, so
-    /// it costs the server nothing.
-    pub fn processes(&self) -> Option<String> {
-        process::list_of_children(self.pid())
-    }
-
     /// Waits for the end of the server. The status is known only if this process has started it.
     pub async fn exited(&self) -> Option<ExitStatus> {
         self.process.exited().await;

@@ -152,12 +152,6 @@ pub(crate) fn children_of(parent: i32) -> Vec<i32> {
     living(|stat| stat.parent == parent)
 }
 
-/// The children of a single-threaded process from the kernel's own list; `None` if the kernel does not have it
-/// (`CONFIG_PROC_CHILDREN`).
-pub(crate) fn list_of_children(parent: i32) -> Option<String> {
-    fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).ok()
-}
-
 /// The live descendants of a process; parents come first.
 pub fn descendants_of(ancestor: i32) -> Vec<i32> {
     let mut found = children_of(ancestor);

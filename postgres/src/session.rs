@@ -323,9 +323,13 @@ impl PostgresSession {
 
     /// `server_version`, such as `15.18 (Debian 15.18-0+deb12u1)`.
     pub async fn server_version(&self) -> Result<String, SessionError> {
-        let sql = "SELECT current_setting('server_version')";
-        let row = self.one("ask for the version", sql, &[]).await?;
-        column(&row, 0, "server_version")
+        self.current_setting("server_version").await
+    }
+
+    /// The value of a setting. Unlike the views, this is fast in a new session too.
+    pub async fn current_setting(&self, name: &str) -> Result<String, SessionError> {
+        let row = self.one("ask for a setting", "SELECT current_setting($1)", &[&name]).await?;
+        column(&row, 0, "current_setting")
     }
 
     /// Whether a database with this name exists.

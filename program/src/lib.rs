@@ -1,5 +1,5 @@
 //! What the three programs share: systemd units, notifications to the service manager, manual pages and completions,
-//! errors in arguments and option files, error messages with causes, logging, and the duties of the first process in
+//! errors in arguments and option files, error messages with causes, logging, gauges, and the duties of the first process in
 //! a container.
 //!
 //! This crate has nothing about PostgreSQL, monitors and keepers, and no program's options; the callers pass them in.
@@ -8,7 +8,9 @@ pub mod arguments;
 pub mod causes;
 pub mod file;
 pub mod first;
+pub mod gauges;
 pub mod logging;
 pub mod manual;
 pub mod notify;
+pub mod thread;
 pub mod unit;

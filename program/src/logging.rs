@@ -21,6 +21,11 @@ pub fn start(format: LogFormat, levels: &str) {
         EnvFilter::try_new(off.chain([given.as_str()]).collect::<Vec<_>>().join(",")).ok()
     });
     let filter = given.unwrap_or_else(|| EnvFilter::new(levels));
+    // It would log whole messages, with the secrets of nodes.
+    let filter = ["tungstenite=off", "tokio_tungstenite=off"]
+        .iter()
+        .flat_map(|off| off.parse())
+        .fold(filter, EnvFilter::add_directive);
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)

@@ -1,8 +1,14 @@
 //! The call that a keeper repeats: its report, and the monitor's answer.
 
+mod answer;
+mod call;
 mod damage;
+mod gauges;
 
+pub use answer::ReportAnswer;
+pub use call::{FailedReport, ReportCall, ReportOutcome, ShortAnswer, TaggedAssignment};
 pub use damage::DataDamage;
+pub use gauges::ReportGauge;
 
 use crate::Timestamp;
 use crate::goal::{Assignment, AssignmentVersion, PendingCommands};
@@ -113,6 +119,12 @@ pub struct NodeReport {
     /// What it has read and done for its site, if the group takes turns with one at another site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<Box<SiteReport>>,
+    /// From where the replication slots of this node retain WAL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained_from: Option<Lsn>,
+    /// Without news, the next report follows only after the stretched interval.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stretched: bool,
 }
 
 /// The certificate with which the servers of a node answer.
@@ -239,6 +251,8 @@ impl NodeReport {
             monitors: None,
             certificate: None,
             site: None,
+            retained_from: None,
+            stretched: false,
         }
     }
 }
@@ -402,49 +416,6 @@ pub struct StepView {
     /// for waits for events that may come at any time.
     #[serde(default)]
     pub limit_ms: Option<u64>,
-}
-
-/// The answer to a report.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ReportAnswer {
-    /// The report's nonce.
-    pub nonce: u64,
-    /// The record's revision from which the assignment was made.
-    pub revision: Revision,
-    /// The node's assignment.
-    pub assignment: Assignment,
-    /// The primary's lease, from the time at which the report was sent (rule 12); `None`: not granted.
-    pub lease: Option<Lease>,
-    /// Up to which location each member has flushed the WAL, for their retention slots.
-    pub flushed: Vec<(NodeId, Lsn)>,
-    /// The members of the sync set in force.
-    #[serde(default)]
-    pub sync_members: Vec<NodeId>,
-    /// The monitor's new URLs, if they have changed.
-    pub monitors: Vec<String>,
-    /// One URL of each monitor, if there are several. The keeper sends each report to all of them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub report_to: Vec<String>,
-    /// The certificate (PEM) of the monitor's authority, together with its URLs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub authority: Option<String>,
-    /// The node's certificate is out of date: its keeper should request a new one.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub renews_certificate: bool,
-    /// The monitor lacks the list of settings of this version of PostgreSQL: the next report should contain it.
-    #[serde(default)]
-    pub wants_catalogue: bool,
-    /// What the primary has archived: the other nodes need not retain it.
-    #[serde(default)]
-    pub archived: ArchivedLog,
-}
-
-impl ReportAnswer {
-    /// Whether this was decided before the other. Two calls may be in progress, and their answers may arrive in
-    /// either order.
-    pub fn is_older_than(&self, other: &Self) -> bool {
-        (self.assignment.order, self.revision) < (other.assignment.order, other.revision)
-    }
 }
 
 /// For how long a primary may continue to serve.

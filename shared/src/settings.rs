@@ -327,6 +327,13 @@ impl GroupTimers {
         self.report_interval_ms.saturating_mul(2)
     }
 
+    /// The interval of healthy standbys on a monitor with many nodes. The rest of the node timeout is for a probe.
+    pub fn stretched_interval_ms(&self) -> u64 {
+        (self.node_timeout_ms / 3 * 2)
+            .min(self.report_interval_ms.saturating_mul(4))
+            .max(self.report_interval_ms)
+    }
+
     /// [`GroupTimers::report_interval_ms`] as a duration.
     pub fn report_interval(&self) -> Duration {
         Duration::from_millis(self.report_interval_ms)

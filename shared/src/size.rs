@@ -48,6 +48,18 @@ impl fmt::Display for ByteSize {
     }
 }
 
+/// A number of bytes with a unit, like `pg_size_pretty`.
+pub fn format_bytes(count: u64) -> String {
+    let mut count = count;
+    for unit in ["B", "kB", "MB", "GB"] {
+        if count < 10 * 1024 {
+            return format!("{count} {unit}");
+        }
+        count = (count + 512) / 1024;
+    }
+    format!("{count} TB")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

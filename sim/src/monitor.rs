@@ -256,7 +256,7 @@ impl SimMonitor {
         Some(ReportAnswer {
             nonce,
             revision,
-            assignment,
+            assignment: assignment.into(),
             lease,
             flushed: Vec::new(),
             sync_members: Vec::new(),
@@ -265,6 +265,7 @@ impl SimMonitor {
             authority: None,
             renews_certificate: false,
             wants_catalogue: false,
+            stretches: false,
             archived: shared::report::ArchivedLog::default(),
         })
     }

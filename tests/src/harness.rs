@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod binaries;
+pub mod browser;
 pub mod certificates;
 pub mod clock;
 pub mod cluster;
@@ -13,6 +14,7 @@ pub mod faults;
 pub mod haproxy;
 pub mod history;
 pub mod interruption;
+pub mod metrics;
 pub mod monitor;
 pub mod monitors;
 pub mod node;

@@ -13,6 +13,7 @@
 pub mod chaos;
 pub mod clients;
 pub mod first_hour;
+pub mod fleet;
 pub mod harness;
 pub mod network;
 pub mod reference;

@@ -5,6 +5,7 @@
 //! authority's certificate with their own.
 
 pub mod authority;
+pub mod channel;
 pub mod fingerprint;
 pub mod monitor;
 pub mod node;

@@ -8,7 +8,7 @@ mod places;
 
 use axum::Router;
 use axum::serve::Listener;
-use places::ConnectionPlaces;
+use places::{ConnectionPlace, ConnectionPlaces};
 use rustls::ServerConfig;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -60,6 +60,13 @@ pub struct WebServer {
     stopping: watch::Receiver<bool>,
 }
 
+/// The extension of a request whose connection may continue as a channel.
+#[derive(Clone, Debug)]
+pub(crate) struct UpgradedPlace {
+    pub place: Arc<ConnectionPlace>,
+    pub server: WebServer,
+}
+
 impl WebServer {
     /// A server with these paths. It ends when `stopping` becomes true and the present requests have been answered.
     pub fn new(
@@ -72,8 +79,12 @@ impl WebServer {
         Self { router, certificate, limits, places, stopping }
     }
 
+    pub(crate) fn silence(&self) -> Duration {
+        self.limits.silence
+    }
+
     /// Waits until the server is to end.
-    async fn stopped(&self) {
+    pub(crate) async fn stopped(&self) {
         let mut stopping = self.stopping.clone();
         if stopping.wait_for(|stopping| *stopping).await.is_err() {
             std::future::pending::<()>().await;
@@ -82,6 +93,10 @@ impl WebServer {
 
     /// Serves clients of the network.
     pub async fn serve(self, mut listener: TcpListener) {
+        // After a restart all clients connect at once. The kernel lowers this to `net.core.somaxconn`.
+        if let Err(error) = rustix::net::listen(&listener, i32::MAX) {
+            tracing::debug!("cannot enlarge the queue of connections: {error}");
+        }
         let mut connections = JoinSet::new();
         loop {
             let accepted = async {
@@ -97,7 +112,7 @@ impl WebServer {
             while connections.try_join_next().is_some() {}
         }
         drop(listener);
-        while connections.join_next().await.is_some() {}
+        self.places.all_free().await;
     }
 
     /// Serves processes of this host.

@@ -41,6 +41,11 @@ impl MonitorUrl {
         self.0.scheme() == "https"
     }
 
+    /// Whether host and port are the same.
+    pub(super) fn has_address_of(&self, other: &Self) -> bool {
+        self.0.authority() == other.0.authority()
+    }
+
     /// The same address with `https://`. The monitor's port has both protocols.
     #[must_use]
     pub fn as_https(&self) -> Self {

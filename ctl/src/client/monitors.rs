@@ -1,44 +1,17 @@
 //! The requests that concern several monitors.
 
-use super::{ClientCall, ClientError, MonitorClient, MonitorUrl, idempotency_key, report_call};
+use super::{ClientCall, ClientError, MonitorClient, MonitorUrl, idempotency_key};
 use reqwest::Method;
-use shared::api::{MonitorList, NodeIdentity, TransferLeader};
+use shared::api::{MonitorList, TransferLeader};
 use shared::ids::NodeName;
-use shared::report::{NodeReport, ReportAnswer};
-use std::time::Duration;
 
 /// The time in which the monitors change their leader or their members, or give up.
 const CHANGE_MS: u64 = 15_000;
 
-/// Where a copy of a report is sent, and how long it may be held there.
-#[derive(Clone, Debug)]
-pub struct ReportCopy {
-    /// The monitor.
-    pub to: MonitorUrl,
-    /// If the monitor leads.
-    pub wait: Duration,
-    /// If the monitor follows.
-    pub follower: Duration,
-}
-
 impl MonitorClient {
-    /// Sends a report to one monitor, which does not forward it. Only a leader answers with an assignment.
-    pub async fn report_copy(
-        &self,
-        identity: &NodeIdentity,
-        report: &NodeReport,
-        copy: &ReportCopy,
-    ) -> Result<ReportAnswer, ClientError> {
-        let node = identity.node_id.to_string();
-        let wait_ms = u64::try_from(copy.wait.as_millis()).unwrap_or_default();
-        let call = report_call(&node, identity, report, wait_ms)?
-            .query("follower_ms", &copy.follower.as_millis());
-        self.transport.send_to(&copy.to, &call, copy.follower * 3 / 2).await?.json()
-    }
-
     /// Whether the next request tries this address first.
     pub fn prefers(&self, monitor: &MonitorUrl) -> bool {
-        self.transport.in_order().first().is_some_and(|url| url.as_https() == monitor.as_https())
+        self.transport.in_order().first().is_some_and(|url| url.has_address_of(monitor))
     }
 
     /// Makes the next request try this URL first, if it is one of the client's.

@@ -156,9 +156,9 @@ impl MonitorUrls {
 }
 
 /// Why a URL gave no answer.
-struct NoAnswer {
-    why: String,
-    maybe_delivered: bool,
+pub(super) struct NoAnswer {
+    pub(super) why: String,
+    pub(super) maybe_delivered: bool,
 }
 
 impl ClientTransport {
@@ -215,8 +215,21 @@ impl ClientTransport {
 
     /// Tries one URL after the other until one answers.
     pub(super) async fn send(&self, call: &ClientCall<'_>) -> Result<RawAnswer, ClientError> {
-        let started = Instant::now();
         let limit = call.limit.unwrap_or(CallLimit::Each(self.options.answer_margin));
+        let attempt = |monitor, timeout| async move {
+            let answer = self.attempt(&monitor, call, timeout).await?;
+            Ok(if call.take_unavailable { Ok(answer) } else { Err(answer) })
+        };
+        Ok(self.try_each(limit, attempt).await?.unwrap_or_else(|answer| answer))
+    }
+
+    /// The same for any kind of request. An attempt yields a final value, or an answer that another URL may improve on.
+    pub(super) async fn try_each<T, F: Future<Output = Result<Result<T, RawAnswer>, NoAnswer>>>(
+        &self,
+        limit: CallLimit,
+        attempt: impl Fn(MonitorUrl, Duration) -> F,
+    ) -> Result<Result<T, RawAnswer>, ClientError> {
+        let started = Instant::now();
         let (mut tried, mut why, mut maybe_delivered) = (Vec::new(), Vec::new(), false);
         let mut no_use = None;
         for monitor in self.in_order() {
@@ -227,11 +240,10 @@ impl ClientTransport {
             if timeout.is_zero() {
                 break;
             }
-            tried.push(monitor.to_string());
-            match self.attempt(&monitor, call, timeout).await {
-                Ok(answer) if !call.take_unavailable && answer.may_be_better_elsewhere() => {
+            match attempt(monitor.clone(), timeout).await {
+                Ok(Err(answer)) if answer.may_be_better_elsewhere() => {
                     self.turn_away_from(&monitor);
-                    no_use = no_use.or(Some(answer));
+                    no_use = no_use.or(Some(Err(answer)));
                 }
                 Ok(answer) => {
                     self.stay_with(&monitor);
@@ -240,6 +252,7 @@ impl ClientTransport {
                 Err(no_answer) => {
                     tracing::debug!(monitor.url = %monitor, error = no_answer.why, "no answer");
                     self.turn_away_from(&monitor);
+                    tried.push(monitor.to_string());
                     why.push(format!("{monitor}: {}", no_answer.why));
                     maybe_delivered |= no_answer.maybe_delivered;
                 }
@@ -252,17 +265,7 @@ impl ClientTransport {
         no_use.ok_or(unreachable)
     }
 
-    /// Sends a request to one URL, which need not be the preferred one and does not become it.
-    pub(super) async fn send_to(
-        &self,
-        monitor: &MonitorUrl,
-        call: &ClientCall<'_>,
-        timeout: Duration,
-    ) -> Result<RawAnswer, ClientError> {
-        self.attempt(monitor, call, timeout).await.map_err(|no_answer| no_answer.of(monitor))
-    }
-
-    async fn attempt(
+    pub(super) async fn attempt(
         &self,
         monitor: &MonitorUrl,
         call: &ClientCall<'_>,
@@ -285,10 +288,7 @@ impl ClientTransport {
         let monitor = self.in_order().into_iter().next().ok_or_else(setup)?;
         let margin = self.options.answer_margin;
         let begun = async {
-            let late = |_| NoAnswer {
-                why: format!("no answer within {} ms", margin.as_millis()),
-                maybe_delivered: true,
-            };
+            let late = |_| NoAnswer::late(margin);
             let sent = tokio::time::timeout(margin, self.request(&monitor, call).send()).await;
             let response = sent.map_err(late)?.map_err(|error| NoAnswer::new(&error, margin))?;
             if response.status().is_success() {
@@ -377,7 +377,11 @@ async fn whole(
 }
 
 impl NoAnswer {
-    fn of(self, monitor: &MonitorUrl) -> ClientError {
+    pub(super) fn late(limit: Duration) -> Self {
+        Self { why: format!("no answer within {} ms", limit.as_millis()), maybe_delivered: true }
+    }
+
+    pub(super) fn of(self, monitor: &MonitorUrl) -> ClientError {
         let (tried, why) = (vec![monitor.to_string()], format!("{monitor}: {}", self.why));
         ClientError::Unreachable { tried, why, maybe_delivered: self.maybe_delivered }
     }
@@ -385,7 +389,7 @@ impl NoAnswer {
     fn new(error: &reqwest::Error, timeout: Duration) -> Self {
         let why = match (error.is_connect(), error.is_timeout()) {
             (true, true) => "no connection in time".to_owned(),
-            (false, true) => format!("no answer within {} ms", timeout.as_millis()),
+            (false, true) => return Self::late(timeout),
             (true | false, false) => root_cause(error),
         };
         Self { why, maybe_delivered: !error.is_connect() }

@@ -219,9 +219,13 @@ fn upstream_of(goal: &NodeGoal) -> Option<NodeId> {
     }
 }
 
-fn lag_bytes(group: &GroupSnapshot<'_>, id: NodeId, own: Lsn) -> Option<u64> {
+fn lag_bytes(group: &GroupSnapshot<'_>, id: NodeId, mut own: Lsn) -> Option<u64> {
     if group.record.primary == Some(id) {
         return Some(0);
+    }
+    if group.report(id)?.stretched {
+        // The primary's report is newer.
+        own = own.max(group.replica(id).and_then(|row| row.flushed).unwrap_or(own));
     }
     let leader = group.record.standby_cluster.as_ref().and_then(|cluster| cluster.leader);
     let ahead = group.report(group.record.primary.or(leader)?)?;

@@ -48,7 +48,7 @@ pub fn health(view: &GroupView, id: NodeId, timers: &GroupTimers, now: Millis) -
     // Silence counts only while the monitor was listening.
     let last = evidence.reported_at.max(view.watching_since);
     let silence = now.since(last);
-    if !evidence.closed && evidence.report.is_some() && silence <= timers.fresh_report_ms() {
+    if !evidence.closed && evidence.report.is_some() && silence <= evidence.fresh_ms(timers) {
         return NodeHealth::Good;
     }
     // After a power failure of the whole site, nodes may start later than the monitor.
@@ -135,7 +135,7 @@ impl GroupView {
 
 /// Whether a node has sent nothing for a while and its host has not refused a connection either.
 fn is_silent(evidence: &NodeEvidence, timers: &GroupTimers, now: Millis) -> bool {
-    let late = now.since(evidence.reported_at) > timers.fresh_report_ms();
+    let late = now.since(evidence.reported_at) > evidence.fresh_ms(timers);
     match evidence.keeper.newer_than(evidence.reported_at) {
         ProbeResult::Answered(_) | ProbeResult::Refused(_) => false,
         ProbeResult::Unknown | ProbeResult::Silent(_) => late,
@@ -199,6 +199,20 @@ mod tests {
         };
         assert_eq!(health_of(silent(4200), 4249), NodeHealth::Suspect);
         assert!(health_of(silent(4200), 4250).is_dead());
+    }
+
+    /// The probe begins later, and still ends in time.
+    #[test]
+    fn a_stretched_node_is_dead_after_the_same_silence() {
+        let report = Some(NodeReport { stretched: true, ..NodeReport::of_new_node("k") });
+        let probed = |probe| NodeEvidence {
+            report: report.clone(),
+            closed: false,
+            ..silent_since(1000, probe, probe)
+        };
+        assert_eq!(health_of(probed(ProbeResult::Unknown), 3250), NodeHealth::Good);
+        assert_eq!(health_of(probed(ProbeResult::Unknown), 3251), NodeHealth::Suspect);
+        assert!(health_of(probed(ProbeResult::Silent(Millis(3251))), 4251).is_dead());
     }
 
     #[test]

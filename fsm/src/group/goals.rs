@@ -6,66 +6,36 @@ use super::snapshot::GroupSnapshot;
 use shared::goal::{Assignment, GroupMember, MonitorBackup, NodeGoal, NodePolicy, StandbyUpstream};
 use shared::history::Lineage;
 use shared::ids::NodeId;
+use shared::pgsettings::NodeSettings;
 use shared::report::Lease;
 use shared::site::SiteAssignment;
 use shared::spec::SyncSpec;
 use shared::state::NodeState;
 
+/// All that reports contribute to an assignment. While these and the record are unchanged, so is the assignment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ObservedTerms {
+    is_set_back: bool,
+    follows_archives: bool,
+    may_stop: bool,
+    settings: NodeSettings,
+}
+
 impl GroupSnapshot<'_> {
     /// The assignment of a node; `None` for a node that is not in the record (dropped). It depends only on the record
     /// and on reports, not on the time.
     pub fn assignment(&self, id: NodeId) -> Option<Assignment> {
-        let record = self.record;
-        let node = self.node(id)?;
-        let (mut goal, mut goal_state) = goal_of(record, id, node);
-        if record.primary == Some(id) && self.is_primary_set_back() {
-            (goal, goal_state) = (NodeGoal::Seal { drain: false }, NodeState::Demoted);
-        }
-        let knows_goal = self.report(id).is_some_and(|report| report.follows_archives);
-        if matches!(goal, NodeGoal::FollowArchive { .. }) && !knows_goal {
-            (goal, goal_state) = (NodeGoal::Wait, NodeState::Init);
-        }
-        let is_primary = matches!(goal, NodeGoal::Primary { .. });
-        Some(Assignment {
-            elected_at: record.elected_at.filter(|_| is_primary),
-            order: record.order(),
-            epoch: record.epoch,
-            goal_state,
-            goal,
-            members: members(record),
-            lineage: lineage_for(record, id),
-            system_identifier: record.system_identifier,
-            timers: self.timers,
-            may_stop: self.may_stop(id),
-            orders: node.orders,
-            settings: self.settings_of(id),
-            site: self.site_assignment(id),
-            backup: Some(Box::new(backup(record))),
-        })
+        self.observed_terms(id).assignment(self.record, id)
     }
 
-    /// What the node does for its site. The primary or the leader reads and declares for it.
-    fn site_assignment(&self, id: NodeId) -> Option<Box<SiteAssignment>> {
-        let record = self.record;
-        let site = record.site.as_ref()?;
-        let cluster = record.standby_cluster.as_ref();
-        let speaker = cluster.map_or(record.primary, |cluster| cluster.leader);
-        let takeover = cluster.and_then(|cluster| cluster.takeover);
-        let asked = takeover.filter(|it| !it.is_declared).map(|it| it.operation);
-        let election = record.phase.election();
-        Some(Box::new(SiteAssignment {
-            name: site.name.clone(),
-            number: site.number,
-            terms: site.terms.clone(),
-            automatic: site.automatic,
-            read_only: site.read_only,
-            link: site.link.clone(),
-            claim: site.claim.clone().filter(|_| speaker == Some(id)),
-            question: asked.filter(|_| speaker == Some(id)),
-            fenced: takeover.is_some_and(|takeover| takeover.fenced),
-            hands_over: election.is_some_and(|it| it.ends_turn) && record.primary == Some(id),
-            takes_over: takeover.is_some_and(|takeover| takeover.is_declared),
-        }))
+    /// Far cheaper than the assignment.
+    pub fn observed_terms(&self, id: NodeId) -> ObservedTerms {
+        ObservedTerms {
+            is_set_back: self.record.primary == Some(id) && self.is_primary_set_back(),
+            follows_archives: self.report(id).is_some_and(|report| report.follows_archives),
+            may_stop: self.may_stop(id),
+            settings: self.settings_of(id),
+        }
     }
 
     /// Whether a keeper that is stopping may stop its PostgreSQL. A primary hands over first, if another node can
@@ -87,6 +57,59 @@ impl GroupSnapshot<'_> {
             }
         }
     }
+}
+
+impl ObservedTerms {
+    fn assignment(self, record: &GroupRecord, id: NodeId) -> Option<Assignment> {
+        let node = record.nodes.get(&id)?;
+        let (mut goal, mut goal_state) = goal_of(record, id, node);
+        if self.is_set_back {
+            (goal, goal_state) = (NodeGoal::Seal { drain: false }, NodeState::Demoted);
+        }
+        if matches!(goal, NodeGoal::FollowArchive { .. }) && !self.follows_archives {
+            (goal, goal_state) = (NodeGoal::Wait, NodeState::Init);
+        }
+        let is_primary = matches!(goal, NodeGoal::Primary { .. });
+        Some(Assignment {
+            elected_at: record.elected_at.filter(|_| is_primary),
+            order: record.order(),
+            epoch: record.epoch,
+            goal_state,
+            goal,
+            members: members(record),
+            lineage: lineage_for(record, id),
+            system_identifier: record.system_identifier,
+            timers: record.settings.timers(),
+            may_stop: self.may_stop,
+            orders: node.orders,
+            settings: self.settings,
+            site: site_assignment(record, id),
+            backup: Some(Box::new(backup(record))),
+        })
+    }
+}
+
+/// What the node does for its site. The primary or the leader reads and declares for it.
+fn site_assignment(record: &GroupRecord, id: NodeId) -> Option<Box<SiteAssignment>> {
+    let site = record.site.as_ref()?;
+    let cluster = record.standby_cluster.as_ref();
+    let speaker = cluster.map_or(record.primary, |cluster| cluster.leader);
+    let takeover = cluster.and_then(|cluster| cluster.takeover);
+    let asked = takeover.filter(|it| !it.is_declared).map(|it| it.operation);
+    let election = record.phase.election();
+    Some(Box::new(SiteAssignment {
+        name: site.name.clone(),
+        number: site.number,
+        terms: site.terms.clone(),
+        automatic: site.automatic,
+        read_only: site.read_only,
+        link: site.link.clone(),
+        claim: site.claim.clone().filter(|_| speaker == Some(id)),
+        question: asked.filter(|_| speaker == Some(id)),
+        fenced: takeover.is_some_and(|takeover| takeover.fenced),
+        hands_over: election.is_some_and(|it| it.ends_turn) && record.primary == Some(id),
+        takes_over: takeover.is_some_and(|takeover| takeover.is_declared),
+    }))
 }
 
 /// The settings that keepers store, in case the monitor loses its record.

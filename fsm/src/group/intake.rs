@@ -56,7 +56,7 @@ impl GroupView {
 
     /// Kept as long as a node runs this version.
     fn take_catalogue(&mut self, catalogue: SettingCatalogue) {
-        self.catalogues.insert(catalogue.version.clone(), catalogue);
+        self.catalogues.insert(catalogue.version.clone(), catalogue.into());
         let reports = self.nodes.values().filter_map(|evidence| evidence.report.as_ref());
         let run: Vec<_> = reports.filter_map(|report| report.postgres.version.as_ref()).collect();
         self.catalogues.retain(|version, _| run.contains(&version));

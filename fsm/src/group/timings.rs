@@ -52,6 +52,23 @@ pub struct FailoverTimings {
 }
 
 impl FailoverTimings {
+    /// The timings in an event, if it ends a change of the primary.
+    pub fn of(event: &shared::event::GroupEvent) -> Option<Self> {
+        Self::deserialize(event.evidence.get("stages_ms")?).ok()
+    }
+
+    /// The name and the duration of each stage, in their order.
+    pub fn stages(&self) -> [(&'static str, u64); 5] {
+        let Self { detect, seal, elect, promote, first_commit } = *self;
+        [
+            ("detect", detect),
+            ("seal", seal),
+            ("elect", elect),
+            ("promote", promote),
+            ("first_commit", first_commit),
+        ]
+    }
+
     /// The sum of all stages.
     pub fn total(&self) -> u64 {
         self.detect + self.seal + self.elect + self.promote + self.first_commit

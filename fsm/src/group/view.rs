@@ -12,6 +12,7 @@ use shared::pgsettings::SettingCatalogue;
 use shared::report::{NodeReport, ReplicaRow, SavedState};
 use shared::settings::GroupTimers;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The observations of all nodes at one instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -40,7 +41,7 @@ pub struct GroupView {
     pub progress: FailoverProgress,
     /// The settings of each PostgreSQL version that the nodes run, as reported by their keepers.
     #[serde(default)]
-    pub catalogues: BTreeMap<String, SettingCatalogue>,
+    pub catalogues: BTreeMap<String, Arc<SettingCatalogue>>,
     /// The highest known position of each node's log ([`super::positions`]). The monitor stores it.
     #[serde(default)]
     pub reached: BTreeMap<NodeId, LogPosition>,
@@ -179,6 +180,15 @@ impl GroupView {
 }
 
 impl NodeEvidence {
+    /// For how long its last report shows that the node is alive.
+    pub fn fresh_ms(&self, timers: &GroupTimers) -> u64 {
+        let usual = timers.fresh_report_ms();
+        if self.report.as_ref().is_some_and(|report| report.stretched) {
+            return usual.max(timers.stretched_interval_ms() + timers.report_interval_ms / 2);
+        }
+        usual
+    }
+
     /// Whether the newest information about the node is a report to this monitor.
     pub(crate) fn reports_here(&self) -> bool {
         let answered_at = self.contact.as_ref().map(|contact| contact.answered_at);

@@ -58,7 +58,7 @@ impl RequestContext<'_> {
         before: &SettingValues,
         changes: &BTreeMap<String, Option<String>>,
     ) -> Result<SettingValues, ApiError> {
-        let catalogues: Vec<_> = self.group.view.catalogues.values().collect();
+        let catalogues: Vec<_> = self.group.view.catalogues.values().map(AsRef::as_ref).collect();
         let mut after = before.clone();
         let mut refusals: Vec<SettingRefusal> = Vec::new();
         for (name, value) in changes {

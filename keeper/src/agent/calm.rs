@@ -2,8 +2,8 @@
 //! keeper queries PostgreSQL four times in each report interval, with cheap statements. A complete look, with files
 //! and a plan, follows only after a difference or at the end of the interval.
 //!
-//! An idle server is not queried at all: a stream starts and ends with a server process, and listing the processes
-//! costs PostgreSQL nothing.
+//! An idle server is queried once for each answer of the monitor, and the end of a stream is that of its process. Its
+//! complete look follows after a difference, or after some intervals.
 //!
 //! What must hold: the proof of the lease is as fresh as rule 12 of docs/safety.md requires. While the monitor grants
 //! the lease, the replies of the standbys add nothing to it.
@@ -12,9 +12,26 @@ use super::KeeperAgent;
 use crate::clock;
 use crate::node::look::{LOOK_LIMIT, LocalLook};
 use crate::node::{IdleServer, LocalNode};
+use fsm::node::NodePlan;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use postgres::process::ProcessHandle;
 use postgres::session::SessionError;
+use postgres::session::overview::ServerRole;
 use postgres::session::primary::WalsenderRow;
 use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// The time between the complete looks at an idle node, which detect changes of its files.
+const IDLE_LOOKS: Duration = Duration::from_secs(2);
+
+/// What has ended a wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WakeCause {
+    Time,
+    /// An answer of the monitor, or the lack of one.
+    Answer,
+    Event,
+}
 
 impl KeeperAgent {
     /// Whether the node only has to continue as it is. A primary that holds its lease only by its standbys needs
@@ -25,48 +42,86 @@ impl KeeperAgent {
         is_granted && !is_asked_to_reload && !self.lease.runs_out() && self.leaving_since.is_none()
     }
 
-    /// Waits for an event or for a difference from `look`, at most for a report interval.
-    pub(super) async fn rest(&mut self, look: &LocalLook, pause: Duration) {
-        let until = tokio::time::Instant::now() + self.interval().min(self.line.pause());
-        while !self.wait(pause).await && self.is_calm() && tokio::time::Instant::now() < until {
-            if look.all_stream() && self.node.has_settled(look, self.interval()) {
-                continue;
+    /// Waits until the next complete look is due.
+    pub(super) async fn rest(&mut self, look: &LocalLook, plan: &NodePlan, pause: Duration) {
+        if let Some(streams) = self.idle_streams(look) {
+            let mut ends: FuturesUnordered<_> = streams.iter().map(ProcessHandle::exited).collect();
+            tokio::select! {
+                Some(()) = ends.next() => self.node.seen.stands = None,
+                () = self.rest_idle(look, plan) => {}
             }
-            let began = clock::now();
-            // If the server is slow, a complete look follows and reports it.
-            let limit = pause.min(LOOK_LIMIT);
-            let asked = tokio::time::timeout(limit, self.node.ask_again(look)).await;
-            let Ok(Ok(Some(walsenders))) = asked else { return };
-            self.note_replies(&walsenders);
-            self.looked.send_replace(began);
+            return;
+        }
+        let until = Instant::now() + self.interval().min(self.line.pause());
+        while self.wait(pause).await == WakeCause::Time
+            && Instant::now() < until
+            && self.is_unchanged(look).await
+        {}
+    }
+
+    async fn rest_idle(&mut self, look: &LocalLook, plan: &NodePlan) {
+        let until = Instant::now() + IDLE_LOOKS.min(self.line.pause());
+        while self.wait(self.interval() * 5 / 4).await != WakeCause::Event
+            && Instant::now() < until
+            && self.is_answer_known()
+            && self.is_unchanged(look).await
+        {
+            self.report(look, plan);
+            self.line.alive();
         }
     }
-}
 
-impl LocalLook {
-    /// Whether every stream is established, so that a change implies that a process starts or ends.
-    fn all_stream(&self) -> bool {
-        let is_fed = self.view.server.as_ref().is_some_and(|it| !it.in_recovery || it.streaming);
-        is_fed && self.walsenders.iter().all(|sender| sender.state == "streaming")
+    /// Whether the last answer only renews the lease.
+    fn is_answer_known(&self) -> bool {
+        let heard = self.heard.borrow();
+        let both = heard.answer.as_ref().zip(self.node.persisted());
+        let is_known = both.is_some_and(|(answer, known)| {
+            *answer.assignment == known.assignment
+                && answer.monitors.is_empty()
+                && !answer.wants_catalogue
+        });
+        is_known && heard.unreachable.is_none() && !heard.dropped && !self.node.state.claimed
+    }
+
+    /// If the server is slow, a complete look follows and reports it.
+    async fn is_unchanged(&mut self, look: &LocalLook) -> bool {
+        if !self.is_calm() {
+            return false;
+        }
+        let (began, limit) = (clock::now(), (self.interval() / 4).min(LOOK_LIMIT));
+        let Ok(Ok(Some(walsenders))) = timeout(limit, self.node.ask_again(look)).await else {
+            return false;
+        };
+        self.note_replies(&walsenders);
+        self.looked.send_replace(began);
+        true
+    }
+
+    /// The processes of the streams, if all are established and the server has been unchanged for an interval.
+    fn idle_streams(&mut self, look: &LocalLook) -> Option<Vec<ProcessHandle>> {
+        let (overview, now, interval) = (look.overview.as_ref()?, clock::now(), self.interval());
+        let mut streams: Vec<_> = look.streaming().map(|(_, sender)| sender.pid).collect();
+        if look.walsenders.iter().any(|it| it.state != "streaming") {
+            return None;
+        }
+        if let ServerRole::Standby(standby) = &overview.role {
+            streams.push(standby.receiver?);
+        }
+        let stands = &mut self.node.seen.stands;
+        stands.take_if(|known| known.streams != streams || known.overview != *overview);
+        let known = stands.get_or_insert_with(|| IdleServer {
+            streams,
+            overview: overview.clone(),
+            since: now,
+        });
+        if Duration::from_millis(now.since(known.since)) < interval {
+            return None;
+        }
+        known.streams.iter().map(|pid| ProcessHandle::open(*pid).ok()?).collect()
     }
 }
 
 impl LocalNode {
-    /// Whether the server has been unchanged since `look` for at least `span`.
-    fn has_settled(&mut self, look: &LocalLook, span: Duration) -> bool {
-        let processes = self.running().and_then(|server| server.processes());
-        let Some((processes, overview)) = processes.zip(look.overview.clone()) else {
-            return false;
-        };
-        let now = clock::now();
-        let stands = IdleServer { processes, overview, since: now };
-        let known = self.seen.stands.get_or_insert_with(|| stands.clone());
-        if (&known.processes, &known.overview) != (&stands.processes, &stands.overview) {
-            *known = stands;
-        }
-        Duration::from_millis(now.since(known.since)) >= span
-    }
-
     /// The walsenders if the server is unchanged since `look`, else `None`.
     async fn ask_again(
         &mut self,

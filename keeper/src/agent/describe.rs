@@ -38,6 +38,7 @@ impl KeeperAgent {
             certificate: self.node.served_certificate(),
             site: self.site_report().map(Box::new),
             catalogue: self.node.settings.catalogue().filter(|_| self.wants_catalogue()),
+            retained_from: self.node.seen.retained_from,
             ..NodeReport::of_new_node("")
         };
         report(&look.view, self.node.persisted(), plan, measured)

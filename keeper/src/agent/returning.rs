@@ -4,18 +4,8 @@
 
 use super::KeeperAgent;
 use crate::clock;
-use fsm::Millis;
 use fsm::node::continuity::LastServer;
 use shared::goal::NodeGoal;
-
-/// The monitor has a quarter of the lease to answer. Without an answer, the standbys have to confirm this primary, as
-/// after a crash (rule 13).
-const PATIENCE: u64 = 4;
-
-#[derive(Clone, Copy, Debug)]
-pub struct ReturningPrimary {
-    since: Millis,
-}
 
 impl KeeperAgent {
     /// Called once, when the keeper starts.
@@ -28,23 +18,14 @@ impl KeeperAgent {
             LastServer::Stopped { .. } => true,
             LastServer::Unknown | LastServer::Starting { .. } => false,
         };
-        if is_primary && persisted.promoted.is_some() && was_down {
-            self.returning = Some(ReturningPrimary { since: clock::now() });
-        }
+        self.returning = is_primary && persisted.promoted.is_some() && was_down;
     }
 
     /// Whether the monitor still has to answer a report that contains the end of the log.
     pub(super) fn is_returning(&mut self) -> bool {
-        let Some(ReturningPrimary { since }) = self.returning else { return false };
+        let expects_answer = self.awaits_first_answer();
         let heard = self.heard.borrow();
-        let lease = self.node.persisted().map_or(0, |it| it.assignment.timers.lease_ms);
-        let is_alone = heard.answer.is_none()
-            && (heard.unreachable.is_some() || clock::now().since(since) > lease / PATIENCE);
-        let is_over = heard.knows_end || is_alone;
-        drop(heard);
-        if is_over {
-            self.returning = None;
-        }
-        !is_over
+        self.returning &= !heard.knows_end && (heard.answer.is_some() || expects_answer);
+        self.returning
     }
 }

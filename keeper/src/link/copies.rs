@@ -4,28 +4,45 @@
 use super::CallResult;
 use crate::clock;
 use ctl::client::{MonitorClient, MonitorUrl, ReportCopy};
-use futures::StreamExt as _;
-use futures::future::BoxFuture;
+use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use shared::api::NodeIdentity;
 use shared::report::NodeReport;
-use std::collections::HashMap;
+use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Simultaneous copies for one monitor. One that works ends each copy when the next arrives.
-const MOST_COPIES: usize = 4;
+/// A follower answers no copy, so only the newest ones are waited for.
+const MOST_COPIES: usize = 2;
 
 /// The monitors of the last answer, and the copies that they hold.
 #[derive(Default)]
 pub(super) struct ReportCopies {
-    pub(super) monitors: Vec<MonitorUrl>,
-    calls: FuturesUnordered<BoxFuture<'static, (MonitorUrl, Option<CallResult>)>>,
-    open: HashMap<MonitorUrl, usize>,
+    listed: Vec<String>,
+    open: Vec<(MonitorUrl, VecDeque<AbortHandle>)>,
+    calls: FuturesUnordered<Abortable<BoxFuture<'static, Option<AnsweredCopy>>>>,
     sent: Option<Instant>,
 }
 
+type AnsweredCopy = (MonitorUrl, CallResult);
+
 impl ReportCopies {
+    pub(super) fn monitors(&self) -> Vec<MonitorUrl> {
+        self.open.iter().map(|(monitor, _)| monitor.clone()).collect()
+    }
+
+    /// Returns whether they have changed.
+    pub(super) fn set_monitors(&mut self, listed: &[String]) -> bool {
+        if self.listed == listed {
+            return false;
+        }
+        self.listed = listed.to_vec();
+        self.open =
+            listed.iter().filter_map(|url| Some((url.parse().ok()?, VecDeque::new()))).collect();
+        true
+    }
+
     /// Retries need no copies of their own, which would multiply the load of monitors that are late already.
     pub(super) fn are_older_than(&self, age: Duration) -> bool {
         self.sent.is_none_or(|sent| sent.elapsed() >= age)
@@ -40,29 +57,31 @@ impl ReportCopies {
         times: CallTimes,
     ) {
         self.sent = Some(Instant::now());
-        for to in self.monitors.iter().filter(|monitor| !client.prefers(monitor)) {
-            let open = self.open.entry(to.clone()).or_default();
-            if *open >= MOST_COPIES {
-                continue;
+        for (to, open) in self.open.iter_mut().filter(|(monitor, _)| !client.prefers(monitor)) {
+            if open.len() >= MOST_COPIES
+                && let Some(oldest) = open.pop_front()
+            {
+                oldest.abort();
             }
-            *open += 1;
             let copy = ReportCopy { to: to.clone(), wait: times.wait, follower: times.limit() };
             let (client, identity, report) = (client.clone(), identity.clone(), report.clone());
-            self.calls.push(Box::pin(async move {
-                let (sent, says_end) = (clock::now(), report.end.is_some());
+            let call = async move {
+                let (seq, sent, says_end) = (report.seq, clock::now(), report.end.is_some());
                 let answer = client.report_copy(&identity, &report, &copy).await.ok();
-                let answer = answer.filter(|answer| answer.nonce == report.nonce);
-                (copy.to, answer.map(|answer| CallResult { sent, says_end, outcome: Ok(answer) }))
-            }));
+                let answer = answer.filter(|answer| answer.nonce == report.nonce)?;
+                Some((copy.to, CallResult { seq, sent, says_end, outcome: Ok(answer) }))
+            };
+            let (call, handle) = abortable(call.boxed());
+            self.calls.push(call);
+            open.push_back(handle);
         }
     }
 
     /// Waits until a monitor answers as the leader. Errors are ignored: the record of a follower may be old. Cancel-safe.
-    pub(super) async fn answered(&mut self) -> (MonitorUrl, CallResult) {
-        while let Some((monitor, called)) = self.calls.next().await {
-            self.open.entry(monitor.clone()).and_modify(|open| *open -= 1);
-            if let Some(called) = called {
-                return (monitor, called);
+    pub(super) async fn answered(&mut self) -> AnsweredCopy {
+        while let Some(ended) = self.calls.next().await {
+            if let Ok(Some(answered)) = ended {
+                return answered;
             }
         }
         std::future::pending().await

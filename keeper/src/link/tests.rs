@@ -1,9 +1,7 @@
-//! Tests the link against a real HTTP server with prepared answers.
+//! Tests the link against a real HTTP server with prepared answers. Like an older monitor, it opens no channel.
 
-use super::{LinkNews, MonitorLink};
+use super::scripted::ScriptedLink;
 use crate::attachment::MonitorAttachment;
-use crate::guard::LeaseGuard;
-use crate::health::HealthFindings;
 use anyhow::{Context as _, Result, ensure};
 use axum::Json;
 use axum::extract::State;
@@ -17,13 +15,11 @@ use shared::goal::AssignmentVersion;
 use shared::ids::{Epoch, FormationId, Gen, GroupId, NodeId, Ticket};
 use shared::report::{AcceptedAssignment, Lease, NodeReport, ReportAnswer};
 use shared::settings::GroupSettings;
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use std::time::{Duration, Instant};
+use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 const HANG: Duration = Duration::from_secs(10);
@@ -48,7 +44,7 @@ fn answer() -> Result<ReportAnswer> {
     Ok(ReportAnswer {
         nonce: 0,
         revision: record.revision,
-        assignment,
+        assignment: assignment.into(),
         lease: None,
         flushed: Vec::new(),
         sync_members: Vec::new(),
@@ -57,6 +53,7 @@ fn answer() -> Result<ReportAnswer> {
         authority: None,
         renews_certificate: false,
         wants_catalogue: false,
+        stretches: false,
         archived: shared::report::ArchivedLog::default(),
     })
 }
@@ -72,80 +69,37 @@ async fn answered(
     Json(ReportAnswer { nonce: report.nonce, ..answer })
 }
 
-/// Whether the peer has closed the connection.
-fn has_ended(stream: &TcpStream) -> Result<bool> {
-    loop {
-        match stream.try_read(&mut [0; 4096]) {
-            Ok(0) => return Ok(true),
-            Ok(_) => {}
-            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
-            Err(error) => return Err(error.into()),
-        }
-    }
+fn call(monitor: SocketAddr) -> Result<ScriptedLink> {
+    call_with(client(monitor)?, report())
 }
 
-/// A running link and its channels.
-struct CallingLink {
-    news: watch::Receiver<LinkNews>,
-    outgoing: watch::Sender<Option<NodeReport>>,
-    task: JoinHandle<()>,
-    client: MonitorClient,
-    lease: LeaseGuard,
-    attachment: watch::Sender<MonitorAttachment>,
-    _health: watch::Sender<HealthFindings>,
-}
-
-impl Drop for CallingLink {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-fn call(monitor: SocketAddr) -> Result<CallingLink> {
-    call_with(monitor, report())
-}
-
-fn call_with(monitor: SocketAddr, report: NodeReport) -> Result<CallingLink> {
+fn client(monitor: SocketAddr) -> Result<MonitorClient> {
     let monitors = parse_monitor_urls(&format!("http://{monitor}"))?;
-    let (outgoing, incoming) = watch::channel(Some(report));
-    let (health, seen) = watch::channel(HealthFindings::default());
-    let (heard, news) = watch::channel(LinkNews::default());
-    let (attachment, attached) = watch::channel(MonitorAttachment::default());
-    let (client, lease) = (
-        MonitorClient::new(monitors, ClientOptions::default(), ClientCredentials::default())?,
-        LeaseGuard::default(),
-    );
-    let link = MonitorLink {
-        client: client.clone(),
-        identity: NodeIdentity {
-            formation: formation()?,
-            node_id: NodeId(1),
-            secret: "secret".to_owned(),
-        },
-        join: join_request()?,
-        attachment: attached,
-        keeper: "keeper".to_owned(),
-        outgoing: incoming,
-        health: seen,
-        heard,
-        lease: lease.clone(),
-    };
-    let task = tokio::spawn(link.run());
-    Ok(CallingLink { news, outgoing, task, client, lease, attachment, _health: health })
+    Ok(MonitorClient::new(monitors, ClientOptions::default(), ClientCredentials::default())?)
 }
 
-/// If the first packets of a call are lost, another call beside it succeeds.
+fn call_with(client: MonitorClient, report: NodeReport) -> Result<ScriptedLink> {
+    let identity =
+        NodeIdentity { formation: formation()?, node_id: NodeId(1), secret: "secret".to_owned() };
+    Ok(ScriptedLink::start(client, identity, join_request()?, report))
+}
+
+/// A monitor that does not answer gets a second call soon, and then no more than one that does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_overdue_call_is_not_waited_for() -> Result<()> {
+async fn a_late_monitor_gets_no_storm_of_calls() -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let mut calling = call(listener.local_addr()?)?;
-    // This connection is never answered.
-    let (swallowed, _) = timeout(HANG, listener.accept()).await??;
+    let (begun, mut calling) = (Instant::now(), call(listener.local_addr()?)?);
+    let late = async |answer, Json(report): Json<NodeReport>| {
+        if report.seq < 6 {
+            std::future::pending::<()>().await;
+        }
+        answered(answer, Json(report)).await
+    };
     let routes =
-        axum::Router::new().route("/v1/nodes/{node}/report", post(answered)).with_state(answer()?);
+        axum::Router::new().route("/v1/nodes/{node}/report", post(late)).with_state(answer()?);
     let monitor = tokio::spawn(async move { axum::serve(listener, routes).await });
     timeout(HANG, calling.news.wait_for(|heard| heard.answer.is_some())).await??;
-    ensure!(!has_ended(&swallowed)?, "the first call was given up before the second was made");
+    ensure!(begun.elapsed() >= GroupSettings::default().timers().report_interval() * 4);
     monitor.abort();
     Ok(())
 }
@@ -209,7 +163,7 @@ async fn an_answer_with_an_older_assignment_grants_nothing() -> Result<()> {
     let order = AssignmentVersion { ticket: Ticket(9), generation: Gen(3) };
     let known =
         NodeReport { accepted: Some(AcceptedAssignment { order, epoch: Epoch(2) }), ..report() };
-    let mut calling = call_with(listener.local_addr()?, known)?;
+    let mut calling = call_with(client(listener.local_addr()?)?, known)?;
     let old = ReportAnswer { lease: Some(Lease::Unlimited), ..answer()? };
     ensure!(old.assignment.order < order, "{old:?}");
     let routes = axum::Router::new().route("/v1/nodes/{node}/report", post(answered));
@@ -230,7 +184,8 @@ async fn an_answer_with_an_older_assignment_grants_nothing() -> Result<()> {
 async fn a_list_of_monitors_is_called_too_until_another_is_attached() -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
-    let mut calling = call(address)?;
+    let client = client(address)?;
+    let mut calling = call_with(client.clone(), report())?;
     // Neither of these answers.
     let (second, other) =
         (TcpListener::bind("127.0.0.1:0").await?, TcpListener::bind("127.0.0.1:0").await?);
@@ -242,7 +197,7 @@ async fn a_list_of_monitors_is_called_too_until_another_is_attached() -> Result<
     let heard = calling.news.wait_for(|heard| !heard.listed.urls.is_empty());
     let heard = timeout(HANG, heard).await??.clone();
     ensure!(heard.listed.of(&MonitorAttachment::default()) == Some(&listed[..]));
-    let called = || calling.client.monitors().iter().map(ToString::to_string).collect::<Vec<_>>();
+    let called = || client.monitors().iter().map(ToString::to_string).collect::<Vec<_>>();
     eventually(|| called() == [format!("http://{address}"), listed.join("")]).await?;
     monitor.abort();
 

@@ -5,11 +5,12 @@ use crate::clock;
 use crate::node::managed;
 use crate::node::pgsettings::GivenSettings;
 use crate::node::{CheckpointState, LocalNode, disk};
+use crate::steps::StepError;
 use fsm::node::consent::HookAnswer;
 use fsm::node::view::{PendingCommand, RESTARTS, is_broken};
 use fsm::node::{LocalData, LocalView, ManagedFile, PlanStep, PostmasterState, ServerState};
 use postgres::config::ManagedConfig;
-use postgres::control::ClusterState;
+use postgres::control::{ClusterState, ControlData};
 use postgres::datadir::DirectoryContents;
 use postgres::pidfile::PidStatus;
 use postgres::postmaster::Postmaster;
@@ -390,16 +391,15 @@ impl LocalNode {
         Ok(())
     }
 
-    /// Checks the three signs of rule 3 on a new connection. They stay valid until something changes.
+    /// Checks the three signs of rule 3, the first on a new connection. They stay valid until something changes.
     async fn look_for_seal(&mut self, follows: bool) -> Result<bool, SessionError> {
         if self.seen.sealed || follows {
             return Ok(self.seen.sealed);
         }
         self.seen.sealing_since.get_or_insert(clock::now());
-        let session = self.connect().await?;
-        let signs = session.seal_signs().await?;
-        self.seen.sealed = signs.is_sealed();
-        self.session = Some(session);
+        if self.connect().await?.current_setting("primary_conninfo").await?.is_empty() {
+            self.seen.sealed = self.session().await?.seal_signs().await?.is_sealed();
+        }
         Ok(self.seen.sealed)
     }
 
@@ -434,6 +434,14 @@ impl LocalNode {
             Some(ServerRole::Standby(_)) | None => None,
         };
         DataFiles { contents, standby_signal: dir.is_standby(), history, written }
+    }
+
+    /// The control file as the last look has used it. Reading it starts a process.
+    pub(crate) async fn known_control(&self) -> Result<ControlData, StepError> {
+        match &self.seen.control {
+            Some(control) => Ok(control.clone()),
+            None => Ok(self.instance.control_data().await?),
+        }
     }
 
     async fn read_control(&mut self) {
@@ -543,6 +551,7 @@ impl LocalNode {
                 done
             }
             CheckpointState::Done | CheckpointState::Running(_) => true,
+            CheckpointState::Due => false,
             CheckpointState::Unknown => {
                 let control = self.instance.control_data().await.ok();
                 let done =

@@ -1,5 +1,4 @@
-//! The documents of the REST interface: the body of the answers to load balancers, `/node`, `/cluster` and
-//! `/metrics`.
+//! The documents of the REST interface: the body of the answers to load balancers, `/node` and `/cluster`.
 
 use super::snapshot::{LagOrigin, NodeSnapshot};
 use crate::attachment::MonitorAttachment;
@@ -8,8 +7,6 @@ use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 use shared::goal::GroupMember;
 use shared::ids::NodeId;
-use shared::report::{NodeReport, ReplicaRow};
-use std::fmt::Display;
 
 /// The body of an answer about a role. It contains the epoch, so that two answers can be ordered.
 pub(super) fn role(snapshot: &NodeSnapshot) -> Value {
@@ -99,73 +96,4 @@ pub(super) fn cluster(snapshot: &NodeSnapshot) -> Response {
 /// The primary according to the monitor's last answer.
 fn primary(snapshot: &NodeSnapshot) -> Option<NodeId> {
     snapshot.assignment()?.goal.primary_for(snapshot.id)
-}
-
-/// Gauges in the text format of Prometheus.
-#[derive(Debug, Default)]
-struct GaugeText {
-    text: String,
-}
-
-impl GaugeText {
-    fn add(&mut self, name: &str, help: &str, value: impl Display) {
-        self.head(name, help);
-        self.line(name, "", value);
-    }
-
-    /// The lines before all values of a name; they must occur only once.
-    fn head(&mut self, name: &str, help: &str) {
-        self.text.push_str(&format!(
-            "# HELP pgtandem_keeper_{name} {help}\n# TYPE pgtandem_keeper_{name} gauge\n"
-        ));
-    }
-
-    fn line(&mut self, name: &str, labels: &str, value: impl Display) {
-        self.text.push_str(&format!("pgtandem_keeper_{name}{labels} {value}\n"));
-    }
-}
-
-pub(super) fn metrics(snapshot: &NodeSnapshot) -> Response {
-    let mut gauges = GaugeText::default();
-    gauges.add("look_age_ms", "Time since the node was last checked", snapshot.look_age_ms());
-    if let Some(report) = &snapshot.report {
-        of_report(&mut gauges, snapshot, report);
-    }
-    ([("content-type", "text/plain; version=0.0.4")], gauges.text).into_response()
-}
-
-fn of_report(gauges: &mut GaugeText, snapshot: &NodeSnapshot, report: &NodeReport) {
-    let flag = |value: bool| u8::from(value);
-    gauges.head("state", "1 for the node's current state");
-    gauges.line("state", &format!("{{state=\"{}\"}}", report.state), 1);
-    let running = report.postgres.running;
-    gauges.add("postgres_running", "Whether PostgreSQL accepts connections", flag(running));
-    let primary = snapshot.is_primary();
-    gauges.add("serves_as_primary", "Whether /primary answers 200", flag(primary));
-    gauges.add("serves_as_replica", "Whether /replica answers 200", flag(snapshot.is_replica()));
-    gauges.add("streaming", "Whether the standby is streaming", flag(report.streaming));
-    if let Some(epoch) = snapshot.epoch() {
-        gauges.add("epoch", "The newest epoch known to the node", epoch);
-    }
-    if let Some(lsn) = report.postgres.lsn {
-        gauges.add("wal_end_bytes", "The end of WAL on disk", lsn.0);
-    }
-    if let Some(archive) = &report.archive {
-        let oldest = archive.oldest_ms.unwrap_or_default() / 1000;
-        gauges.add("archive_waiting_files", "WAL files waiting to be archived", archive.waiting);
-        gauges.add(
-            "archive_oldest_seconds",
-            "Age of the oldest WAL file waiting to be archived",
-            oldest,
-        );
-    }
-    if let Some(lag) = snapshot.lag(LagOrigin::Apply).filter(|_| snapshot.is_replica()) {
-        gauges.add("lag_bytes", "WAL that the standby has not replayed yet", lag);
-    }
-    if !report.replicas.is_empty() {
-        gauges.head("replica_stalled_ms", "Time since the standby's flush position last advanced");
-    }
-    for ReplicaRow { node, stalled_ms, .. } in &report.replicas {
-        gauges.line("replica_stalled_ms", &format!("{{node_id=\"{node}\"}}"), stalled_ms);
-    }
 }

@@ -15,6 +15,7 @@ use shared::ids::{Epoch, NodeId};
 use shared::lsn::Lsn;
 use shared::report::NodeReport;
 use shared::settings::{GroupSettings, GroupTimers};
+use shared::spec::SyncSpec;
 use shared::state::NodeState;
 use std::sync::Arc;
 
@@ -36,6 +37,9 @@ pub(super) struct NodeSnapshot {
     pub(super) primary_epoch: Option<Epoch>,
     /// The lease does not depend on standbys: the monitor has granted it, or an operator has suspended it.
     pub(super) granted: bool,
+    /// `None`: the lease has no end.
+    pub(super) lease_end: Option<Millis>,
+    pub(super) in_force: Option<SyncSpec>,
     /// The postmaster is running and is not being stopped.
     pub(super) has_server: bool,
     /// PostgreSQL or its storage has not answered for longer than the node timeout.
@@ -64,7 +68,7 @@ pub(super) enum LagOrigin {
 impl NodeSnapshot {
     /// The last assignment from the monitor.
     pub(super) fn assignment(&self) -> Option<&Assignment> {
-        self.heard.answer.as_ref().map(|answer| &answer.assignment)
+        self.heard.answer.as_ref().map(|answer| &*answer.assignment)
     }
 
     pub(super) fn timers(&self) -> GroupTimers {
@@ -82,7 +86,7 @@ impl NodeSnapshot {
         self.look_age_ms() <= limit
     }
 
-    /// The newest report, unless it is outdated. The agent looks at least four times per report interval, and a look
+    /// The newest report, unless it is outdated. The agent looks about once in each report interval, and a look
     /// waits a second for PostgreSQL. After twice that time, the loop is busy with something else or stuck.
     fn fresh(&self) -> Option<&NodeReport> {
         let look_limit = u64::try_from(LOOK_LIMIT.as_millis()).unwrap_or(u64::MAX);

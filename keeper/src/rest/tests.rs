@@ -44,7 +44,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
     let answer = ReportAnswer {
         nonce: 0,
         revision: shared::ids::Revision(1),
-        assignment,
+        assignment: assignment.into(),
         lease: None,
         flushed: vec![(OTHER, Lsn(END))],
         sync_members: vec![OWN],
@@ -53,6 +53,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         authority: None,
         renews_certificate: false,
         wants_catalogue: false,
+        stretches: false,
         archived: ArchivedLog::default(),
     };
     let heard = LinkNews { answer: Some(answer), at: Some(NOW), ..LinkNews::default() };
@@ -64,6 +65,8 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         primary_epoch: None,
         granted: true,
         has_server: true,
+        lease_end: None,
+        in_force: None,
         is_unhealthy: false,
         report: Some(report),
         heard,
@@ -215,10 +218,14 @@ async fn paths_of_a_primary() -> Result<()> {
     answers("its server stands still", primary().map(|m| with(m, |m| m.is_unhealthy = true)), &[])
         .await?;
     let drains = |m: &mut NodeSnapshot| {
-        change_answer(m, |a| a.assignment.goal = NodeGoal::Seal { drain: true });
+        change_answer(m, |a| {
+            Arc::make_mut(&mut a.assignment).goal = NodeGoal::Seal { drain: true }
+        });
     };
     answers("it is to stop", primary().map(|m| with(m, drains)), &["/health"]).await?;
-    let newer = |m: &mut NodeSnapshot| change_answer(m, |a| a.assignment.epoch = Epoch(5));
+    let newer = |m: &mut NodeSnapshot| {
+        change_answer(m, |a| Arc::make_mut(&mut a.assignment).epoch = Epoch(5))
+    };
     answers("not of this epoch yet", primary().map(|m| with(m, newer)), &["/health"]).await?;
     // The lease ends by itself: a long step, a slow answer and a lost monitor change nothing.
     let busy = with(primary()?, |m| m.looked = NOW.minus(20_000));
@@ -249,7 +256,10 @@ async fn a_standby_that_must_not_get_clients() -> Result<()> {
     let goal = |goal, state| {
         move |m: &mut NodeSnapshot| {
             change_answer(m, |answer| {
-                (answer.assignment.goal, answer.assignment.goal_state) = (goal, state);
+                (
+                    Arc::make_mut(&mut answer.assignment).goal,
+                    Arc::make_mut(&mut answer.assignment).goal_state,
+                ) = (goal, state);
             });
         }
     };

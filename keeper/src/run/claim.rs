@@ -14,10 +14,12 @@ use postgres::datadir::DataDir;
 use postgres::durable::{self, DurableError};
 use postgres::instance::ServerInstance;
 use postgres::owner::SystemUser;
+use postgres::postmaster::Postmaster;
 use serde::{Deserialize, Serialize};
 use shared::api::ApiError;
 use shared::ids::NodeName;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 /// In the data directory, so copies of the directory contain it too.
@@ -87,9 +89,12 @@ enum FormerFile {
 
 impl UnconfirmedClaim {
     /// Defends the claim as long as the keeper runs.
-    pub(super) fn keep(mut self) -> impl Future<Output = ()> + Send + use<> {
+    pub(super) fn keep(
+        mut self,
+        server: watch::Receiver<Option<Postmaster>>,
+    ) -> impl Future<Output = ()> + Send + use<> {
         self.before = FormerFile::Kept;
-        self.claimed.clone().keep()
+        self.claimed.clone().keep(server)
     }
 }
 
@@ -187,10 +192,19 @@ impl ClaimedDirectory {
 
     /// Replaces the claims of other keepers as long as this one runs. A copy of the primary's data contains the
     /// primary's claim, which is replaced in the same way.
-    async fn keep(self) {
+    async fn keep(self, mut server: watch::Receiver<Option<Postmaster>>) {
         let (mut missing, mut foreign) = (false, 0);
         loop {
-            sleep(LOOK).await;
+            tokio::select! {
+                () = sleep(LOOK) => {}
+                // A directory in which a server starts is complete. Without the claim, the next keeper would wait.
+                Ok(()) = server.changed() => {
+                    if server.borrow().is_none() {
+                        continue;
+                    }
+                    missing = true;
+                }
+            }
             let claimed = self.clone();
             let looked = tokio::task::spawn_blocking(move || claimed.look(missing)).await;
             let Ok(found) = looked else { return };

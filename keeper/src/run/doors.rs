@@ -9,6 +9,7 @@ use crate::node::{LocalNode, disk};
 use crate::output::failure;
 use crate::rest::{self, RestInterface};
 use ctl::client::MonitorClient;
+use program::thread::OwnThread;
 use shared::api::{ApiError, NodeIdentity};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -18,6 +19,8 @@ pub(super) struct KeeperDoors {
     pub(super) listener: TcpListener,
     pub(super) archive: Option<OpenGate>,
     pub(super) certificates: CertificateHolder,
+    /// For the link and the health checks, which must continue while a disk hangs.
+    pub(super) reporting: OwnThread,
 }
 
 impl KeeperDoors {
@@ -28,7 +31,9 @@ impl KeeperDoors {
         let place = (node.config.state_dir.clone(), node.instance.owner.clone());
         let certificates = disk(|| CertificateHolder::open(place, formation));
         node.encryption = ServerEncryption::new(certificates.watch());
-        Ok(Self { listener, archive, certificates })
+        let reporting = OwnThread::start("reporting")
+            .map_err(|error| failure(8, "internal", error.to_string()))?;
+        Ok(Self { listener, archive, certificates, reporting })
     }
 }
 

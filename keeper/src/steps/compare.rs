@@ -68,7 +68,7 @@ impl LocalNode {
         &mut self,
         upstream: &PostgresSession,
     ) -> Result<(), StepError> {
-        let control = self.instance.control_data().await?;
+        let control = self.known_control().await?;
         let own = postgres::timelines::own_history(&self.instance.data_dir, &control)?;
         let end = self.end_of_log().await?.ok_or(StepError::NotYet("the end of the local log"))?;
         let theirs = if self.follows_standby()? {

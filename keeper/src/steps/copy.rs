@@ -121,7 +121,7 @@ impl LocalNode {
         self.begin_job(PlanStep::Restore, CopyOrigin::Archive, progress, task)
     }
 
-    /// Starts a rewind. If it fails, a copy follows.
+    /// Starts a rewind. If it fails, or would be slower, a copy follows.
     pub(super) async fn begin_rewind(&mut self, from: NodeId) -> Result<(), StepError> {
         let source = self.upstream_source(from)?;
         let upstream = self.confirm_upstream(from).await?;
@@ -129,6 +129,13 @@ impl LocalNode {
         // pg_rewind reads the control file, which contains the new timeline only after a checkpoint.
         if upstream.checkpoint_timeline().await? != upstream.current_timeline().await? {
             return Err(StepError::NotYet("the checkpoint of the new primary"));
+        }
+        if self.is_copy_faster(&upstream).await? {
+            tracing::info!(
+                "the primary has far more WAL than data, so a new copy is faster than a rewind"
+            );
+            self.stop(true).await?;
+            return self.begin_rebuilding(None);
         }
         self.check_room_to_rewind(&upstream).await?;
         self.stop(false).await?;

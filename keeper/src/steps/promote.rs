@@ -5,6 +5,7 @@ use crate::archive::queue;
 use crate::node::{CheckpointState, LocalNode, disk};
 use fsm::node::primary::promotion;
 use fsm::node::view::LogProof;
+use postgres::session::overview::ServerRole;
 use postgres::{segment, timelines};
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
@@ -19,7 +20,7 @@ pub(super) const CHECKPOINT_LIMIT: Duration = Duration::from_hours(1);
 impl LocalNode {
     /// Reserves the timeline (rule 8), calls `pg_promote` and waits for the end of recovery.
     pub(super) async fn promote(&mut self, reserved: TimelineId) -> Result<(), StepError> {
-        let control = self.instance.control_data().await?;
+        let control = self.known_control().await?;
         let instance = self.instance.clone();
         disk(|| -> Result<(), StepError> {
             let own = timelines::own_history(&instance.data_dir, &control)?;
@@ -37,23 +38,24 @@ impl LocalNode {
             return Err(StepError::NotSo("PostgreSQL refused the promotion".to_owned()));
         }
         let deadline = Instant::now() + PROMOTE_LIMIT;
-        while self.session().await?.recovery().await?.in_recovery {
+        while matches!(self.session().await?.overview().await?.role, ServerRole::Standby(_)) {
             if Instant::now() > deadline {
                 return Err(StepError::NotYet("the end of recovery"));
             }
             tokio::time::sleep(Duration::from_millis(3)).await;
         }
-        self.seen.control = None;
         self.seen.sealed = false;
         self.seen.sync = fsm::node::SyncProgress::Unknown;
-        self.seen.checkpoint = CheckpointState::Unknown;
+        self.seen.checkpoint = CheckpointState::Due;
         Ok(())
     }
 
     /// Only this node may have a segment that it did not receive completely, so the archive needs it from here.
     async fn keep_for_archive(&mut self, segment_size: u64) -> Result<(), StepError> {
-        let end = self.session().await?.recovery().await?.replay_lsn;
-        let Some(end) = end.filter(|_| self.config.archive.is_some()) else { return Ok(()) };
+        if self.config.archive.is_none() {
+            return Ok(());
+        }
+        let Some(end) = self.session().await?.replayed().await? else { return Ok(()) };
         let before = segment::number(end, segment_size);
         let instance = &self.instance;
         let marked =

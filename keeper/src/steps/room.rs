@@ -3,16 +3,20 @@
 
 use super::StepError;
 use crate::node::{LocalNode, disk};
+use crate::options::create::{CopyMethod, MakesCopies as _};
 use postgres::datadir::DataDir;
 use postgres::session::PostgresSession;
 use postgres::session::primary::OutsideTablespace;
 use postgres::storage;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// Space for files that are added during a copy: WAL, and files outside the databases. Equals four WAL segments of
 /// the default size.
 const MARGIN: u64 = 64 << 20;
+/// So much WAL is transferred in the time that a copy needs for its thousand files.
+const QUICK_REWIND: u64 = 64 << 20;
 
 impl LocalNode {
     /// A copy is made beside the old data, so it needs its full size.
@@ -57,6 +61,23 @@ impl LocalNode {
         let dir = self.instance.data_dir.wal_dir();
         let dir = disk(|| fs::canonicalize(&dir)).unwrap_or(dir);
         has_room("a rewind", &dir, wal.saturating_sub(size_of(&dir)) + MARGIN)
+    }
+
+    /// `pg_rewind` transfers all of the primary's `pg_wal`, and a base backup does not. Only a plain directory that can
+    /// be exchanged is considered: a copy must not fail where the rewind would have worked.
+    pub(super) async fn is_copy_faster(
+        &self,
+        upstream: &PostgresSession,
+    ) -> Result<bool, StepError> {
+        let (data, wal) = upstream.data_size().await?;
+        let is_plain = self.config.create_replica.iter().all(CopyMethod::is_of_the_primary)
+            && self.config.max_rate.is_none()
+            && self.wal_dir().is_none();
+        Ok(wal > data * 2 + QUICK_REWIND
+            && is_plain
+            && disk(|| can_be_exchanged(self.instance.data_dir.path()))
+            && upstream.tablespaces().await?.is_empty()
+            && self.check_room_to_clone(upstream, &[]).await.is_ok())
     }
 
     /// The WAL directory outside the data directory, if there is one: the configured one, else the present one.
@@ -152,4 +173,16 @@ pub(in crate::steps) fn tree_size(dir: &Path) -> u64 {
         Err(_) => 0,
     };
     entries.map(size).sum()
+}
+
+/// Whether a directory can be made beside this one, and renamed to it.
+fn can_be_exchanged(dir: &Path) -> bool {
+    let new = super::copy::beside(dir, "new");
+    let device = |path: &Path| {
+        fs::symlink_metadata(path).ok().filter(fs::Metadata::is_dir).map(|it| it.dev())
+    };
+    let is_inside = dir.parent().and_then(device) == device(dir) && !storage::is_mount_point(dir);
+    is_inside
+        && !dir.is_symlink()
+        && fs::create_dir(&new).and_then(|()| fs::remove_dir(&new)).is_ok()
 }

@@ -220,6 +220,7 @@ impl LocalNode {
                 session.drop_slot(&name).await?;
             }
         }
+        self.seen.retained_from = slots.iter().filter_map(|slot| slot.restart_lsn).min();
         match warning {
             Some(text) => self.warnings.insert("slots", text),
             None => self.warnings.remove("slots"),

@@ -114,11 +114,11 @@ impl LocalNode {
         let begun = Instant::now();
         let mut shown = false;
         loop {
-            let session = self.connect().await?;
             if !shown {
-                let found = session.setting("synchronous_standby_names").await?;
-                shown = found.is_some_and(|found| found.value == setting);
+                shown = self.connect().await?.current_setting("synchronous_standby_names").await?
+                    == setting;
             }
+            let session = self.session().await?;
             let rows = session.replication().await?;
             let missing: Vec<_> = rows
                 .iter()
@@ -126,7 +126,6 @@ impl LocalNode {
                 .filter(|row| row.flush_lsn.is_none() || !sign(row))
                 .collect();
             if shown && missing.is_empty() {
-                self.session = Some(session);
                 return Ok(());
             }
             if begun.elapsed() > WALSENDER_PATIENCE && shown {

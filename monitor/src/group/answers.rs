@@ -7,17 +7,19 @@
 //! An answer that is due also waits until a majority of the monitors has confirmed the leader since the report arrived
 //! (docs/safety.md, rule 15). Usually a heartbeat has done that while the report was held.
 
+use super::TaskContext;
 use super::command::{IncomingReport, ReportHold, ReportRefused, ReportReply};
 use crate::leadership::ConfirmedLead;
 use crate::secret;
 use fsm::Millis;
-use fsm::group::{GroupRecord, GroupSnapshot, GroupView, goals, join};
+use fsm::group::{GroupPhase, GroupRecord, GroupSnapshot, GroupView, goals, join};
 use fsm::recovery::unknown_assignment;
 use shared::goal::Assignment;
 use shared::ids::{NodeId, Revision};
 use shared::lsn::Lsn;
-use shared::report::{ArchivedLog, NodeReport, ReportAnswer};
+use shared::report::{ArchivedLog, NodeReport, ReportAnswer, TaggedAssignment};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -26,7 +28,10 @@ const COMPLAINT_INTERVAL_MS: u64 = 10_000;
 
 /// The answer for a node.
 struct AnswerContent {
-    assignment: Assignment,
+    assignment: Arc<Assignment>,
+    tag: u64,
+    /// What it was made from; `None`: the record has changed since.
+    terms: Option<goals::ObservedTerms>,
     /// The record's revision at the last change.
     since: Revision,
     /// It has been sent to the keeper process that reports at present.
@@ -34,12 +39,14 @@ struct AnswerContent {
 }
 
 struct HeldReport {
-    report: NodeReport,
+    nonce: u64,
+    revision: Revision,
     hold: ReportHold,
     reply: oneshot::Sender<ReportReply>,
 }
 
 /// The answers of a group.
+#[derive(Default)]
 pub(super) struct HeldAnswers {
     contents: BTreeMap<NodeId, AnswerContent>,
     held: BTreeMap<NodeId, HeldReport>,
@@ -47,22 +54,20 @@ pub(super) struct HeldAnswers {
     due: Vec<(NodeId, HeldReport)>,
     /// When a second keeper process was last logged.
     complained: Option<Millis>,
+    /// The keepers are asked for missing catalogues.
+    pub(super) requests_catalogue: bool,
 }
 
 impl HeldAnswers {
-    pub(super) fn new() -> Self {
-        Self { contents: BTreeMap::new(), held: BTreeMap::new(), due: Vec::new(), complained: None }
-    }
-
-    /// Accepts a report to be answered later, or rejects it.
+    /// Accepts a report to be answered later, or rejects it. Returns it if it is the newest.
     pub(super) fn admit(
         &mut self,
         record: &GroupRecord,
         view: &GroupView,
-        incoming: Box<IncomingReport>,
+        incoming: IncomingReport,
         now: Millis,
-    ) -> bool {
-        let IncomingReport { node, secret, report, hold, reply } = *incoming;
+    ) -> Option<Box<NodeReport>> {
+        let IncomingReport { node, secret, report, hold, reply } = incoming;
         if let Some(refused) = refusal(record, view, node, (&secret, &report), now) {
             // Only the leader has assignments. The record of a follower may lack the newest process.
             if refused == ReportRefused::Duplicate
@@ -78,7 +83,7 @@ impl HeldAnswers {
             }
             // The keeper may have closed the connection.
             drop(reply.send(Err(refused)));
-            return false;
+            return None;
         }
         let known = view.report(node);
         if known.is_none_or(|known| known.keeper != report.keeper)
@@ -87,26 +92,44 @@ impl HeldAnswers {
             contents.delivered = false;
         }
         let late = known.is_some_and(|k| k.keeper == report.keeper && k.seq >= report.seq);
-        let held = HeldReport { report, hold, reply };
+        self.due.retain(|(_, held)| !held.reply.is_closed());
+        let held = HeldReport { nonce: report.nonce, revision: report.revision, hold, reply };
         if late {
             self.due.push((node, held));
-            return false;
+            return None;
         }
         if let Some(older) = self.held.insert(node, held) {
             self.due.push((node, older));
         }
-        true
+        Some(report)
+    }
+
+    pub(super) fn record_changed(&mut self) {
+        for contents in self.contents.values_mut() {
+            contents.terms = None;
+        }
     }
 
     /// Updates the assignments.
-    pub(super) fn refresh(&mut self, group: &GroupSnapshot<'_>) {
+    pub(super) fn refresh(&mut self, group: &GroupSnapshot<'_>, context: &TaskContext) {
         self.contents.retain(|id, _| group.node(*id).is_some());
         for id in group.ids() {
-            let Some(assignment) = group.assignment(id) else { continue };
-            if self.contents.get(&id).is_none_or(|contents| contents.assignment != assignment) {
-                let since = group.record.revision;
-                let contents = AnswerContent { assignment, since, delivered: false };
-                self.contents.insert(id, contents);
+            if !self.requests_catalogue
+                && group.report(id).is_some_and(|it| group.view.wants_catalogue(it))
+            {
+                self.requests_catalogue = context.catalogues.requests.take(group.now.mono);
+            }
+            let (terms, known) = (Some(group.observed_terms(id)), self.contents.get_mut(&id));
+            if known.as_ref().is_some_and(|known| known.terms == terms) {
+                continue;
+            }
+            let Some(assignment) = group.assignment(id).map(Arc::new) else { continue };
+            if let Some(same) = known.filter(|known| known.assignment == assignment) {
+                same.terms = terms;
+            } else {
+                let (tag, since) = (rand::random(), group.record.revision);
+                self.contents
+                    .insert(id, AnswerContent { assignment, tag, terms, since, delivered: false });
             }
         }
     }
@@ -121,12 +144,16 @@ impl HeldAnswers {
     ) {
         // This also holds while the quarantine is still being stored.
         let quarantined = record.quarantined || unknown_assignment(record, view).is_some();
+        // Answers that are nearly due are sent together, so that the next reports of the group need one turn.
+        let is_time = self.next_deadline().is_some_and(|deadline| deadline <= now);
+        let soon = now.plus(record.settings.timers().report_interval_ms / 2);
         let due: Vec<_> = self
             .held
             .iter()
             .filter(|(id, held)| {
                 held.hold.deadline <= now
-                    || self.is_news(**id, &held.report)
+                    || is_time && held.hold.known.is_some() && held.hold.deadline <= soon
+                    || self.is_news(**id, held)
                     || quarantined
                     || gets_no_orders(record, **id)
             })
@@ -145,7 +172,7 @@ impl HeldAnswers {
             let reply = if quarantined {
                 Err(ReportRefused::Quarantine)
             } else {
-                self.reply(record, view, (id, &held.report), now)
+                self.reply(record, view, (id, &held), now)
             };
             // The keeper may have closed the connection; it gets the answer when it reports again.
             if held.reply.send(reply).is_ok()
@@ -180,17 +207,18 @@ impl HeldAnswers {
         self.held.values().map(|held| held.hold.deadline).min()
     }
 
-    fn is_news(&self, id: NodeId, report: &NodeReport) -> bool {
-        self.contents
-            .get(&id)
-            .is_none_or(|contents| !contents.delivered || report.revision < contents.since)
+    fn is_news(&self, id: NodeId, held: &HeldReport) -> bool {
+        self.contents.get(&id).is_none_or(|contents| {
+            let has_other = held.hold.known.is_some_and(|tag| tag != contents.tag);
+            !contents.delivered || has_other || held.revision < contents.since
+        })
     }
 
     fn reply(
         &self,
         record: &GroupRecord,
         view: &mut GroupView,
-        (id, report): (NodeId, &NodeReport),
+        (id, held): (NodeId, &HeldReport),
         now: Millis,
     ) -> ReportReply {
         if gets_no_orders(record, id) {
@@ -199,19 +227,25 @@ impl HeldAnswers {
         let contents = self.contents.get(&id).ok_or(ReportRefused::Dropped)?;
         let lease = goals::lease(record, id);
         view.note_lease(lease, now);
+        let (tag, report) = (contents.tag, view.report(id));
+        let whole = (held.hold.known != Some(tag)).then(|| Arc::clone(&contents.assignment));
         Ok(Box::new(ReportAnswer {
-            nonce: report.nonce,
+            nonce: held.nonce,
             revision: contents.since,
-            assignment: contents.assignment.clone(),
+            assignment: TaggedAssignment { tag, whole },
             lease,
             flushed: flushed(record, view, id),
             sync_members: sync_members(record),
             monitors: Vec::new(),
             report_to: Vec::new(),
             authority: None,
-            renews_certificate: has_moved(record, id, report),
-            wants_catalogue: view.wants_catalogue(report),
+            renews_certificate: report.is_some_and(|report| has_moved(record, id, report)),
+            wants_catalogue: self.requests_catalogue
+                && report.is_some_and(|it| view.wants_catalogue(it)),
             archived: archived(record, view),
+            stretches: contents.assignment.goal.follows().is_some()
+                && record.phase == GroupPhase::Serving
+                && record.operation.is_none(),
         }))
     }
 }

@@ -7,14 +7,14 @@ use fsm::Millis;
 use fsm::group::{ActionOrigin, GroupDecision, GroupSnapshot};
 use shared::api::{ApiError, JoinRequest, NodeIdentity, OperationResult, OperatorAction};
 use shared::ids::{GroupId, NodeId, Revision};
-use shared::report::{NodeReport, ReportAnswer};
+use shared::report::{NodeReport, ShortAnswer};
 use shared::settings::GroupTimers;
 use std::fmt;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// The answer to a report, or the reason for its rejection.
-pub type ReportReply = Result<Box<ReportAnswer>, ReportRefused>;
+pub type ReportReply = Result<Box<ShortAnswer>, ReportRefused>;
 /// The part of the answer to a join that the group provides.
 pub type JoinReply = Result<(NodeIdentity, GroupId, GroupTimers), ApiError>;
 /// A function that reads the group's state between two changes.
@@ -33,7 +33,7 @@ pub enum GroupCommand {
     /// An operator's request.
     Action {
         /// The requested action.
-        action: OperatorAction,
+        action: Box<OperatorAction>,
         /// The request's Idempotency-Key.
         key: Option<String>,
         /// Who sent it.
@@ -82,7 +82,7 @@ pub struct IncomingReport {
     /// The node's secret.
     pub secret: String,
     /// The report.
-    pub report: NodeReport,
+    pub report: Box<NodeReport>,
     /// When it is answered.
     pub hold: ReportHold,
     /// Receives the answer.
@@ -98,6 +98,8 @@ pub struct ReportHold {
     pub deadline: Millis,
     /// The same for a follower.
     pub follower_deadline: Millis,
+    /// The tag of the assignment that the keeper has.
+    pub known: Option<u64>,
     /// Another monitor has passed it on.
     pub is_forwarded: bool,
 }

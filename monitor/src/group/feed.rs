@@ -1,11 +1,13 @@
 //! The newest events in memory, so that clients that follow the event log do not read from the database.
 
 use shared::event::GroupEvent;
+use shared::{Span, Timestamp};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Clients that are further behind read from the database.
 const KEPT: usize = 1024;
+const KEPT_FOR: Span = Span::seconds(2);
 
 /// The newest events of a formation, without gaps.
 #[derive(Debug, Default)]
@@ -25,6 +27,14 @@ impl EventFeed {
             if events.len() > KEPT {
                 events.pop_front();
             }
+        }
+    }
+
+    /// Frees the memory once the group is quiet.
+    pub(super) fn expire(&self, now: Timestamp) {
+        let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        if events.back().is_some_and(|last| now - last.at > KEPT_FOR) {
+            *events = VecDeque::new();
         }
     }
 

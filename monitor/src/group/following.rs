@@ -9,7 +9,7 @@ use fsm::{Millis, Now};
 use tokio::time::Instant;
 
 /// What a group adds to the status and the timing of this monitor.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupLoad {
     /// The number of its nodes.
     pub nodes: usize,
@@ -17,6 +17,8 @@ pub struct GroupLoad {
     pub keepers: usize,
     /// Its setting.
     pub node_timeout_ms: u64,
+    /// At the usual interval.
+    pub reports_per_minute: u64,
 }
 
 impl GroupLoad {
@@ -24,6 +26,8 @@ impl GroupLoad {
         Self {
             nodes: record.nodes.len(),
             keepers,
+            reports_per_minute: u64::try_from(record.nodes.len()).unwrap_or(0) * 60_000
+                / record.settings.timers().report_interval_ms.max(1),
             node_timeout_ms: record.settings.node_timeout_ms,
         }
     }
@@ -33,7 +37,7 @@ impl GroupTask {
     /// A proposal of an ended period is abandoned. If it was stored, it arrives like a decision of another leader.
     pub(super) fn set_period(&mut self, period: Option<LeadPeriod>) {
         if self.period != period {
-            (self.period, self.started) = (period, false);
+            (self.period, self.started, self.change) = (period, false, None);
             self.work = DatabaseWork::new();
         }
     }
@@ -64,9 +68,12 @@ impl GroupTask {
     }
 
     pub(super) fn publish_load(&mut self, now: Millis) {
-        let fresh = self.timers().fresh_report_ms();
-        self.direct.retain(|id, at| now.since(*at) <= fresh && self.record.nodes.contains_key(id));
-        self.load.send_replace(GroupLoad::new(&self.record, self.direct.len()));
+        let (timers, nodes) = (self.timers(), &self.view.nodes);
+        self.direct.retain(|id, at| {
+            nodes.get(id).is_some_and(|it| now.since(*at) <= it.fresh_ms(&timers))
+        });
+        let load = GroupLoad::new(&self.record, self.direct.len());
+        self.load.send_if_modified(|known| std::mem::replace(known, load) != load);
     }
 }
 

@@ -27,7 +27,10 @@ const REQUEST_LIMIT: Duration = Duration::from_secs(15);
 
 /// The handle of a group's task.
 #[derive(Clone, Debug)]
-pub struct GroupHandle {
+pub struct GroupHandle(Arc<HandleParts>);
+
+#[derive(Debug)]
+struct HandleParts {
     commands: mpsc::Sender<GroupCommand>,
     watched: watch::Receiver<WatchedGroup>,
     seen: watch::Receiver<u64>,
@@ -92,7 +95,7 @@ impl GroupHandle {
                 ..GroupView::starting(now, record.settings.timers().lease_ms)
             },
             context: Arc::clone(&context),
-            answers: HeldAnswers::new(),
+            answers: HeldAnswers::default(),
             prober: GroupProber::new(sender.clone(), &context),
             feed: Arc::clone(&feed),
             watched: publish,
@@ -106,17 +109,28 @@ impl GroupHandle {
             load: count,
             started: false,
             waiting: (now, 0),
+            may_hurry: true,
             gone: false,
+            change: None,
             record,
         };
         drop(tokio::spawn(task.run(receiver)));
         let (troubles, rejections) = (HookTroubles::default(), RejectedKeepers::default());
-        Self { commands: sender, watched, seen, load, feed, context, troubles, rejections }
+        Self(Arc::new(HandleParts {
+            commands: sender,
+            watched,
+            seen,
+            load,
+            feed,
+            context,
+            troubles,
+            rejections,
+        }))
     }
 
     /// Whether the task runs. It ends only with its formation, with the process, or because of a bug.
     pub fn is_running(&self) -> bool {
-        !self.commands.is_closed()
+        !self.0.commands.is_closed()
     }
 
     /// Delivers a report and waits for its answer.
@@ -124,14 +138,14 @@ impl GroupHandle {
         &self,
         node: NodeId,
         secret: String,
-        report: NodeReport,
+        report: Box<NodeReport>,
         hold: ReportHold,
     ) -> Result<ReportReply, ApiError> {
         let (reply, answer) = oneshot::channel();
         let closed = ClosedConnection { node, keeper: report.keeper.clone(), seq: report.seq };
         let incoming = Box::new(IncomingReport { node, secret, report, hold, reply });
         self.send(GroupCommand::Report(incoming)).await?;
-        let mut guard = ConnectionGuard { commands: self.commands.clone(), closed: Some(closed) };
+        let mut guard = ConnectionGuard { commands: self.0.commands.clone(), closed: Some(closed) };
         let answer = answer.await;
         guard.closed = None;
         answer.map_err(|_| unavailable("the monitor is stopping"))
@@ -160,7 +174,7 @@ impl GroupHandle {
         origin: ActionOrigin,
     ) -> Result<OperationResult, ApiError> {
         let (reply, answer) = oneshot::channel();
-        self.send(GroupCommand::Action { action, key, origin, reply }).await?;
+        self.send(GroupCommand::Action { action: Box::new(action), key, origin, reply }).await?;
         decided(answer).await?
     }
 
@@ -178,51 +192,55 @@ impl GroupHandle {
 
     /// What the group adds to the status of this monitor.
     pub fn load(&self) -> GroupLoad {
-        *self.load.borrow()
+        *self.0.load.borrow()
     }
 
     /// Ends the task: the formation has been dropped.
     pub async fn end(&self) {
-        drop(self.commands.send(GroupCommand::Gone).await);
+        drop(self.0.commands.send(GroupCommand::Gone).await);
     }
 
     /// The state that clients can wait for.
     pub fn watch(&self) -> watch::Receiver<WatchedGroup> {
-        self.watched.clone()
+        self.0.watched.clone()
     }
 
     /// Changes with each observation and decision, which may change the status.
     pub fn seen(&self) -> watch::Receiver<u64> {
-        self.seen.clone()
+        self.0.seen.clone()
     }
 
     /// The problems of the hooks that receive this formation's events.
     pub fn troubles(&self) -> &HookTroubles {
-        &self.troubles
+        &self.0.troubles
     }
 
     /// The recently rejected keepers.
     pub fn rejections(&self) -> &RejectedKeepers {
-        &self.rejections
+        &self.0.rejections
     }
 
     /// Warnings for `status` that do not come from observations of the nodes.
     pub fn warnings(&self) -> Vec<String> {
-        self.troubles.all().into_iter().chain(self.rejections.all()).collect()
+        self.0.troubles.all().into_iter().chain(self.0.rejections.all()).collect()
     }
 
     /// The newest events.
     pub fn feed(&self) -> &EventFeed {
-        &self.feed
+        &self.0.feed
     }
 
     /// What the group shares with the rest of the process.
     pub fn context(&self) -> &TaskContext {
-        &self.context
+        &self.0.context
     }
 
     async fn send(&self, command: GroupCommand) -> Result<(), ApiError> {
-        self.commands.send(command).await.map_err(|_| unavailable("the formation has been dropped"))
+        self.0
+            .commands
+            .send(command)
+            .await
+            .map_err(|_| unavailable("the formation has been dropped"))
     }
 }
 

@@ -239,7 +239,10 @@ impl GroupTask {
     pub(super) fn take_work(&mut self, done: WorkDone, now: Now) {
         match done {
             WorkDone::Committed { decision, asker, begun, receipt, result: Ok(()) } => {
-                self.context.metrics.decision(now.mono.since(begun));
+                self.context
+                    .metrics
+                    .commits
+                    .observe(program::gauges::seconds(now.mono.since(begun)));
                 self.take_stored(*decision, receipt, now);
                 self.started = true;
                 self.work.wait = 0;
@@ -354,8 +357,12 @@ impl GroupTask {
         self.view.follow_decision(&self.record, &record, now.mono);
         // A follower may apply events long after they happened.
         let own = if self.period.is_some() { events.as_slice() } else { &[] };
+        if self.period.is_some() {
+            self.context.metrics.decision(own);
+            self.change =
+                self.context.metrics.follow_change(self.change.take(), &self.record, &record);
+        }
         for event in own {
-            self.context.metrics.event(&event.kind);
             tracing::info!(
                 formation.id = %record.formation,
                 group.id = record.group.0,
@@ -366,6 +373,7 @@ impl GroupTask {
             );
         }
         self.record = record;
+        self.answers.record_changed();
         self.feed.push(events);
         self.watched.send_replace(WatchedGroup {
             revision: self.record.revision,

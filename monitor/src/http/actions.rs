@@ -16,6 +16,8 @@ use tokio::time::{Instant, timeout_at};
 
 /// Long enough for every way to make a unique key.
 const LONGEST_KEY: usize = 200;
+/// How long an action waits for the catalogue of settings, which the group then requests from its keepers.
+const CATALOGUE_LIMIT: Duration = Duration::from_secs(2);
 
 /// `POST .../actions`, with an `Idempotency-Key`: a repeated request gets the result of the first one.
 pub(super) async fn act(
@@ -44,7 +46,18 @@ pub(super) async fn act(
     {
         address::check(value.trim(), None)?;
     }
-    Ok(Json(group.act(action, key, requester.origin()).await?))
+    let (origin, mut seen) = (requester.origin(), group.seen());
+    let deadline = Instant::now() + CATALOGUE_LIMIT;
+    loop {
+        let result = group.act(action.clone(), key.clone(), origin.clone()).await;
+        let is_early = result.as_ref().is_err_and(|error| error.is(ErrorReason::NoCatalogue));
+        if !is_early
+            || Instant::now() >= deadline
+            || timeout_at(deadline, seen.changed()).await.is_err()
+        {
+            return Ok(Json(result?));
+        }
+    }
 }
 
 fn key(headers: &HeaderMap) -> HttpResult<Option<String>> {

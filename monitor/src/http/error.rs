@@ -6,6 +6,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use shared::api::{ApiError, ErrorReason};
+use shared::report::FailedReport;
 
 /// An error as an HTTP answer.
 #[derive(Debug)]
@@ -62,6 +63,18 @@ impl From<ApiError> for HttpFailure {
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self { status, error }
+    }
+}
+
+impl From<HttpFailure> for FailedReport {
+    fn from(HttpFailure { status, error }: HttpFailure) -> Self {
+        Self { status: status.as_u16(), error }
+    }
+}
+
+impl From<FailedReport> for HttpFailure {
+    fn from(FailedReport { status, error }: FailedReport) -> Self {
+        Self { status: StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY), error }
     }
 }
 

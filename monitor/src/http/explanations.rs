@@ -81,7 +81,7 @@ pub(super) async fn timelines(
     Ok(Json(timelines.await?))
 }
 
-async fn on_a_copy<T: Send + 'static>(
+pub(super) async fn on_a_copy<T: Send + 'static>(
     group: &GroupHandle,
     look: impl FnOnce(&GroupSnapshot<'_>) -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {

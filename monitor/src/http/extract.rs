@@ -11,6 +11,7 @@ use shared::api::ErrorReason;
 use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
+use tls::channel::ChannelRequest;
 use tokio::time::timeout;
 
 /// The maximum size of a body, which is also the default of the HTTP server.
@@ -30,8 +31,27 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
 }
 
 pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpFailure> {
-    serde_json::from_slice(body)
-        .map_err(|error| HttpFailure::bad_value(&format!("the body is invalid: {error}")))
+    parse_text(str::from_utf8(body).map_err(invalid_body)?)
+}
+
+pub(super) fn parse_text<T: DeserializeOwned>(body: &str) -> Result<T, HttpFailure> {
+    serde_json::from_str(body).map_err(invalid_body)
+}
+
+fn invalid_body(error: impl Display) -> HttpFailure {
+    HttpFailure::bad_value(&format!("the body is invalid: {error}"))
+}
+
+/// A request for a channel.
+pub(super) struct OpenChannel(pub(super) ChannelRequest);
+
+impl<S: Send + Sync> FromRequestParts<S> for OpenChannel {
+    type Rejection = HttpFailure;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, HttpFailure> {
+        let request = ChannelRequest::of(parts).await;
+        request.map(Self).ok_or_else(|| HttpFailure::bad_value("this path only opens a WebSocket"))
+    }
 }
 
 /// Reads a body within the limits of size and time.

@@ -18,11 +18,7 @@ use std::time::Duration;
 
 /// `GET /v1/formations`.
 pub(super) async fn list(service: HttpState) -> HttpResult<Json<Vec<FormationSummary>>> {
-    let mut all = Vec::new();
-    for (_, group) in service.groups()? {
-        all.push(group.inspect(|group| summary(group.record)).await?);
-    }
-    Ok(Json(all))
+    Ok(Json(service.inspect_all(|group| summary(group.record)).await?))
 }
 
 /// `POST /v1/formations`.
@@ -67,11 +63,7 @@ pub(super) async fn status(
         wait_for_revision(&service, &group, Revision(known), wait_ms).await;
     }
     let (mut status, timers) = group.inspect(|it| (status::status(it), it.timers)).await?;
-    status.warnings.extend(group.warnings());
-    status.warnings.extend(service.access().warning());
-    status.warnings.extend(service.certificate().warning());
-    status.monitors = service.monitors_for(&timers).map(Box::new);
-    status.warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));
+    service.complete_status(&group, &mut status, &timers);
     Ok(Json(status))
 }
 

@@ -8,7 +8,7 @@ use super::error::HttpFailure;
 use super::extract::whole_body;
 use super::{HttpResult, HttpState, not_leader, unavailable};
 use crate::access::is_privileged;
-use crate::leadership::LeaderRole;
+use crate::leadership::{LeaderRole, Leadership};
 use crate::service::MonitorService;
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
@@ -33,7 +33,7 @@ const STALE: &str = "this monitor has no connection to a leader, so its answer m
 
 /// Marks a request that another monitor has passed on.
 #[derive(Clone, Copy)]
-pub(super) struct ForwardedRequest;
+struct ForwardedRequest;
 
 /// Replaces the connection of a follower by that of its client.
 pub(super) fn restore_client(
@@ -56,20 +56,22 @@ pub(super) async fn to_leader(
     request: Request,
     next: Next,
 ) -> HttpResult<Response> {
-    let is_report = request.method() == Method::POST && request.uri().path().ends_with("/report");
-    let mut parameters = request.uri().query().unwrap_or_default().split('&');
-    let is_copy = is_report && parameters.any(|it| it.starts_with("follower_ms="));
-    if is_copy || !service.is_one_of_several() {
+    if !service.is_one_of_several() {
         return Ok(next.run(request).await);
     }
     let (head, body) = request.into_parts();
     let body = whole_body(Request::from_parts(head.clone(), body)).await?;
-    let request = RoutedRequest { service: &service, head, body, next, is_report };
-    if is_report && service.leadership().period().is_none() {
-        // This monitor needs the report if it takes over.
-        request.answer_here().await;
-    }
-    Ok(request.route().await)
+    Ok(RoutedRequest { service: &service, head, body, next }.route().await)
+}
+
+/// How long a request waits for a leader.
+pub(super) fn leader_patience(leadership: &Leadership) -> Duration {
+    leadership.peer_timeout() * 2 + ELECTION_MARGIN
+}
+
+pub(super) fn no_quorum() -> ApiError {
+    let message = "this monitor has no connection to a leader, which needs a majority of the monitors: see 'pgtandem monitors'";
+    ApiError::new(ErrorReason::NoQuorum, message)
 }
 
 struct RoutedRequest<'a> {
@@ -77,13 +79,12 @@ struct RoutedRequest<'a> {
     head: Parts,
     body: Bytes,
     next: Next,
-    is_report: bool,
 }
 
 impl RoutedRequest<'_> {
     async fn route(&self) -> Response {
         let leadership = self.service.leadership();
-        let patience = leadership.peer_timeout() * 2 + ELECTION_MARGIN;
+        let patience = leader_patience(leadership);
         let (mut roles, mut deadline) = (leadership.role(), None);
         loop {
             let role = roles.borrow_and_update().clone();
@@ -120,7 +121,7 @@ impl RoutedRequest<'_> {
     /// Only the monitor that the client has called repeats a request.
     fn may_repeat(&self) -> bool {
         let has_key = self.head.headers.contains_key(KEY_HEADER);
-        !self.is_forwarded() && (self.is_report || has_key || self.head.method == Method::GET)
+        !self.is_forwarded() && (has_key || self.head.method == Method::GET)
     }
 
     /// `None`: no leader has received the request.
@@ -130,10 +131,9 @@ impl RoutedRequest<'_> {
         roles: &watch::Receiver<LeaderRole>,
     ) -> Option<Response> {
         match role {
-            // A report waits for its confirmation while it is held.
             LeaderRole::Leading(period) => {
                 let leadership = self.service.leadership();
-                if self.is_report || leadership.confirm(*period, Instant::now()).await {
+                if leadership.confirm(*period, Instant::now()).await {
                     return Some(self.answer_here().await);
                 }
                 None
@@ -143,9 +143,7 @@ impl RoutedRequest<'_> {
                 // A leader that hands over still answers what it has begun.
                 let lost = async {
                     self.change(roles.clone()).await;
-                    if !self.is_report {
-                        tokio::time::sleep(self.service.leadership().peer_timeout()).await;
-                    }
+                    tokio::time::sleep(self.service.leadership().peer_timeout()).await;
                 };
                 tokio::select! {
                     response = self.forward(url) => response,
@@ -193,8 +191,7 @@ impl RoutedRequest<'_> {
                 .insert(ApiError::WARNING_HEADER, HeaderValue::from_static(STALE));
             return response;
         }
-        let message = "this monitor has no connection to a leader, which needs a majority of the monitors: see 'pgtandem monitors'";
-        failed(ApiError::new(ErrorReason::NoQuorum, message))
+        failed(no_quorum())
     }
 
     /// Waits until the role changes or the process stops.

@@ -36,19 +36,34 @@ pub(super) async fn check_connection(
     }
     let connection = request.extensions().get::<ClientConnection>().copied();
     let is_private = connection.is_some_and(|connection| connection.is_private);
-    let path = request.uri().path();
-    if !is_private && !service.plain_http().allows(path) {
-        let message = "this monitor accepts this request only over HTTPS: use https:// in its URL";
-        return HttpFailure::from(ApiError::new(ErrorReason::HttpsRequired, message))
-            .into_response();
+    if let Err(error) = check_encryption(&service, is_private, request.uri().path()) {
+        return HttpFailure::from(error).into_response();
     }
     let response = next.run(request).await;
     if response.status() == StatusCode::UNAUTHORIZED
-        && let Some(ClientConnection { client: ConnectedClient::Network(address), .. }) = connection
+        && let Some(connection) = connection
     {
-        service.access().delay(address.ip()).await;
+        delay_login(&service, connection).await;
     }
     response
+}
+
+pub(super) fn check_encryption(
+    service: &MonitorService,
+    is_private: bool,
+    path: &str,
+) -> Result<(), ApiError> {
+    if is_private || service.plain_http().allows(path) {
+        return Ok(());
+    }
+    let message = "this monitor accepts this request only over HTTPS: use https:// in its URL";
+    Err(ApiError::new(ErrorReason::HttpsRequired, message))
+}
+
+pub(super) async fn delay_login(service: &MonitorService, connection: ClientConnection) {
+    if let ConnectedClient::Network(address) = connection.client {
+        service.access().delay(address.ip()).await;
+    }
 }
 
 /// Rejects requests whose sender does not have the role.

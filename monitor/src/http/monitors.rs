@@ -1,16 +1,20 @@
 //! The list of monitors and its changes, and the messages between them.
 
 use super::error::HttpFailure;
-use super::extract::{JsonBody, PathPart, UrlParameters, parse_body};
+use super::extract::{JsonBody, OpenChannel, PathPart, UrlParameters, parse_body, parse_text};
 use super::guard::bearer;
+use super::nodes::reports::{ReportPath, answer_here};
 use super::{HttpResult, HttpState, address};
 use crate::peers::PEER_PROTOCOL;
+use crate::peers::client::PeerCall;
 use crate::service::{JoinedMonitor, MonitorJoin};
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
 use axum::{Extension, Json};
 use serde::Deserialize;
 use shared::api::{ApiError, ErrorReason, MonitorList, TransferLeader};
+use shared::report::FailedReport;
 use tls::server::{ClientConnection, ConnectedClient};
 
 /// The largest message is a copy of all tables without the events: some kilobytes for each formation.
@@ -80,7 +84,40 @@ pub(super) async fn peer(
     headers: HeaderMap,
     body: Body,
 ) -> HttpResult<Json<serde_json::Value>> {
-    service.certificate().peers().check_sender(&headers)?;
+    check_peer(&service, &path, &headers)?;
+    let body = axum::body::to_bytes(body, MESSAGE_BYTES).await;
+    let request = parse_body(&body.map_err(|error| HttpFailure::bad_value(&error.to_string()))?)?;
+    Ok(Json(service.raft()?.answer(request).await?))
+}
+
+/// `GET /v1/peer/{protocol}`: a channel for the frequent messages.
+pub(super) async fn peer_channel(
+    service: HttpState,
+    path: PathPart,
+    headers: HeaderMap,
+    OpenChannel(channel): OpenChannel,
+) -> HttpResult<Response> {
+    check_peer(&service, &path, &headers)?;
+    Ok(channel.accept(usize::MAX, move |json| {
+        // The channel may outlive the authority.
+        let proven = service.certificate().peers().check_sender(&headers);
+        let (service, call) = (service.clone(), parse_text::<PeerCall>(json));
+        let answered = async move {
+            proven?;
+            Ok::<_, HttpFailure>(match call? {
+                PeerCall::Raft(request) => service.raft()?.answer(*request).await?,
+                PeerCall::Report { call, is_private } => {
+                    let path = ReportPath { is_private, is_forwarded: true };
+                    serde_json::json!(answer_here(&service, call, path).await?)
+                }
+            })
+        };
+        async { Some(answered.await.map_err(FailedReport::from)) }
+    }))
+}
+
+fn check_peer(service: &HttpState, path: &PathPart, headers: &HeaderMap) -> HttpResult<()> {
+    service.certificate().peers().check_sender(headers)?;
     let protocol: u32 = path.parse("protocol")?;
     if protocol != PEER_PROTOCOL {
         let message = format!(
@@ -88,7 +125,5 @@ pub(super) async fn peer(
         );
         return Err(ApiError::new(ErrorReason::Protocol, message).into());
     }
-    let body = axum::body::to_bytes(body, MESSAGE_BYTES).await;
-    let request = parse_body(&body.map_err(|error| HttpFailure::bad_value(&error.to_string()))?)?;
-    Ok(Json(service.raft()?.answer(request).await?))
+    Ok(())
 }

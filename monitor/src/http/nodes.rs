@@ -1,28 +1,23 @@
-//! The keepers' calls: join and report.
+//! The keepers' calls: the join here, the others in modules.
 
 mod certificate;
 mod occupant;
+pub(super) mod reports;
 
 pub(super) use certificate::certify;
 
 use super::error::HttpFailure;
-use super::extract::{JsonBody, PathPart, UrlParameters};
-use super::forward::ForwardedRequest;
-use super::guard::bearer;
-use super::{HttpResult, HttpState, LONGEST_WAIT_MS, address};
-use crate::clock;
-use crate::group::{GroupHandle, ReportHold};
+use super::extract::JsonBody;
+use super::{HttpResult, HttpState, address};
+use crate::group::GroupHandle;
 use axum::http::StatusCode;
-use axum::http::request::Parts;
 use axum::{Extension, Json};
 use fsm::group::{NodeRecord, join};
 use serde::Deserialize;
 use shared::api::{ErrorReason, JoinAnswer, JoinRequest};
 use shared::ids::FormationId;
-use shared::report::{NodeReport, ReportAnswer};
 use std::net::IpAddr;
 use tls::server::{ClientConnection, ConnectedClient};
-use tokio::time::Instant;
 
 /// `?formation=NAME&wait_ms=N&follower_ms=N`.
 #[derive(Deserialize)]
@@ -31,8 +26,7 @@ pub(super) struct ReportParameters {
     formation: String,
     #[serde(default)]
     wait_ms: u64,
-    #[serde(default)]
-    follower_ms: u64,
+    follower_ms: Option<u64>,
 }
 
 impl ReportParameters {
@@ -99,7 +93,7 @@ async fn admit(
     let (identity, number, timers) = group.join(request).await?;
     let passwords = group.context().passwords.clone();
     let monitors = service.monitors().to_vec();
-    let authority = authority(service);
+    let authority = service.certificate().trusted();
     Ok(Json(JoinAnswer { identity, group: number, passwords, timers, monitors, authority }))
 }
 
@@ -139,61 +133,6 @@ async fn look_for_former(group: &GroupHandle, request: &JoinRequest) -> HttpResu
         admitted.await??;
     }
     Ok(node.process.map(|process| process.id))
-}
-
-/// `POST /v1/nodes/{id}/report`.
-pub(super) async fn report(
-    service: HttpState,
-    path: PathPart,
-    UrlParameters(parameters): UrlParameters<ReportParameters>,
-    Parts { headers, extensions, .. }: Parts,
-    JsonBody(report): JsonBody<NodeReport>,
-) -> HttpResult<Json<ReportAnswer>> {
-    let node = path.parse("id")?;
-    let formation = parameters.formation()?;
-    let group = service.group(&formation)?;
-    let known = report.monitors.clone();
-    let authorities = report.certificate.as_ref().map(|found| found.authorities.clone());
-    let now = clock::millis();
-    let hold = ReportHold {
-        arrived: Instant::now(),
-        deadline: now.plus(parameters.wait_ms.min(LONGEST_WAIT_MS)),
-        follower_deadline: now.plus(parameters.follower_ms.min(LONGEST_WAIT_MS)),
-        is_forwarded: extensions.get::<ForwardedRequest>().is_some(),
-    };
-    let taken_in = async {
-        check_protocol(service.protocol(), report.protocol)?;
-        let secret = bearer(&headers).ok_or_else(|| {
-            let message = "the node's secret is missing: Authorization: Bearer";
-            HttpFailure::unauthorized(ErrorReason::BadSecret, message)
-        })?;
-        Ok::<_, HttpFailure>(group.report(node, secret.to_owned(), report, hold).await??)
-    };
-    let answer = taken_in.await;
-    if let Some(why) = answer.as_ref().err().and_then(HttpFailure::rejection)
-        && service.leadership().period().is_some()
-    {
-        let name = group.inspect(move |group| group.record.name_of(node)).await?;
-        group.rejections().add(&name, why);
-    }
-    let mut answer = answer?;
-    let connection: Option<&ClientConnection> = extensions.get();
-    let is_private = connection.is_some_and(|connection| connection.is_private);
-    service.https().note_report(&formation, node, is_private);
-    answer.report_to = service.https().of_each_monitor(is_private);
-    let trusts_others =
-        authorities.is_some_and(|known| known != service.certificate().fingerprints());
-    answer.renews_certificate |= trusts_others;
-    if trusts_others || known.is_some_and(|known| known[..] != service.monitors()[..]) {
-        answer.monitors = service.monitors().to_vec();
-        answer.authority = authority(&service);
-    }
-    Ok(Json(*answer))
-}
-
-/// The certificate by which the keeper recognizes the monitor.
-fn authority(service: &HttpState) -> Option<String> {
-    service.certificate().trusted()
 }
 
 fn check_protocol(ours: u32, theirs: u32) -> HttpResult<()> {

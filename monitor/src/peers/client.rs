@@ -2,6 +2,7 @@
 //! client shows the same by a hash of the authority's private key, which only monitors have.
 
 use super::PEER_PROTOCOL;
+use crate::http::unavailable;
 use crate::raft::{PeerNetwork, PeerRequest};
 use crate::secret;
 use async_trait::async_trait;
@@ -10,10 +11,13 @@ use reqwest::{Method, RequestBuilder, Response, redirect};
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 use shared::api::{ApiError, ErrorReason};
-use std::sync::{Arc, PoisonError, RwLock};
+use shared::report::{FailedReport, ReportCall, ReportOutcome};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 use tls::TlsError;
 use tls::authority::StoredAuthority;
+use tls::channel::{ChannelClient, ChannelError, ChannelLimits, ChannelTarget};
 use tls::trust::TrustedAuthorities;
 
 /// The header with the proofs.
@@ -21,12 +25,30 @@ const PROOF_HEADER: &str = "pgtandem-peer";
 /// The limit for connecting, and for data that is not acknowledged.
 const SILENCE: Duration = Duration::from_secs(3);
 
+/// The same for channels, where it decides how soon heartbeats resume.
+const CHANNEL_LIMITS: ChannelLimits = ChannelLimits {
+    connect: Duration::from_secs(1),
+    unacknowledged: Duration::from_millis(500),
+    silence: SILENCE,
+};
+
+/// A call on a channel between monitors.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum PeerCall<Request = Box<PeerRequest>> {
+    Raft(Request),
+    Report { call: ReportCall, is_private: bool },
+}
+
 /// The connections to other monitors. Clones share them.
 #[derive(Clone)]
 pub(crate) struct PeerClient {
     http: reqwest::Client,
     /// One for each authority: there are two while one is replaced.
     proofs: Arc<RwLock<Vec<String>>>,
+    trusted: TrustedAuthorities,
+    /// By URL. A leader sends heartbeats on them, and a follower reports.
+    channels: Arc<Mutex<BTreeMap<String, Arc<ChannelClient>>>>,
 }
 
 impl std::fmt::Debug for PeerClient {
@@ -47,7 +69,12 @@ impl PeerClient {
             .redirect(redirect::Policy::none())
             .no_proxy();
         let http = http.build().map_err(|error| rustls::Error::General(error.to_string()))?;
-        Ok(Self { http, proofs: Arc::default() })
+        Ok(Self {
+            http,
+            proofs: Arc::default(),
+            trusted: trusted.clone(),
+            channels: Arc::default(),
+        })
     }
 
     pub(crate) fn set_authorities(
@@ -58,8 +85,13 @@ impl PeerClient {
         let proof = |authority: &StoredAuthority| {
             secret::hex(&Sha256::digest(format!("{PROOF_HEADER}{}", authority.private_key)))
         };
-        let proofs = former.into_iter().chain([present]).map(proof).collect();
-        *self.proofs.write().unwrap_or_else(PoisonError::into_inner) = proofs;
+        let proofs: Vec<_> = former.into_iter().chain([present]).map(proof).collect();
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.proofs.write().unwrap_or_else(PoisonError::into_inner);
+        if *known != proofs {
+            *known = proofs;
+            channels.clear();
+        }
     }
 
     /// Rejects a request that is not from a monitor.
@@ -75,15 +107,54 @@ impl PeerClient {
 
     /// A request to the monitor at this URL, whose port has both protocols.
     pub(crate) fn request(&self, method: Method, url: &str, path: &str) -> RequestBuilder {
-        let url = url.replacen("http://", "https://", 1);
-        let mut request = self.http.request(method, format!("{url}{path}"));
+        self.http.request(method, secure_url(url, path)).headers(self.proof_headers())
+    }
+
+    pub(crate) async fn forward_report(
+        &self,
+        url: &str,
+        call: ReportCall,
+        is_private: bool,
+    ) -> ReportOutcome {
+        let held = Duration::from_millis(call.wait_ms).min(SILENCE);
+        let call: PeerCall = PeerCall::Report { call, is_private };
+        self.channel(url).call(&call, Some(held)).await.unwrap_or_else(|error| {
+            Err(FailedReport {
+                status: 503,
+                error: unavailable(&format!("cannot reach the leader: {error}")),
+            })
+        })
+    }
+
+    fn channel(&self, url: &str) -> Arc<ChannelClient> {
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(channels.entry(url.to_owned()).or_insert_with(|| {
+            Arc::new(ChannelClient::new(ChannelTarget {
+                url: secure_url(url, &peer_path()),
+                headers: self.proof_headers(),
+                trusted: self.trusted.clone(),
+                limits: CHANNEL_LIMITS,
+            }))
+        }))
+    }
+
+    fn proof_headers(&self) -> HeaderMap {
+        let mut headers = HeaderMap::new();
         let proofs = self.proofs.read().unwrap_or_else(PoisonError::into_inner);
         for mut proof in proofs.iter().filter_map(|proof| HeaderValue::from_str(proof).ok()) {
             proof.set_sensitive(true);
-            request = request.header(PROOF_HEADER, proof);
+            headers.append(PROOF_HEADER, proof);
         }
-        request
+        headers
     }
+}
+
+fn secure_url(url: &str, path: &str) -> String {
+    url.replacen("http://", "https://", 1) + path
+}
+
+fn peer_path() -> String {
+    format!("/v1/peer/{PEER_PROTOCOL}")
 }
 
 /// The value or the error of a monitor's answer.
@@ -106,7 +177,16 @@ pub(crate) async fn read_answer<T: DeserializeOwned>(
 #[async_trait]
 impl PeerNetwork for PeerClient {
     async fn send(&self, url: &str, request: PeerRequest) -> Result<serde_json::Value, ApiError> {
-        let call = self.request(Method::POST, url, &format!("/v1/peer/{PEER_PROTOCOL}"));
+        if request.is_heartbeat() {
+            match self.channel(url).call(&PeerCall::Raft(&request), Some(Duration::ZERO)).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(FailedReport { error, .. })) => return Err(error),
+                // The answer to a request has the reason.
+                Err(ChannelError::Unsupported) => {}
+                Err(error) => return Err(unavailable(&error.to_string())),
+            }
+        }
+        let call = self.request(Method::POST, url, &peer_path());
         read_answer(call.json(&request).send().await).await
     }
 }

@@ -30,6 +30,12 @@ pub(crate) struct PeerRequest {
     pub(super) message: PeerMessage,
 }
 
+impl PeerRequest {
+    pub(crate) fn is_heartbeat(&self) -> bool {
+        matches!(self.message, PeerMessage::Heartbeat(_))
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum PeerMessage {

@@ -134,11 +134,13 @@ impl MonitorService {
         record: GroupRecord,
         passwords: RolePasswords,
     ) -> GroupHandle {
+        let _runtime = self.runtime.enter();
         let context = TaskContext {
             store: store.clone(),
             metrics: Arc::clone(&self.metrics),
             passwords,
-            nodes: self.certificate.nodes().clone(),
+            probes: Arc::clone(&self.probes),
+            catalogues: Arc::clone(&self.catalogues),
             stopping: self.identity.stopping.clone(),
             leadership: Arc::clone(&self.leadership),
             trace: MonitorTrace::begin(),

@@ -81,6 +81,7 @@ impl MonitorService {
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
         let loads: Vec<GroupLoad> = groups.values().map(GroupHandle::load).collect();
         drop(groups);
+        self.stretch.update(loads.iter().map(|load| load.reports_per_minute).sum());
         // An unused formation, such as the first one, counts only if there is no other.
         if let Some(load) = loads.iter().min_by_key(|it| (it.nodes == 0, it.node_timeout_ms)) {
             self.leadership.set_node_timeout(load.node_timeout_ms);

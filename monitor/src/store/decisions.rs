@@ -88,31 +88,44 @@ fn check(expected: Revision, decision: &GroupDecision) -> Result<(), CommitError
     Ok(())
 }
 
-/// The revision keeps a late decision from replacing a newer record (docs/safety.md, rule 16).
+pub(super) type DecisionParts<'a> = (&'a GroupDecision, Option<&'a RequestReceipt>);
+
+/// Writes decisions of different formations; returns which had an effect. The revision keeps a late decision from
+/// replacing a newer record (docs/safety.md, rule 16).
 pub(super) async fn write(
     sql: &mut PgConnection,
-    decision: &GroupDecision,
-    receipt: Option<&RequestReceipt>,
-) -> Result<bool, StoreError> {
-    let record = &decision.record;
-    let updated = sqlx::query(
-        "UPDATE group_record SET revision = $1, record = $2
-         WHERE formation = $3 AND group_id = $4 AND revision = $1 - 1",
-    )
-    .bind(bigint(record.revision.0)?)
-    .bind(Json(record))
-    .bind(record.formation.as_str())
-    .bind(group_number(record.group)?)
-    .execute(&mut *sql)
-    .await?;
-    if updated.rows_affected() == 0 {
-        return Ok(false);
+    decisions: &[DecisionParts<'_>],
+) -> Result<Vec<bool>, StoreError> {
+    let (mut formations, mut groups, mut revisions) = (Vec::new(), Vec::new(), Vec::new());
+    let mut records = Vec::new();
+    for (GroupDecision { record, .. }, _) in decisions {
+        formations.push(record.formation.as_str());
+        groups.push(group_number(record.group)?);
+        revisions.push(bigint(record.revision.0)?);
+        records.push(Json(record));
     }
-    events::insert(sql, &decision.events).await?;
-    if let Some(receipt) = receipt {
-        insert_receipt(sql, &record.formation, receipt).await?;
+    let query = sqlx::query_scalar(
+        "UPDATE group_record AS r SET revision = new.revision, record = new.record
+         FROM unnest($1::text[], $2::integer[], $3::bigint[], $4::jsonb[]) AS new (formation, group_id, revision, record)
+         WHERE r.formation = ANY ($1)
+           AND (r.formation, r.group_id, r.revision) = (new.formation, new.group_id, new.revision - 1)
+         RETURNING r.formation",
+    );
+    let query = query.bind(formations).bind(groups).bind(revisions).bind(records);
+    let updated: Vec<String> = query.fetch_all(&mut *sql).await?;
+    let (mut effects, mut new_events) = (Vec::new(), Vec::new());
+    for (GroupDecision { record, events }, receipt) in decisions {
+        let has_effect = updated.iter().any(|name| name == record.formation.as_str());
+        effects.push(has_effect);
+        if has_effect {
+            new_events.extend(events);
+            if let Some(receipt) = receipt {
+                insert_receipt(sql, &record.formation, receipt).await?;
+            }
+        }
     }
-    Ok(true)
+    events::insert(sql, &new_events).await?;
+    Ok(effects)
 }
 
 /// Receipts are kept for a day; no client repeats a request after that.

@@ -12,6 +12,7 @@ use fsm::group::GroupDecision;
 use shared::Timestamp;
 use shared::ids::FormationId;
 use sqlx::PgConnection;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tls::authority::StoredAuthority;
 
@@ -83,29 +84,45 @@ impl RecordStore {
     /// Applies an entry; `false` if its condition does not hold, so that nothing was changed. After [`StoreError::Away`]
     /// the outcome is unknown.
     pub(crate) async fn apply(&self, entry: &StoreEntry) -> Result<bool, StoreError> {
-        let door = self.door.read().await;
-        if let Some(door) = &*door {
-            return door.apply(entry).await;
+        let door = Arc::clone(&self.door).read_owned().await;
+        match &*door {
+            Some(door) => door.apply(entry).await,
+            None => limited(self.write_directly(entry.clone(), door)).await,
         }
-        limited(async {
-            let mut transaction = self.pool().begin().await?;
-            let has_effect = entry.write(&mut transaction).await?;
-            if has_effect {
-                transaction.commit().await?;
-            } else {
-                transaction.rollback().await?;
-            }
-            Ok(has_effect)
-        })
-        .await
     }
 }
 
 impl StoreEntry {
+    /// Has the same result as writing one after the other. Decisions that follow each other share their statements.
+    pub(super) async fn write_all(
+        mut entries: &[Self],
+        sql: &mut PgConnection,
+    ) -> Result<Vec<bool>, StoreError> {
+        let mut effects = Vec::new();
+        while let Some(first) = entries.first() {
+            let mut formations = BTreeSet::new();
+            let run = entries.iter().map_while(Self::as_decision);
+            let run: Vec<_> =
+                run.take_while(|(it, _)| formations.insert(&it.record.formation)).collect();
+            if run.is_empty() {
+                effects.push(first.write(sql).await?);
+            } else {
+                effects.extend(decisions::write(sql, &run).await?);
+            }
+            entries = entries.get(run.len().max(1)..).unwrap_or_default();
+        }
+        Ok(effects)
+    }
+
+    pub(super) fn as_decision(&self) -> Option<decisions::DecisionParts<'_>> {
+        let Self::Decision { decision, receipt } = self else { return None };
+        Some((decision, receipt.as_ref()))
+    }
+
     pub(super) async fn write(&self, sql: &mut PgConnection) -> Result<bool, StoreError> {
         match self {
             Self::Decision { decision, receipt } => {
-                return decisions::write(sql, decision, receipt.as_ref()).await;
+                return Ok(decisions::write(sql, &[(decision, receipt.as_ref())]).await? == [true]);
             }
             Self::FormationCreated(group) => return formations::create(sql, group).await,
             Self::FormationReplaced(group) => return formations::replace(sql, group).await,

@@ -1,6 +1,6 @@
 //! The event log: the table `event`.
 
-use super::{RecordStore, StoreError, bigint, damaged, group_number, limited, unsigned};
+use super::{RecordStore, StoreError, bigint, damaged, limited, unsigned};
 use fsm::group::timings::FailoverTimings;
 use shared::Timestamp;
 use shared::event::GroupEvent;
@@ -33,32 +33,18 @@ struct EventRow {
 
 pub(super) async fn insert(
     sql: &mut PgConnection,
-    events: &[GroupEvent],
+    events: &[&GroupEvent],
 ) -> Result<(), StoreError> {
-    for event in events {
-        sqlx::query(
-            "INSERT INTO event (formation, id, at, group_id, node, node_id, epoch, kind, rule,
-                 from_state, to_state, timeline, lsn, reason, evidence)
-             VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)",
-        )
-        .bind(event.formation.as_str())
-        .bind(bigint(event.id)?)
-        .bind(event.at)
-        .bind(group_number(event.group)?)
-        .bind(event.node.as_ref().map(ToString::to_string))
-        .bind(event.node_id.map(|id| bigint(id.0)).transpose()?)
-        .bind(bigint(event.epoch.0)?)
-        .bind(&event.kind)
-        .bind(&event.rule)
-        .bind(&event.from)
-        .bind(&event.to)
-        .bind(event.timeline.map(|timeline| i64::from(timeline.0)))
-        .bind(event.lsn.map(|lsn| lsn.to_string()))
-        .bind(&event.reason)
-        .bind(&event.evidence)
-        .execute(&mut *sql)
-        .await?;
-    }
+    let query = sqlx::query(
+        r#"INSERT INTO event (formation, id, at, group_id, node, node_id, epoch, kind, rule,
+               from_state, to_state, timeline, lsn, reason, evidence)
+           SELECT formation, id, at, "group", node, node_id, epoch, kind, rule,
+               "from", "to", timeline, lsn, reason, coalesce(evidence, 'null')
+           FROM jsonb_to_recordset($1) AS e (formation text, id bigint, at timestamptz, "group" integer, node text,
+               node_id bigint, epoch bigint, kind text, rule text, "from" text, "to" text, timeline bigint, lsn text,
+               reason text, evidence jsonb)"#,
+    );
+    query.bind(sqlx::types::Json(events)).execute(sql).await?;
     Ok(())
 }
 
@@ -128,16 +114,29 @@ impl RecordStore {
         rows.into_iter().map(event).collect()
     }
 
-    /// The durations of the stages of the newest `count` changes of the primary, newest first. Only the newest part
-    /// of the event log is searched.
+    /// The durations of the stages of the newest `count` changes of the primary, newest first.
     pub async fn newest_stages(
         &self,
         formation: &FormationId,
         count: u32,
     ) -> Result<Vec<FailoverTimings>, StoreError> {
-        let rows: Vec<(serde_json::Value,)> = limited(async {
+        Ok(self
+            .newest_changes(formation, count)
+            .await?
+            .iter()
+            .filter_map(FailoverTimings::of)
+            .collect())
+    }
+
+    /// The events that ended these changes. Only the newest part of the event log is searched.
+    pub async fn newest_changes(
+        &self,
+        formation: &FormationId,
+        count: u32,
+    ) -> Result<Vec<GroupEvent>, StoreError> {
+        let rows: Vec<EventRow> = limited(async {
             Ok(sqlx::query_as(
-                "SELECT evidence FROM (
+                "SELECT * FROM (
                      SELECT * FROM event WHERE formation = $1 ORDER BY id DESC LIMIT $2
                  ) AS newest
                  WHERE rule = 'sync-confirmed' AND evidence -> 'stages_ms' IS NOT NULL
@@ -150,12 +149,8 @@ impl RecordStore {
             .await?)
         })
         .await?;
-        Ok(rows.iter().filter_map(|(evidence,)| stages(evidence)).collect())
+        rows.into_iter().map(event).collect()
     }
-}
-
-fn stages(evidence: &serde_json::Value) -> Option<FailoverTimings> {
-    serde_json::from_value(evidence.get("stages_ms")?.clone()).ok()
 }
 
 fn event(row: EventRow) -> Result<GroupEvent, StoreError> {

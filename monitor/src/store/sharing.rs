@@ -54,7 +54,7 @@ impl RecordStore {
         Ok(sql)
     }
 
-    /// Whether a running monitor differs from this one in `--shared-database`. Each sends a statement every second.
+    /// Whether a running monitor differs from this one in `--shared-database`. Each sends a statement every two seconds.
     pub(crate) async fn is_used_otherwise(&self) -> Result<bool, StoreError> {
         let query = sqlx::query_scalar(
             "SELECT EXISTS (SELECT FROM pg_stat_activity
@@ -112,7 +112,7 @@ impl RecordStore {
         longest_pause: Duration,
     ) -> Result<bool, StoreError> {
         limited(async {
-            let mut transaction = self.pool().begin().await?;
+            let mut transaction = self.begin().await?;
             let locked = sqlx::query(
                 "SELECT set_config('idle_in_transaction_session_timeout', $3, true)
                  FROM shared_leader WHERE term = $1 AND url = $2 FOR KEY SHARE",

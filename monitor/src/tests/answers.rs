@@ -166,7 +166,7 @@ async fn the_list_of_settings_is_requested_until_it_arrives() {
 
     let (status, done) = monitor.post(path, &set).await;
     assert_eq!((status, &done["outcome"]), (StatusCode::OK, &json!("done")));
-    let received = keeper.talk(5000).await.assignment.settings;
+    let received = keeper.talk(5000).await.assignment.settings.clone();
     assert_eq!(received.values["work_mem"], "8MB");
     let path = "/v1/formations/default/postgres-settings";
     let applied = |seen: &serde_json::Value| seen["nodes"][0]["applied"].clone();

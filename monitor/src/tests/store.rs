@@ -9,6 +9,7 @@ use crate::store::{
 };
 use fsm::group::GroupRecord;
 use fsm::group::timings::FailoverTimings;
+use futures::future::join_all;
 use serde_json::json;
 use shared::api::{OperationOutcome, OperationResult, RolePasswords, TokenRole};
 use shared::ids::{Epoch, FormationId, GroupId, NodeId};
@@ -17,6 +18,7 @@ use shared::settings::GroupSettings;
 use shared::version::SCHEMA;
 use sqlx::Connection as _;
 use std::collections::BTreeMap;
+use std::task::Poll;
 use tls::authority::StoredAuthority;
 
 fn formation() -> FormationId {
@@ -100,6 +102,58 @@ async fn a_decision_is_stored_once_and_whole() {
     assert_eq!(events.iter().map(|event| event.id).collect::<Vec<_>>(), [1, 2]);
     assert_eq!(store.newest_events(&formation(), 1).await.unwrap(), second.events);
     assert_eq!(store.load().await.unwrap().len(), 1);
+}
+
+/// Each attempt is cancelled one step later.
+#[tokio::test]
+async fn a_cancelled_begin_leaves_no_transaction_in_the_pool() {
+    let database = TestDatabase::start().await;
+    let store = database.store();
+    let mut other = sqlx::PgConnection::connect(&database.embedded.url()).await.unwrap();
+    for steps in 1..8 {
+        store.ping().await.unwrap();
+        let (mut begin, mut taken) = (Box::pin(store.begin()), 0);
+        let cancelled = std::future::poll_fn(move |context| {
+            taken += 1;
+            let is_over = begin.as_mut().poll(context).is_ready() || taken == steps;
+            if is_over { Poll::Ready(()) } else { Poll::Pending }
+        });
+        cancelled.await;
+        let open =
+            "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE state = 'idle in transaction')";
+        // In use, such a connection never reaches a timeout, and the test does not end.
+        while {
+            store.ping().await.unwrap();
+            sqlx::query_scalar(open).fetch_one(&mut other).await.unwrap()
+        } {}
+    }
+}
+
+#[tokio::test]
+async fn simultaneous_decisions_have_their_own_outcomes() {
+    let database = TestDatabase::start().await;
+    let store = database.store();
+    store.migrate().await.unwrap();
+    for (round, reason) in ["valid", "\0"].into_iter().enumerate() {
+        let mut decisions = Vec::new();
+        for number in 0..4 {
+            let name = format!("f{round}{number}").parse().unwrap();
+            let mut record = GroupRecord::new(name, GroupId(0), GroupSettings::default());
+            store.create_formation(&mut record, &passwords()).await.unwrap();
+            decisions.push((record.revision, record.monitor_started(clock::now())));
+        }
+        reason.clone_into(&mut decisions[1].1.events[0].reason);
+        decisions.insert(3, decisions[2].clone());
+        let outcomes = join_all(decisions.iter().map(|(at, it)| store.commit(*at, it, None))).await;
+        let stored: Vec<_> = outcomes.iter().map(Result::is_ok).collect();
+        assert_eq!(stored, [true, round == 0, true, false, true], "{outcomes:?}");
+        for (_, decision) in &decisions[2..] {
+            assert_eq!(
+                store.events_after(&decision.record.formation, 0, 9).await.unwrap(),
+                decision.events
+            );
+        }
+    }
 }
 
 /// Only the event that ends a change of the primary has the durations of its stages.

@@ -44,6 +44,8 @@ pub struct StandbyOverview {
     pub streams_from: Option<String>,
     /// The end of the sender's log according to its last message, while the standby streams.
     pub upstream_end: Option<Lsn>,
+    /// The process ID of the walreceiver, while the standby streams.
+    pub receiver: Option<i32>,
 }
 
 impl StandbyOverview {
@@ -72,6 +74,7 @@ fn standby(row: &Row) -> Result<ServerRole, SessionError> {
         replayed: lsn(row, 3, "pg_last_wal_replay_lsn")?,
         streams_from: column(row, 4, "slot_name")?,
         upstream_end: lsn(row, 5, "latest_end_lsn")?,
+        receiver: column(row, 9, "pid")?,
     }))
 }
 
@@ -93,5 +96,5 @@ const OVERVIEW: &str = "\
            pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn(), r.slot_name, r.latest_end_lsn, \
            CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END, \
            CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END, \
-           extract(epoch FROM pg_conf_load_time())::text \
+           extract(epoch FROM pg_conf_load_time())::text, r.pid \
       FROM (SELECT 1) one LEFT JOIN pg_stat_wal_receiver r ON r.status = 'streaming'";

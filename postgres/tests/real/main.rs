@@ -18,6 +18,7 @@ mod replication;
 impl harness::TestPlace {
     /// Uses the installed programs.
     pub fn new() -> Self {
-        Self::within("/tmp", postgres::programs::ProgramDirectory::find(None).unwrap())
+        let parent = std::env::var("PGTANDEM_TEST_DIR").unwrap_or_else(|_| "/tmp".to_owned());
+        Self::within(&parent, postgres::programs::ProgramDirectory::find(None).unwrap())
     }
 }

@@ -1,6 +1,7 @@
 //! Measures the cost of an idle cluster: `make bench-idle IDLE_SECONDS=60`.
 //!
-//! Three nodes run on this machine with default settings and without clients. The program measures the CPU time of
+//! Three nodes run on this machine with TLS and without clients, under one monitor and then under three.
+//! The program measures the CPU time of
 //! each keeper and of all processes of each PostgreSQL, including children that have ended. Then it measures the same
 //! servers without their keepers.
 
@@ -19,19 +20,30 @@ const CALM: Duration = Duration::from_secs(15);
 #[tokio::main]
 async fn main() -> Result<()> {
     let span = span()?;
-    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+    let builder = TestCluster::builder().nodes(3).secure().untraced();
+    run(builder.clone().start().await?, span).await?;
+    run(builder.three_monitors().start().await?, span).await
+}
+
+async fn run(cluster: TestCluster, span: Duration) -> Result<()> {
     let primary = cluster.primary().await?.name();
     let mut all = Vec::new();
     for node in cluster.nodes() {
         let role = if node.name() == primary { "primary" } else { "standby" };
         all.push(MeasuredProgram::new(&format!("{role} {}", node.name()), node.dir()));
     }
-    all.push(MeasuredProgram::new("monitor", &cluster.monitor().data_dir()));
+    let leader = cluster.leader().await?.name();
+    for monitor in cluster.monitors() {
+        let role = if monitor.name() == leader { "leader" } else { "follower" };
+        all.push(MeasuredProgram::new(&format!("{role} {}", monitor.name()), &monitor.data_dir()));
+    }
 
     tokio::time::sleep(CALM).await;
     let with_keepers = measure(&all, span).await?;
     // A running monitor would probe the nodes without keepers.
-    cluster.monitor().stop().await?;
+    for monitor in cluster.monitors() {
+        monitor.kill()?;
+    }
     for node in cluster.nodes() {
         leave_postgres(node).await?;
     }
@@ -41,11 +53,7 @@ async fn main() -> Result<()> {
     say(&format!("{:<18} {:>10} {:>10} {:>16}", "", "program", "PostgreSQL", "PostgreSQL alone"))?;
     for ((measured, cost), alone) in all.iter().zip(with_keepers).zip(alone) {
         let (name, program, postgres) = (&measured.name, cost.program, cost.postgres);
-        let alone = match measured.name.as_str() {
-            "monitor" => "-".to_owned(),
-            _ => format!("{:.2}", alone.postgres),
-        };
-        say(&format!("{name:<18} {program:>10.2} {postgres:>10.2} {alone:>16}"))?;
+        say(&format!("{name:<18} {program:>10.2} {postgres:>10.2} {:>16.2}", alone.postgres))?;
     }
     cluster.pass();
     Ok(())

@@ -26,6 +26,7 @@ pub struct MonitorAccess(Arc<SharedAccess>);
 #[derive(Debug, Default)]
 struct SharedAccess {
     is_secure: AtomicBool,
+    is_measured: AtomicBool,
     tokens: OnceLock<AccessTokens>,
 }
 
@@ -46,6 +47,16 @@ impl MonitorAccess {
     /// Changes between HTTPS and plain HTTP, for the commands that begin later.
     pub fn set_secure(&self, is_secure: bool) {
         self.0.is_secure.store(is_secure, Ordering::Relaxed);
+    }
+
+    /// Keeps the usual level of the logs.
+    pub fn set_measured(&self, is_measured: bool) {
+        self.0.is_measured.store(is_measured, Ordering::Relaxed);
+    }
+
+    /// The token with the role admin, if one is needed.
+    pub fn admin_token(&self) -> Option<&str> {
+        self.0.tokens.get().map(|tokens| tokens.operators.as_str())
     }
 
     /// Whether all connections are encrypted.
@@ -88,7 +99,7 @@ impl MonitorAccess {
 
     /// Lets a program with secrets log everything, since a test searches for them in the logs.
     pub fn log_everything(&self, command: &mut Command) {
-        if self.is_secure() {
+        if self.is_secure() && !self.0.is_measured.load(Ordering::Relaxed) {
             command.env("PGTANDEM_LOG", "trace");
         }
     }

@@ -267,6 +267,11 @@ impl ClusterMonitor {
         Ok(())
     }
 
+    /// The id of its process.
+    pub fn pid(&self) -> Result<i32> {
+        self.process().as_ref().context("the monitor is not running")?.pid()
+    }
+
     /// Sends a signal to its process alone.
     pub fn signal(&self, what: Signal) -> Result<()> {
         self.process().as_ref().context("the monitor is not running")?.signal(what)
@@ -353,12 +358,15 @@ impl ClusterMonitor {
 
     /// The answer to a GET request.
     pub async fn get<T: for<'de> serde::Deserialize<'de>>(&self, path: &str) -> Result<T> {
+        let (status, text) = self.get_text(path).await?;
+        serde_json::from_str(&text).with_context(|| format!("{path}: {status}: {text}"))
+    }
+
+    pub(super) async fn get_text(&self, path: &str) -> Result<(reqwest::StatusCode, String)> {
         let client = if self.access.is_secure() { &self.local } else { &self.http };
         // The client of the socket ignores the address.
         let answer = client.get(format!("http://{}{path}", self.address())).send().await?;
-        let status = answer.status();
-        let text = answer.text().await?;
-        serde_json::from_str(&text).with_context(|| format!("{path}: {status}: {text}"))
+        Ok((answer.status(), answer.text().await?))
     }
 
     fn take(&self) -> Result<TestDaemon> {

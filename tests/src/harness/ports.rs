@@ -52,7 +52,7 @@ impl TestPort {
 }
 
 fn lock_dir() -> Result<PathBuf> {
-    let dir = std::env::temp_dir().join("pgtandem-test-ports");
+    let dir = PathBuf::from("/tmp/pgtandem-test-ports");
     fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
     Ok(dir)
 }

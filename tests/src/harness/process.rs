@@ -148,6 +148,13 @@ fn seconds_from_field(pid: i32, first: usize) -> Option<f64> {
     Some(f64::from(ticks) / f64::from(per_second))
 }
 
+/// The proportional memory of a process.
+pub fn kilobytes(pid: i32) -> Option<u64> {
+    let text = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix("Pss:"))?;
+    line.split_whitespace().next()?.parse().ok()
+}
+
 /// Whether a process exists and has not ended (a zombie has).
 pub fn is_alive(pid: i32) -> bool {
     let stat = fs::read_to_string(PathBuf::from(format!("/proc/{pid}/stat"))).unwrap_or_default();

@@ -307,7 +307,8 @@ fn collect(dir: &Path, found: &mut BTreeSet<String>) -> Result<()> {
 }
 
 fn scratch() -> Result<tempfile::TempDir> {
-    let dir = tempfile::Builder::new().prefix("pgt-archive-").tempdir_in("/tmp")?;
+    let dir =
+        tempfile::Builder::new().prefix("pgt-archive-").tempdir_in(super::sandbox::test_dir())?;
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
     Ok(dir)
 }

@@ -15,6 +15,11 @@ use tokio::signal::unix::{SignalKind, signal};
 /// The sandboxes of this process, for cleanup on a signal.
 static ALL: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
+/// Where the tests make their directories.
+pub fn test_dir() -> PathBuf {
+    std::env::var_os("PGTANDEM_TEST_DIR").unwrap_or_else(|| "/tmp".into()).into()
+}
+
 /// The user and group that PostgreSQL runs as, if the tests run as root.
 pub fn postgres_user() -> Result<Option<(u32, u32)>> {
     if !rustix::process::geteuid().is_root() {
@@ -41,7 +46,7 @@ impl Sandbox {
     /// Makes a directory.
     pub fn new() -> Result<Self> {
         end_all_on_signals();
-        let dir = tempfile::Builder::new().prefix("pgt-").tempdir_in("/tmp")?.keep();
+        let dir = tempfile::Builder::new().prefix("pgt-").tempdir_in(test_dir())?.keep();
         // The user postgres needs access.
         fs::set_permissions(&dir, Permissions::from_mode(0o755))?;
         fs::create_dir(dir.join("logs"))?;

@@ -202,3 +202,20 @@ async fn a_candidate_that_is_behind_fetches_from_a_peer() -> Result<()> {
     cluster.verdict(workload).await?;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_small_database_with_much_wal_is_copied_instead() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let workload = cluster.workload().await?;
+    let old = cluster.primary().await?;
+    die_with_extra_rows(old).await?;
+    cluster.settled().await?;
+    let sql = cluster.primary().await?.sql().await?;
+    for _ in 0..8 {
+        sql.run("select pg_logical_emit_message(true, '', ''), pg_switch_wal()").await?;
+    }
+    old.start_keeper()?;
+    cluster.settled().await?;
+    ensure!(old.keeper_log()?.contains("a new copy is faster") && extra_rows(old).await? == 0);
+    cluster.verdict(workload).await.map(drop)
+}

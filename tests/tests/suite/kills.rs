@@ -4,7 +4,8 @@ use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 use tests::harness::cluster::node_of;
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{ClusterNode, TestCluster};
+use tests::harness::{ClusterNode, ProcessPlace, TestCluster};
+use tests::network::FaultyProxy;
 
 /// Several node timeouts: a missing keeper alone does not cause a failover.
 const WITHOUT_KEEPER: Duration = Duration::from_secs(8);
@@ -53,6 +54,32 @@ async fn both_of_the_primary() -> Result<()> {
     old.start_keeper()?;
     cluster.settled().await?;
     cluster.verdict(workload).await?;
+    Ok(())
+}
+
+/// The keeper could start PostgreSQL before its first report is answered. It also does not wait for another keeper,
+/// although the directory is only a moment old.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replaced_primary_does_not_start_as_one() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(2).untraced().start().await?;
+    let old = cluster.primary().await?;
+    ensure!(old.pgdata().join("pgtandem.claim").exists(), "the directory is not claimed");
+    cluster.perform(&["set", "formation", "node-timeout", "60s"]).await?;
+    let proxy =
+        FaultyProxy::start(&ProcessPlace::Loopback, 0, cluster.monitor().address(), 1).await?;
+    let mut attach = old.keeper_tool("attach")?;
+    attach.args(["--monitor", &cluster.monitor().access().url(&proxy.address())]);
+    ensure!(tokio::process::Command::from(attach).output().await?.status.success());
+    old.kill_both()?;
+    cluster.settled().await?;
+    ensure!(cluster.primary().await?.name() != old.name());
+    proxy.delay(Duration::from_millis(150));
+    let starts = || old.keeper_log().map(|log| log.matches("start as the primary").count());
+    let before = starts()?;
+    old.start_keeper()?;
+    cluster.settled().await?;
+    ensure!(starts()? == before, "it was started as the primary again");
+    cluster.pass();
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! One connection, from its first byte to its end.
 
 use super::places::ConnectionPlace;
-use super::{ClientConnection, ConnectedClient, WebServer};
+use super::{ClientConnection, ConnectedClient, UpgradedPlace, WebServer};
 use axum::body::Body;
 use http_body_util::BodyExt as _;
 use hyper::Request;
@@ -89,6 +89,10 @@ impl WebServer {
             let in_progress = requests.begin();
             let mut request = request.map(Body::new);
             request.extensions_mut().insert(connection);
+            if request.headers().contains_key(hyper::header::UPGRADE) {
+                let (place, server) = (Arc::clone(&requests), self.clone());
+                request.extensions_mut().insert(UpgradedPlace { place, server });
+            }
             let answer = self.router.clone().call(request);
             async move {
                 let answer = answer.await?;
@@ -105,7 +109,7 @@ impl WebServer {
         http.timer(TokioTimer::new())
             .header_read_timeout(self.limits.silence)
             .max_buf_size(HEAD_BYTES);
-        let mut served = pin!(http.serve_connection(TokioIo::new(stream), service));
+        let mut served = pin!(http.serve_connection(TokioIo::new(stream), service).with_upgrades());
         let ended = tokio::select! {
             ended = served.as_mut() => ended,
             () = place.is_needed() => return,

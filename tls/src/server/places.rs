@@ -20,27 +20,33 @@ struct SharedPlaces {
 #[derive(Debug, Default)]
 struct TakenPlaces {
     last: u64,
-    connections: BTreeMap<u64, PlaceState>,
+    connections: BTreeMap<u64, Arc<PlaceState>>,
 }
 
 #[derive(Debug)]
 struct PlaceState {
-    /// Since when the server has waited for a request; `None` while it answers one.
-    silent_since: Option<Instant>,
-    needed: Arc<Notify>,
+    activity: Mutex<PlaceActivity>,
+    needed: Notify,
+}
+
+#[derive(Debug)]
+struct PlaceActivity {
+    /// Those that are being answered.
+    requests: usize,
+    last_answer: Instant,
 }
 
 /// The place of an open connection, until it is dropped.
 #[derive(Debug)]
-pub(super) struct ConnectionPlace {
+pub(crate) struct ConnectionPlace {
     places: ConnectionPlaces,
     number: u64,
-    needed: Arc<Notify>,
+    state: Arc<PlaceState>,
 }
 
 /// A request is being answered, until this is dropped.
 #[derive(Debug)]
-pub(super) struct RequestInProgress(Arc<ConnectionPlace>);
+pub(crate) struct RequestInProgress(Arc<ConnectionPlace>);
 
 impl ConnectionPlaces {
     pub(super) fn new(most: usize) -> Self {
@@ -59,22 +65,33 @@ impl ConnectionPlaces {
         }
     }
 
+    /// Waits until all connections have ended.
+    pub(super) async fn all_free(&self) {
+        loop {
+            let changed = self.0.changed.notified();
+            if self.lock().connections.is_empty() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     fn take_free(&self) -> Option<Arc<ConnectionPlace>> {
         let mut taken = self.lock();
         if taken.connections.len() >= self.0.most {
             let silent =
-                taken.connections.values_mut().filter(|state| state.silent_since.is_some());
-            if let Some(state) = silent.min_by_key(|state| state.silent_since) {
+                taken.connections.values().filter_map(|state| Some((state.silent_since()?, state)));
+            if let Some((_, state)) = silent.min_by_key(|(since, _)| *since) {
                 state.needed.notify_one();
             }
             return None;
         }
         taken.last += 1;
-        let (number, needed) = (taken.last, Arc::new(Notify::new()));
-        let silent_since = Some(Instant::now());
-        let state = PlaceState { silent_since, needed: Arc::clone(&needed) };
-        taken.connections.insert(number, state);
-        Some(Arc::new(ConnectionPlace { places: self.clone(), number, needed }))
+        let activity = Mutex::new(PlaceActivity { requests: 0, last_answer: Instant::now() });
+        let (number, state) =
+            (taken.last, Arc::new(PlaceState { activity, needed: Notify::new() }));
+        taken.connections.insert(number, Arc::clone(&state));
+        Some(Arc::new(ConnectionPlace { places: self.clone(), number, state }))
     }
 
     fn lock(&self) -> MutexGuard<'_, TakenPlaces> {
@@ -84,26 +101,34 @@ impl ConnectionPlaces {
 
 impl ConnectionPlace {
     /// Waits until another client needs the place.
-    pub(super) async fn is_needed(&self) {
-        self.needed.notified().await;
+    pub(crate) async fn is_needed(&self) {
+        self.state.needed.notified().await;
     }
 
     /// Marks the connection as busy.
-    pub(super) fn begin(self: &Arc<Self>) -> RequestInProgress {
-        self.set_silent(None);
+    pub(crate) fn begin(self: &Arc<Self>) -> RequestInProgress {
+        self.state.lock().requests += 1;
         RequestInProgress(Arc::clone(self))
     }
+}
 
-    fn set_silent(&self, since: Option<Instant>) {
-        if let Some(state) = self.places.lock().connections.get_mut(&self.number) {
-            state.silent_since = since;
-        }
+impl PlaceState {
+    fn lock(&self) -> MutexGuard<'_, PlaceActivity> {
+        self.activity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Since when the server has waited for a request; `None` while it answers one.
+    fn silent_since(&self) -> Option<Instant> {
+        let activity = self.lock();
+        (activity.requests == 0).then_some(activity.last_answer)
     }
 }
 
 impl Drop for RequestInProgress {
     fn drop(&mut self) {
-        self.0.set_silent(Some(Instant::now()));
+        let mut activity = self.0.state.lock();
+        *activity = PlaceActivity { requests: activity.requests - 1, last_answer: Instant::now() };
+        drop(activity);
         self.0.places.0.changed.notify_waiters();
     }
 }

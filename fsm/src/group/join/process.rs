@@ -73,7 +73,9 @@ pub fn admit(
         return Err(copy(node, request, "has moved to"));
     }
     let last = LastContact::of(group, id, joining);
-    let reports = last.is_connected() && last.silent_ms <= group.timers.fresh_report_ms();
+    let evidence = group.view.nodes.get(&id);
+    let fresh_ms = evidence.map_or(group.timers.fresh_report_ms(), |it| it.fresh_ms(&group.timers));
+    let reports = last.is_connected() && last.silent_ms <= fresh_ms;
     let may_hold_lease = last.silent_ms < with_drift(group.timers.lease_ms);
     // The start number of a copied or restored machine may be one that the monitor has already seen.
     let is_next = match (accepted, joining) {

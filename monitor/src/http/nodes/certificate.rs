@@ -1,8 +1,9 @@
 //! The certificates of nodes.
 
-use super::{ReportParameters, bearer};
+use super::ReportParameters;
 use crate::http::error::HttpFailure;
 use crate::http::extract::{JsonBody, PathPart, UrlParameters};
+use crate::http::guard::bearer;
 use crate::http::{HttpResult, HttpState};
 use crate::secret;
 use axum::Json;

@@ -256,12 +256,13 @@ fn random_faults() {
         }
     }));
     let wanted = std::env::var("ELECTIONS").map_or(500, |number| number.parse().unwrap());
-    let (mut leaders, mut seed) = (0, 0);
+    let (mut leaders, mut seed) =
+        (0, std::env::var("SEED").ok().and_then(|it| it.parse().ok()).unwrap_or(0));
     while leaders < wanted {
         seed += 1;
         leaders += leaders_of(seed);
-        if seed % 500 == 0 || leaders >= wanted {
-            writeln!(std::io::stdout(), "{leaders} leaders elected in {seed} runs").unwrap();
+        if seed % 100 == 0 || leaders >= wanted {
+            writeln!(std::io::stdout(), "{leaders} leaders elected up to seed {seed}").unwrap();
         }
     }
 }

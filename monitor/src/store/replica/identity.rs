@@ -54,7 +54,7 @@ impl RecordStore {
     /// Gives this database a new identity.
     pub(crate) async fn begin_replica(&self, replica: &StoredReplica) -> Result<(), StoreError> {
         limited(async {
-            let mut transaction = self.pool().begin().await?;
+            let mut transaction = self.begin().await?;
             replica.write(&mut transaction).await?;
             Ok(transaction.commit().await?)
         })
@@ -64,7 +64,7 @@ impl RecordStore {
     /// Stores the authorities, oldest first, with which a joining monitor accepts its copy of the data.
     pub(crate) async fn set_authorities(&self, all: &[StoredAuthority]) -> Result<(), StoreError> {
         limited(async {
-            let mut transaction = self.pool().begin().await?;
+            let mut transaction = self.begin().await?;
             sqlx::query("DELETE FROM authority").execute(&mut *transaction).await?;
             for authority in all {
                 access::add_authority(&mut transaction, authority, clock::wall()).await?;
@@ -93,7 +93,7 @@ impl RecordStore {
             storage.apply(&entries, &AppliedLog { last: *last, ..applied.clone() }).await?;
         }
         let groups = self.load().await?;
-        let mut transaction = self.pool().begin().await?;
+        let mut transaction = self.begin().await?;
         for decision in groups.iter().filter_map(|group| group.record.rescued(clock::now())) {
             let entry = StoreEntry::Decision { decision: Box::new(decision), receipt: None };
             entry.write(&mut transaction).await?;

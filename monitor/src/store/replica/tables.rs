@@ -26,26 +26,41 @@ pub(super) async fn apply(
     entries: &[StoreEntry],
     applied: &AppliedLog,
 ) -> Result<Vec<EntryOutcome>, StoreError> {
-    let mut outcomes = vec![Ok(false); entries.len()];
-    'transaction: loop {
-        let mut transaction = sql.begin_with("BEGIN; SET LOCAL synchronous_commit = off").await?;
-        for (entry, outcome) in entries.iter().zip(&mut outcomes) {
-            if outcome.is_err() {
-                continue;
+    const BEGIN: &str = "BEGIN; SET LOCAL synchronous_commit = off";
+    let mut transaction = sql.begin_with(BEGIN).await?;
+    let outcomes = match StoreEntry::write_all(entries, &mut transaction).await {
+        Ok(effects) => effects.into_iter().map(Ok).collect(),
+        Err(error) => {
+            invalid_value(&error).ok_or(error)?;
+            transaction.rollback().await?;
+            transaction = sql.begin_with(BEGIN).await?;
+            write_valid(&mut transaction, entries).await?
+        }
+    };
+    set_applied(&mut transaction, applied).await?;
+    transaction.commit().await?;
+    Ok(outcomes)
+}
+
+async fn write_valid(
+    sql: &mut PgConnection,
+    entries: &[StoreEntry],
+) -> Result<Vec<EntryOutcome>, StoreError> {
+    let mut outcomes = Vec::new();
+    for entry in entries {
+        let mut savepoint = sql.begin().await?;
+        match entry.write(&mut savepoint).await {
+            Ok(has_effect) => {
+                outcomes.push(Ok(has_effect));
+                savepoint.commit().await?;
             }
-            match entry.write(&mut transaction).await {
-                Ok(has_effect) => *outcome = Ok(has_effect),
-                Err(error) => {
-                    *outcome = Err(invalid_value(&error).ok_or(error)?);
-                    transaction.rollback().await?;
-                    continue 'transaction;
-                }
+            Err(error) => {
+                outcomes.push(Err(invalid_value(&error).ok_or(error)?));
+                savepoint.rollback().await?;
             }
         }
-        set_applied(&mut transaction, applied).await?;
-        transaction.commit().await?;
-        return Ok(outcomes);
     }
+    Ok(outcomes)
 }
 
 /// The message, if the error depends only on the entry. SQLSTATE classes: 22 data, 54 limits.

@@ -24,14 +24,15 @@ impl SearchState {
         }
         let sent = evidence.reported_at.0;
         let revision = if self.is_joining() { monitor.record.revision } else { Revision(0) };
-        let answer = ReportAnswer {
+        let answer: ReportAnswer = ReportAnswer {
             nonce: 0,
             revision,
             // In a search the record is never lost. The backup would only make equal states look different.
             assignment: Assignment {
                 backup: None,
                 ..monitor.snapshot(self.world.monitor_now()).assignment(node)?
-            },
+            }
+            .into(),
             lease: goals::lease(&monitor.record, node),
             flushed: Vec::new(),
             sync_members: Vec::new(),
@@ -40,6 +41,7 @@ impl SearchState {
             authority: None,
             renews_certificate: false,
             wants_catalogue: false,
+            stretches: false,
             archived: shared::report::ArchivedLog::default(),
         };
         let mut lease = keeper.lease.clone();

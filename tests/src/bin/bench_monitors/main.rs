@@ -3,17 +3,22 @@
 mod busy;
 mod capacity;
 mod faults;
+mod take_over;
 
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
 use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
-use tests::harness::process::working_in;
+use tests::harness::process::{kilobytes, working_in};
+
+/// The scripted keepers should leave the cores to the monitor.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum BenchCase {
-    /// Commits, reports and memory of one monitor
+    /// Commits and memory of one monitor
     Single,
     /// Commits of three monitors, and a follower that is cut off
     Commits,
@@ -37,6 +42,12 @@ struct BenchOptions {
     /// The number of scripted keepers
     #[arg(long, default_value_t = 999)]
     keepers: usize,
+    /// Of their formations, in seconds; the report interval is a sixth of it
+    #[arg(long, default_value_t = 3)]
+    node_timeout: u64,
+    /// Only runs scripted keepers for the monitor at this URL
+    #[arg(long, hide = true)]
+    fleet: Option<String>,
     /// Of busy
     #[arg(long, default_value_t = 60)]
     minutes: u64,
@@ -44,11 +55,14 @@ struct BenchOptions {
 
 fn main() -> Result<()> {
     let options = BenchOptions::parse();
+    if let Some(url) = &options.fleet {
+        return take_over::fleet(url, &options);
+    }
     for case in &options.cases {
         match case {
-            BenchCase::Single => capacity::single(options.keepers),
+            BenchCase::Single => capacity::single(),
             BenchCase::Commits => capacity::commits(),
-            BenchCase::Keepers => capacity::take_over(options.keepers),
+            BenchCase::Keepers => take_over::run(&options),
             BenchCase::Kills => faults::kills(options.rounds),
             BenchCase::Steps => faults::steps(),
             BenchCase::Busy => busy::run(Duration::from_mins(options.minutes)),
@@ -59,11 +73,6 @@ fn main() -> Result<()> {
 
 /// The proportional memory of a monitor and its PostgreSQL, in megabytes.
 fn megabytes(data_dir: &Path) -> u64 {
-    let kilobytes = |pid| {
-        let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
-        let line = text.lines().find_map(|line| line.strip_prefix("Pss:"))?;
-        line.split_whitespace().next()?.parse::<u64>().ok()
-    };
     working_in(data_dir).into_iter().filter_map(kilobytes).sum::<u64>() / 1024
 }
 

@@ -122,6 +122,7 @@ impl ClusterBuilder {
         let sandbox = if self.own_clocks { sandbox.with_clocks() } else { sandbox };
         let monitor =
             ClusterMonitor::new(&sandbox, self.monitor, MonitorAccess::new(self.is_secure))?;
+        monitor.access().set_measured(self.untraced);
         let nodes = self.nodes.into_iter().zip(1..).map(|(options, number)| {
             ClusterNode::new(&sandbox, &format!("node{number}"), &monitor, options)
         });

@@ -1,0 +1,92 @@
+# Alert rules for Prometheus: docs/monitoring.md. They assume one set of monitors.
+groups:
+  - name: pgtandem
+    rules:
+      - alert: PgtandemNotWritable
+        expr: max by (formation) (pgtandem_group_writable == 0 and pgtandem_group_nodes > 0 and pgtandem_group_standby_cluster == 0)
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Formation {{ $labels.formation }} accepts no writes: see pgtandem explain."
+      - alert: PgtandemNoLeader
+        expr: absent(pgtandem_monitor_leader == 1)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No monitor leads, so there is no failover: see pgtandem monitors."
+      - alert: PgtandemMonitorNotReady
+        expr: pgtandem_ready == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Monitor {{ $labels.instance }} cannot use its database: see its log."
+      - alert: PgtandemMonitorMissing
+        expr: pgtandem_monitor_losses_tolerated == 0 and pgtandem_monitor_voters > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Failover stops if another monitor fails: see pgtandem monitors."
+      - alert: PgtandemMonitorOverloaded
+        expr: histogram_quantile(0.9, rate(pgtandem_report_delay_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Monitor {{ $labels.instance }} answers late: give it more cores, or raise node-timeout."
+      - alert: PgtandemNodeSilent
+        expr: pgtandem_node_report_age_seconds > 60 unless on (formation, node) pgtandem_node_state{goal="maintenance"}
+        labels: {severity: warning}
+        annotations:
+          summary: "The keeper of {{ $labels.node }} of {{ $labels.formation }} does not report: see pgtandem status."
+      - alert: PgtandemKeeperCutOff
+        expr: pgtandem_keeper_monitor_reachable == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "No monitor answers the keeper at {{ $labels.instance }}: see its log."
+      - alert: PgtandemPrimaryChanged
+        expr: changes((max by (formation) (pgtandem_group_epoch > 0))[10m:1m]) > 0
+        labels: {severity: info}
+        annotations:
+          summary: "Formation {{ $labels.formation }} has elected a primary: see pgtandem events."
+      - alert: PgtandemPaused
+        expr: pgtandem_group_paused == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Formation {{ $labels.formation }} has no automatic failover: run pgtandem resume."
+      - alert: PgtandemDataAtRisk
+        expr: pgtandem_group_at_risk_bytes > 16 * 2^20
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Formation {{ $labels.formation }} would lose commits with its primary: see pgtandem explain."
+      - alert: PgtandemStandbyLags
+        expr: pgtandem_node_lag_seconds > 60 or pgtandem_node_lag_bytes > 2^30
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Standby {{ $labels.node }} of {{ $labels.formation }} is far behind: see pgtandem status."
+      - alert: PgtandemDiskFilling
+        expr: pgtandem_node_disk_free_bytes / pgtandem_node_disk_size_bytes < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Less than a tenth of {{ $labels.path }} is free on {{ $labels.node }} of {{ $labels.formation }}."
+      - alert: PgtandemWalRetained
+        expr: pgtandem_node_wal_retained_bytes > on (formation, node) min by (formation, node) (pgtandem_node_disk_free_bytes)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Slots on {{ $labels.node }} of {{ $labels.formation }} retain more WAL than there is free space."
+      - alert: PgtandemArchiveBehind
+        expr: pgtandem_node_archive_oldest_seconds > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "WAL on {{ $labels.node }} of {{ $labels.formation }} is not archived: see pgtandem status."
+      - alert: PgtandemCertificateEnding
+        expr: (pgtandem_node_certificate_end_timestamp_seconds or pgtandem_certificate_end_timestamp_seconds) - time() < 7 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ or $labels.node $labels.instance }} ends within a week: see its log."

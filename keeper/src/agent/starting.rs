@@ -1,0 +1,42 @@
+//! Starts of PostgreSQL that are planned, but that the monitor's next answer may make unnecessary. A delay is always safe.
+
+use super::KeeperAgent;
+use crate::clock;
+use crate::node::look::LocalLook;
+use fsm::node::PlanStep;
+use shared::state::NodeState;
+
+/// The monitor has a quarter of the lease for its first answer. Without one, the standbys have to confirm a primary
+/// (rule 13).
+const PATIENCE: u64 = 4;
+
+impl KeeperAgent {
+    pub(super) fn postpones(&self, step: &PlanStep, look: &LocalLook) -> bool {
+        if *step == PlanStep::StartPrimary {
+            // The lease may have ended, or an assignment arrived, since the look began.
+            return self.awaits_first_answer() || self.has_new_assignment() || !self.lease.lasts();
+        }
+        // A drained primary has reported the end of its log. While it starts it has none, and the election would wait.
+        let is_demoted =
+            self.node.persisted().is_some_and(|it| it.assignment.goal_state == NodeState::Demoted);
+        *step == PlanStep::StartStandby
+            && is_demoted
+            && look.view.established().is_some()
+            && !self.has_waited()
+    }
+
+    pub(super) fn awaits_first_answer(&self) -> bool {
+        let heard = self.heard.borrow();
+        let lease = self.node.persisted().map_or(0, |it| it.assignment.timers.lease_ms);
+        heard.answer.is_none()
+            && heard.unreachable.is_none()
+            && clock::now().since(self.started_at) <= lease / PATIENCE
+    }
+
+    fn has_new_assignment(&self) -> bool {
+        let heard = self.heard.borrow();
+        let both = heard.answer.as_ref().zip(self.node.persisted());
+        heard.has_changed()
+            && both.is_some_and(|(answer, known)| *answer.assignment != known.assignment)
+    }
+}

@@ -1,0 +1,86 @@
+//! The HTML of the dashboard, from the same status, explanation and prediction as the operator's command. The script only
+//! receives it, and sends actions to the API.
+
+mod group;
+mod history;
+mod overview;
+mod picture;
+
+pub(crate) use group::GroupPage;
+pub(crate) use history::GroupHistory;
+pub(crate) use overview::{FormationLine, overview};
+
+use maud::{Markup, html};
+use shared::api::{GroupStatus, MonitorList, MonitorState};
+
+/// Path, media type and content.
+pub(crate) const FILES: [(&str, &str, &str); 3] = [
+    ("/", "text/html; charset=utf-8", include_str!("dashboard/page.html")),
+    ("/dashboard/page.css", "text/css; charset=utf-8", include_str!("dashboard/page.css")),
+    ("/dashboard/page.js", "text/javascript; charset=utf-8", include_str!("dashboard/page.js")),
+];
+
+/// The worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum GroupCondition {
+    NotWritable,
+    Degraded,
+    Healthy,
+    Empty,
+}
+
+impl GroupCondition {
+    fn of(status: &GroupStatus) -> Self {
+        if status.nodes.is_empty() {
+            Self::Empty
+        } else if !status.writable && status.standby_cluster.is_none() {
+            Self::NotWritable
+        } else if status.paused || status.nodes.iter().any(|node| picture::tone(node) != "good") {
+            Self::Degraded
+        } else {
+            Self::Healthy
+        }
+    }
+
+    fn badge(self) -> Markup {
+        match self {
+            Self::NotWritable => badge("bad", "not writable"),
+            Self::Degraded => badge("warn", "degraded"),
+            Self::Healthy => badge("good", "healthy"),
+            Self::Empty => badge("plain", "no nodes"),
+        }
+    }
+}
+
+fn badge(tone: &str, text: &str) -> Markup {
+    html! { span.badge.(tone) { (text) } }
+}
+
+fn fact(name: &str, value: impl maud::Render) -> Markup {
+    html! { div { dt { (name) } dd { (value) } } }
+}
+
+fn monitors(list: &MonitorList) -> Markup {
+    let all = html! {
+        @for monitor in &list.monitors {
+            @if monitor.state == MonitorState::Ok {
+                (badge("plain", &format!("{} {}", monitor.name, monitor.role.as_str()))) " "
+            } @else {
+                (badge("bad", &format!("{} {}", monitor.name, monitor.state.as_str()))) " "
+            }
+        }
+    };
+    fact("Monitors", all)
+}
+
+fn warnings(all: impl IntoIterator<Item: maud::Render>) -> Markup {
+    html! { ul.warnings { @for text in all { li { (text) } } } }
+}
+
+fn duration(ms: u64) -> String {
+    match ms {
+        ..1000 => format!("{ms} ms"),
+        1000..120_000 => format!("{}.{} s", ms / 1000, ms % 1000 / 100),
+        _ => format!("{} min", ms / 60_000),
+    }
+}

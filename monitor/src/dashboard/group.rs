@@ -1,0 +1,113 @@
+//! The page of one formation.
+
+use super::picture::GroupPicture;
+use super::{GroupCondition, GroupHistory, duration, fact, monitors, warnings};
+use fsm::explain::explain;
+use fsm::explain::status::status;
+use fsm::group::GroupSnapshot;
+use fsm::whatif;
+use maud::{Markup, html};
+use shared::api::{Blocker, GroupStatus, Prediction};
+use shared::ids::NodeName;
+use shared::settings::GroupTimers;
+use shared::size::format_bytes;
+use std::collections::BTreeSet;
+
+/// A group at one moment.
+pub(crate) struct GroupPage {
+    pub status: GroupStatus,
+    pub timers: GroupTimers,
+    /// A node, and what would follow its failure.
+    pub what_if: Option<(String, Prediction)>,
+    blocked_by: Vec<Blocker>,
+    at_risk: Option<u64>,
+}
+
+impl GroupPage {
+    /// Predicts the failure of `if_dies`, or else of the primary.
+    pub(crate) fn of(group: &GroupSnapshot<'_>, if_dies: Option<&NodeName>) -> Self {
+        let record = group.record;
+        let victim = if_dies.and_then(|name| Some(record.node_named(name)?.0)).or(record.primary);
+        let predict = |id| (record.name_of(id), whatif::if_dies(group, &BTreeSet::from([id])));
+        Self {
+            status: status(group),
+            timers: group.timers,
+            what_if: victim.map(predict),
+            blocked_by: explain(group, None).blocked_by,
+            at_risk: whatif::wal_at_risk(group),
+        }
+    }
+
+    pub(crate) fn render(&self, history: &GroupHistory, may_act: bool) -> Markup {
+        let status = &self.status;
+        html! {
+            h1 data-formation=(status.formation) {
+                (status.formation) " " (GroupCondition::of(status).badge())
+            }
+            (self.facts())
+            (warnings(self.blocked_by.iter().map(|it| &it.text).chain(&status.warnings)))
+            section #nodes {
+                h2 { "Replication" }
+                (GroupPicture { status, lease_ms: self.timers.lease_ms, may_act }.render())
+            }
+            div.pair { (self.prediction()) (history.render_changes()) }
+            (history.render_events())
+        }
+    }
+
+    fn facts(&self) -> Markup {
+        let status = &self.status;
+        let members: Vec<_> = status.sync.members.iter().map(NodeName::as_str).collect();
+        let sync = match status.sync.required {
+            0 => "no standby".to_owned(),
+            required => format!("{required} of {}", members.join(", ")),
+        };
+        html! {
+            dl.facts {
+                @if let Some(cluster) = &status.standby_cluster {
+                    (fact("Standby cluster of", &cluster.of))
+                } @else {
+                    (fact("Primary", status.primary.as_ref().map_or("none", NodeName::as_str)))
+                    (fact("Commits wait for", sync))
+                }
+                @if let Some(bytes) = self.at_risk { (fact("At risk", format_bytes(bytes))) }
+                (fact("Phase", &status.phase))
+                (fact("Epoch", status.epoch.0))
+                @if let Some(operation) = &status.operation { (fact("Running", &operation.kind)) }
+                @if let Some(list) = &status.monitors { (monitors(list)) }
+            }
+        }
+    }
+
+    fn prediction(&self) -> Markup {
+        let Some((victim, prediction)) = &self.what_if else { return html! {} };
+        html! {
+            section #prediction {
+                h2 { "What if " (victim) " died?" }
+                nav aria-label="The node that dies" {
+                    @for name in self.status.nodes.iter().map(|node| node.name.as_str()) {
+                        a href={ "?formation=" (self.status.formation) "&if_dies=" (name) }
+                            data-in-place aria-current=(name == victim) { (name) } " "
+                    }
+                }
+                p {
+                    strong { (prediction.reason) "." }
+                    @for other in prediction.alternatives.iter().filter_map(|it| it.primary.as_ref()) {
+                        " Chance could also select " (other) "."
+                    }
+                    @if let Some(bytes) = prediction.bytes_at_risk.filter(|bytes| *bytes > 0) {
+                        " At least " (format_bytes(bytes)) " of WAL are at risk."
+                    }
+                }
+                details {
+                    summary { "Decisions: " (prediction.steps.len()) }
+                    ol {
+                        @for step in &prediction.steps {
+                            li { small { "after " (duration(step.after_ms)) } " " (step.reason) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

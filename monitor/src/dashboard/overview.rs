@@ -1,0 +1,77 @@
+//! All formations, those with problems first.
+
+use super::{GroupCondition, fact, monitors, warnings};
+use fsm::explain::status::status;
+use fsm::group::GroupSnapshot;
+use maud::{Markup, html};
+use shared::api::MonitorList;
+use shared::ids::{FormationId, NodeName};
+use shared::size::format_bytes;
+
+/// The others are found by their names.
+const SHOWN: usize = 100;
+
+/// What the list shows of a formation.
+pub(crate) struct FormationLine {
+    name: FormationId,
+    condition: GroupCondition,
+    primary: Option<NodeName>,
+    nodes: usize,
+    reporting: usize,
+    lag_bytes: Option<u64>,
+}
+
+impl FormationLine {
+    pub(crate) fn of(group: &GroupSnapshot<'_>) -> Self {
+        let status = status(group);
+        Self {
+            condition: GroupCondition::of(&status),
+            nodes: status.nodes.len(),
+            reporting: group.ids().filter(|id| group.is_reporting(*id)).count(),
+            lag_bytes: status.nodes.iter().filter_map(|node| node.lag_bytes).max(),
+            name: status.formation,
+            primary: status.primary,
+        }
+    }
+
+    fn render(&self) -> Markup {
+        html! {
+            li id={ "formation-" (self.name) } {
+                a href={ "?formation=" (self.name) } {
+                    strong { (self.name) } " " (self.condition.badge())
+                    small {
+                        @if let Some(primary) = &self.primary { "primary " (primary) " · " }
+                        (self.reporting) " of " (self.nodes) " nodes report"
+                        @if let Some(lag) = self.lag_bytes { " · lag " (format_bytes(lag)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub(crate) fn overview(mut lines: Vec<FormationLine>, find: &str, list: &MonitorList) -> Markup {
+    lines.sort_by_key(|line| line.condition);
+    let count = |condition| lines.iter().filter(|line| line.condition == condition).count();
+    let part = find.trim().to_lowercase();
+    let found: Vec<_> =
+        lines.iter().filter(|it| it.name.as_str().to_lowercase().contains(&part)).collect();
+    html! {
+        h1 { "Formations" }
+        dl.facts {
+            (fact("Healthy", count(GroupCondition::Healthy)))
+            (fact("Degraded", count(GroupCondition::Degraded)))
+            (fact("Not writable", count(GroupCondition::NotWritable)))
+            (fact("Nodes", lines.iter().map(|line| line.nodes).sum::<usize>()))
+            (monitors(list))
+        }
+        (warnings(&list.warnings))
+        form role="search" {
+            input type="search" name="find" value=(find) aria-label="Part of a name";
+            " " button { "Find" }
+        }
+        ul.formations { @for line in found.iter().take(SHOWN) { (line.render()) } }
+        @if found.is_empty() { p { "No formation has such a name." } }
+        @if found.len() > SHOWN { p { (found.len() - SHOWN) " more: find them by name." } }
+    }
+}

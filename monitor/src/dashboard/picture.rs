@@ -1,0 +1,135 @@
+//! A group as a tree: each node hangs on the one that it is assigned to stream from.
+
+use super::{badge, duration, warnings};
+use maud::{Markup, html};
+use serde_json::json;
+use shared::api::{GroupStatus, NodeStatus, OperatorAction};
+use shared::report::Lease;
+use shared::size::format_bytes;
+use shared::state::NodeState;
+
+pub(super) struct GroupPicture<'a> {
+    pub status: &'a GroupStatus,
+    pub lease_ms: u64,
+    pub may_act: bool,
+}
+
+/// The class of a node's color.
+pub(super) fn tone(node: &NodeStatus) -> &'static str {
+    let is_settled = node.reported_state == node.goal_state && node.maintenance_cause.is_none();
+    match node.health.as_str() {
+        "bad" => "bad",
+        "ok" if is_settled && node.pg_running && node.warnings.is_empty() => "good",
+        _ => "warn",
+    }
+}
+
+impl GroupPicture<'_> {
+    pub(super) fn render(&self) -> Markup {
+        let nodes = &self.status.nodes;
+        let mut roots: Vec<_> = nodes.iter().filter(|node| node.upstream.is_none()).collect();
+        roots.sort_by_key(|node| !self.is_primary(node));
+        html! {
+            ul.tree { @for node in roots { (self.branch(node)) } }
+            @if nodes.is_empty() { p { "Add a node with " code { "pgtandem-keeper run" } "." } }
+        }
+    }
+
+    fn is_primary(&self, node: &NodeStatus) -> bool {
+        self.status.primary.as_ref() == Some(&node.name)
+    }
+
+    fn branch(&self, node: &NodeStatus) -> Markup {
+        let follows = |other: &&NodeStatus| other.upstream.as_ref() == Some(&node.name);
+        html! {
+            li id={ "node-" (node.name) } {
+                @if node.upstream.is_some() { (self.edge(node)) }
+                (self.card(node))
+                ul { @for other in self.status.nodes.iter().filter(follows) { (self.branch(other)) } }
+            }
+        }
+    }
+
+    fn edge(&self, node: &NodeStatus) -> Markup {
+        let (class, kind) = if self.status.standby_cluster.is_some() && node.pg_running {
+            ("async", "follows")
+        } else if node.sync_state.is_none() {
+            ("broken", "not streaming")
+        } else if self.status.sync.members.contains(&node.name) {
+            ("sync", "in the sync set")
+        } else {
+            ("async", "asynchronous")
+        };
+        html! {
+            div.edge.(class) {
+                span { (kind) }
+                small {
+                    "lag " (node.lag_bytes.map_or_else(|| "unknown".to_owned(), format_bytes))
+                    @if let Some(ms) = node.lag_ms.filter(|ms| *ms > 0) { ", " (duration(ms)) }
+                }
+            }
+        }
+    }
+
+    fn card(&self, node: &NodeStatus) -> Markup {
+        let state = match node.health.as_str() {
+            "ok" => node.reported_state.as_str(),
+            "bad" => "failed",
+            _ => "not reporting",
+        };
+        html! {
+            article.(tone(node)) {
+                h3 { (node.name) " " (badge(tone(node), state)) }
+                small {
+                    (node.host) ":" (node.port)
+                    @if let Some(zone) = &node.zone { " · " (zone) }
+                    @if let Some((timeline, lsn)) = node.timeline.zip(node.lsn) {
+                        br; "timeline " (timeline) " at " (lsn)
+                    }
+                    @if node.goal_state != node.reported_state { br; "goal: " (node.goal_state) }
+                }
+                div { (self.progress(node)) }
+                (warnings(&node.warnings))
+                @if self.may_act { div.actions { (self.actions(node)) } }
+            }
+        }
+    }
+
+    fn progress(&self, node: &NodeStatus) -> Markup {
+        html! {
+            @if let (true, Some(Lease::For { ms })) = (self.is_primary(node), self.status.lease_left) {
+                @let left = ms.min(self.lease_ms);
+                label { "lease " progress max=(self.lease_ms) value=(left) {} " " (duration(left)) }
+            }
+            @if let Some(step) = &node.step {
+                label {
+                    (step.name) " "
+                    @if let Some((done, size)) = step.progress { progress max=(size) value=(done) {} }
+                }
+            }
+        }
+    }
+
+    fn actions(&self, node: &NodeStatus) -> Markup {
+        let (name, on) = (&node.name, node.maintenance_cause.as_deref() != Some("operator"));
+        let maintenance = OperatorAction::Maintenance {
+            node: name.clone(),
+            on,
+            allow_failover: self.is_primary(node),
+        };
+        let button = |label: &str, title: String, action: OperatorAction| {
+            html! {
+                button type="button" aria-label=(title) data-action=(json!(action)) { (label) }
+            }
+        };
+        let is_candidate = node.reported_state == NodeState::Secondary && node.health == "ok";
+        let label = if on { "Begin maintenance" } else { "End maintenance" };
+        html! {
+            (button(label, format!("{label} of {name}"), maintenance))
+            @if is_candidate && self.status.primary.is_some() {
+                @let action = OperatorAction::Switchover { to: Some(name.clone()) };
+                (button("Switch over", format!("Switch over to {name}"), action))
+            }
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The gauges of the monitor, its groups and their nodes.
+
+use crate::service::MonitorService;
+use fsm::explain::status::status;
+use fsm::group::GroupSnapshot;
+use fsm::whatif::wal_at_risk;
+use program::gauges::{GaugeText, seconds};
+use shared::api::{GroupStatus, NodeStatus};
+use shared::report::Lease;
+
+pub(crate) fn of_monitor(service: &MonitorService) -> GaugeText {
+    let mut text = GaugeText::new("pgtandem_");
+    text.add("ready", "Whether the monitor serves requests.", u8::from(service.readiness().ready));
+    text.add(
+        "reports_stretched",
+        "Whether healthy standbys report less often.",
+        u8::from(service.stretch().is_on()),
+    );
+    let end = service.certificate().ends_at().map(|end| end.timestamp());
+    text.add_known(
+        "certificate_end_timestamp_seconds",
+        "When the monitor's certificate ends.",
+        end,
+    );
+    let (list, is_leader) = (service.monitor_list(), service.leadership().period().is_some());
+    text.add("monitor_leader", "Whether this monitor is the leader.", u8::from(is_leader));
+    text.add("monitor_term", "Rises with each election of a leading monitor.", list.term);
+    text.add("monitor_voters", "The number of monitors that can lead.", list.voters);
+    let help = "How many more monitors may fail before failover stops; only on the leader.";
+    text.add_known("monitor_losses_tolerated", help, is_leader.then_some(list.tolerates));
+    text
+}
+
+/// The gauges of the groups that were added so far.
+pub(crate) struct GroupGauges {
+    groups: GaugeText,
+    nodes: GaugeText,
+}
+
+impl Default for GroupGauges {
+    fn default() -> Self {
+        Self { groups: GaugeText::new("pgtandem_group_"), nodes: GaugeText::new("pgtandem_node_") }
+    }
+}
+
+impl GroupGauges {
+    pub(crate) fn add(&mut self, group: &GroupSnapshot<'_>) {
+        let (status, number) = (status(group), group.record.group.to_string());
+        let (formation, number) =
+            (("formation", status.formation.as_str()), ("group", number.as_str()));
+        self.groups.set_labels(&[formation, number]);
+        of_group(&mut self.groups, group, &status);
+        for node in &status.nodes {
+            self.nodes.set_labels(&[formation, number, ("node", node.name.as_str())]);
+            of_node(&mut self.nodes, group, node);
+            let is_member = u8::from(status.sync.members.contains(&node.name));
+            self.nodes.add(
+                "sync_member",
+                "Whether the node is in the sync set in force.",
+                is_member,
+            );
+        }
+    }
+
+    pub(crate) fn families(self) -> impl Iterator<Item = String> {
+        self.groups.families().chain(self.nodes.families())
+    }
+}
+
+fn of_group(text: &mut GaugeText, group: &GroupSnapshot<'_>, status: &GroupStatus) {
+    text.add("epoch", "The current epoch.", status.epoch);
+    text.add("ticket", "The current ticket.", status.ticket);
+    text.add("revision", "The record's revision.", status.revision);
+    text.add("nodes", "The number of nodes.", status.nodes.len());
+    text.add("writable", "Whether the group accepts writes.", u8::from(status.writable));
+    text.add("paused", "Whether automation is paused.", u8::from(status.paused));
+    let follows = u8::from(status.standby_cluster.is_some());
+    text.add("standby_cluster", "Whether the group follows another cluster.", follows);
+    text.add_with("phase", "1 for the current phase of the group.", &[("phase", &status.phase)], 1);
+    text.add("sync_members", "Standbys in the sync set in force.", status.sync.members.len());
+    text.add("sync_required", "Number of standbys that a commit waits for.", status.sync.required);
+    text.add("sync_configured", "The same by number-sync-standbys.", status.number_sync_standbys);
+    let help = "WAL that may be acknowledged, and that the best candidate lacks.";
+    text.add_known("at_risk_bytes", help, wal_at_risk(group));
+    if let Some(Lease::For { ms }) = status.lease_left {
+        text.add(
+            "lease_left_seconds",
+            "The longest time that the last lease can still last.",
+            seconds(ms),
+        );
+    }
+}
+
+fn of_node(text: &mut GaugeText, group: &GroupSnapshot<'_>, node: &NodeStatus) {
+    let state = [
+        ("reported", node.reported_state.as_str()),
+        ("goal", node.goal_state.as_str()),
+        ("role", &node.role),
+    ];
+    text.add_with("state", "1 for the node's reported and goal state.", &state, 1);
+    if node.health != "unknown" {
+        text.add(
+            "healthy",
+            "1 for ok, 0 for bad, absent while unknown.",
+            u8::from(node.health == "ok"),
+        );
+    }
+    let help = "How far a standby is behind the primary.";
+    text.add_known("lag_bytes", help, node.lag_bytes);
+    text.add_known("lag_seconds", help, node.lag_ms.map(seconds));
+    let evidence = group.view.nodes.get(&node.id).filter(|evidence| evidence.report.is_some());
+    let since = evidence.map_or(group.view.watching_since, |evidence| evidence.reported_at);
+    let help = "Time since the last report, or since the monitor began to wait for one.";
+    text.add("report_age_seconds", help, seconds(group.now.mono.since(since)));
+    for gauge in group.report(node.id).iter().flat_map(|report| report.gauges()) {
+        text.add_with(gauge.name, gauge.help, gauge.label.as_slice(), gauge.value);
+    }
+}

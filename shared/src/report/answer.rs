@@ -1,0 +1,75 @@
+//! The monitor's answer to a report.
+
+use super::{ArchivedLog, Lease};
+use crate::goal::Assignment;
+use crate::ids::{NodeId, Revision};
+use crate::lsn::Lsn;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The answer to a report.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ReportAnswer<A = Arc<Assignment>> {
+    /// The report's nonce.
+    pub nonce: u64,
+    /// The record's revision from which the assignment was made.
+    pub revision: Revision,
+    /// The node's assignment.
+    pub assignment: A,
+    /// The primary's lease, from the time at which the report was sent (rule 12); `None`: not granted.
+    pub lease: Option<Lease>,
+    /// Up to which location each member has flushed the WAL, for their retention slots.
+    pub flushed: Vec<(NodeId, Lsn)>,
+    /// The members of the sync set in force.
+    #[serde(default)]
+    pub sync_members: Vec<NodeId>,
+    /// The monitor's new URLs, if they have changed.
+    pub monitors: Vec<String>,
+    /// One URL of each monitor, if there are several. The keeper sends each report to all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub report_to: Vec<String>,
+    /// The certificate (PEM) of the monitor's authority, together with its URLs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authority: Option<String>,
+    /// The node's certificate is out of date: its keeper should request a new one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub renews_certificate: bool,
+    /// The monitor lacks the list of settings of this version of PostgreSQL: the next report should contain it.
+    #[serde(default)]
+    pub wants_catalogue: bool,
+    /// What the primary has archived: the other nodes need not retain it.
+    #[serde(default)]
+    pub archived: ArchivedLog,
+    /// While the node streams, it should report at the stretched interval.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stretches: bool,
+}
+
+impl ReportAnswer {
+    /// Whether this was decided before the other. Two calls may be in progress, and their answers may arrive in
+    /// either order.
+    pub fn is_older_than(&self, other: &Self) -> bool {
+        (self.assignment.order, self.revision) < (other.assignment.order, other.revision)
+    }
+}
+
+impl<A> ReportAnswer<A> {
+    /// The same answer with another form of its assignment.
+    pub fn with<B>(self, assignment: B) -> ReportAnswer<B> {
+        ReportAnswer {
+            assignment,
+            nonce: self.nonce,
+            revision: self.revision,
+            lease: self.lease,
+            flushed: self.flushed,
+            sync_members: self.sync_members,
+            monitors: self.monitors,
+            report_to: self.report_to,
+            authority: self.authority,
+            renews_certificate: self.renews_certificate,
+            wants_catalogue: self.wants_catalogue,
+            archived: self.archived,
+            stretches: self.stretches,
+        }
+    }
+}
