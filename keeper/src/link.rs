@@ -365,7 +365,7 @@ impl MonitorLink {
     /// Logs a failure once until it changes.
     fn note_trouble(&self, text: String) {
         if self.heard.borrow().unreachable.as_ref() != Some(&text) {
-            tracing::warn!("the monitor rejects reports: {text}");
+            tracing::warn!("a report to the monitor failed: {text}");
             self.heard.send_modify(|heard| heard.unreachable = Some(text));
         }
     }

@@ -1,4 +1,5 @@
-//! Starts of PostgreSQL that are planned, but that the monitor's next answer may make unnecessary. A delay is always safe.
+//! Starts and promotions that are planned, but that the monitor's next answer may make unnecessary. A delay is always
+//! safe.
 
 use super::KeeperAgent;
 use crate::clock;
@@ -16,6 +17,9 @@ impl KeeperAgent {
             // The lease may have ended, or an assignment arrived, since the look began.
             return self.awaits_first_answer() || self.has_new_assignment() || !self.lease.lasts();
         }
+        if matches!(step, PlanStep::Promote { .. }) {
+            return self.awaits_fresh_answer() || self.has_new_assignment();
+        }
         // A drained primary has reported the end of its log. While it starts it has none, and the election would wait.
         let is_demoted =
             self.node.persisted().is_some_and(|it| it.assignment.goal_state == NodeState::Demoted);
@@ -31,6 +35,14 @@ impl KeeperAgent {
         heard.answer.is_none()
             && heard.unreachable.is_none()
             && clock::now().since(self.started_at) <= lease / PATIENCE
+    }
+
+    /// A keeper that was silent for `node-timeout` may have been replaced as the candidate.
+    fn awaits_fresh_answer(&self) -> bool {
+        let Some(persisted) = self.node.persisted() else { return false };
+        let (timers, now) = (persisted.assignment.timers, clock::now());
+        self.heard.borrow().at.is_some_and(|at| now.since(at) > timers.node_timeout_ms)
+            && now.since(self.since.1) <= timers.lease_ms
     }
 
     fn has_new_assignment(&self) -> bool {

@@ -93,6 +93,7 @@ async fn to_a_node_whose_keeper_hangs() -> Result<()> {
     cluster.node("node2")?.thaw_keeper()?;
     let status = cluster.settled().await?;
     ensure!(status.primary.is_some_and(|name| name.as_str() != "node2"));
+    ensure!(!cluster.node("node2")?.keeper_log()?.contains("promote done"));
     cluster.verdict(workload).await?;
     Ok(())
 }
