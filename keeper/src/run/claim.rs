@@ -202,7 +202,8 @@ impl ClaimedDirectory {
                     if server.borrow().is_none() {
                         continue;
                     }
-                    missing = true;
+                    // Each new copy brings the claim of its source.
+                    (missing, foreign) = (true, 0);
                 }
             }
             let claimed = self.clone();
