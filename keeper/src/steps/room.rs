@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 /// the default size.
 const MARGIN: u64 = 64 << 20;
 /// So much WAL is transferred in the time that a copy needs for its thousand files.
-const QUICK_REWIND: u64 = 64 << 20;
+const QUICK_REWIND: u64 = 96 << 20;
 
 impl LocalNode {
     /// A copy is made beside the old data, so it needs its full size.
@@ -64,7 +64,8 @@ impl LocalNode {
     }
 
     /// `pg_rewind` transfers all of the primary's `pg_wal`, and a base backup does not. Only a plain directory that can
-    /// be exchanged is considered: a copy must not fail where the rewind would have worked.
+    /// be exchanged is considered: a copy must not fail where the rewind would have worked. With an archive, a copy
+    /// needs the WAL that is not archived yet, too.
     pub(super) async fn is_copy_faster(
         &self,
         upstream: &PostgresSession,
@@ -72,6 +73,7 @@ impl LocalNode {
         let (data, wal) = upstream.data_size().await?;
         let is_plain = self.config.create_replica.iter().all(CopyMethod::is_of_the_primary)
             && self.config.max_rate.is_none()
+            && self.config.archive.is_none()
             && self.wal_dir().is_none();
         Ok(wal > data * 2 + QUICK_REWIND
             && is_plain

@@ -211,7 +211,7 @@ async fn a_small_database_with_much_wal_is_copied_instead() -> Result<()> {
     die_with_extra_rows(old).await?;
     cluster.settled().await?;
     let sql = cluster.primary().await?.sql().await?;
-    for _ in 0..8 {
+    for _ in 0..10 {
         sql.run("select pg_logical_emit_message(true, '', ''), pg_switch_wal()").await?;
     }
     old.start_keeper()?;
