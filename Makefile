@@ -18,6 +18,7 @@ PROGRAMS := pgtandem pgtandem-monitor pgtandem-keeper
 # The Cargo profile that `install` and `deb` use: release, or dev for tests.
 PROFILE ?= release
 BUILT = target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
+RELEASE_WITH = $(CARGO) build --locked --release --workspace $(addprefix --bin ,$(PROGRAMS))
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
@@ -65,9 +66,9 @@ fuzz: setup ## Test all parsers with damaged files and new random numbers, until
 	done
 
 check-deep: ## Check the decision code in all reachable states and in random walks: docs/proof.md
-	$(CARGO) build --locked --profile deep -p sim
-	target/deep/sim deep
-	target/deep/sim walk --seeds 0..$(WALKS)
+	$(CARGO) build --locked --release -p sim
+	target/release/sim deep
+	target/release/sim walk --seeds 0..$(WALKS)
 
 chaos: setup build ## Inject random faults and check that no commit is lost: MINUTES=60 SEED=1
 	target/debug/chaos --minutes $(MINUTES) $(addprefix --seed ,$(SEED))
@@ -100,29 +101,29 @@ fmt: ## Format the source
 	$(CARGO) fmt --all
 
 bench-failover: setup ## Measure how long writes wait at a failover: ROUNDS=20 ONLY='cut off'
-	$(CARGO) build --locked --release --workspace --bins
+	$(RELEASE_WITH) --bin bench_failover
 	target/release/bench_failover --rounds $(ROUNDS) $(if $(ONLY),--only '$(ONLY)')
 
 bench-clients: ROUNDS = 10
 bench-clients: setup ## Measure the outage for real clients at a failover, for docs/clients.md: ROUNDS=10
-	$(CARGO) build --locked --release --workspace --bins
+	$(RELEASE_WITH) --bin bench_clients --bin client
 	target/release/bench_clients --rounds $(ROUNDS)
 
 bench-idle: setup ## Measure the CPU time of an idle cluster: IDLE_SECONDS=60
-	$(CARGO) build --locked --release --workspace --bins
+	$(RELEASE_WITH) --bin bench_idle
 	target/release/bench_idle --seconds $(IDLE_SECONDS)
 
 bench-scale: setup ## Measure one monitor with many scripted keepers: NODES='100 1000 10000' TLS=1
-	$(CARGO) build --locked --release --workspace --bins
+	$(RELEASE_WITH) --bin bench_scale
 	target/release/bench_scale --plot target/scale.svg $(if $(TLS),--tls) $(NODES)
 
 bench-monitors: ROUNDS = 100
 bench-monitors: setup ## Measure three monitors, and the loss of their leader: ROUNDS=100 ONLY=kills
-	$(CARGO) build --locked --release --workspace --bins
+	$(RELEASE_WITH) --bin bench_monitors
 	target/release/bench_monitors --rounds $(ROUNDS) $(ONLY)
 
 busy-disks: setup ## Check that three monitors keep their leader while pgbench saturates the disk: MINUTES=60
-	$(CARGO) build --locked --release --workspace --bins
+	$(RELEASE_WITH) --bin bench_monitors
 	target/release/bench_monitors busy --minutes $(MINUTES)
 
 elections: ELECTIONS = 1000000
@@ -130,7 +131,7 @@ elections: ## Elect leaders among three monitors in one process, with random fau
 	ELECTIONS=$(ELECTIONS) $(CARGO) test --locked --release -p pgtandem-monitor --lib -- --nocapture random_faults
 
 bench-sites: setup ## Measure changes of the active site, planned and after its loss: ROUNDS=20 ONLY=handover
-	$(CARGO) build --locked --release --workspace --bins
+	$(RELEASE_WITH) --bin bench_sites
 	target/release/bench_sites --rounds $(ROUNDS) $(if $(ONLY),--only '$(ONLY)')
 
 calm-sites: setup build ## Check that a slow archive with errors causes no change of the active site: MINUTES=60
