@@ -9,6 +9,7 @@
 
 mod answers;
 mod command;
+mod connection;
 mod feed;
 mod following;
 mod handle;
@@ -16,9 +17,10 @@ mod waking;
 mod work;
 
 pub use command::{GroupCommand, JoinReply, ReportHold, ReportRefused, ReportReply, WatchedGroup};
+pub use connection::{ChannelGuard, ClosedConnection};
 pub use feed::EventFeed;
 pub use following::GroupLoad;
-pub use handle::{ClosedConnection, GroupHandle};
+pub use handle::GroupHandle;
 
 use crate::catalogues::SharedCatalogues;
 use crate::clock;
@@ -253,7 +255,7 @@ impl GroupTask {
         }
     }
 
-    /// A keeper, or its host, has closed the connection of a held report.
+    /// A keeper, or its host, has closed the connection of its newest report.
     fn take_closed(&mut self, closed: &ClosedConnection) {
         if let Some(evidence) = self.view.nodes.get_mut(&closed.node)
             && evidence.report.as_ref().is_some_and(|report| closed.is_of(report))

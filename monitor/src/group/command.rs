@@ -1,6 +1,6 @@
 //! The commands and queries of a group's task.
 
-use super::handle::ClosedConnection;
+use super::ClosedConnection;
 use crate::probe::ProbeFinding;
 use crate::store::RequestReceipt;
 use fsm::Millis;

@@ -3,6 +3,7 @@
 use super::command::{
     GroupCommand, IncomingReport, JoinReply, ReportHold, ReportReply, WatchedGroup,
 };
+use super::connection::{ChannelGuard, ConnectionGuard};
 use super::{DatabaseWork, EventFeed, GroupLoad, GroupTask, HeldAnswers, TaskContext};
 use crate::clock;
 use crate::hooks::HookTroubles;
@@ -11,8 +12,7 @@ use crate::probe::GroupProber;
 use crate::rejections::RejectedKeepers;
 use crate::store::RequestReceipt;
 use fsm::group::{ActionOrigin, GroupDecision, GroupRecord, GroupSnapshot, GroupView};
-use shared::api::{ApiError, JoinRequest, OperationResult, OperatorAction};
-use shared::ids::NodeId;
+use shared::api::{ApiError, JoinRequest, NodeIdentity, OperationResult, OperatorAction};
 use shared::report::NodeReport;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -39,41 +39,6 @@ struct HandleParts {
     context: Arc<TaskContext>,
     troubles: HookTroubles,
     rejections: RejectedKeepers,
-}
-
-/// Identifies the report whose connection was closed.
-#[derive(Clone, Debug)]
-pub struct ClosedConnection {
-    /// The node.
-    pub node: NodeId,
-    keeper: String,
-    seq: u64,
-}
-
-impl ClosedConnection {
-    /// Whether this is the node's newest report.
-    pub(super) fn is_of(&self, report: &NodeReport) -> bool {
-        self.keeper == report.keeper && self.seq == report.seq
-    }
-}
-
-/// Sends [`ClosedConnection`] if it is dropped before the answer has been sent. The HTTP server drops the handler's
-/// future when the peer has closed the connection.
-struct ConnectionGuard {
-    commands: mpsc::Sender<GroupCommand>,
-    closed: Option<ClosedConnection>,
-}
-
-impl Drop for ConnectionGuard {
-    fn drop(&mut self) {
-        let Some(closed) = self.closed.take() else { return };
-        if let Err(mpsc::error::TrySendError::Full(command)) =
-            self.commands.try_send(GroupCommand::Closed(closed))
-        {
-            let commands = self.commands.clone();
-            drop(tokio::spawn(async move { commands.send(command).await }));
-        }
-    }
 }
 
 impl GroupHandle {
@@ -136,18 +101,20 @@ impl GroupHandle {
     /// Delivers a report and waits for its answer.
     pub async fn report(
         &self,
-        node: NodeId,
-        secret: String,
+        NodeIdentity { node_id: node, secret, .. }: NodeIdentity,
         report: Box<NodeReport>,
         hold: ReportHold,
+        channel: Option<&ChannelGuard>,
     ) -> Result<ReportReply, ApiError> {
         let (reply, answer) = oneshot::channel();
-        let closed = ClosedConnection { node, keeper: report.keeper.clone(), seq: report.seq };
+        let guard = ConnectionGuard::new(self.0.commands.clone(), node, &report);
         let incoming = Box::new(IncomingReport { node, secret, report, hold, reply });
         self.send(GroupCommand::Report(incoming)).await?;
-        let mut guard = ConnectionGuard { commands: self.0.commands.clone(), closed: Some(closed) };
         let answer = answer.await;
-        guard.closed = None;
+        match (&answer, channel) {
+            (Ok(Ok(_)), Some(channel)) => channel.keep(guard),
+            _ => guard.disarm(),
+        }
         answer.map_err(|_| unavailable("the monitor is stopping"))
     }
 

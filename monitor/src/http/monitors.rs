@@ -107,7 +107,7 @@ pub(super) async fn peer_channel(
             Ok::<_, HttpFailure>(match call? {
                 PeerCall::Raft(request) => service.raft()?.answer(*request).await?,
                 PeerCall::Report { call, is_private } => {
-                    let path = ReportPath { is_private, is_forwarded: true };
+                    let path = ReportPath { is_private, is_forwarded: true, channel: None };
                     serde_json::json!(answer_here(&service, call, path).await?)
                 }
             })

@@ -45,3 +45,18 @@ async fn each_call_is_checked_and_a_known_assignment_is_not_repeated() {
     monitor.service.https().set(HttpsUse::Required);
     assert_eq!(send(&call).await.unwrap_err().error.reason, "https_required");
 }
+
+#[tokio::test]
+async fn a_channel_that_is_closed_between_two_reports_is_noticed() {
+    let database = TestDatabase::start().await;
+    let monitor = TestMonitor::start(database.store()).await;
+    let mut keeper = monitor.join("one").await;
+    keeper.settle().await;
+    keeper.report.seq += 1;
+    let identity = keeper.joined.identity;
+    let call = json!({ "identity": identity, "wait_ms": 0, "report": keeper.report });
+    channel(&monitor, "/v1/reports").call::<ReportOutcome>(&call, None).await.unwrap().unwrap();
+    monitor.until("the node is dead", |status| status["nodes"][0]["health"] == "bad").await;
+    let (group, node) = (monitor.service.group(&identity.formation).unwrap(), identity.node_id);
+    assert!(group.inspect(move |group| group.view.nodes[&node].closed).await.unwrap());
+}

@@ -3,7 +3,7 @@
 
 use super::{ReportParameters, check_protocol};
 use crate::clock;
-use crate::group::ReportHold;
+use crate::group::{ChannelGuard, ReportHold};
 use crate::http::error::HttpFailure;
 use crate::http::extract::{JsonBody, OpenChannel, PathPart, UrlParameters, parse_text};
 use crate::http::forward::{leader_patience, no_quorum};
@@ -31,10 +31,11 @@ const START_PATIENCE: Duration = Duration::from_millis(750);
 
 /// How a report has reached this monitor.
 #[derive(Clone, Copy)]
-pub(in crate::http) struct ReportPath {
+pub(in crate::http) struct ReportPath<'a> {
     /// The keeper's connection is encrypted.
     pub is_private: bool,
     pub is_forwarded: bool,
+    pub channel: Option<&'a ChannelGuard>,
 }
 
 /// `GET /v1/reports`.
@@ -43,14 +44,17 @@ pub(in crate::http) async fn channel(
     Extension(connection): Extension<ClientConnection>,
     OpenChannel(channel): OpenChannel,
 ) -> Response {
+    let (guard, is_private) = (Arc::new(ChannelGuard::default()), connection.is_private);
     channel.accept(MOST_CALLS, move |json| {
+        let guard = Arc::clone(&guard);
         let (service, call) = (Arc::clone(&service), parse_text::<ReportCall>(json));
         async move {
             let is_copy = call.as_ref().is_ok_and(|call| call.follower_ms.is_some());
             let answered = async {
-                check_encryption(&service, connection.is_private, "/v1/reports")?;
+                check_encryption(&service, is_private, "/v1/reports")?;
                 drop(timeout(START_PATIENCE, service.opened()).await);
-                route(&service, call?, connection.is_private).await
+                let path = ReportPath { is_private, is_forwarded: false, channel: Some(&guard) };
+                route(&service, call?, path).await
             };
             let outcome: ReportOutcome = answered.await.map_err(Into::into);
             if outcome.as_ref().is_err_and(|failed| failed.status == StatusCode::UNAUTHORIZED) {
@@ -75,7 +79,8 @@ pub(in crate::http) async fn post(
     let ReportParameters { wait_ms, follower_ms, .. } = parameters;
     let is_private = extensions.get().is_some_and(|it: &ClientConnection| it.is_private);
     let call = ReportCall { identity, wait_ms, follower_ms, known: None, report };
-    let mut answer = route(&service, call, is_private).await?;
+    let path = ReportPath { is_private, is_forwarded: false, channel: None };
+    let mut answer = route(&service, call, path).await?;
     let whole =
         answer.assignment.whole.take().ok_or_else(|| internal("the assignment is missing"))?;
     Ok(Json(answer.with(whole)))
@@ -84,9 +89,8 @@ pub(in crate::http) async fn post(
 async fn route(
     service: &MonitorService,
     call: ReportCall,
-    is_private: bool,
+    path: ReportPath<'_>,
 ) -> HttpResult<ShortAnswer> {
-    let path = ReportPath { is_private, is_forwarded: false };
     let follows = service.is_one_of_several() && service.leadership().period().is_none();
     if follows && call.follower_ms.is_none() {
         return Box::pin(forward(service, call, path)).await;
@@ -97,7 +101,7 @@ async fn route(
 async fn forward(
     service: &MonitorService,
     call: ReportCall,
-    path: ReportPath,
+    path: ReportPath<'_>,
 ) -> HttpResult<ShortAnswer> {
     // This monitor needs the report if it takes over.
     drop(answer_here(service, call.clone(), path).await);
@@ -131,10 +135,10 @@ async fn forward(
 pub(in crate::http) async fn answer_here(
     service: &MonitorService,
     call: ReportCall,
-    path: ReportPath,
+    path: ReportPath<'_>,
 ) -> HttpResult<ShortAnswer> {
     let ReportCall { identity, wait_ms, follower_ms, known, report } = call;
-    let NodeIdentity { formation, node_id: node, secret } = identity;
+    let (formation, node) = (identity.formation.clone(), identity.node_id);
     let group = service.group(&formation)?;
     let monitors = report.monitors.clone();
     let authorities = report.certificate.as_ref().map(|found| found.authorities.clone());
@@ -151,11 +155,11 @@ pub(in crate::http) async fn answer_here(
     };
     let taken_in = async {
         check_protocol(service.protocol(), report.protocol)?;
-        if secret.is_empty() {
+        if identity.secret.is_empty() {
             let message = "the node's secret is missing: Authorization: Bearer";
             return Err(HttpFailure::unauthorized(ErrorReason::BadSecret, message));
         }
-        Ok(group.report(node, secret, report, hold).await??)
+        Ok(group.report(identity, report, hold, path.channel).await??)
     };
     let answer = taken_in.await;
     if let Some(why) = answer.as_ref().err().and_then(HttpFailure::rejection)
