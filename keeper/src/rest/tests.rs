@@ -224,7 +224,7 @@ async fn paths_of_a_primary() -> Result<()> {
     };
     answers("it is to stop", primary().map(|m| with(m, drains)), &["/health"]).await?;
     let newer = |m: &mut NodeSnapshot| {
-        change_answer(m, |a| Arc::make_mut(&mut a.assignment).epoch = Epoch(5))
+        change_answer(m, |a| Arc::make_mut(&mut a.assignment).epoch = Epoch(5));
     };
     answers("not of this epoch yet", primary().map(|m| with(m, newer)), &["/health"]).await?;
     // The lease ends by itself: a long step, a slow answer and a lost monitor change nothing.

@@ -39,6 +39,7 @@ fn the_primary_is_cut_off() -> Result<()> {
         workload.callers_go_on().await?;
         // Clients that reach both sides never see two primaries.
         let roles = RoleWatch::watch(cluster);
+        let logged = old.keeper_log()?.len();
         site.isolate(host)?;
         let another = |status: &GroupStatus| {
             status.writable
@@ -58,6 +59,7 @@ fn the_primary_is_cut_off() -> Result<()> {
         );
         site.join(host)?;
         cluster.settled().await?;
+        ensure!(!old.keeper_log()?.split_off(logged).contains("start as the primary"));
         roles.verdict(2)?;
         workload.goes_on().await?;
         cluster

@@ -145,6 +145,7 @@ async fn a_standby_from_a_snapshot_is_not_promoted() -> Result<()> {
     primary.kill_both()?;
     standby.kill_both()?;
     cluster.monitor().start()?;
+    cluster.monitor().ready().await?;
     snapshot.restore()?;
     standby.start_keeper()?;
     eventually("what is missing is said", DEADLINE, async || {
