@@ -18,6 +18,7 @@ use postgres::session::who::is_node_at;
 use postgres::session::{SessionError, SessionTarget};
 use shared::api::KeeperProcess;
 use shared::ids::{FormationId, NodeId, SystemIdentifier};
+use sharing::RoundTiming;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -32,8 +33,6 @@ const ROLE: &str = "pgtandem_monitor";
 const DATABASE: &str = "postgres";
 /// The interval between the first rounds.
 const FIRST_ROUNDS_MS: u64 = 40;
-/// The minimum time limit of a probe; a busy host needs this long.
-const SHORTEST_PROBE: Duration = Duration::from_millis(100);
 
 /// The result of a probe.
 #[derive(Clone, Debug)]
@@ -98,6 +97,7 @@ struct ProbedNode {
     postgres: SessionTarget,
     peers: Vec<(NodeId, KeeperAddress)>,
     limit: Duration,
+    is_late: bool,
     /// The maximum age of a monitor's answer that still shows which monitor the node follows.
     recent: Duration,
 }
@@ -129,9 +129,10 @@ impl GroupProber {
             let recent = now.since(round.began) < pause;
             round.under_way || (recent && round.began >= reported_at)
         });
-        if too_soon || !self.shared.allow(group, id) {
+        if too_soon {
             return None;
         }
+        let RoundTiming { limit, is_late } = self.shared.allow(group, id)?;
         let clients = self.shared.clients.clone()?;
         let node = record.nodes.get(&id)?;
         let name = |id: NodeId| node_name(record.formation.as_str(), id.0);
@@ -158,7 +159,8 @@ impl GroupProber {
             rest: keeper(id, node),
             postgres,
             peers,
-            limit: (timers.node_timeout() / 3).max(SHORTEST_PROBE),
+            limit,
+            is_late,
             recent: timers.node_timeout(),
         };
         self.rounds.insert(id, ProbeRound { began: now, under_way: true });
@@ -174,7 +176,8 @@ impl GroupProber {
     }
 }
 
-/// One round: all probes run concurrently, and each result is sent as soon as it is available.
+/// One round: all probes run concurrently, and each result is sent as soon as it is available. In a late round that of
+/// PostgreSQL is the last, since it may complete a verdict that the keeper or a peer would contradict.
 async fn round(client: KeeperClient, target: ProbedNode, commands: mpsc::Sender<GroupCommand>) {
     let node = target.node;
     let began = clock::millis();
@@ -201,10 +204,6 @@ async fn round(client: KeeperClient, target: ProbedNode, commands: mpsc::Sender<
                 .await;
         }
     };
-    let postgres = async {
-        let reached = probe_postgres(&target).await;
-        send(ProbeFinding::Postgres { node, probe: reached.at(began) }).await;
-    };
     let peers = target.peers.iter().map(|(peer, rest)| {
         let (client, send, tell) = (&client, &send, &tell);
         async move {
@@ -214,7 +213,14 @@ async fn round(client: KeeperClient, target: ProbedNode, commands: mpsc::Sender<
             tell(view.and_then(PeerView::monitor)).await;
         }
     });
-    tokio::join!(keeper, postgres, futures::future::join_all(peers));
+    let others = async { tokio::join!(keeper, futures::future::join_all(peers)) };
+    let postgres =
+        async { ProbeFinding::Postgres { node, probe: probe_postgres(&target).await.at(began) } };
+    if target.is_late {
+        send(tokio::join!(postgres, others).0).await;
+    } else {
+        tokio::join!(async { send(postgres.await).await }, others);
+    }
     send(ProbeFinding::Finished { node }).await;
 }
 
@@ -281,4 +287,46 @@ fn is_refused(error: &reqwest::Error) -> bool {
         cause = error.source();
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tls::trust::TrustedAuthorities;
+    use tokio::net::{TcpListener, TcpSocket};
+
+    /// The port of PostgreSQL refuses at once, and the keeper is slow.
+    async fn first_finding(is_late: bool, limit: Duration) -> ProbeFinding {
+        let keeper = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let closed = TcpSocket::new_v4().unwrap();
+        closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let port = closed.local_addr().unwrap().port();
+        let target = ProbedNode {
+            node: NodeId(1),
+            formation: "default".parse().unwrap(),
+            system: None,
+            rest: KeeperAddress { rest: keeper.local_addr().unwrap().to_string(), name: None },
+            postgres: SessionTarget::tcp("127.0.0.1", port, ROLE, DATABASE),
+            peers: Vec::new(),
+            limit,
+            is_late,
+            recent: limit,
+        };
+        let (commands, mut findings) = mpsc::channel(8);
+        tokio::spawn(round(
+            KeeperClient::new(&TrustedAuthorities::default()).unwrap(),
+            target,
+            commands,
+        ));
+        let Some(GroupCommand::Found(first)) = findings.recv().await else { panic!("no finding") };
+        first
+    }
+
+    #[tokio::test]
+    async fn a_late_round_gives_no_verdict_before_the_keeper_could_answer() {
+        let punctual = first_finding(false, Duration::from_secs(20)).await;
+        assert!(matches!(punctual, ProbeFinding::Postgres { .. }));
+        let late = first_finding(true, Duration::from_millis(300)).await;
+        assert!(matches!(late, ProbeFinding::Keeper { .. }));
+    }
 }

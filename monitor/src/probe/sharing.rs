@@ -1,16 +1,28 @@
 //! What the probes of all groups share: their clients, and a limit. If the monitor is late, all nodes are suspect, and
-//! probing them would make it later still. A delayed probe only delays a verdict.
+//! probing them would make it later still. A delayed round delays a verdict, and must not make it less careful.
 
 use crate::budget::RateBudget;
 use fsm::group::GroupSnapshot;
 use fsm::group::detector::NodeHealth;
-use fsm::group::view::ProbeResult;
+use fsm::group::view::{NodeEvidence, ProbeResult};
 use rustls::ClientConfig;
 use shared::ids::NodeId;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tls::TlsError;
 use tls::nodes::KeeperClient;
 use tls::trust::{ServerKind, TrustedAuthorities};
+
+/// The minimum time limit of a probe; a busy host needs this long.
+const SHORTEST_PROBE: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RoundTiming {
+    pub limit: Duration,
+    /// The verdict may be due before the round ends.
+    pub is_late: bool,
+}
 
 /// The clients, and the rounds that may begin.
 #[derive(Debug)]
@@ -19,6 +31,8 @@ pub struct SharedProbes {
     pub(super) clients: Option<ProbeClients>,
     urgent: RateBudget<4, 1000>,
     routine: RateBudget<25, 200>,
+    /// So many nodes are missing that the monitor itself is probably slow, and its probes need more time.
+    overloaded_until: AtomicU64,
 }
 
 impl SharedProbes {
@@ -26,13 +40,38 @@ impl SharedProbes {
     pub fn new(nodes: &TrustedAuthorities) -> Self {
         let clients = ProbeClients::new(nodes)
             .inspect_err(|error| tracing::error!("keepers cannot be probed: {error}"));
-        Self { clients: clients.ok(), urgent: RateBudget::new(), routine: RateBudget::new() }
+        Self {
+            clients: clients.ok(),
+            urgent: RateBudget::new(),
+            routine: RateBudget::new(),
+            overloaded_until: AtomicU64::new(0),
+        }
     }
 
-    pub(super) fn allow(&self, group: &GroupSnapshot<'_>, id: NodeId) -> bool {
-        is_urgent(group, id) && self.urgent.take(group.now.mono)
-            || self.routine.take(group.now.mono)
+    /// `None`: the round has to wait.
+    pub(super) fn allow(&self, group: &GroupSnapshot<'_>, id: NodeId) -> Option<RoundTiming> {
+        let (now, timers, is_urgent) = (group.now.mono, group.timers, is_urgent(group, id));
+        if !(is_urgent && self.urgent.take(now) || self.routine.take(now)) {
+            if is_urgent || group.health(id) == NodeHealth::Unknown {
+                self.overloaded_until.store(now.plus(timers.node_timeout_ms).0, Ordering::Relaxed);
+            }
+            return None;
+        }
+        if now.0 < self.overloaded_until.load(Ordering::Relaxed) {
+            return Some(RoundTiming { limit: timers.node_timeout(), is_late: true });
+        }
+        let limit = (timers.node_timeout() / 3).max(SHORTEST_PROBE);
+        Some(RoundTiming { limit, is_late: is_overdue(group, id) })
     }
+}
+
+/// Whether a node has been silent for the node timeout without a probe.
+fn is_overdue(group: &GroupSnapshot<'_>, id: NodeId) -> bool {
+    let nothing = NodeEvidence::default();
+    let evidence = group.view.nodes.get(&id).unwrap_or(&nothing);
+    let last = evidence.reported_at.max(group.view.watching_since);
+    group.now.mono.since(last) >= group.timers.node_timeout_ms
+        && evidence.postgres.newer_than(last) == ProbeResult::Unknown
 }
 
 /// Whether the verdict on a node would come later without this round.
