@@ -16,15 +16,19 @@ use script::{ScriptProgress, ScriptedKeeper, SharedLog};
 use shared::api::{CreateFormation, CreateToken, JoinRequest, OperatorAction, TokenRole};
 use shared::ids::{FormationId, Ticket};
 use shared::settings::GroupSettings;
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 /// The groups that are formed at the same time.
 const FORMING: usize = 16;
 /// The first groups, whose primaries can die together.
 const MORTAL: usize = 100;
+/// One port stands for those of all keepers.
+const BACKLOG: u32 = 4096;
 
 /// The keepers.
 #[derive(Debug)]
@@ -39,22 +43,46 @@ pub struct KeeperFleet {
     groups: Vec<[ScriptedKeeper; 3]>,
 }
 
+/// Has its own thread: a real keeper does not answer its probes after the reports of thousands of others.
 #[derive(Debug)]
-struct ProbedServer(TestPort, JoinHandle<()>);
+struct ProbedServer {
+    port: TestPort,
+    running: Option<(oneshot::Sender<()>, JoinHandle<io::Result<()>>)>,
+}
 
 impl ProbedServer {
-    async fn start() -> Result<Self> {
-        let port = TestPort::take()?;
-        let listener = TcpListener::bind(("127.0.0.1", port.number())).await?;
+    fn start() -> Result<Self> {
+        let (port, socket) = (TestPort::take()?, TcpSocket::new_v4()?);
+        socket.set_reuseaddr(true)?;
+        socket.bind(([127, 0, 0, 1], port.number()).into())?;
+        let (listener, (stop, stopped)) = (socket.listen(BACKLOG)?.into_std()?, oneshot::channel());
+        let thread = tokio::task::spawn_blocking(|| Self::serve(listener, stopped));
+        Ok(Self { port, running: Some((stop, thread)) })
+    }
+
+    #[tokio::main(flavor = "current_thread")]
+    async fn serve(
+        listener: std::net::TcpListener,
+        stopped: oneshot::Receiver<()>,
+    ) -> io::Result<()> {
         let of_peer = serde_json::json!({ "keeper": "silent", "postgres": "silent" });
         let routes = Router::new().fallback(Json(of_peer));
-        Ok(Self(port, tokio::spawn(async { drop(axum::serve(listener, routes).await) })))
+        tokio::select! {
+            ended = axum::serve(TcpListener::from_std(listener)?, routes) => ended,
+            _ = stopped => Ok(()),
+        }
+    }
+
+    async fn stop(&mut self) -> Result<()> {
+        let (stop, thread) = self.running.take().context("stopped twice")?;
+        drop(stop);
+        Ok(thread.await??)
     }
 }
 
 impl KeeperFleet {
     /// No keepers yet. The token has the role admin.
-    pub async fn new(url: &str, token: Option<&str>) -> Result<Self> {
+    pub fn new(url: &str, token: Option<&str>) -> Result<Self> {
         let maximum = getrlimit(Resource::Nofile).maximum;
         setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
         let credentials = token
@@ -64,8 +92,8 @@ impl KeeperFleet {
         Ok(Self {
             operator: MonitorClient::new(vec![url.parse()?], options, credentials)?,
             ports: [TestPort::take()?, TestPort::take()?, TestPort::take()?],
-            mortal: ProbedServer::start().await?,
-            lasting: ProbedServer::start().await?,
+            mortal: ProbedServer::start()?,
+            lasting: ProbedServer::start()?,
             groups: Vec::new(),
         })
     }
@@ -99,7 +127,7 @@ impl KeeperFleet {
             let join = JoinRequest {
                 host: "127.0.0.1".to_owned(),
                 port: port.number(),
-                rest: format!("127.0.0.1:{}", rest.0.number()),
+                rest: format!("127.0.0.1:{}", rest.port.number()),
                 token: token.clone(),
                 ..JoinRequest::of_new_node(name.clone(), node.parse()?)
             };
@@ -146,8 +174,7 @@ impl KeeperFleet {
     /// Kills up to 100 primaries at once, and waits for their successors. Returns the times until a keeper of each group
     /// had the result of the election.
     pub async fn kill_primaries(&mut self) -> Result<TimeDistribution> {
-        self.mortal.1.abort();
-        drop((&mut self.mortal.1).await);
+        self.mortal.stop().await?;
         let killed = Instant::now();
         let replace = async |[primary, standby, _]: &[ScriptedKeeper; 3]| {
             let before = standby.progress().epoch;

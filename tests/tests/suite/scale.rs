@@ -13,7 +13,7 @@ use tests::harness::ports::TestPort;
 async fn many_groups_pass_a_restart_and_lose_their_primaries_at_once() -> Result<()> {
     let cluster = TestCluster::builder().untraced().start().await?;
     let monitor = cluster.monitor();
-    let mut fleet = KeeperFleet::new(&monitor.url(), None).await?;
+    let mut fleet = KeeperFleet::new(&monitor.url(), None)?;
     fleet.grow(150, &GroupSettings { node_timeout_ms: 9000, ..GroupSettings::default() }).await?;
     let before = fleet.tickets();
     monitor.kill()?;

@@ -71,8 +71,7 @@ pub async fn run(options: &BenchOptions) -> Result<()> {
 /// Prints a line after the joins, one in answer to a line, and one when all keepers have a newer ticket than then.
 #[tokio::main(flavor = "current_thread")]
 pub async fn fleet(url: &str, options: &BenchOptions) -> Result<()> {
-    let (mut fleet, mut input) =
-        (KeeperFleet::new(url, None).await?, BufReader::new(stdin()).lines());
+    let (mut fleet, mut input) = (KeeperFleet::new(url, None)?, BufReader::new(stdin()).lines());
     let settings =
         GroupSettings { node_timeout_ms: options.node_timeout * 1000, ..GroupSettings::default() };
     fleet.grow(options.keepers, &settings).await?;

@@ -76,8 +76,7 @@ async fn start(tls: bool) -> Result<(TestCluster, KeeperFleet)> {
     let builder = TestCluster::builder().untraced();
     let cluster = if tls { builder.secure() } else { builder }.start().await?;
     let fleet =
-        KeeperFleet::new(&cluster.monitor().url(), cluster.monitor().access().admin_token())
-            .await?;
+        KeeperFleet::new(&cluster.monitor().url(), cluster.monitor().access().admin_token())?;
     Ok((cluster, fleet))
 }
 
