@@ -31,8 +31,8 @@ pub struct SharedProbes {
     pub(super) clients: Option<ProbeClients>,
     urgent: RateBudget<4, 1000>,
     routine: RateBudget<25, 200>,
-    /// So many nodes are missing that the monitor itself is probably slow, and its probes need more time.
-    overloaded_until: AtomicU64,
+    /// When so many nodes were missing that the monitor itself was probably slow; 0: never. Probes then get more time.
+    overloaded_at: AtomicU64,
 }
 
 impl SharedProbes {
@@ -44,7 +44,7 @@ impl SharedProbes {
             clients: clients.ok(),
             urgent: RateBudget::new(),
             routine: RateBudget::new(),
-            overloaded_until: AtomicU64::new(0),
+            overloaded_at: AtomicU64::new(0),
         }
     }
 
@@ -53,11 +53,12 @@ impl SharedProbes {
         let (now, timers, is_urgent) = (group.now.mono, group.timers, is_urgent(group, id));
         if !(is_urgent && self.urgent.take(now) || self.routine.take(now)) {
             if is_urgent || group.health(id) == NodeHealth::Unknown {
-                self.overloaded_until.store(now.plus(timers.node_timeout_ms).0, Ordering::Relaxed);
+                self.overloaded_at.store(now.0, Ordering::Relaxed);
             }
             return None;
         }
-        if now.0 < self.overloaded_until.load(Ordering::Relaxed) {
+        let overloaded_at = self.overloaded_at.load(Ordering::Relaxed);
+        if overloaded_at > 0 && now.0.saturating_sub(overloaded_at) < timers.node_timeout_ms {
             return Some(RoundTiming { limit: timers.node_timeout(), is_late: true });
         }
         let limit = (timers.node_timeout() / 3).max(SHORTEST_PROBE);
@@ -65,12 +66,12 @@ impl SharedProbes {
     }
 }
 
-/// Whether a node has been silent for the node timeout without a probe.
+/// Whether the first round for a silent node would end after the node timeout.
 fn is_overdue(group: &GroupSnapshot<'_>, id: NodeId) -> bool {
     let nothing = NodeEvidence::default();
     let evidence = group.view.nodes.get(&id).unwrap_or(&nothing);
     let last = evidence.reported_at.max(group.view.watching_since);
-    group.now.mono.since(last) >= group.timers.node_timeout_ms
+    group.now.mono.since(last) > group.timers.node_timeout_ms * 2 / 3
         && evidence.postgres.newer_than(last) == ProbeResult::Unknown
 }
 
