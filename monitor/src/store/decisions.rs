@@ -104,13 +104,18 @@ pub(super) async fn write(
         revisions.push(bigint(record.revision.0)?);
         records.push(Json(record));
     }
-    let query = sqlx::query_scalar(
+    // PostgreSQL plans the join at each call, which takes longer than the update of one row.
+    let query = sqlx::query_scalar(if decisions.len() == 1 {
+        "UPDATE group_record SET revision = ($3::bigint[])[1], record = ($4::jsonb[])[1]
+         WHERE (formation, group_id, revision) = (($1::text[])[1], ($2::integer[])[1], ($3::bigint[])[1] - 1)
+         RETURNING formation"
+    } else {
         "UPDATE group_record AS r SET revision = new.revision, record = new.record
          FROM unnest($1::text[], $2::integer[], $3::bigint[], $4::jsonb[]) AS new (formation, group_id, revision, record)
          WHERE r.formation = ANY ($1)
            AND (r.formation, r.group_id, r.revision) = (new.formation, new.group_id, new.revision - 1)
-         RETURNING r.formation",
-    );
+         RETURNING r.formation"
+    });
     let query = query.bind(formations).bind(groups).bind(revisions).bind(records);
     let updated: Vec<String> = query.fetch_all(&mut *sql).await?;
     let (mut effects, mut new_events) = (Vec::new(), Vec::new());
