@@ -158,7 +158,8 @@ async fn a_keeper_starts_without_access_rights() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_is_removed_while_it_runs() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
+    // The files vanish one by one, also during a look. The model loses a disk only between two looks.
+    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
     let workload = cluster.workload().await?;
     let old = cluster.primary().await?;
     let postmaster = old.postmaster()?;
@@ -171,6 +172,8 @@ async fn the_data_is_removed_while_it_runs() -> Result<()> {
         .checks()
         .expecting("No such file or directory", "its files are gone")
         .expecting("could not open file", "its files are gone")
+        .expecting("database \"postgres\" does not exist", "its files are gone")
+        .expecting("is not a valid data directory", "its files are gone")
         .of(workload)
         .await?;
     Ok(())
