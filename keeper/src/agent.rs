@@ -461,10 +461,15 @@ impl KeeperAgent {
         clock::now().since(self.since.1) > SHORT_WAIT_MS
     }
 
+    fn needs_proof(&self) -> bool {
+        let has_monitor = self.heard.borrow().unreachable.is_none();
+        self.lease.runs_out(has_monitor)
+    }
+
     /// Requests replies from the standbys if the lease is about to end. Skipped if the server has not answered:
     /// waiting for it would delay the monitor's assignments.
     async fn ask_for_proof(&mut self, look: &LocalLook) {
-        if self.lease.runs_out() && look.view.server.is_some() {
+        if self.needs_proof() && look.view.server.is_some() {
             drop(tokio::time::timeout(LOOK_LIMIT, self.node.ask_for_replies()).await);
         }
     }

@@ -178,10 +178,12 @@ impl LeaseGuard {
         }
     }
 
-    /// Whether less than half of the lease is left and it needs to be renewed.
-    pub fn runs_out(&self) -> bool {
-        let half = self.status().unwrap_or_default().lease_ms / 2;
-        let soon = self.until().is_some_and(|until| until.since(clock::now()) < half);
+    /// Whether the standbys should renew the lease. The monitor does so before half of it has passed. Without the monitor
+    /// there is no reason to wait that long, and a busy host needs the time.
+    pub fn runs_out(&self, has_monitor: bool) -> bool {
+        let quarters = if has_monitor && self.is_granted() { 2 } else { 3 };
+        let margin = self.status().unwrap_or_default().lease_ms * quarters / 4;
+        let soon = self.until().is_some_and(|until| until.since(clock::now()) < margin);
         self.writable() && soon
     }
 

@@ -39,7 +39,7 @@ impl KeeperAgent {
     pub(super) fn is_calm(&self) -> bool {
         let is_granted = !self.lease.serves() || self.lease.is_granted();
         let is_asked_to_reload = self.reload.has_changed().unwrap_or(false);
-        is_granted && !is_asked_to_reload && !self.lease.runs_out() && self.leaving_since.is_none()
+        is_granted && !is_asked_to_reload && !self.needs_proof() && self.leaving_since.is_none()
     }
 
     /// Waits until the next complete look is due.
