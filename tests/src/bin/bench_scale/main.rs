@@ -80,7 +80,8 @@ async fn start(tls: bool) -> Result<(TestCluster, KeeperFleet)> {
     Ok((cluster, fleet))
 }
 
-#[tokio::main(flavor = "current_thread")]
+/// The keepers have a thread of their own, so that they do not wait while a scrape is read.
+#[tokio::main(worker_threads = 1)]
 async fn measure(nodes: u32, tls: bool) -> Result<ScaleRow> {
     let (cluster, mut fleet) = start(tls).await?;
     let monitor = cluster.monitor();
