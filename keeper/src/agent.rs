@@ -482,7 +482,8 @@ impl KeeperAgent {
         if self.archive.as_mut().is_some_and(|archive| archive.is_due(clock::now())) {
             self.node.look_after_archiving().await;
         }
-        if let Err(error) = self.node.restart_if_stuck().await {
+        let restarted = self.node.restart_if_stuck().await;
+        if let Err(error) = restarted.and(self.node.restart_if_misled().await) {
             tracing::warn!("cannot restart PostgreSQL: {}", error.in_full());
         }
     }

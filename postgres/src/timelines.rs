@@ -10,6 +10,8 @@
 //! file's one belongs to the server only if there is also WAL of it. (A promotion creates the first segment before
 //! the history file, and a walreceiver creates one with the first byte of a timeline.)
 
+pub mod skipped;
+
 use crate::control::ControlData;
 use crate::datadir::DataDir;
 use crate::durable::{self, DurableError};
@@ -76,10 +78,12 @@ pub fn own_history(dir: &DataDir, control: &ControlData) -> Result<ServerHistory
     if files.histories.get(&newest).is_none_or(|size| *size == 0) {
         return Ok(ServerHistory { ancestors: Vec::new(), timeline: newest });
     }
-    let path = history_path(dir, newest);
-    let content =
-        fs::read_to_string(&path).map_err(|source| TimelinesError::Read { path, source })?;
-    Ok(ServerHistory::parse(newest, &content)?)
+    Ok(ServerHistory::parse(newest, &read_history(dir, newest)?)?)
+}
+
+fn read_history(dir: &DataDir, timeline: TimelineId) -> Result<String, TimelinesError> {
+    let path = history_path(dir, timeline);
+    fs::read_to_string(&path).map_err(|source| TimelinesError::Read { path, source })
 }
 
 /// Creates empty history files for all missing IDs between `own` and `reserved`, durably, and returns their number. A
@@ -122,18 +126,22 @@ pub fn write_histories(
     }
     for number in own.0..=newest.0 {
         let timeline = TimelineId(number);
-        let before = history.ancestors.iter().position(|segment| segment.timeline == timeline);
-        let text = match before {
-            _ if timeline == newest => content.to_owned(),
-            Some(ancestors) => lines_of(content, ancestors),
-            None => String::new(),
-        };
+        let text = file_of(timeline, &history, content);
         // The first timeline has no history file.
         if !(text.is_empty() && timeline == own) {
             dir.write(history_path(dir, timeline), text.as_bytes(), owner)?;
         }
     }
     Ok(())
+}
+
+/// The history file of a timeline according to a later one; empty for a skipped ID.
+fn file_of(timeline: TimelineId, later: &ServerHistory, content: &str) -> String {
+    match later.ancestors.iter().position(|segment| segment.timeline == timeline) {
+        _ if timeline == later.timeline => content.to_owned(),
+        Some(ancestors) => lines_of(content, ancestors),
+        None => String::new(),
+    }
 }
 
 /// The lines of a history file for its first timelines, which are the history of the next one.
@@ -296,6 +304,20 @@ mod tests {
         assert_eq!(remove_trailing_placeholders(&wal.0, &control(4)).unwrap(), 2);
         assert_eq!(remove_trailing_placeholders(&wal.0, &control(2)).unwrap(), 2);
         assert!(history_path(&wal.0, TimelineId(2)).exists());
+    }
+
+    #[test]
+    fn skipped_timelines_become_placeholders_without_a_gap() {
+        let (first, second) = ("1\t0/64\tx\n", "1\t0/64\tx\n\n4\t0/C8\tx\n");
+        let find = |wal: &WalDirectory| skipped::SkippedTimelines::find(&wal.0, &control(1));
+        let wal = WalDirectory::new(&[(2, first), (6, second)], &[1]);
+        find(&wal).unwrap().replace(&wal.0, &SystemUser::current()).unwrap();
+        let files = [2, 3, 4, 5, 6].map(|it| read_history(&wal.0, TimelineId(it)).unwrap());
+        assert_eq!(files, ["", "", first, "", second]);
+        assert!(find(&wal).is_none());
+        let with_wal = WalDirectory::new(&[(2, first), (6, second)], &[1, 2]);
+        let other_branch = WalDirectory::new(&[(2, "1\t0/32\tx\n"), (6, second)], &[1]);
+        assert!(find(&with_wal).is_none() && find(&other_branch).is_none());
     }
 
     #[test]

@@ -33,6 +33,8 @@ pub struct UpstreamQuestion {
     streams_since: Option<Millis>,
     task: Option<JoinHandle<Option<UpstreamAnswer>>>,
     answer: UpstreamAnswer,
+    /// How often the upstream has lacked nothing.
+    denials: u32,
 }
 
 /// What the upstream lacks, if it lacks anything.
@@ -40,7 +42,12 @@ type UpstreamAnswer = Option<UpstreamMissing>;
 
 impl UpstreamQuestion {
     fn new(upstream: ConfiguredUpstream, end: Option<Lsn>, since: Millis) -> Self {
-        Self { upstream, end, since, streams_since: None, task: None, answer: None }
+        Self { upstream, end, since, streams_since: None, task: None, answer: None, denials: 0 }
+    }
+
+    /// Whether the upstream has had all that this node needs for some seconds.
+    pub(crate) fn is_unexplained(&self) -> bool {
+        self.denials >= 3 && self.streams_since.is_none()
     }
 
     /// The query after a stream was seen: `None` if the stream lasts.
@@ -85,7 +92,9 @@ impl LocalNode {
         question.streams_since = None;
         if let Some(task) = question.task.take_if(|task| task.is_finished()) {
             // A failed query must not change anything.
-            question.answer = task.await.ok().flatten().flatten();
+            let answer = task.await.ok().flatten();
+            question.denials += u32::from(answer == Some(None));
+            question.answer = answer.flatten();
             question.since = now;
         }
         if question.task.is_none()

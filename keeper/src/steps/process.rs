@@ -1,10 +1,12 @@
 //! Starts and stops PostgreSQL, with a time limit for each stage of a stop.
 
 use super::{StepError, auto_conf};
+use crate::node::upstream::UpstreamQuestion;
 use crate::node::{LocalNode, disk};
 use postgres::postmaster::{Postmaster, PostmasterError, ServerSignal, end_children};
 use postgres::session::SessionError;
 use postgres::timelines;
+use postgres::timelines::skipped::SkippedTimelines;
 use std::time::Duration;
 
 /// The limit for a fast shutdown, whose checkpoint writes all dirty pages.
@@ -51,6 +53,9 @@ impl LocalNode {
             if standby {
                 auto_conf::forget(&instance.data_dir, &instance.owner, auto_conf::is_of_standby)?;
                 instance.data_dir.set_standby(&instance.owner)?;
+                if let Some(skipped) = SkippedTimelines::find(&instance.data_dir, &control) {
+                    skipped.replace(&instance.data_dir, &instance.owner)?;
+                }
             } else {
                 instance.data_dir.clear_standby()?;
             }
@@ -70,6 +75,22 @@ impl LocalNode {
 
     /// Stops PostgreSQL to apply settings that need a restart. The next plan starts it again.
     pub(crate) async fn stop_for_settings(&mut self) -> Result<(), StepError> {
+        self.stop(false).await
+    }
+
+    /// Stops a standby that may wait for a timeline that never existed. Its next start removes the cause.
+    pub(crate) async fn restart_if_misled(&mut self) -> Result<(), StepError> {
+        if !self.seen.question.as_ref().is_some_and(UpstreamQuestion::is_unexplained) {
+            return Ok(());
+        }
+        let control = self.known_control().await?;
+        if disk(|| SkippedTimelines::find(&self.instance.data_dir, &control)).is_none() {
+            return Ok(());
+        }
+        tracing::warn!(
+            node.id = self.id.0,
+            "restarting PostgreSQL: it does not stream, and may wait for a skipped timeline"
+        );
         self.stop(false).await
     }
 

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use std::fs;
 use std::time::Instant;
+use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{NodeOptions, TestCluster};
 
 const TIMES: usize = 20;
@@ -110,4 +111,25 @@ async fn without_a_candidate_is_refused() -> Result<()> {
     workload.so_far().none_failed_between(begin, Instant::now())?;
     cluster.verdict(workload).await?;
     Ok(())
+}
+
+/// A standby was killed while it fetched history files. It has that of a skipped timeline, as an archive stores it, and
+/// not yet that of the real one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_does_not_wait_for_a_skipped_timeline() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+    let away = *cluster.standbys().await?.first().context("no standby")?;
+    away.stop_keeper().await?;
+    cluster.perform(&["switchover"]).await?;
+    let real = fs::read(cluster.primary().await?.pgdata().join("pg_wal/00000003.history"))?;
+    fs::write(away.pgdata().join("pg_wal/00000002.history"), real)?;
+    away.start_keeper()?;
+    eventually("a standby on the new timeline", DEADLINE, async || {
+        let status = cluster.monitor().status().await?;
+        let follow = status.nodes.iter().all(|node| node.timeline.is_some_and(|it| it.0 == 3));
+        Ok(if follow { Ok(()) } else { Err(format!("{:?}", status.nodes)) })
+    })
+    .await?;
+    let checks = cluster.checks().expecting("requested timeline 2 is not in", "it was skipped");
+    checks.expecting("may wait for a skipped timeline", "it does").without_workload().await
 }

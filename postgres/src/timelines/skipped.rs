@@ -1,0 +1,46 @@
+//! In an archive, the history file of a skipped timeline ID is not empty: it repeats the start of the next real timeline.
+//! PostgreSQL copies such files into `pg_wal` one by one. If that is interrupted, it takes the last one for the newest
+//! timeline, and until its next start follows none that does not descend from it.
+
+use super::{
+    MOST_PLACEHOLDERS, TimelinesError, WalFiles, file_of, history_path, own_history, read_history,
+};
+use crate::control::ControlData;
+use crate::datadir::DataDir;
+use crate::owner::SystemUser;
+use shared::history::ServerHistory;
+use shared::ids::TimelineId;
+
+/// The files to write so that PostgreSQL finds the newest timeline.
+#[derive(Debug)]
+pub struct SkippedTimelines(Vec<(TimelineId, String)>);
+
+impl SkippedTimelines {
+    /// `None` if no such file is found after the server's own timeline.
+    pub fn find(dir: &DataDir, control: &ControlData) -> Option<Self> {
+        let own = own_history(dir, control).ok()?.timeline;
+        let files = WalFiles::read(&dir.wal_dir()).ok()?.histories;
+        let later = files.iter().filter(|(timeline, size)| **timeline > own && **size > 0);
+        let mut later = later.map(|(timeline, _)| *timeline);
+        let newest = later.next_back().filter(|it| it.0 - own.0 <= MOST_PLACEHOLDERS)?;
+        let content = read_history(dir, newest).ok()?;
+        let history = ServerHistory::parse(newest, &content).ok()?;
+        let file = |timeline| file_of(timeline, &history, &content);
+        let repeats = |text: String| content.starts_with(&text);
+        let skipped =
+            later.filter(|it| file(*it).is_empty() && read_history(dir, *it).is_ok_and(repeats));
+        let mut skipped = skipped.peekable();
+        skipped.peek()?;
+        // The gaps come first, so that the rest is found again after a crash.
+        let missing = (own.0 + 1..newest.0).map(TimelineId).filter(|it| !files.contains_key(it));
+        Some(Self(missing.chain(skipped).map(|it| (it, file(it))).collect()))
+    }
+
+    /// Closes the gaps, and turns the files of skipped IDs into placeholders. The server must be stopped.
+    pub fn replace(self, dir: &DataDir, owner: &SystemUser) -> Result<(), TimelinesError> {
+        for (timeline, text) in self.0 {
+            dir.write(history_path(dir, timeline), text.as_bytes(), owner)?;
+        }
+        Ok(())
+    }
+}
