@@ -125,17 +125,9 @@ pub struct SeenSigns {
     /// A running query to an upstream that sends no WAL.
     pub question: Option<UpstreamQuestion>,
     /// Set while WAL is restored from the archive.
-    pub fetching: Option<ArchiveFetch>,
+    pub fetching: Option<fetching::ArchiveFetch>,
     /// The last observed change of an idle server.
     pub stands: Option<IdleServer>,
-}
-
-/// Progress of restoring WAL from the archive.
-#[derive(Clone, Copy, Debug)]
-pub struct ArchiveFetch {
-    pub since: Millis,
-    /// The number of restored segments and the end of the log at the last progress.
-    pub came: (u64, Option<Lsn>),
 }
 
 /// The replication processes and the overview of an idle server.

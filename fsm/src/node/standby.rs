@@ -251,8 +251,8 @@ fn from_archive(view: &LocalView, upstream: &goal::StandbyUpstream) -> NodePlan 
         {
             rebuild(upstream, |from| PlanStep::Clone { from })
         }
-        (PostmasterState::Starting | PostmasterState::Running, Some(server))
-            if server.sealed && view.archive == ArchiveState::Exhausted =>
+        (PostmasterState::Starting | PostmasterState::Running, Some(_))
+            if view.archive == ArchiveState::Exhausted =>
         {
             NodePlan::step(state, PlanStep::Configure(sealed_file()))
         }

@@ -248,7 +248,7 @@ pub enum ArchiveState {
     None,
     /// The next WAL has not been requested from it.
     Unasked,
-    /// It does not have the next WAL.
+    /// The server has replayed all that it has, and the archive does not have the next WAL.
     Exhausted,
 }
 

@@ -15,12 +15,19 @@ pub struct FetchedSegments {
     pub no_at: Option<Millis>,
     /// The last answer was an error, not a missing segment.
     pub fails: bool,
+    /// How often the server has run out of WAL: it got no segment, and then looked for a newer timeline
+    /// (`WaitForWALToBecomeAvailable` in xlogrecovery.c). A missing segment alone does not show that, since the server
+    /// may have it in `pg_wal`, or find it on an older timeline.
+    pub dead_ends: u64,
+    /// The last request was for a segment that was not restored.
+    has_missed: bool,
 }
 
 impl FetchedSegments {
     /// A segment was restored.
     pub(crate) fn has_come(&mut self) {
-        *self = Self { delivered: self.delivered + 1, ..Self::default() };
+        *self =
+            Self { delivered: self.delivered + 1, dead_ends: self.dead_ends, ..Self::default() };
     }
 
     /// No segment was restored: the archive does not have it, or it failed.
@@ -32,5 +39,34 @@ impl FetchedSegments {
         self.fails = fails;
         self.no_since.get_or_insert(now);
         self.no_at = Some(now);
+        self.has_missed = true;
+    }
+
+    /// A history file was requested.
+    pub(crate) fn asks_for_history(&mut self) {
+        self.dead_ends += u64::from(std::mem::take(&mut self.has_missed));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dead_end_is_a_missing_segment_and_then_a_history() {
+        let mut fetched = FetchedSegments::default();
+        fetched.asks_for_history();
+        fetched.has_not(false, Millis(1));
+        fetched.has_come();
+        fetched.asks_for_history();
+        assert_eq!(fetched.dead_ends, 0, "an older timeline had the segment");
+        // The last record continues in the missing segment, so the one before is restored each time.
+        for round in 1..=2 {
+            fetched.has_come();
+            fetched.has_not(false, Millis(2));
+            fetched.asks_for_history();
+            fetched.asks_for_history();
+            assert_eq!(fetched.dead_ends, round);
+        }
     }
 }

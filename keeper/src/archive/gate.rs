@@ -302,6 +302,9 @@ impl ArchiveGate {
 
     /// Stores a rejection. A permitted request is stored later, when its engine has ended.
     fn note_reply(&self, question: &ArchiveQuestion, reply: &ArchiveReply) {
+        if question.verb == ArchiveVerb::Get && !is_segment(&question.file) {
+            self.condition.send_modify(|condition| condition.fetched.asks_for_history());
+        }
         match reply {
             ArchiveReply::Run { .. } if is_fetch(question) => {
                 self.condition.send_modify(|condition| condition.fetched.busy = true);

@@ -68,12 +68,12 @@ fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
     let (mut one, mut other) =
         (BufReader::new(File::open(one)?), BufReader::new(File::open(other)?));
     loop {
-        let (left, lease) = (one.fill_buf()?, other.fill_buf()?);
-        let count = left.len().min(lease.len());
+        let (left, right) = (one.fill_buf()?, other.fill_buf()?);
+        let count = left.len().min(right.len());
         if count == 0 {
-            return Ok(left.is_empty() && lease.is_empty());
+            return Ok(left.is_empty() && right.is_empty());
         }
-        if left.get(..count) != lease.get(..count) {
+        if left.get(..count) != right.get(..count) {
             return Ok(false);
         }
         one.consume(count);

@@ -309,10 +309,9 @@ impl LocalNode {
             return Ok(ServerAnswers { overview, sealed: false });
         }
         let was_sealed = self.seen.sealed;
-        let replays = self.follows_archive();
         let follows = managed.is_some_and(|found| {
             let file = managed::read(found);
-            file.upstream.is_some() || replays && file.restore
+            file.upstream.is_some() || file.restore
         });
         let sealed = self.look_for_seal(follows).await?;
         if sealed && !was_sealed {

@@ -6,7 +6,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use tests::harness::process::{command, is_alive};
-use tests::harness::repository::BackupRepository;
+use tests::harness::repository::{ArchiveDirectory, BackupRepository};
 use tests::harness::sandbox::{give_to_postgres, postgres_user};
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, NodeOptions, TestCluster, binaries};
@@ -263,4 +263,26 @@ async fn is_rewound_from_the_archive(
     let rows: i64 = old.sql().await?.value("select count(*) from extra", &[]).await?;
     ensure!(rows == 0, "unacknowledged rows were kept");
     Ok(())
+}
+
+/// PostgreSQL never pauses between its requests if they take longer than `wal_retrieve_retry_interval`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_standby_finds_the_end_of_a_slow_archive() -> Result<()> {
+    let archive = ArchiveDirectory::new()?;
+    let options = archive.options_with_backups()?;
+    let builder = TestCluster::builder().node(options.clone()).node(options);
+    let cluster = builder.untraced().starting(&[1]).start().await?;
+    eventually("a backup", DEADLINE, async || {
+        Ok(if archive.has_backup() { Ok(()) } else { Err("none".to_owned()) })
+    })
+    .await?;
+    archive.slow_down()?;
+    let standby = cluster.node("node2")?;
+    standby.start_keeper()?;
+    cluster.wait_until("a second node", |it| it.nodes.len() == 2).await?;
+    cluster.settled().await?;
+    ensure!(archive.calls("node2/data get")? > 0, "it has not read the archive");
+    let log = standby.keeper_log()?;
+    ensure!(log.matches("clone completed").count() == 1, "{log}");
+    cluster.checks().without_workload().await
 }

@@ -23,6 +23,7 @@ if [ -e "$here/control/trouble" ]; then
   [ "$(od -An -N1 -tu1 /dev/urandom)" -lt 13 ] && exit 7
   sleep 2
 fi
+[ -e "$here/control/far" ] && sleep 0.3
 exec "$here/to-directory" "$@"
 "#;
 const RESTORE: &str = "#!/bin/sh\ncp -a \"${0%/*}/wal/base/.\" \"$1\"\n";
@@ -89,6 +90,11 @@ impl ArchiveDirectory {
     /// From now on one in twenty calls fails, and the others take two seconds longer.
     pub fn disturb(&self) -> Result<()> {
         Ok(fs::write(self.control("trouble"), "")?)
+    }
+
+    /// All later calls take as long as those of a distant object store.
+    pub fn slow_down(&self) -> Result<()> {
+        Ok(fs::write(self.control("far"), "")?)
     }
 
     /// Calls whose description matches this extended regular expression hang until [`Self::release`].
