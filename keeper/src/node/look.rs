@@ -1,23 +1,21 @@
 //! Observes the node: files, process, and answers of PostgreSQL. It collects facts only and decides nothing.
 
+mod files;
+mod process;
+
 use crate::archive::FetchedSegments;
 use crate::clock;
 use crate::node::managed;
 use crate::node::pgsettings::GivenSettings;
 use crate::node::{CheckpointState, LocalNode, disk};
-use crate::steps::StepError;
+use files::DataFiles;
 use fsm::node::consent::HookAnswer;
-use fsm::node::view::{PendingCommand, RESTARTS, is_broken};
-use fsm::node::{LocalData, LocalView, ManagedFile, PlanStep, PostmasterState, ServerState};
+use fsm::node::view::{PendingCommand, is_broken};
+use fsm::node::{LocalData, LocalView, ManagedFile, PostmasterState, ServerState};
 use postgres::config::ManagedConfig;
-use postgres::control::{ClusterState, ControlData};
-use postgres::datadir::DirectoryContents;
-use postgres::pidfile::PidStatus;
-use postgres::postmaster::Postmaster;
 use postgres::session::SessionError;
 use postgres::session::overview::{ServerOverview, ServerRole, StandbyOverview};
 use postgres::session::primary::WalsenderRow;
-use postgres::timelines;
 use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
 use shared::ids::{NodeId, TimelineId};
@@ -27,8 +25,6 @@ use std::time::Duration;
 
 /// How long a look waits for PostgreSQL. If the answer is late, the next look queries again.
 pub(crate) const LOOK_LIMIT: Duration = Duration::from_secs(1);
-/// How long an unreadable control file is not read again. Reading it starts a process.
-const READ_AGAIN_MS: u64 = 500;
 
 /// The result of a look: the view for the plan, and the rest for the report.
 #[derive(Debug)]
@@ -64,18 +60,6 @@ struct ServerAnswers {
     sealed: bool,
 }
 
-/// The files that a look reads. They are read in one step: before each blocking access, the runtime moves all other
-/// tasks of the thread to another thread.
-#[derive(Debug)]
-struct DataFiles {
-    contents: DirectoryContents,
-    standby_signal: bool,
-    /// According to the control file and `pg_wal`.
-    history: Option<ServerHistory>,
-    /// The history of the timeline that a running primary writes.
-    written: Option<ServerHistory>,
-}
-
 /// Facts that a look needs from other parts of the keeper.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts, as in a view")]
@@ -105,7 +89,7 @@ impl LocalNode {
         let mut process = PostmasterState::Stopped;
         let mut answered = None;
         if let Some(postmaster) = &postmaster {
-            process = status(postmaster).await;
+            process = process::status(postmaster).await;
             postgres.pid = Some(postmaster.pid());
         }
         let managed = self.managed();
@@ -174,92 +158,6 @@ impl LocalNode {
         orders
             .and_then(|orders| PendingCommand::of(orders, self.state.done))
             .or_else(|| self.listens_elsewhere().then_some(PendingCommand::Restart))
-    }
-
-    /// Finds the postmaster, and records a crash if it has ended by itself. It is no crash if the guard stopped it
-    /// because its lease ended.
-    pub(crate) async fn find_postmaster(
-        &mut self,
-        may_write: bool,
-        fenced: Option<i32>,
-    ) -> Option<Postmaster> {
-        if let Some(running) = self.running() {
-            return Some(running);
-        }
-        let ended = self.postmaster.borrow().clone();
-        if let Some(ended) = ended {
-            self.postmaster.send_replace(None);
-            self.forget_server();
-            let is_primary = self.persisted().is_some_and(|p| p.assignment.goal.spec().is_some());
-            // The guard stops the server slightly before the lease ends.
-            let by_guard = fenced == Some(ended.pid());
-            if !by_guard && !self.crashes.lacks_wal && (may_write || !is_primary) {
-                self.note_crash(&ended).await;
-            }
-        }
-        match Postmaster::adopt(&self.instance).await {
-            Ok(Some(found)) => {
-                tracing::info!(pid = found.pid(), "found the running postmaster {}", found.pid());
-                self.forget_server();
-                self.postmaster.send_replace(Some(found.clone()));
-                Some(found)
-            }
-            Ok(None) => None,
-            Err(error) => {
-                tracing::warn!("cannot check for a running PostgreSQL: {error}");
-                None
-            }
-        }
-    }
-
-    /// Whether the server was stopped or restarted outside pgtandem: it has shut down in order, or it runs again.
-    async fn was_stopped(&self, ended: &Postmaster) -> bool {
-        if matches!(Postmaster::adopt(&self.instance).await, Ok(Some(_))) {
-            return true;
-        }
-        if let Some(requested) = ended.ended_by_request() {
-            return requested;
-        }
-        let control = self.instance.control_data().await;
-        control.is_ok_and(|control| control.state.is_clean())
-    }
-
-    async fn note_crash(&mut self, ended: &Postmaster) {
-        let now = clock::now();
-        if self.was_stopped(ended).await {
-            tracing::warn!(
-                node.id = self.id.0,
-                "PostgreSQL on node {} was stopped or restarted outside pgtandem",
-                self.id
-            );
-            self.crashes.stopped(now);
-            return;
-        }
-        let standby = disk(|| self.instance.data_dir.is_standby());
-        let why = ended.last_words().await;
-        let starting = self.crashes.was_starting();
-        tracing::warn!(
-            node.id = self.id.0,
-            "PostgreSQL on node {} exited by itself: {}",
-            self.id,
-            why.as_deref().unwrap_or("no reason was logged")
-        );
-        self.crashes.ended(now, standby, why);
-        if starting || self.crashes.times().len() > RESTARTS {
-            let step = if standby { PlanStep::StartStandby } else { PlanStep::StartPrimary };
-            self.backoff.failed(&step, now);
-        }
-        if starting {
-            let outcome = self.instance.check_start().await;
-            self.crashes.checked(outcome.map_err(|error| error.to_string()));
-        }
-    }
-
-    fn note_ready(&mut self) {
-        self.crashes.is_ready();
-        for step in [PlanStep::StartStandby, PlanStep::StartPrimary] {
-            self.backoff.succeeded(&step);
-        }
     }
 
     /// `None` if the server does not answer in time.
@@ -402,108 +300,6 @@ impl LocalNode {
         Ok(self.seen.sealed)
     }
 
-    /// Reads the files that a look needs; `role` is the role of the running server.
-    async fn read_files(&mut self, role: Option<&ServerRole>) -> DataFiles {
-        let files = disk(|| self.data_files(role));
-        if self.seen.control.is_some() || !self.needs_history(&files.contents, role) {
-            return files;
-        }
-        self.read_control().await;
-        disk(|| self.data_files(role))
-    }
-
-    fn needs_history(&self, contents: &DirectoryContents, role: Option<&ServerRole>) -> bool {
-        let is_cluster = matches!(contents, DirectoryContents::Cluster { .. });
-        let is_standby = matches!(role, Some(ServerRole::Standby(_)));
-        is_standby || is_cluster && !self.state.rebuilding
-    }
-
-    /// Blocks on the disk.
-    fn data_files(&self, role: Option<&ServerRole>) -> DataFiles {
-        let dir = &self.instance.data_dir;
-        let contents = dir.contents();
-        let control = self.seen.control.as_ref().filter(|_| self.needs_history(&contents, role));
-        let history = control.and_then(|control| {
-            let history = timelines::own_history(dir, control);
-            let failed = |error| tracing::warn!("cannot read the timeline history: {error}");
-            history.map_err(failed).ok()
-        });
-        let written = match role {
-            Some(ServerRole::Primary { timeline, .. }) => Some(read_history(self, *timeline)),
-            Some(ServerRole::Standby(_)) | None => None,
-        };
-        DataFiles { contents, standby_signal: dir.is_standby(), history, written }
-    }
-
-    /// The control file as the last look has used it. Reading it starts a process.
-    pub(crate) async fn known_control(&self) -> Result<ControlData, StepError> {
-        match &self.seen.control {
-            Some(control) => Ok(control.clone()),
-            None => Ok(self.instance.control_data().await?),
-        }
-    }
-
-    async fn read_control(&mut self) {
-        let now = clock::now();
-        if self.unreadable.as_ref().is_some_and(|(at, _)| now.since(*at) < READ_AGAIN_MS) {
-            return;
-        }
-        match self.instance.control_data().await {
-            Ok(control) => {
-                self.seen.control = Some(control);
-                self.unreadable = None;
-            }
-            Err(error) => {
-                let text = error.to_string();
-                if self.unreadable.as_ref().is_none_or(|(_, known)| *known != text) {
-                    tracing::warn!("cannot read the control file: {text}");
-                }
-                self.unreadable = Some((now, text));
-            }
-        }
-    }
-
-    /// The data directory exists but cannot be used.
-    fn is_unusable(&mut self, why: &str) -> LocalData {
-        let text = format!("cannot use the data directory: {why}");
-        self.warnings.insert("data directory", text);
-        LocalData::Unusable
-    }
-
-    async fn data(&mut self, running: bool, files: &DataFiles) -> LocalData {
-        if self.state.rebuilding {
-            return LocalData::Rebuilding;
-        }
-        match &files.contents {
-            DirectoryContents::Missing | DirectoryContents::Empty => {
-                self.warnings.remove("data directory");
-                return LocalData::Empty;
-            }
-            DirectoryContents::Unusable { reason: why } => return self.is_unusable(why),
-            DirectoryContents::Cluster { .. } => {}
-        }
-        let control = self.seen.control.clone();
-        let (Some(history), Some(control)) = (files.history.clone(), control) else {
-            let why = self.unreadable.as_ref().map(|(_, why)| why.clone());
-            return self.is_unusable(&why.unwrap_or("cannot read its timeline history".into()));
-        };
-        self.warnings.remove("data directory");
-        let standby_signal = files.standby_signal;
-        let clean = !running && !standby_signal && control.state == ClusterState::ShutDown;
-        if clean && self.seen.clean_end.is_none() {
-            match self.instance.end_of_wal_after_clean_shutdown().await {
-                Ok(end) => self.seen.clean_end = Some(end),
-                Err(error) => tracing::warn!("cannot find the end of the log: {error}"),
-            }
-        }
-        LocalData::Present {
-            system_identifier: control.system_identifier,
-            standby_signal,
-            history,
-            clean_end: self.seen.clean_end.filter(|_| clean),
-        }
-    }
-
     /// The managed configuration file.
     pub(crate) fn managed(&self) -> Option<ManagedConfig> {
         disk(|| ManagedConfig::read(&self.instance.data_dir)).ok().flatten()
@@ -588,20 +384,4 @@ impl LocalNode {
         }
         replicas
     }
-}
-
-async fn status(postmaster: &Postmaster) -> PostmasterState {
-    match postmaster.status().await {
-        Ok(Some(PidStatus::Ready | PidStatus::Standby)) => PostmasterState::Running,
-        Ok(Some(PidStatus::Starting | PidStatus::Stopping) | None) | Err(_) => {
-            PostmasterState::Starting
-        }
-    }
-}
-
-fn read_history(node: &LocalNode, timeline: TimelineId) -> ServerHistory {
-    let path = node.instance.data_dir.wal_dir().join(format!("{:08X}.history", timeline.0));
-    let content = std::fs::read_to_string(path).unwrap_or_default();
-    ServerHistory::parse(timeline, &content)
-        .unwrap_or(ServerHistory { ancestors: Vec::new(), timeline })
 }

@@ -1,0 +1,138 @@
+//! Observes the data directory: its contents, the control file and the timeline history.
+
+use crate::clock;
+use crate::node::{LocalNode, disk};
+use crate::steps::StepError;
+use fsm::node::LocalData;
+use postgres::control::{ClusterState, ControlData};
+use postgres::datadir::DirectoryContents;
+use postgres::session::overview::ServerRole;
+use postgres::timelines;
+use shared::history::ServerHistory;
+use shared::ids::TimelineId;
+
+/// How long an unreadable control file is not read again. Reading it starts a process.
+const READ_AGAIN_MS: u64 = 500;
+
+/// The files that a look reads. They are read in one step: before each blocking access, the runtime moves all other
+/// tasks of the thread to another thread.
+#[derive(Debug)]
+pub(super) struct DataFiles {
+    contents: DirectoryContents,
+    standby_signal: bool,
+    /// According to the control file and `pg_wal`.
+    pub(super) history: Option<ServerHistory>,
+    /// The history of the timeline that a running primary writes.
+    pub(super) written: Option<ServerHistory>,
+}
+
+impl LocalNode {
+    /// Reads the files that a look needs; `role` is the role of the running server.
+    pub(super) async fn read_files(&mut self, role: Option<&ServerRole>) -> DataFiles {
+        let files = disk(|| self.data_files(role));
+        if self.seen.control.is_some() || !self.needs_history(&files.contents, role) {
+            return files;
+        }
+        self.read_control().await;
+        disk(|| self.data_files(role))
+    }
+
+    fn needs_history(&self, contents: &DirectoryContents, role: Option<&ServerRole>) -> bool {
+        let is_cluster = matches!(contents, DirectoryContents::Cluster { .. });
+        let is_standby = matches!(role, Some(ServerRole::Standby(_)));
+        is_standby || is_cluster && !self.state.rebuilding
+    }
+
+    /// Blocks on the disk.
+    fn data_files(&self, role: Option<&ServerRole>) -> DataFiles {
+        let dir = &self.instance.data_dir;
+        let contents = dir.contents();
+        let control = self.seen.control.as_ref().filter(|_| self.needs_history(&contents, role));
+        let history = control.and_then(|control| {
+            let history = timelines::own_history(dir, control);
+            let failed = |error| tracing::warn!("cannot read the timeline history: {error}");
+            history.map_err(failed).ok()
+        });
+        let written = match role {
+            Some(ServerRole::Primary { timeline, .. }) => Some(read_history(self, *timeline)),
+            Some(ServerRole::Standby(_)) | None => None,
+        };
+        DataFiles { contents, standby_signal: dir.is_standby(), history, written }
+    }
+
+    /// The control file as the last look has used it. Reading it starts a process.
+    pub(crate) async fn known_control(&self) -> Result<ControlData, StepError> {
+        match &self.seen.control {
+            Some(control) => Ok(control.clone()),
+            None => Ok(self.instance.control_data().await?),
+        }
+    }
+
+    async fn read_control(&mut self) {
+        let now = clock::now();
+        if self.unreadable.as_ref().is_some_and(|(at, _)| now.since(*at) < READ_AGAIN_MS) {
+            return;
+        }
+        match self.instance.control_data().await {
+            Ok(control) => {
+                self.seen.control = Some(control);
+                self.unreadable = None;
+            }
+            Err(error) => {
+                let text = error.to_string();
+                if self.unreadable.as_ref().is_none_or(|(_, known)| *known != text) {
+                    tracing::warn!("cannot read the control file: {text}");
+                }
+                self.unreadable = Some((now, text));
+            }
+        }
+    }
+
+    /// The data directory exists but cannot be used.
+    fn is_unusable(&mut self, why: &str) -> LocalData {
+        let text = format!("cannot use the data directory: {why}");
+        self.warnings.insert("data directory", text);
+        LocalData::Unusable
+    }
+
+    pub(super) async fn data(&mut self, running: bool, files: &DataFiles) -> LocalData {
+        if self.state.rebuilding {
+            return LocalData::Rebuilding;
+        }
+        match &files.contents {
+            DirectoryContents::Missing | DirectoryContents::Empty => {
+                self.warnings.remove("data directory");
+                return LocalData::Empty;
+            }
+            DirectoryContents::Unusable { reason: why } => return self.is_unusable(why),
+            DirectoryContents::Cluster { .. } => {}
+        }
+        let control = self.seen.control.clone();
+        let (Some(history), Some(control)) = (files.history.clone(), control) else {
+            let why = self.unreadable.as_ref().map(|(_, why)| why.clone());
+            return self.is_unusable(&why.unwrap_or("cannot read its timeline history".into()));
+        };
+        self.warnings.remove("data directory");
+        let standby_signal = files.standby_signal;
+        let clean = !running && !standby_signal && control.state == ClusterState::ShutDown;
+        if clean && self.seen.clean_end.is_none() {
+            match self.instance.end_of_wal_after_clean_shutdown().await {
+                Ok(end) => self.seen.clean_end = Some(end),
+                Err(error) => tracing::warn!("cannot find the end of the log: {error}"),
+            }
+        }
+        LocalData::Present {
+            system_identifier: control.system_identifier,
+            standby_signal,
+            history,
+            clean_end: self.seen.clean_end.filter(|_| clean),
+        }
+    }
+}
+
+fn read_history(node: &LocalNode, timeline: TimelineId) -> ServerHistory {
+    let path = node.instance.data_dir.wal_dir().join(format!("{:08X}.history", timeline.0));
+    let content = std::fs::read_to_string(path).unwrap_or_default();
+    ServerHistory::parse(timeline, &content)
+        .unwrap_or(ServerHistory { ancestors: Vec::new(), timeline })
+}
