@@ -71,13 +71,39 @@ struct KeptSession {
     opened: Millis,
 }
 
+/// When the next check begins: once in each report interval, if possible with an answer of the monitor. The process is
+/// awake then, and waking it costs more than the check.
+#[derive(Clone, Copy, Debug)]
+struct CheckTime {
+    /// With an answer.
+    earliest: Millis,
+    /// Without one.
+    latest: Millis,
+}
+
+impl CheckTime {
+    fn after(check: Millis, was_answered: bool, interval_ms: u64) -> Self {
+        if was_answered {
+            let (earliest, latest) = (interval_ms * 3 / 4, interval_ms * 5 / 4);
+            Self { earliest: check.plus(earliest), latest: check.plus(latest) }
+        } else {
+            Self { earliest: check, latest: check.plus(interval_ms) }
+        }
+    }
+
+    fn is_due(self, now: Millis, is_answered: bool) -> bool {
+        now >= if is_answered { self.earliest } else { self.latest }
+    }
+}
+
 impl HealthWatch {
     /// Runs until the keeper ends.
     pub async fn run(mut self) {
         let mut local = LocalHealth::default();
         let mut asked = OpenChecks::default();
         let mut of: Option<Postmaster> = None;
-        let mut next = clock::now();
+        let mut next = CheckTime { earliest: Millis(0), latest: Millis(0) };
+        let mut is_answered = false;
         loop {
             let now = clock::now();
             // A server that is being stopped is no longer in the channel, but still has to be checked until it has
@@ -92,13 +118,13 @@ impl HealthWatch {
                 (asked.connection, asked.kept) = (None, None);
                 of = running;
             }
-            if now >= next {
+            if next.is_due(now, is_answered) {
                 self.ask(&mut local, &mut asked, of.as_ref(), now);
-                next = now.plus(self.timers().report_interval_ms);
+                next = CheckTime::after(now, is_answered, self.timers().report_interval_ms);
             }
             self.publish(&local, now);
-            let pause = self.pause(&local, next, now);
-            self.wait(&mut local, &mut asked, pause).await;
+            let pause = self.pause(&local, next.latest, now);
+            is_answered = self.wait(&mut local, &mut asked, pause).await;
             if clock::now().since(now) > pause.saturating_add(self.timers().report_interval_ms) {
                 local.resume(clock::now());
             }
@@ -147,8 +173,8 @@ impl HealthWatch {
         }
     }
 
-    /// Waits for a result, for a new server, or for `pause` milliseconds.
-    async fn wait(&mut self, local: &mut LocalHealth, asked: &mut OpenChecks, pause: u64) {
+    /// Waits for a result, for a new server, or for `pause` milliseconds; `true`: the link has news instead.
+    async fn wait(&mut self, local: &mut LocalHealth, asked: &mut OpenChecks, pause: u64) -> bool {
         let OpenChecks { connection, kept, write } = asked;
         tokio::select! {
             answer = finished(connection) => {
@@ -166,8 +192,10 @@ impl HealthWatch {
                 None => {}
             },
             _ = self.postmaster.changed() => {}
+            Ok(()) = self.heard.changed() => return true,
             () = tokio::time::sleep(Duration::from_millis(pause)) => {}
         }
+        false
     }
 
     fn publish(&self, local: &LocalHealth, now: Millis) {
@@ -253,6 +281,26 @@ mod tests {
     use super::*;
     use postgres::process::ProcessHandle;
     use rustix::process::Signal;
+
+    /// The times of the checks in 3 s, if answers arrive at these times.
+    fn checks(is_answered: fn(u64) -> bool) -> Vec<u64> {
+        let mut next = CheckTime::after(Millis(0), false, 500);
+        let is_check = |ms: &u64| {
+            let is_due = next.is_due(Millis(*ms), is_answered(*ms));
+            if is_due {
+                next = CheckTime::after(Millis(*ms), is_answered(*ms), 500);
+            }
+            is_due
+        };
+        (1..=3000).filter(is_check).collect()
+    }
+
+    #[test]
+    fn checks_follow_the_answers_and_continue_without_them() {
+        assert_eq!(checks(|ms| ms % 500 == 100), [100, 600, 1100, 1600, 2100, 2600]);
+        assert_eq!(checks(|ms| ms == 100), [100, 725, 1225, 1725, 2225, 2725]);
+        assert_eq!(checks(|ms| ms % 100 == 0), [100, 500, 900, 1300, 1700, 2100, 2500, 2900]);
+    }
 
     #[tokio::test]
     async fn a_suspended_process_differs_from_a_waiting_one() {

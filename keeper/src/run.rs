@@ -465,7 +465,7 @@ async fn supervise(
     let heard = watch::Sender::new(LinkNews::default());
     let outgoing = watch::Sender::new(None);
     let (ending, reload) = (watch::Sender::new(StopMode::No), watch::Sender::new(()));
-    tokio::spawn(guard::run(lease.clone(), node.postmaster.subscribe()));
+    doors.guarding.spawn(guard::run(lease.clone(), node.postmaster.subscribe()));
     if let Some(watchdog) = &node.watchdog {
         watchdog.attach(lease.clone(), node.postmaster.subscribe());
     }

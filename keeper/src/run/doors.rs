@@ -21,6 +21,8 @@ pub(super) struct KeeperDoors {
     pub(super) certificates: CertificateHolder,
     /// For the link and the health checks, which must continue while a disk hangs.
     pub(super) reporting: OwnThread,
+    /// For the guard, which must not wait for any other task.
+    pub(super) guarding: OwnThread,
 }
 
 impl KeeperDoors {
@@ -31,9 +33,11 @@ impl KeeperDoors {
         let place = (node.config.state_dir.clone(), node.instance.owner.clone());
         let certificates = disk(|| CertificateHolder::open(place, formation));
         node.encryption = ServerEncryption::new(certificates.watch());
-        let reporting = OwnThread::start("reporting")
-            .map_err(|error| failure(8, "internal", error.to_string()))?;
-        Ok(Self { listener, archive, certificates, reporting })
+        let thread = |name| {
+            OwnThread::start(name).map_err(|error| failure(8, "internal", error.to_string()))
+        };
+        let (reporting, guarding) = (thread("reporting")?, thread("guard")?);
+        Ok(Self { listener, archive, certificates, reporting, guarding })
     }
 }
 
