@@ -153,7 +153,9 @@ impl Leadership {
 
     /// Begins a period, or continues the present one.
     pub(crate) fn lead(&self, confirmed: ConfirmedLead) {
-        self.confirmed.send_modify(|present| present.1 = confirmed);
+        // Thousands of groups may be waiting for a change.
+        self.confirmed
+            .send_if_modified(|present| std::mem::replace(&mut present.1, confirmed) != confirmed);
         let period = self.confirmed.borrow().0;
         if self.change(LeaderRole::Leading(period))
             && let Some(name) = self.name()

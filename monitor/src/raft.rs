@@ -169,13 +169,20 @@ impl RaftMonitor {
 
     /// The role also changes when nothing happens, and a single voter confirms itself.
     async fn keep_time(&self) -> ExcludedMonitor {
+        let mut changes = self.state.subscribe();
         loop {
-            let now = Instant::now();
-            self.update(|_| ());
-            if let Some(excluded) = self.look(|state| state.excluded) {
+            changes.mark_unchanged();
+            let (excluded, published) = self.look(|state| (state.excluded, state.published));
+            if let Some(excluded) = excluded {
                 return excluded;
             }
-            self.context.leadership.next_request(now, self.peer_timeout()).await;
+            tokio::select! {
+                // Each heartbeat is a change, so the timer does not end while they arrive.
+                _ = changes.changed() => {}
+                () = self.context.leadership.next_request(published, self.peer_timeout()) => {
+                    self.update(|_| ());
+                }
+            }
         }
     }
 }

@@ -22,13 +22,18 @@ impl RaftMonitor {
         self.look_for_original().await;
         let mut tried = self.started;
         loop {
+            self.until(|state| !state.has_majority(self.peer_timeout())).await;
             if self.look(|state| self.may_lead(state) && state.of_majority(|id| id == state.id)) {
                 drop(engine.raft.trigger().elect().await);
             }
             let quiet_since = self.look(|state| state.quiet_since);
             let patience = self.look(|state| state.gaps.patience(self.peer_timeout()));
             let patience = patience.mul_f64(rand::random_range(0.75..1.25));
-            sleep_until(quiet_since.max(tried) + patience).await;
+            // Restarting the timer at each heartbeat is cheaper than being woken by it.
+            tokio::select! {
+                () = sleep_until(quiet_since.max(tried) + patience) => {}
+                () = self.until(|state| state.has_heard_after(quiet_since)) => {}
+            }
             let is_quiet = |state: &ReplicaState| state.quiet_since == quiet_since;
             if !self.look(is_quiet) {
                 continue;

@@ -47,6 +47,8 @@ pub(super) struct ReplicaState {
     pub is_outdated: bool,
     pub excluded: Option<ExcludedMonitor>,
     pub peers: BTreeMap<MonitorId, PeerState>,
+    /// When the role was last derived from this state.
+    pub published: Instant,
 }
 
 pub(super) struct HeardLeader {
@@ -92,6 +94,7 @@ impl ReplicaState {
             is_outdated: false,
             excluded: None,
             peers: BTreeMap::new(),
+            published: Instant::now(),
         }
     }
 
@@ -168,6 +171,10 @@ impl ReplicaState {
         members.nodes().count() < 3 && members.voter_ids().all(|id| id == self.id)
     }
 
+    pub(super) fn has_heard_after(&self, time: Instant) -> bool {
+        self.heard.as_ref().is_some_and(|heard| heard.at > time)
+    }
+
     fn followed(&self, timeout: Duration) -> Option<&HeardLeader> {
         self.heard
             .as_ref()
@@ -176,6 +183,7 @@ impl ReplicaState {
 
     /// Sets the role of this process.
     pub(super) fn publish(&mut self, leadership: &Leadership) {
+        self.published = Instant::now();
         if let Some(address) = self.members().membership().get_node(&self.id) {
             leadership.set_name(&address.name);
         }
