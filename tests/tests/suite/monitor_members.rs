@@ -186,6 +186,34 @@ async fn an_old_copy_is_rescued() -> Result<()> {
     cluster.verdict(workload).await.map(drop)
 }
 
+/// C29 of docs/safety.md: only the lost leader could have detected the old copy.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_majority_that_has_lost_decisions_rebuilds_them() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(3).three_monitors().untraced().start().await?;
+    let workload = cluster.workload().await?;
+    let (lost, restored) = (cluster.monitor_named("mon1")?, cluster.monitor_named("mon2")?);
+    let (absent, backup) =
+        (cluster.monitor_named("mon3")?, cluster.sandbox().root().join("backup"));
+    copy(restored, &backup).await?;
+    cluster.monitors_settled().await?;
+    ensure!(absent.stop().await?.success());
+    cluster.leader().await?;
+    cluster.perform(&["switchover"]).await?;
+    workload.goes_on().await?;
+    let (calm, primary) = (cluster.calm().await?, cluster.settled().await?.primary);
+    lost.lose()?;
+    restored.lose()?;
+    std::fs::rename(backup, restored.data_dir())?;
+    restored.start()?;
+    absent.start()?;
+    let is_rebuilt = |status: &GroupStatus| status.writable && status.primary == primary;
+    cluster.wait_until("the present primary", is_rebuilt).await?;
+    let events = cluster.leader().await?.events(0).await?;
+    ensure!(events.iter().any(|event| event.rule == "adopted"), "{events:?}");
+    calm.check(&cluster, &workload).await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_and_the_authority_are_those_of_all() -> Result<()> {
     let cluster = TestCluster::builder().nodes(1).three_monitors().secure().start().await?;

@@ -209,7 +209,7 @@ fn show(figures: &MeasuredFigures) -> Result<()> {
     ))?;
     say(&row("SIGKILL of the postmaster", &figures.postmaster, "p50 <= 0.5, p95 <= 1.5"))?;
     say(&row("SIGKILL of keeper and PostgreSQL", &figures.both, "p50 <= 0.6"))?;
-    say(&row("switchover", &figures.switchover, "p50 <= 0.5"))?;
+    say(&row("switchover", &figures.switchover, "p50 <= 0.25"))?;
     say("time, in seconds")?;
     say(&row("from its keeper's start until it streams", &figures.rejoin, "p50 <= 1.0"))?;
     say(&format!("restarted in place: {} of {}", figures.in_place, figures.postmaster.0.len()))
