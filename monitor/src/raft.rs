@@ -61,6 +61,8 @@ pub(crate) struct RaftMonitor {
     proposals: ProposalQueue,
     /// Held during a change of the members.
     changing: Mutex<()>,
+    /// Held while the engine has a request for a vote, and while an election is started.
+    voting: Mutex<()>,
 }
 
 impl std::fmt::Debug for RaftMonitor {
@@ -77,6 +79,7 @@ impl RaftMonitor {
             state: watch::Sender::new(ReplicaState::new(context.id)),
             proposals: ProposalQueue::default(),
             changing: Mutex::default(),
+            voting: Mutex::default(),
             context,
         })
     }

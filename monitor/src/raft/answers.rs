@@ -20,28 +20,35 @@ impl RaftMonitor {
         match request.message {
             PeerMessage::Heartbeat(heartbeat) => as_json(self.answer_heartbeat(heartbeat).await),
             PeerMessage::PreVote(asked) => Ok(json!(self.answer_pre_vote(request.from, asked))),
-            PeerMessage::Vote(vote) => as_json(self.voting()?.raft.vote(vote).await),
-            PeerMessage::Append(rows) => as_json(self.voting()?.raft.append_entries(rows).await),
-            PeerMessage::NewestEvents => as_json(self.voting()?.storage.newest_events().await),
+            PeerMessage::Vote(vote) => {
+                let _voting = self.voting.lock().await;
+                as_json(self.trusted_engine()?.raft.vote(vote).await)
+            }
+            PeerMessage::Append(rows) => {
+                as_json(self.trusted_engine()?.raft.append_entries(rows).await)
+            }
+            PeerMessage::NewestEvents => {
+                as_json(self.trusted_engine()?.storage.newest_events().await)
+            }
             PeerMessage::Events(page) => {
-                as_json(self.voting()?.storage.receive_events(&page).await)
+                as_json(self.trusted_engine()?.storage.receive_events(&page).await)
             }
             PeerMessage::Snapshot { vote, copy } => self.install(vote, copy).await,
             PeerMessage::CheckDisk => {
-                as_json(self.voting()?.storage.write(LogChange::Nothing).await)
+                as_json(self.trusted_engine()?.storage.write(LogChange::Nothing).await)
             }
             PeerMessage::TakeOver(term) => {
                 if self.look(|state| state.newest_term() != term || state.is_outdated) {
                     return Err(unavailable("this monitor cannot take over at the moment"));
                 }
                 tracing::info!("the leader hands over: starting an election");
-                as_json(self.voting()?.raft.trigger().elect().await)
+                as_json(self.trusted_engine()?.raft.trigger().elect().await)
             }
         }
     }
 
     /// The engine, unless this monitor has lost entries, and perhaps votes.
-    fn voting(&self) -> Result<RaftEngine, ApiError> {
+    fn trusted_engine(&self) -> Result<RaftEngine, ApiError> {
         if self.look(|state| state.went_back) {
             return Err(unavailable(&format!("it {}", MonitorState::WentBack.description())));
         }
@@ -53,7 +60,7 @@ impl RaftMonitor {
             self.update(|state| state.is_outdated = true);
             return Err(unavailable(&format!("it {}", MonitorState::Outdated.description())));
         }
-        let engine = self.voting()?;
+        let engine = self.trusted_engine()?;
         // The lock is held to the end, also if the leader closes the connection.
         let installed = tokio::spawn(async move {
             let _installing = engine.installing.lock().await;

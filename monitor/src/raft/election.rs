@@ -46,6 +46,8 @@ impl RaftMonitor {
             drop(engine.raft.trigger().heartbeat().await);
             // If all monitors were paused together, the next heartbeat arrives meanwhile.
             let (could_win, ()) = tokio::join!(self.could_win(), sleep(self.peer_timeout() / 4));
+            // An election right after a vote would replace the winner, and fail for the lack of its first entry.
+            let _voting = self.voting.lock().await;
             if could_win && self.look(|state| is_quiet(state) && self.may_lead(state)) {
                 let silence = quiet_since.elapsed().as_millis();
                 tracing::info!("no heartbeat of a leader for {silence} ms: starting an election");

@@ -278,6 +278,25 @@ async fn a_follower_that_returns_gets_a_copy_and_holds_no_election() {
     assert_eq!(cluster.verdict().await, 1);
 }
 
+/// A second term would take another peer timeout, which the lease of a primary may not have left. On a busy host a request
+/// for a vote and the end of the own timer are found together; the jumps of the clock cause that.
+#[tokio::test(start_paused = true)]
+async fn a_lost_leader_is_replaced_in_one_term() {
+    let mut cluster = MemoryCluster::start(1, 3).await;
+    for round in 0..150 {
+        let lost = cluster.leader().await;
+        let term = lost.look(|state| state.vote.term);
+        cluster.crash(lost.context.id);
+        while cluster.leading().is_none() {
+            tokio::time::advance(Duration::from_millis(15)).await;
+            sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(cluster.leader().await.look(|state| state.vote.term), term + 1, "round {round}");
+        cluster.heal();
+        cluster.settled(3).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn slow_disks_keep_their_leader_and_can_elect_one() {
     let mut cluster = MemoryCluster::start(1, 3).await;
