@@ -21,8 +21,8 @@ use tablespaces::{KnownTablespaces, MissingTablespace};
 
 /// In the state directory of the keeper.
 const FILE: &str = "tablespaces.json";
-/// How often the server is queried for checksum failures. Only the status needs them, so this may be slow.
-const CHECKSUM_INTERVAL_MS: u64 = 5000;
+/// How often the server is queried for checksum failures, which no event reports.
+const CHECKSUM_INTERVAL_MS: u64 = 2000;
 
 impl LocalNode {
     /// Checks for missing or damaged data.

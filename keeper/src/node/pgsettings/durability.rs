@@ -75,6 +75,8 @@ impl LocalNode {
     pub(super) async fn look_at_durability(&mut self, overview: &ServerOverview) {
         if self.settings.watch.loaded.as_ref() != Some(&overview.loaded) {
             self.ask_for_durability().await;
+            // Changes of databases and roles need no reload, but one often follows.
+            self.settings.watch.asked = None;
         }
         let now = clock::now();
         if self.settings.watch.asked.is_some_and(|at| now.since(at) < ASK_MS) {
