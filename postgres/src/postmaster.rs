@@ -406,8 +406,8 @@ pub async fn end_children(instance: &ServerInstance) -> Result<(), PostmasterErr
 /// directory is left, and a new server still checks the shared memory.
 fn clear_lock_of_the_dead(instance: &ServerInstance) -> Result<(), PostmasterError> {
     // The lock of the socket may exist even if the data directory was removed.
-    clear_socket_lock(&instance.socket_dir, instance.port)?;
     let dir = instance.data_dir.canonical();
+    clear_socket_lock(&instance.socket_dir, instance.port, &dir)?;
     let Some(file) = read_pid_file(instance)? else { return remove_torn_lock(instance, &dir) };
     let lives = open_process(file.pid)?.is_some_and(|process| process.is_alive());
     if lives && process::is_postgres_of(file.pid, &dir) {
@@ -415,8 +415,8 @@ fn clear_lock_of_the_dead(instance: &ServerInstance) -> Result<(), PostmasterErr
     }
     tracing::info!(pid = file.pid, "removing the lock files of dead postmaster {}", file.pid);
     // The lock file in the data directory is removed last, since it names the other one.
-    if let (Some(dir), Some(port)) = (&file.socket_dir, file.port) {
-        clear_socket_lock(dir, port)?;
+    if let (Some(sockets), Some(port)) = (&file.socket_dir, file.port) {
+        clear_socket_lock(sockets, port, &dir)?;
     }
     remove_lock(instance.data_dir.join("postmaster.pid"))
 }
@@ -432,14 +432,14 @@ fn remove_torn_lock(instance: &ServerInstance, dir: &Path) -> Result<(), Postmas
     remove_lock(path)
 }
 
-/// The lock file of a socket has the same format.
-fn clear_socket_lock(dir: &Path, port: u16) -> Result<(), PostmasterError> {
+/// The lock file of a socket has the same format. It may be that of a server with another data directory.
+fn clear_socket_lock(dir: &Path, port: u16, data_dir: &Path) -> Result<(), PostmasterError> {
     let lock = dir.join(format!(".s.PGSQL.{port}.lock"));
     let text = fs::read_to_string(&lock).unwrap_or_default();
-    match PidFile::parse(&text) {
-        Some(file) if process::is_dead_postgres(file.pid) => remove_lock(lock),
-        Some(_) | None => Ok(()),
-    }
+    let Some(file) = PidFile::parse(&text) else { return Ok(()) };
+    let is_own = fs::canonicalize(&file.data_dir).is_ok_and(|named| named == data_dir);
+    let is_reused = is_own && !process::is_postgres_of(file.pid, data_dir);
+    if is_reused || process::is_dead_postgres(file.pid) { remove_lock(lock) } else { Ok(()) }
 }
 
 fn remove_lock(path: PathBuf) -> Result<(), PostmasterError> {
@@ -513,6 +513,19 @@ fn read_tail(path: &Path, start: u64) -> io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_own_socket_lock_is_removed_if_another_program_has_its_process_id() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().canonicalize().unwrap();
+        let (lock, pid, shown) =
+            (dir.join(".s.PGSQL.5432.lock"), std::process::id(), dir.display());
+        fs::write(&lock, format!("{pid}\n{shown}\n1798232263\n5432\n{shown}\n")).unwrap();
+        clear_socket_lock(&dir, 5432, Path::new("/another")).unwrap();
+        assert!(lock.exists(), "it belongs to another cluster");
+        clear_socket_lock(&dir, 5432, &dir).unwrap();
+        assert!(!lock.exists());
+    }
 
     #[test]
     fn only_relevant_log_lines_are_returned() {
