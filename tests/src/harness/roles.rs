@@ -12,11 +12,12 @@
 
 use super::cluster::TestCluster;
 use super::node::ClusterNode;
+use super::wait::{DEADLINE, eventually};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -51,21 +52,37 @@ pub struct RoleWatch {
 }
 
 impl RoleWatch {
-    /// Starts the requests.
-    pub fn watch(cluster: &TestCluster) -> Self {
+    /// Starts the requests, and waits until the primary has answered one.
+    pub async fn watch(cluster: &TestCluster) -> Result<Self> {
         let answers: Arc<Mutex<Vec<PrimaryAnswer>>> = Arc::default();
         let mut asking = JoinSet::new();
         for node in cluster.nodes() {
             asking.spawn(ask_on(node.name().to_owned(), node.rest_address(), Arc::clone(&answers)));
         }
-        Self { answers, asking }
+        let watch = Self { answers, asking };
+        watch.sees_a_primary().await?;
+        Ok(watch)
     }
 
-    /// Stops the requests and checks the answers. Fails if fewer than `at_least` primaries were seen, since the test
-    /// then did not cover what it should.
-    pub fn verdict(mut self, at_least: usize) -> Result<()> {
+    /// Waits until a request that begins after this call is answered 200.
+    pub async fn sees_a_primary(&self) -> Result<()> {
+        let since = Instant::now();
+        eventually("an answer 200 to /primary", DEADLINE, async || {
+            Ok(match self.answers().last().map(|yes| yes.sent) {
+                Some(last) if last >= since => Ok(()),
+                Some(last) => Err(format!("the last one was asked for {:?} ago", last.elapsed())),
+                None => Err("there was none yet".to_owned()),
+            })
+        })
+        .await
+    }
+
+    /// Waits for an answer of the present primary, stops the requests and checks the answers. Fails if fewer than
+    /// `at_least` primaries were seen, since the test then did not cover what it should.
+    pub async fn verdict(mut self, at_least: usize) -> Result<()> {
+        self.sees_a_primary().await?;
         self.asking.abort_all();
-        let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let answers = self.answers();
         let reigns = reigns(&answers);
         let wrong = check(&answers);
         ensure!(wrong.is_empty(), "/primary:\n  {}", wrong.join("\n  "));
@@ -73,6 +90,10 @@ impl RoleWatch {
         ensure!(seen.len() >= at_least, "of {} answers only these reigns: {seen:?}", answers.len());
         eprintln!("/primary was answered 200 {} times, in {seen:?}", answers.len());
         Ok(())
+    }
+
+    fn answers(&self) -> MutexGuard<'_, Vec<PrimaryAnswer>> {
+        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

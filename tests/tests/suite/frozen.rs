@@ -50,7 +50,7 @@ async fn the_postmaster_of_the_primary() -> Result<()> {
 async fn all_of_the_primary() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let before = cluster.settled().await?;
-    let roles = RoleWatch::watch(&cluster);
+    let roles = RoleWatch::watch(&cluster).await?;
     let workload = cluster.workload().await?;
     let old = cluster.primary().await?;
     old.freeze_postgres()?;
@@ -64,7 +64,7 @@ async fn all_of_the_primary() -> Result<()> {
     workload.goes_on().await?;
     old.thaw_postgres();
     cluster.settled().await?;
-    roles.verdict(2)?;
+    roles.verdict(2).await?;
     cluster
         .checks()
         .expecting("this node cannot serve: PostgreSQL has not accepted", "it says so")
@@ -110,17 +110,19 @@ async fn the_keeper_of_the_primary() -> Result<()> {
     let workload = cluster.workload().await?;
     let node = cluster.primary().await?;
     let postmaster = node.postmaster()?;
-    let roles = RoleWatch::watch(&cluster);
+    let roles = RoleWatch::watch(&cluster).await?;
     node.freeze_keeper()?;
     let longer_than_the_lease = Duration::from_secs(8);
     let same = |status: &GroupStatus| status.epoch == before.epoch;
     cluster.stays("the same primary", longer_than_the_lease, same).await?;
     node.thaw_keeper()?;
+    // The status does not show whether the keeper has decided yet.
+    roles.sees_a_primary().await?;
     let after = cluster.settled().await?;
     workload.goes_on().await?;
     ensure!(after.epoch == before.epoch, "the primary was replaced");
     ensure!(node.postmaster()? == postmaster, "its postgres was stopped");
-    roles.verdict(1)?;
+    roles.verdict(1).await?;
     cluster.verdict(workload).await?;
     Ok(())
 }

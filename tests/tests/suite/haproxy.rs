@@ -80,7 +80,7 @@ async fn leads_clients_through_every_change() -> Result<()> {
     // The model does not cover operators' commands.
     let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
     let haproxy = RunningHaproxy::start(&cluster, &LIMITS).await?;
-    let roles = RoleWatch::watch(&cluster);
+    let roles = RoleWatch::watch(&cluster).await?;
     lead_to("the primary", haproxy.rw(), &[cluster.primary().await?]).await?;
     reads_go_to_standbys_that_are_near(&cluster, &haproxy).await?;
     let workload = ClientWorkload::start(haproxy.rw(), &[haproxy.rw()]).await?;
@@ -98,7 +98,7 @@ async fn leads_clients_through_every_change() -> Result<()> {
     cluster.settled().await?;
     lead_to("the standbys", haproxy.ro(), &cluster.standbys().await?).await?;
     haproxy.is_up_to_date(&cluster, &LIMITS).await?;
-    roles.verdict(4)?;
+    roles.verdict(4).await?;
     cluster
         .checks()
         .expecting("the lease has expired", "the frozen one fences itself")

@@ -38,7 +38,7 @@ fn the_primary_is_cut_off() -> Result<()> {
         workload.start_callers(2);
         workload.callers_go_on().await?;
         // Clients that reach both sides never see two primaries.
-        let roles = RoleWatch::watch(cluster);
+        let roles = RoleWatch::watch(cluster).await?;
         let logged = old.keeper_log()?.len();
         site.isolate(host)?;
         let another = |status: &GroupStatus| {
@@ -60,7 +60,7 @@ fn the_primary_is_cut_off() -> Result<()> {
         site.join(host)?;
         cluster.settled().await?;
         ensure!(!old.keeper_log()?.split_off(logged).contains("start as the primary"));
-        roles.verdict(2)?;
+        roles.verdict(2).await?;
         workload.goes_on().await?;
         cluster
             .checks()
@@ -89,13 +89,13 @@ fn a_primary_that_the_monitor_does_not_hear_is_replaced() -> Result<()> {
         cluster.perform(&["set", "formation", "drain-timeout", "3s"]).await?;
         let old = cluster.primary().await?;
         let workload = cluster.workload().await?;
-        let roles = RoleWatch::watch(cluster);
+        let roles = RoleWatch::watch(cluster).await?;
         site.cut_from_monitor(old)?;
         cluster.perform(&["failover"]).await?;
         workload.goes_on().await?;
         site.join(host_of(old)?)?;
         cluster.settled().await?;
-        roles.verdict(2)?;
+        roles.verdict(2).await?;
         workload.goes_on().await?;
         cluster
             .checks()

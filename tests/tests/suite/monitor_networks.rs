@@ -44,7 +44,7 @@ fn leader_and_primary_are_cut_off_together() -> Result<()> {
         let (before, old) = (cluster.settled().await?, cluster.primary().await?);
         let leader = site.monitor_beside(old).context("no monitor")?;
         cluster.make_leader(leader).await?;
-        let (workload, roles) = (site.workload().await?, RoleWatch::watch(cluster));
+        let (workload, roles) = (site.workload().await?, RoleWatch::watch(cluster).await?);
         workload.callers_go_on().await?;
         leader.avoid(true);
         site.isolate(host_of(old)?)?;
@@ -57,7 +57,7 @@ fn leader_and_primary_are_cut_off_together() -> Result<()> {
         workload.callers_go_on().await?;
         site.join(host_of(old)?)?;
         cluster.monitors_settled().await?;
-        roles.verdict(2)?;
+        roles.verdict(2).await?;
         cluster
             .checks()
             .expecting("the lease has expired", "it fences itself")
