@@ -81,6 +81,8 @@ pub(crate) struct PeersView {
     pub term: u64,
     /// How many voters a leader needs, itself included.
     pub needed: usize,
+    /// A change of the members is not committed yet.
+    pub is_changing: bool,
     pub members: Vec<MemberView>,
 }
 

@@ -17,7 +17,7 @@ impl PeersView {
             term: self.term,
             voters: voters().count(),
             connected,
-            tolerates: connected.saturating_sub(self.needed),
+            tolerates: if self.is_changing { 0 } else { connected.saturating_sub(self.needed) },
             monitors,
             warnings: Vec::new(),
         };

@@ -169,7 +169,7 @@ impl MonitorPeers for SharedDatabase {
             }
         };
         let members = self.members.borrow().iter().map(view).collect();
-        PeersView { term: leader.term.unsigned_abs(), needed: 1, members }
+        PeersView { term: leader.term.unsigned_abs(), needed: 1, is_changing: false, members }
     }
 
     async fn transfer(&self, to: &str) -> Result<(), ApiError> {

@@ -24,6 +24,11 @@ impl ReplicaState {
         self.members().membership().get_joint_config().last().cloned().unwrap_or_default()
     }
 
+    /// Whether the last message to a monitor was answered, or has failed.
+    fn has_tried(&self, id: MonitorId) -> bool {
+        self.report_of(id).is_some() || self.is_down(id)
+    }
+
     fn is_ready(&self, id: MonitorId) -> bool {
         let applied = self.applied.map(|applied| applied.index.saturating_sub(NEARLY_APPLIED));
         let report = self.report_of(id);
@@ -134,6 +139,9 @@ impl RaftMonitor {
         name: &str,
         is_confirmed: bool,
     ) -> Result<(), ApiError> {
+        // A new leader has not heard from all monitors yet. Each heartbeat has a time limit.
+        let heard = self.until(|state| state.others().into_iter().all(|id| state.has_tried(id)));
+        self.in_this_term(heard).await.ok_or_else(not_leader)?;
         let _changing = self.changing.lock().await;
         let id = self.member_named(name)?;
         let wanted = self.look(|state| check_removal(state, id, is_confirmed))?;

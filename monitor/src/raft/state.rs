@@ -115,6 +115,13 @@ impl ReplicaState {
         Arc::clone(&self.metrics.borrow().membership_config)
     }
 
+    /// Whether an election may still need the former voters.
+    fn is_changing_members(&self) -> bool {
+        let members = self.members();
+        members.membership().get_joint_config().len() > 1
+            || members.log_id().map(EntryId::from) > self.applied
+    }
+
     pub(super) fn address_of(&self, id: MonitorId) -> MonitorAddress {
         self.members().membership().get_node(&id).cloned().unwrap_or_default()
     }
@@ -270,6 +277,7 @@ impl ReplicaState {
             }
         };
         let members = members.nodes().map(view).collect();
-        PeersView { term: self.vote.term, needed: voters.len() / 2 + 1, members }
+        let is_changing = self.is_changing_members();
+        PeersView { term: self.vote.term, needed: voters.len() / 2 + 1, is_changing, members }
     }
 }

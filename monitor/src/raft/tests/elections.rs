@@ -3,6 +3,7 @@
 use super::memory::{MemoryDisk, MemoryStorage, MemoryWorld};
 use crate::leadership::Leadership;
 use crate::peers::{ExcludedMonitor, MonitorPeers as _};
+use crate::raft::state::ReplicaState;
 use crate::raft::{RaftContext, RaftMonitor};
 use crate::store::StoreEntry;
 use crate::store::replica::{EntryBatch, LeaderTerm, MonitorAddress, MonitorId, StoredReplica};
@@ -327,6 +328,36 @@ async fn of_five_two_may_fail_and_be_removed() {
         assert_eq!((leader.view().list().voters, leader.view().list().tolerates), (3, 1));
     }
     cluster.verdict().await;
+}
+
+/// During the change from one voter to three, an election still needs the first one.
+#[tokio::test(start_paused = true)]
+async fn a_loss_is_tolerated_as_soon_as_the_list_says_so() {
+    let mut cluster = MemoryCluster::start(1, 1).await;
+    let first = cluster.leader().await;
+    for _ in 0..2 {
+        let id = cluster.add(StoredReplica::joining());
+        cluster.disk(id, |disk| disk.delay = STEP * 4);
+        first.add_member(id, None, vec![id.to_string()]).await.unwrap();
+    }
+    cluster.until("a tolerated loss", || first.view().list().tolerates == 1).await;
+    cluster.crash(first.context.id);
+    cluster.leader().await;
+    cluster.verdict().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_counts_a_learner_that_it_has_not_heard_yet() {
+    let mut cluster = MemoryCluster::start(1, 3).await;
+    let (old, learner) = (cluster.leader().await, cluster.add(StoredReplica::joining()));
+    old.add_member(learner, None, vec![learner.to_string()]).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let new = Arc::clone(&cluster.world.lock().monitors[&cluster.ids[1]]);
+    cluster.world.lock().far.insert(learner);
+    old.hand_over(new.context.id).await.unwrap();
+    new.until(ReplicaState::is_established).await;
+    new.remove("mon1", false).await.unwrap();
+    assert_eq!(new.view().list().voters, 3);
 }
 
 /// Here all three are outdated, since they are one program.

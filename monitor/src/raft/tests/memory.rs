@@ -26,6 +26,8 @@ pub(super) struct WorldState {
     pub disks: BTreeMap<MonitorId, MemoryDisk>,
     /// Directions in which messages are lost.
     pub cut: BTreeSet<(MonitorId, MonitorId)>,
+    /// Messages to these take 100 ms longer.
+    pub far: BTreeSet<MonitorId>,
     /// The share of messages that are lost, and of those that arrive much later.
     pub trouble: f64,
 }
@@ -35,9 +37,9 @@ pub(super) struct MemoryWorld(Arc<Mutex<WorldState>>);
 
 impl MemoryWorld {
     pub(super) fn new(seed: u64) -> Self {
-        let (monitors, disks, cut) = Default::default();
+        let (monitors, disks, cut, far) = Default::default();
         let random = StdRng::seed_from_u64(seed);
-        Self(Arc::new(Mutex::new(WorldState { random, monitors, disks, cut, trouble: 0.0 })))
+        Self(Arc::new(Mutex::new(WorldState { random, monitors, disks, cut, far, trouble: 0.0 })))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, WorldState> {
@@ -57,7 +59,8 @@ impl MemoryWorld {
     async fn travel(&self, from: MonitorId, to: MonitorId) -> Result<(), ApiError> {
         let is_lost = self.has_trouble() || self.lock().cut.contains(&(from, to));
         let longest = if is_lost || self.has_trouble() { 1500 } else { 5 };
-        sleep(Duration::from_millis(1 + self.below(longest))).await;
+        let shortest = if self.lock().far.contains(&to) { 101 } else { 1 };
+        sleep(Duration::from_millis(shortest + self.below(longest))).await;
         if is_lost { Err(unavailable("lost")) } else { Ok(()) }
     }
 }
