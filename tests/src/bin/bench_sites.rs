@@ -117,6 +117,7 @@ async fn hand_over(sites: &SitePair, rounds: u64) -> Result<CaseTimes> {
     let nodes: Vec<_> = sites.nodes().map(ClusterNode::address).collect();
     let mut primary = sites.tokyo.primary().await?;
     let workload = ClientWorkload::start(primary.address(), &nodes).await?;
+    workload.hurry();
     let mut times = CaseTimes::default();
     for (from, to) in turns(sites, rounds) {
         let began = Instant::now();

@@ -14,7 +14,7 @@ use super::wait::{DEADLINE, eventually};
 use crate::network::NetworkHost;
 use anyhow::{Context as _, Result};
 use caller::{OperationCaller, SharedCalls};
-use session::{ATTEMPT_LIMIT, SessionWork, to_nodes};
+use session::{ATTEMPT_LIMIT, PaceWatch, SessionWork, WorkloadPace, to_nodes};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ pub struct ClientWorkload {
     nodes: Vec<SocketAddr>,
     ledger: AttemptLedger,
     shared: Arc<SharedCalls>,
-    stop: watch::Sender<bool>,
+    pace: watch::Sender<WorkloadPace>,
     clients: JoinSet<()>,
 }
 
@@ -44,12 +44,11 @@ impl ClientWorkload {
     pub async fn start(primary: SocketAddr, nodes: &[SocketAddr]) -> Result<Self> {
         let tables = format!("{TABLE}; {}", caller::tables());
         SqlSession::connect(primary).await?.run(&tables).await.context("cannot make the tables")?;
-        let (stop, _) = watch::channel(false);
         let mut workload = Self {
             nodes: nodes.to_vec(),
             ledger: AttemptLedger::default(),
             shared: Arc::default(),
-            stop,
+            pace: watch::Sender::new(WorkloadPace::Leisurely),
             clients: JoinSet::new(),
         };
         for nodes in nodes.iter().map(|node| vec![*node]).chain([nodes.to_vec()]) {
@@ -60,6 +59,12 @@ impl ClientWorkload {
         Ok(workload)
     }
 
+    /// Shortens the pauses of all clients, for measurements and for callers. Otherwise they leave the processor to the
+    /// tests beside them.
+    pub fn hurry(&self) {
+        self.pace.send_replace(WorkloadPace::Hurried);
+    }
+
     /// Starts a writer on a separate host, which may be cut off together with its node.
     pub fn start_writer_on(&mut self, host: &NetworkHost, node: SocketAddr) -> Result<()> {
         let writer = RowInserter::new(self.next_number(), Arc::clone(&self.ledger));
@@ -68,6 +73,7 @@ impl ClientWorkload {
 
     /// Starts callers that find the primary by the list of nodes.
     pub fn start_callers(&mut self, count: usize) {
+        self.hurry();
         for _ in 0..count {
             let caller = OperationCaller::new(self.next_number(), Arc::clone(&self.shared));
             self.clients.spawn(self.client(&self.nodes, caller));
@@ -106,15 +112,15 @@ impl ClientWorkload {
         nodes: &[SocketAddr],
         work: W,
     ) -> impl Future<Output = ()> + use<W> {
-        let mut stop = self.stop.subscribe();
-        let working = session::run(to_nodes(nodes), work, stop.clone());
+        let mut pace = self.pace.subscribe();
+        let working = session::run(to_nodes(nodes), work, PaceWatch(pace.clone()));
         async move {
             tokio::select! {
                 () = working => {}
                 // After a while, clients with a hanging attempt are abandoned.
                 () = async {
                     // An error means that the workload was dropped.
-                    drop(stop.wait_for(|stop| *stop).await);
+                    drop(pace.wait_for(|pace| *pace == WorkloadPace::Stopped).await);
                     tokio::time::sleep(ATTEMPT_LIMIT).await;
                 } => {}
             }
@@ -181,7 +187,7 @@ impl ClientWorkload {
 
     /// Stops the clients.
     pub async fn finish(mut self) -> WorkloadHistory {
-        self.stop.send_replace(true);
+        self.pace.send_replace(WorkloadPace::Stopped);
         while self.clients.join_next().await.is_some() {}
         self.so_far()
     }

@@ -70,6 +70,7 @@ fn main() -> Result<()> {
 async fn on_loopback(rounds: usize) -> Result<MeasuredFigures> {
     let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
     let workload = cluster.workload().await?;
+    workload.hurry();
     let mut figures = MeasuredFigures::default();
     for round in 1..=rounds {
         postmaster_killed(&cluster, &workload, &mut figures).await?;

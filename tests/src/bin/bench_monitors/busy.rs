@@ -30,6 +30,7 @@ pub fn run(span: Duration) -> Result<()> {
         let cluster = site.cluster();
         cluster.make_asynchronous().await?;
         let workload = cluster.workload().await?;
+        workload.hurry();
         let (calm, term) = (cluster.calm().await?, cluster.monitor().list().await?.term);
         let mut syncs = TimeDistribution::default();
         tokio::select! {

@@ -21,6 +21,7 @@ async fn kills_in(group: &str, rounds: usize) -> Result<()> {
         cluster.make_asynchronous().await?;
     }
     let workload = cluster.workload().await?;
+    workload.hurry();
     let (calm, mut times) = (cluster.calm().await?, TimeDistribution::default());
     for _ in 0..rounds {
         // At any moment between two reports.
@@ -47,6 +48,7 @@ pub fn steps() -> Result<()> {
 async fn steps_with(fault: LeaderFault) -> Result<()> {
     let cluster = TestCluster::builder().nodes(3).three_monitors().start().await?;
     let workload = cluster.workload().await?;
+    workload.hurry();
     for change in [PrimaryChange::Failover, PrimaryChange::Switchover] {
         for step in 1..=STEPS {
             cluster.interrupt(change, fault, step).await?;

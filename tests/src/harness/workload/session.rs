@@ -25,6 +25,33 @@ const LOOK_AGAIN: Duration = Duration::from_millis(10);
 /// The pause between two writes: a busy application, not a benchmark.
 const PACE: Duration = Duration::from_millis(4);
 
+/// Both are longer by this factor unless the workload hurries.
+const LEISURE: u32 = 5;
+
+/// How the clients are to work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WorkloadPace {
+    Leisurely,
+    Hurried,
+    Stopped,
+}
+
+/// A client's view of the pace.
+#[derive(Clone)]
+pub(super) struct PaceWatch(pub watch::Receiver<WorkloadPace>);
+
+impl PaceWatch {
+    /// The sender is closed if the workload was dropped.
+    fn is_stopped(&self) -> bool {
+        *self.0.borrow() == WorkloadPace::Stopped || self.0.has_changed().is_err()
+    }
+
+    async fn pause(&self, hurried: Duration) {
+        let is_leisurely = *self.0.borrow() == WorkloadPace::Leisurely;
+        sleep(if is_leisurely { hurried * LEISURE } else { hurried }).await;
+    }
+}
+
 /// The repeated work of a client on a server that accepts writes.
 pub(super) trait SessionWork {
     /// What it prepares in each session.
@@ -54,20 +81,18 @@ pub(super) fn to_nodes(nodes: &[SocketAddr]) -> Config {
 }
 
 /// Works until it is stopped, in one session after the other.
-pub(super) async fn run<W: SessionWork>(config: Config, mut work: W, stop: watch::Receiver<bool>) {
+pub(super) async fn run<W: SessionWork>(config: Config, mut work: W, pace: PaceWatch) {
     // Each attempt asks all servers in the list.
     let pause = LOOK_AGAIN.saturating_mul(u32::try_from(config.get_hosts().len()).unwrap_or(1));
-    // The sender is closed if the workload was dropped.
-    let stopped = || *stop.borrow() || stop.has_changed().is_err();
-    while !stopped() {
+    while !pace.is_stopped() {
         if let Ok(Some(session)) = timeout(ATTEMPT_LIMIT, WorkloadSession::open(&config)).await
-            && let Some(tools) = session.until_ready(&work, stopped).await
+            && let Some(tools) = session.until_ready(&work, &pace).await
         {
-            while !stopped() && work.once(&session, &tools).await {
-                sleep(PACE).await;
+            while !pace.is_stopped() && work.once(&session, &tools).await {
+                pace.pause(PACE).await;
             }
         }
-        sleep(pause).await;
+        pace.pause(pause).await;
     }
 }
 
@@ -81,16 +106,12 @@ impl WorkloadSession {
     }
 
     /// Waits until the server accepts writes. `None`: the session is lost, or the client was stopped.
-    async fn until_ready<W: SessionWork>(
-        &self,
-        work: &W,
-        stopped: impl Fn() -> bool,
-    ) -> Option<W::Tools> {
-        while !stopped() {
+    async fn until_ready<W: SessionWork>(&self, work: &W, pace: &PaceWatch) -> Option<W::Tools> {
+        while !pace.is_stopped() {
             if timeout(ATTEMPT_LIMIT, self.takes_writes()).await.ok()?? {
                 return timeout(ATTEMPT_LIMIT, work.prepare(self)).await.ok()?;
             }
-            sleep(LOOK_AGAIN).await;
+            pace.pause(LOOK_AGAIN).await;
         }
         None
     }
