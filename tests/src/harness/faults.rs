@@ -2,6 +2,7 @@
 
 use super::node::ClusterNode;
 use super::process::signal;
+use super::wait::{DEADLINE, eventually};
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use std::ffi::OsStr;
@@ -10,6 +11,19 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 impl ClusterNode {
+    /// Kills the postmaster, and waits for the next one. Until then, sessions of the old one may still commit.
+    pub async fn crash_postgres(&self) -> Result<()> {
+        let killed = self.postmaster()?;
+        signal(killed, Signal::KILL)?;
+        eventually("another postmaster", DEADLINE, async || {
+            Ok(match self.postmaster() {
+                Ok(pid) if pid != killed => Ok(()),
+                other => Err(format!("{other:?}")),
+            })
+        })
+        .await
+    }
+
     /// Freezes the walsenders for one standby or for all, so that later WAL stays on this node and does not even
     /// reach the system's buffers. Returns their number.
     pub async fn hold_wal_back(&self, from: Option<&str>) -> Result<usize> {

@@ -81,6 +81,7 @@ impl TestCluster {
             |it: &MonitorStatus| it.state == MonitorState::Ok && it.keepers >= Some(keepers);
         let is_settled = |list: &MonitorList| {
             let is_complete = list.monitors.len() == count && list.voters + 1 >= count;
+            let is_complete = is_complete && (list.voters < 3 || list.tolerates > 0);
             is_complete && list.leader.is_some() && list.monitors.iter().all(works)
         };
         self.wait_for_monitors("monitors that work", is_settled).await

@@ -406,6 +406,19 @@ impl ClusterNode {
         SqlSession::connect(self.address()).await.with_context(|| self.name.clone())
     }
 
+    /// Waits until it has replayed the WAL that the primary has flushed so far.
+    pub async fn catches_up_with(&self, primary: &Self) -> Result<()> {
+        let end = "select pg_current_wal_flush_lsn()::text";
+        let end: String = primary.sql().await?.value(end, &[]).await?;
+        eventually(&format!("{} with all of {end}", self.name), DEADLINE, async || {
+            let Ok(sql) = self.sql().await else { return Ok(Err("no session".to_owned())) };
+            let query = "select pg_last_wal_replay_lsn() >= $1::text::pg_lsn";
+            let has_all: Option<bool> = sql.value(query, &[&end]).await?;
+            Ok(if has_all == Some(true) { Ok(()) } else { Err("less".to_owned()) })
+        })
+        .await
+    }
+
     /// On a separate host, clients connect over the network. Copies inherit the access rules.
     pub(super) async fn admit_clients(&self) -> Result<()> {
         let Some(host) = self.host() else { return Ok(()) };

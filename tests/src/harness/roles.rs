@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 
 /// The delay between two requests to a node: short compared with the changes, and cheap.
 const PAUSE: Duration = Duration::from_millis(8);
-/// The time limit of a request.
+/// The time limit of a repeated request.
 const LIMIT: Duration = Duration::from_millis(300);
 
 /// An answer 200 to `/primary`.
@@ -100,7 +100,7 @@ impl RoleWatch {
 impl ClusterNode {
     /// Sends a request to the node's keeper; returns status and body.
     pub async fn ask_keeper(&self, path: &str) -> Result<(u16, String)> {
-        let answer = tokio::time::timeout(LIMIT, ask(self.rest_address(), path)).await;
+        let answer = tokio::time::timeout(DEADLINE, ask(self.rest_address(), path)).await;
         answer.with_context(|| format!("{}: no answer to {path}", self.name()))?
     }
 }

@@ -23,7 +23,7 @@ use super::history::WorkloadHistory;
 use super::history::operations::{ListKey, RegisterKey};
 use super::node::ClusterNode;
 use super::sql::SqlSession;
-use super::wait::{DEADLINE, eventually};
+use super::wait::eventually;
 use super::workload::ClientWorkload;
 use anyhow::{Context as _, Result, bail, ensure};
 use logs::ExpectedLine;
@@ -176,19 +176,12 @@ impl ClusterVerdict<'_> {
         // Commits that were waiting for a standby when its copy was started are invisible there until another
         // transaction ends (docs/postgres-facts.md).
         source.run("select pg_logical_emit_message(true, 'verdict', '')").await?;
-        let end: String = source.value("select pg_current_wal_insert_lsn()::text", &[]).await?;
         let wanted: String = source.value(CONTENT, &[]).await?;
         let status = self.cluster.monitor().status().await?;
         let names = states::standbys(&status);
         for name in names {
             let node = self.cluster.node(&name)?;
-            eventually(&format!("{name} with all of {end}"), DEADLINE, async || {
-                let Ok(sql) = node.sql().await else { return Ok(Err("no session".to_owned())) };
-                let query = "select pg_last_wal_replay_lsn() >= $1::text::pg_lsn";
-                let has_all: Option<bool> = sql.value(query, &[&end]).await?;
-                Ok(if has_all == Some(true) { Ok(()) } else { Err("less".to_owned()) })
-            })
-            .await?;
+            node.catches_up_with(primary).await?;
             let there: String = node.sql().await?.value(CONTENT, &[]).await?;
             ensure!(there == wanted, "{name} holds {there}, the primary {wanted}");
         }

@@ -144,6 +144,8 @@ impl CopyWatch {
         let stop = Arc::new(AtomicBool::new(false));
         let (stopped, old) = (Arc::clone(&stop), node.pgdata_inode()?);
         let (dir, pgdata) = (node.dir().to_owned(), node.pgdata());
+        // The keeper renames the directory.
+        let held = fs::File::open(&pgdata)?;
         let task = tokio::task::spawn_blocking(move || {
             while !stopped.load(Ordering::Relaxed) {
                 // The order matters: the old copy may be removed once the new one is in its place.
@@ -151,9 +153,7 @@ impl CopyWatch {
                     let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
                     name.trim_end() == "pg_basebackup" && is_alive(pid)
                 });
-                let entries = fs::read_dir(&dir)?.flatten();
-                let kept =
-                    entries.filter_map(|entry| entry.metadata().ok()).any(|m| m.ino() == old);
+                let kept = held.metadata()?.nlink() > 0;
                 let replaced = fs::metadata(&pgdata).is_ok_and(|meta| meta.ino() != old);
                 ensure!(kept || replaced, "the old copy was removed before there was a new one");
                 ensure!(kept || !copying, "the old copy was removed while the new one was made");

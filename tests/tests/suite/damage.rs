@@ -6,7 +6,6 @@ use std::os::unix::fs::FileExt as _;
 use tests::harness::ClusterNode;
 use tests::harness::TestCluster;
 use tests::harness::cluster::node_of;
-use tests::harness::wait::{DEADLINE, eventually};
 
 /// The size of four pages.
 const DAMAGED: usize = 4 * 8192;
@@ -52,13 +51,6 @@ async fn of_a_standby() -> Result<()> {
 
 /// Makes the standby start after everything that the primary has written so far.
 async fn checkpointed(primary: &ClusterNode, standby: &ClusterNode) -> Result<()> {
-    let end = "select pg_current_wal_flush_lsn()::text";
-    let end: String = primary.sql().await?.value(end, &[]).await?;
-    eventually("the last checkpoint on the standby", DEADLINE, async || {
-        let query = "select pg_last_wal_replay_lsn() >= $1::text::pg_lsn";
-        let has_all: bool = standby.sql().await?.value(query, &[&end]).await?;
-        Ok(if has_all { Ok(()) } else { Err("less".to_owned()) })
-    })
-    .await?;
+    standby.catches_up_with(primary).await?;
     standby.sql().await?.run("checkpoint").await
 }

@@ -150,7 +150,8 @@ async fn from_the_node_itself() -> Result<()> {
 
     second.stop_keeper().await?;
     let primary = cluster.primary().await?;
-    cluster.monitor().stop().await?;
+    // Only the monitor renews the lease, which an orderly stop may outlast.
+    cluster.monitor().kill()?;
     primary.signal_keeper(rustix::process::Signal::INT)?;
     primary.keeper_ends().await?;
     let refused = drop_here(primary, &["--destroy"]).await?;

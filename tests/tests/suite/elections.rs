@@ -17,6 +17,8 @@ async fn left_alone(cluster: &TestCluster) -> Result<(&ClusterNode, &ClusterNode
     let standbys = cluster.standbys().await?;
     let (left, lost) = standbys.split_first().context("no standby")?;
     let lost = *lost.first().context("one standby only")?;
+    // It must not take part in an election between the two kills.
+    lost.freeze_keeper()?;
     primary.kill_both()?;
     lost.kill_both()?;
     for node in [primary, lost] {

@@ -6,9 +6,6 @@ use std::time::Duration;
 use tests::harness::roles::RoleWatch;
 use tests::harness::{ClusterBuilder, ClusterNode, TestCluster};
 
-/// Four fifths of the node timeout.
-const SHORT: Duration = Duration::from_millis(2400);
-
 /// Another node is the primary and accepts writes.
 fn another(old: &ClusterNode) -> impl Fn(&GroupStatus) -> bool {
     let old = old.name().to_owned();
@@ -49,12 +46,14 @@ async fn the_postmaster_of_the_primary() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_of_the_primary() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
+    cluster.perform(&["set", "formation", "node-timeout", "6s"]).await?;
+    let short = Duration::from_secs(4);
     let before = cluster.settled().await?;
     let roles = RoleWatch::watch(&cluster).await?;
     let workload = cluster.workload().await?;
     let old = cluster.primary().await?;
     old.freeze_postgres()?;
-    cluster.stays("the same primary", SHORT, |status| status.epoch == before.epoch).await?;
+    cluster.stays("the same primary", short, |status| status.epoch == before.epoch).await?;
     old.thaw_postgres();
     workload.goes_on().await?;
     let after = cluster.settled().await?;

@@ -139,6 +139,7 @@ async fn every_event_is_delivered_and_nothing_waits() -> Result<()> {
     cluster.monitor().kill()?;
     (receiver.get().refuses, history.get().refuses) = (false, false);
     cluster.monitor().start()?;
+    cluster.monitor().ready().await?;
     new.start_keeper()?;
     old.start_keeper()?;
     cluster.settled().await?;

@@ -207,7 +207,8 @@ fn everything_is_powered_off_and_on() -> Result<()> {
             cluster.settled().await?;
             workload.goes_on().await?;
         }
-        cluster.verdict(workload).await?;
+        let why = "the primary may be up long before the others";
+        cluster.checks().expecting("the lease has expired", why).of(workload).await?;
         Ok(())
     })
 }

@@ -3,7 +3,6 @@
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 use tests::harness::cluster::node_of;
-use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, ProcessPlace, TestCluster};
 use tests::network::FaultyProxy;
 
@@ -15,7 +14,7 @@ async fn postmaster_of_the_primary() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let workload = cluster.workload().await?;
     // Either a restart in place or a failover is correct, whichever is faster.
-    cluster.primary().await?.kill_postmaster()?;
+    cluster.primary().await?.crash_postgres().await?;
     workload.goes_on().await?;
     cluster.settled().await?;
     cluster.verdict(workload).await?;
@@ -121,18 +120,7 @@ async fn on_each_standby(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postmaster_of_each_standby() -> Result<()> {
-    on_each_standby(async |_, standby| {
-        let killed = standby.postmaster()?;
-        standby.kill_postmaster()?;
-        eventually("another postmaster", DEADLINE, async || {
-            Ok(match standby.postmaster() {
-                Ok(pid) if pid != killed => Ok(()),
-                other => Err(format!("{other:?}")),
-            })
-        })
-        .await
-    })
-    .await
+    on_each_standby(async |_, standby| standby.crash_postgres().await).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

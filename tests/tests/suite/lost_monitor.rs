@@ -250,7 +250,7 @@ async fn detached_an_asynchronous_primary_goes_on() -> Result<()> {
     workload.goes_on_for(A_WHILE).await?;
     ensure!(primary.postmaster()? == before, "it has fenced itself");
     // It also restarts after a crash.
-    primary.kill_postmaster()?;
+    primary.crash_postgres().await?;
     workload.goes_on().await?;
     cluster.monitor().moves()?;
     cluster.monitor().start_adopting()?;

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 use tests::harness::process::command;
+use tests::harness::roles::RoleWatch;
 use tests::harness::sandbox::Sandbox;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{TestCluster, binaries};
@@ -129,7 +130,7 @@ async fn the_primary_restarts_without_it() -> Result<()> {
     // Twice: after a confirmed claim, the keeper can make another one.
     for _ in 0..2 {
         workload.goes_on_for(Duration::from_secs(5)).await?;
-        primary.kill_postmaster()?;
+        primary.crash_postgres().await?;
         workload.goes_on().await?;
     }
     cluster.monitor().start()?;
@@ -142,7 +143,7 @@ async fn the_primary_restarts_without_it() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_primary_with_a_short_lease() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
-    let set = cluster.pgtandem(&["set", "formation", "node-timeout", "1s"]).await?;
+    let set = cluster.pgtandem(&["set", "formation", "node-timeout", "1400ms"]).await?;
     ensure!(set.code == 0, "{set:?}");
     cluster.settled().await?;
     let primary = cluster.primary().await?;
@@ -175,6 +176,8 @@ async fn it_asks_the_postgres_of_a_silent_keeper() -> Result<()> {
     .await?;
     cluster.stays("the same primary", A_WHILE, |status| status.epoch == before.epoch).await?;
     primary.thaw_keeper()?;
+    // The status does not show whether the keeper has decided yet.
+    drop(RoleWatch::watch(&cluster).await?);
     cluster.settled().await?;
     workload.goes_on().await?;
     cluster

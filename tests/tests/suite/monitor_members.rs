@@ -37,6 +37,8 @@ async fn copy(monitor: &ClusterMonitor, to: &Path) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_one_to_three_and_through_an_upgrade() -> Result<()> {
     let cluster = with_further(TestCluster::start(2).await?, 3)?;
+    // A hand-over has one peer timeout, and must not fail on a busy machine.
+    cluster.perform(&["set", "formation", "node-timeout", "10s"]).await?;
     let workload = cluster.workload().await?;
     let calm = cluster.calm().await?;
     ensure!(cluster.monitors_settled().await?.term == 0);

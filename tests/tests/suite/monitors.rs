@@ -160,6 +160,8 @@ async fn the_disk_of_the_leader_stalls_or_is_full() -> Result<()> {
     };
 
     cluster.make_leader(monitor).await?;
+    // A request is answered only after the new leader has stored its first decision.
+    cluster.perform(&["set", "formation", "node-timeout", NODE_TIMEOUT]).await?;
     volume.freeze()?;
     is_replaced().await?;
     cluster.perform(&["pause"]).await?;

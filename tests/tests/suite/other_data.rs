@@ -23,6 +23,16 @@ async fn rows(node: &ClusterNode) -> Result<String> {
     node.sql().await?.value(ROWS, &[]).await
 }
 
+async fn all_have_the_row(cluster: &TestCluster) -> Result<()> {
+    for standby in cluster.standbys().await? {
+        standby.catches_up_with(cluster.primary().await?).await?;
+    }
+    for node in cluster.nodes() {
+        ensure!(rows(node).await? == "acknowledged", "{} lacks it", node.name());
+    }
+    Ok(())
+}
+
 /// Writes to a server without a keeper.
 async fn write_by_hand(node: &ClusterNode, statement: &str) -> Result<()> {
     node.start_by_hand()?;
@@ -158,9 +168,7 @@ async fn a_standby_from_a_snapshot_is_not_promoted() -> Result<()> {
     ensure!(status.primary.as_ref().is_some_and(|name| name.as_str() == primary.name()));
     primary.start_keeper()?;
     cluster.settled().await?;
-    for node in cluster.nodes() {
-        ensure!(rows(node).await? == "acknowledged", "{} lacks it", node.name());
-    }
+    all_have_the_row(&cluster).await?;
     cluster.checks().without_workload().await
 }
 
@@ -186,8 +194,6 @@ async fn a_primary_from_a_snapshot_is_replaced() -> Result<()> {
     };
     cluster.wait_until("the standby is the primary", replaced).await?;
     cluster.settled().await?;
-    for node in cluster.nodes() {
-        ensure!(rows(node).await? == "acknowledged", "{} lacks it", node.name());
-    }
+    all_have_the_row(&cluster).await?;
     cluster.checks().without_workload().await
 }

@@ -1,22 +1,23 @@
 //! The hooks in `deploy/hooks/` with the real programs: clients of PgBouncer get no error during switchovers.
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tests::harness::ports::TestPort;
-use tests::harness::process::{TestDaemon, command};
+use tests::harness::process::{TestDaemon, command, signal};
 use tests::harness::sandbox::give_to_postgres;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{NodeOptions, TestCluster, binaries};
 use tokio::process::Command;
 
 const CLIENTS: &str = "8";
-/// Long enough for the switchovers on a busy machine; the test does not measure the time.
-const SECONDS: &str = "10";
-/// The minimum number of switchovers.
-const SWITCHOVERS: usize = 2;
+/// Longer than the test, which ends pgbench by the signal of its timer.
+const SECONDS: &str = "600";
+const SWITCHOVERS: usize = 3;
 
 /// A PgBouncer of this test.
 struct RunningBouncer {
@@ -113,30 +114,31 @@ async fn switchovers_beneath_pgbouncer_cost_no_error() -> Result<()> {
     prepare.args(["--initialize", "--quiet", "--host", "127.0.0.1", "--username", "postgres"]);
     prepare.args(["--port", &first.port().to_string(), "postgres"]);
     ensure!(prepare.output().await?.status.success(), "pgbench has not prepared its tables");
-    let pgbench = tokio::spawn(bouncer.pgbench()?.output());
-    let mut switchovers = 0;
-    while !pgbench.is_finished() {
+    let pgbench = bouncer.pgbench()?.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let pid = i32::try_from(pgbench.id().context("no pgbench")?)?;
+    let pgbench = tokio::spawn(pgbench.wait_with_output());
+    // An error of a client ends pgbench, and its output has the reason.
+    let has_clients = async || {
+        let sql = cluster.primary().await?.sql().await?;
+        let count = async || sql.value::<i64>("select count(*) from pgbench_history", &[]).await;
+        let before = count().await?;
+        eventually("clients at the primary", DEADLINE, async || {
+            let is_done = count().await? > before || pgbench.is_finished();
+            Ok(if is_done { Ok(()) } else { Err(format!("still {before} rows")) })
+        })
+        .await
+    };
+    has_clients().await?;
+    for _ in 0..SWITCHOVERS {
         let begin = Instant::now();
         let result = cluster.perform(&["switchover"]).await?;
         println!("to {:?} in {:?}", result.new_primary, begin.elapsed());
         cluster.settled().await?;
-        let primary = cluster.primary().await?;
-        // The clients must be connected again before the next switchover.
-        let sql = primary.sql().await?;
-        let count = async || sql.value::<i64>("select count(*) from pgbench_history", &[]).await;
-        let before = count().await?;
-        eventually("clients at the new primary", DEADLINE, async || {
-            let after = count().await?;
-            switchovers += usize::from(after > before);
-            Ok(if after > before || pgbench.is_finished() {
-                Ok(())
-            } else {
-                Err(format!("{before}, then {after}"))
-            })
-        })
-        .await?;
+        has_clients().await?;
     }
-    ensure!(switchovers >= SWITCHOVERS, "pgbench saw {switchovers} switchovers");
+    if !pgbench.is_finished() {
+        signal(pid, Signal::ALARM)?;
+    }
     let output = pgbench.await?.context("pgbench")?;
     let printed = String::from_utf8_lossy(&output.stdout);
     let complained = String::from_utf8_lossy(&output.stderr);

@@ -12,7 +12,6 @@ use tests::harness::verdict::lists::FinalLists;
 use tests::harness::verdict::registers::FinalRegisters;
 use tests::harness::verdict::rows::WrongRows;
 use tests::harness::verdict::{lists, read_lists, read_registers, registers};
-use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{InsertOutcome, TestCluster, WorkloadHistory};
 
 const CALLERS: usize = 4;
@@ -67,15 +66,7 @@ async fn behave_like_a_single_copy() -> Result<()> {
     let mut workload = cluster.workload().await?;
     workload.start_callers(CALLERS);
     workload.goes_on_for(A_WHILE).await?;
-    let primary = cluster.primary().await?;
-    let killed = primary.postmaster()?;
-    primary.kill_postmaster()?;
-    // The sessions outlive the postmaster for a moment.
-    eventually("another postmaster", DEADLINE, async || {
-        let present = primary.postmaster().ok().filter(|present| *present != killed);
-        Ok(present.map(drop).ok_or_else(|| "none yet".to_owned()))
-    })
-    .await?;
+    cluster.primary().await?.crash_postgres().await?;
     workload.callers_go_on().await?;
     cluster.settled().await?;
     cluster.perform(&["switchover"]).await?;

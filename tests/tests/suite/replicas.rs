@@ -19,13 +19,13 @@ const HANGS: &str = "sleep 1000 & echo $! > BOX/child; echo $$ > BOX/pid; echo p
 const FOREIGN: &str = "\"$PGTANDEM_BIN_DIR/initdb\" -D \"$1\" -A trust -N > /dev/null";
 /// Copies this cluster, with its WAL in an unexpected place.
 const LINKED: &str = "exec \"$PGTANDEM_BIN_DIR/pg_basebackup\" -h \"$PGTANDEM_PRIMARY_HOST\" \
--p \"$PGTANDEM_PRIMARY_PORT\" -U \"$PGTANDEM_PRIMARY_USER\" -D \"$1\" -c fast --no-password \
+-p \"$PGTANDEM_PRIMARY_PORT\" -U \"$PGTANDEM_PRIMARY_USER\" -D \"$1\" -c fast --no-password --no-sync \
 --waldir=$(mktemp -d BOX/linked.XXXXXX)/wal";
 /// Copies an older state of this cluster, with files of a manual recovery, or a copy that is stored elsewhere.
 const OLD: &str = "set -e
 test ! -e BOX/kept || { mv BOX/kept/* \"$1\"; rm -r BOX/kept; exit 0; }
 \"$PGTANDEM_BIN_DIR/pg_basebackup\" -h \"$PGTANDEM_PRIMARY_HOST\" -p \"$PGTANDEM_PRIMARY_PORT\" \
--U \"$PGTANDEM_PRIMARY_USER\" -D \"$1\" -X fetch -c fast --no-password
+-U \"$PGTANDEM_PRIMARY_USER\" -D \"$1\" -X fetch -c fast --no-password --no-sync
 test \"$1\" = \"$PGTANDEM_TARGET_DIR\" && test -n \"$PGTANDEM_SYSTEM_IDENTIFIER\"
 echo \"recovery_target_name = 'nowhere'\" >> \"$1/postgresql.auto.conf\"
 touch \"$1/recovery.signal\" BOX/made

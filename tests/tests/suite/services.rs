@@ -13,6 +13,7 @@ use tests::harness::process::{TestDaemon, command, is_alive, signal, working_in}
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, NodeOptions, TestCluster, binaries};
 use tokio::net::UnixDatagram;
+use tokio::sync::mpsc;
 
 /// The watchdog timeout of the service manager.
 const PATIENCE: Duration = Duration::from_secs(8);
@@ -22,7 +23,7 @@ const SIGNS: usize = 4;
 /// The service manager's end of the notification socket.
 struct ServiceManager {
     path: PathBuf,
-    socket: UnixDatagram,
+    messages: mpsc::UnboundedReceiver<String>,
     heard: Vec<String>,
 }
 
@@ -30,7 +31,16 @@ impl ServiceManager {
     fn listen(cluster: &TestCluster) -> Result<Self> {
         let path = cluster.sandbox().root().join("notify");
         let socket = UnixDatagram::bind(&path)?;
-        Ok(Self { path, socket, heard: Vec::new() })
+        let (sender, messages) = mpsc::unbounded_channel();
+        // Like systemd it always reads: the queue of a socket is short, and a sender waits for room.
+        drop(tokio::spawn(async move {
+            let mut message = [0; 512];
+            while let Ok(length) = socket.recv(&mut message).await {
+                let text = String::from_utf8_lossy(message.get(..length).unwrap_or_default());
+                drop(sender.send(text.trim_end().to_owned()));
+            }
+        }));
+        Ok(Self { path, messages, heard: Vec::new() })
     }
 
     /// Starts a program like systemd.
@@ -43,13 +53,9 @@ impl ServiceManager {
     async fn hears(&mut self, what: &str) -> Result<()> {
         let deadline = tokio::time::Instant::now() + DEADLINE;
         loop {
-            let mut message = [0; 512];
-            let received = self.socket.recv(&mut message);
-            let received = tokio::time::timeout_at(deadline, received).await;
-            let missing = format!("'{what}' was never said, but {:?}", self.heard);
-            let length = received.context(missing)??;
-            let text = String::from_utf8_lossy(message.get(..length).unwrap_or_default());
-            let text = text.trim_end().to_owned();
+            let received = tokio::time::timeout_at(deadline, self.messages.recv()).await;
+            let missing = format!("'{what}' was never sent, but {:?}", self.heard);
+            let text = received.ok().flatten().context(missing)?;
             self.heard.push(text.clone());
             if text == what {
                 return Ok(());

@@ -28,13 +28,16 @@ async fn the_archive_fails_for_one_site_or_for_both() -> Result<()> {
     let first = term(tokyo).await?;
 
     sites.set_broken(SiteNumber::Second, true)?;
-    tokyo.stays("active", LONG_ENOUGH, |status| status.writable).await?;
+    let primary = tokyo.primary().await?;
+    let postmaster = primary.postmaster()?;
+    tokyo.stays("active", LONG_ENOUGH, |status| !is_standby(status)).await?;
+    tokyo.wait_until("writes", |status| status.writable).await?;
+    ensure!(primary.postmaster()? == postmaster, "PostgreSQL was stopped");
     sites.set_broken(SiteNumber::First, true)?;
     let waits = |node: &NodeStatus| {
         !node.pg_running && node.step.as_ref().is_some_and(|step| step.name.contains("archive"))
     };
-    let old = tokyo.primary().await?.name().to_owned();
-    tokyo.wait_for_node(&old, "stopped for the archive", waits).await?;
+    tokyo.wait_for_node(primary.name(), "stopped for the archive", waits).await?;
     osaka.stays("a standby cluster", LONG_ENOUGH, is_standby).await?;
     sites.set_broken(SiteNumber::First, false)?;
     tokyo.wait_until("writes after the outage", |status| status.writable).await?;
@@ -130,6 +133,12 @@ async fn wal_has_expired_that_a_site_needs() -> Result<()> {
     let new = tokyo.primary().await?;
     let repository = sites.archive.repository()?;
     backed_up(repository, new, 2).await?;
+    // The keeper's pgBackRest holds its lock a little longer.
+    let has_ended = |status: &GroupStatus| {
+        let mut archives = status.nodes.iter().filter_map(|node| node.archive.as_ref());
+        archives.any(|archive| archive.backed_up_epoch == Some(status.epoch))
+    };
+    tokyo.wait_until("the end of the backup", has_ended).await?;
     // The backup after a promotion needs the one before.
     let server = [
         format!("--pg1-path={}", new.pgdata().display()),

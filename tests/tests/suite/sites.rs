@@ -1,6 +1,6 @@
 //! Standby clusters, which follow another cluster through its archive alone.
 
-use crate::backups::{backed_up, fill};
+use crate::backups::fill;
 use anyhow::{Context as _, Result, ensure};
 use tests::harness::access::client;
 use tests::harness::pair::{follow, following, monitor_of};
@@ -73,7 +73,10 @@ async fn a_standby_cluster_follows_through_the_archive() -> Result<()> {
     }
     tokyo.settled().await?;
     let old = tokyo.primary().await?;
-    backed_up(&repository, old, 1).await?;
+    eventually("a backup", DEADLINE, async || {
+        Ok(if repository.backups(old)?.is_empty() { Err("none".to_owned()) } else { Ok(()) })
+    })
+    .await?;
     write(old, "create table t1 (id int); insert into t1 select generate_series(1, 10)").await?;
 
     let osaka = monitor_of(|number| repository.options(10 + number), 3).await?;

@@ -18,6 +18,7 @@ async fn to_any_node_many_times() -> Result<()> {
         let new = result.new_primary.context("no new primary")?;
         ensure!(new.as_str() != old, "{new} was the primary before");
         ensure!(result.old_primary.is_some_and(|name| name.as_str() == old));
+        workload.goes_on().await?;
     }
     let history = cluster.verdict(workload).await?;
     ensure!(history.reigns().len() > TIMES, "{:?}", history.reigns());

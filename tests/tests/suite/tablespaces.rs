@@ -145,6 +145,7 @@ fn not_mounted() -> Result<()> {
         let old = cluster.primary().await?;
         let standbys = cluster.standbys().await?;
         let [lacks, has] = standbys[..] else { anyhow::bail!("not two standbys") };
+        lacks.catches_up_with(old).await?;
         cluster.perform(&["set", "node", lacks.name(), "candidate-priority", "100"]).await?;
         let copies: Vec<_> = cluster.nodes().iter().map(ClusterNode::pgdata_inode).collect();
 

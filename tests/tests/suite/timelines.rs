@@ -31,6 +31,10 @@ async fn show_each_primary_and_the_rule() -> Result<()> {
     second.start_keeper()?;
     cluster.settled().await?;
     let third = cluster.primary().await?.name().to_owned();
+    let follows = |node: &NodeStatus| node.timeline == Some(TimelineId(5));
+    cluster
+        .wait_until("all on the new timeline", |status| status.nodes.iter().all(follows))
+        .await?;
 
     let shown = timelines(&cluster).await?;
     let seen: Vec<_> = shown

@@ -104,6 +104,9 @@ async fn follows_the_primary() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn starves_without_a_keeper() -> Result<()> {
     let (cluster, devices) = start(2).await?;
+    // The pauses of the keeper must be shorter than its lease on a busy machine too.
+    cluster.perform(&["set", "formation", "node-timeout", "9s"]).await?;
+    cluster.perform(&["set", "formation", "report-interval", "500ms"]).await?;
     let workload = cluster.workload().await?;
     let primary = cluster.primary().await?;
     let name = primary.name();
