@@ -2,7 +2,7 @@
 
 use super::access;
 use super::ports::TestPort;
-use super::process::{TestDaemon, command};
+use super::process::{TestDaemon, command, is_alive};
 use super::sandbox::Sandbox;
 use super::wait::{DEADLINE, eventually};
 use anyhow::{Context as _, Result, ensure};
@@ -31,12 +31,21 @@ pub const TAB: &str = "\u{e004}";
 /// The same.
 pub const ENTER: &str = "\u{e007}";
 
-/// Its processes end with the sandbox.
+/// Dropping it ends its processes.
 #[derive(Debug)]
 pub struct TestBrowser {
     client: reqwest::Client,
     url: String,
-    _driver: (TestDaemon, TestPort),
+    driver: TestDaemon,
+    _port: TestPort,
+}
+
+impl Drop for TestBrowser {
+    fn drop(&mut self) {
+        if let Err(error) = self.driver.kill_group() {
+            eprintln!("cannot end chromedriver: {error:#}");
+        }
+    }
 }
 
 impl TestBrowser {
@@ -62,7 +71,7 @@ impl TestBrowser {
         let mut options = OPTIONS.to_vec();
         options.extend(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
         let wanted = json!({ "capabilities": { "alwaysMatch": { "goog:chromeOptions": { "args": options } } } });
-        let mut browser = Self { client, url, _driver: (driver, port) };
+        let mut browser = Self { client, url, driver, _port: port };
         let session = browser.post("session", wanted).await?;
         let id = session.get("sessionId").and_then(Value::as_str).context("no session")?;
         browser.url = format!("{}/session/{id}", browser.url);
@@ -72,7 +81,11 @@ impl TestBrowser {
 
     /// Ends the browser, and removes its profile.
     pub async fn close(self) -> Result<()> {
-        Ok(self.client.delete(&self.url).send().await.map(drop)?)
+        self.client.delete(&self.url).send().await?;
+        let driver = self.driver.pid()?;
+        drop(self);
+        ensure!(!is_alive(driver), "chromedriver is still running");
+        Ok(())
     }
 
     /// The value of a JavaScript expression.

@@ -1,7 +1,7 @@
 //! Processes: those that the harness starts, and those that it finds.
 
 use anyhow::{Context as _, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::fs::{self, OpenOptions};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -48,6 +48,12 @@ impl TestDaemon {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
+    }
+
+    /// Kills it with its children. The sandbox ends only the programs of pgtandem and PostgreSQL.
+    pub fn kill_group(&mut self) -> Result<()> {
+        kill_process_group(Pid::from_child(&self.child), Signal::KILL)?;
+        self.take_in()
     }
 
     /// Reaps it after its host was powered off; the exit status is ignored.
