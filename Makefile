@@ -109,9 +109,9 @@ bench-clients: setup ## Measure the outage for real clients at a failover, for d
 	$(RELEASE_WITH) --bin bench_clients --bin client
 	target/release/bench_clients --rounds $(ROUNDS)
 
-bench-idle: setup ## Measure the CPU time of an idle cluster: IDLE_SECONDS=60
+bench-idle: setup ## Measure the CPU time of an idle cluster: IDLE_SECONDS=60 NODE_TIMEOUT=3s
 	$(RELEASE_WITH) --bin bench_idle
-	target/release/bench_idle --seconds $(IDLE_SECONDS)
+	target/release/bench_idle --seconds $(IDLE_SECONDS) $(if $(NODE_TIMEOUT),--node-timeout $(NODE_TIMEOUT))
 
 bench-scale: setup ## Measure one monitor with many scripted keepers: NODES='100 1000 10000' TLS=1
 	$(RELEASE_WITH) --bin bench_scale

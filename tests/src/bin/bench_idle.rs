@@ -5,7 +5,8 @@
 //! each keeper and of all processes of each PostgreSQL, including children that have ended. Then it measures the same
 //! servers without their keepers.
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::Result;
+use clap::Parser;
 use rustix::process::Signal;
 use std::fs;
 use std::io::Write as _;
@@ -17,15 +18,29 @@ use tests::harness::{ClusterNode, TestCluster};
 /// By then, the work after a start has ended, such as the first checkpoint.
 const CALM: Duration = Duration::from_secs(15);
 
-#[tokio::main]
-async fn main() -> Result<()> {
-    let span = span()?;
-    let builder = TestCluster::builder().nodes(3).secure().untraced();
-    run(builder.clone().start().await?, span).await?;
-    run(builder.three_monitors().start().await?, span).await
+#[derive(Debug, Parser)]
+struct IdleOptions {
+    /// The duration of each measurement
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
+    seconds: u64,
+    /// Another node-timeout than the default, such as 10s
+    #[arg(long)]
+    node_timeout: Option<String>,
 }
 
-async fn run(cluster: TestCluster, span: Duration) -> Result<()> {
+#[tokio::main]
+async fn main() -> Result<()> {
+    let options = IdleOptions::parse();
+    let builder = TestCluster::builder().nodes(3).secure().untraced();
+    run(builder.clone().start().await?, &options).await?;
+    run(builder.three_monitors().start().await?, &options).await
+}
+
+async fn run(cluster: TestCluster, options: &IdleOptions) -> Result<()> {
+    let span = Duration::from_secs(options.seconds);
+    if let Some(timeout) = &options.node_timeout {
+        cluster.perform(&["set", "formation", "node-timeout", timeout]).await?;
+    }
     let primary = cluster.primary().await?.name();
     let mut all = Vec::new();
     for node in cluster.nodes() {
@@ -57,19 +72,6 @@ async fn run(cluster: TestCluster, span: Duration) -> Result<()> {
     }
     cluster.pass();
     Ok(())
-}
-
-/// The duration of the measurement.
-fn span() -> Result<Duration> {
-    let arguments: Vec<_> = std::env::args().skip(1).collect();
-    match arguments.as_slice() {
-        [] => Ok(Duration::from_mins(1)),
-        [option, number] if option == "--seconds" => {
-            let seconds: u64 = number.parse().context("--seconds takes a number")?;
-            Ok(Duration::from_secs(seconds.max(1)))
-        }
-        other => bail!("bench_idle [--seconds N], not {other:?}"),
-    }
 }
 
 /// One of our programs and its PostgreSQL.
