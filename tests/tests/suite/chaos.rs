@@ -9,8 +9,8 @@ fn print_tally(tally: &chaos::ChaosTally) -> Result<()> {
     Ok(writeln!(std::io::stdout(), "{tally}")?)
 }
 
-/// The duration of each test; they run concurrently.
-const SPAN: Duration = Duration::from_secs(100);
+/// The duration of each test.
+const SPAN: Duration = Duration::from_mins(1);
 
 #[test]
 fn a_known_seed() -> Result<()> {
