@@ -123,12 +123,9 @@ async fn every_event_is_delivered_and_nothing_waits() -> Result<()> {
         log.contains("continuing without it"),
         "the hook that comes before did not hang: {log}"
     );
-    let warned = |text: &str| text.contains("failed for event");
-    let status = cluster.wait_for_node("node2", "a warning", |node| {
-        node.warnings.iter().any(|warning| warned(warning))
-    });
-    status.await?;
-    let is_warned = |status: &GroupStatus| status.warnings.iter().any(|warning| warned(warning));
+    let warns = |all: &[String]| all.iter().any(|text| text.contains("failed for event"));
+    cluster.wait_for_node("node2", "a warning", |node| warns(&node.warnings)).await?;
+    let is_warned = |status: &GroupStatus| warns(&status.warnings);
     cluster.wait_until("a warning of the monitor's hook", is_warned).await?;
     // Killed before anything was sent.
     eventually("an attempt", DEADLINE, async || {
