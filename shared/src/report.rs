@@ -1,11 +1,13 @@
 //! The call that a keeper repeats: its report, and the monitor's answer.
 
 mod answer;
+mod backlog;
 mod call;
 mod damage;
 mod gauges;
 
 pub use answer::ReportAnswer;
+pub use backlog::ReplayBacklog;
 pub use call::{FailedReport, ReportCall, ReportOutcome, ShortAnswer, TaggedAssignment};
 pub use damage::DataDamage;
 pub use gauges::ReportGauge;
@@ -125,6 +127,12 @@ pub struct NodeReport {
     /// Without news, the next report follows only after the stretched interval.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stretched: bool,
+    /// What it has to replay, if anything: as a standby, or in crash recovery. Older keepers omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backlog: Option<ReplayBacklog>,
+    /// While a primary drains: how long ago its checkpoint or its shutdown last advanced. Older keepers omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain_stalled_ms: Option<u64>,
 }
 
 /// The certificate with which the servers of a node answer.
@@ -211,6 +219,11 @@ pub struct SavedState {
 }
 
 impl NodeReport {
+    /// The time that its replay needs; 0 for the usual lag of a standby.
+    pub fn replay_ms(&self) -> u64 {
+        self.backlog.filter(ReplayBacklog::is_notable).map_or(0, |backlog| backlog.ms)
+    }
+
     /// The report of a new keeper process that has no assignment, and whose data directory is empty.
     pub fn of_new_node(keeper: &str) -> Self {
         Self {
@@ -253,6 +266,8 @@ impl NodeReport {
             site: None,
             retained_from: None,
             stretched: false,
+            backlog: None,
+            drain_stalled_ms: None,
         }
     }
 }
