@@ -3,12 +3,15 @@
 pub mod archive;
 pub mod consent;
 pub mod continuity;
+pub mod crashes;
 pub mod health;
 pub mod lease;
 pub mod pgsettings;
 pub mod plan;
 pub mod primary;
 mod report;
+pub mod returning;
+pub mod seal;
 pub mod sites;
 pub mod standby;
 pub mod table;
@@ -16,7 +19,8 @@ pub mod view;
 
 pub use plan::{NodePlan, PlanStep, StepKind, plan};
 pub use report::report;
+pub use seal::LogEnd;
 pub use view::{
     ArchiveState, ConfiguredUpstream, LocalData, LocalView, ManagedFile, PostmasterState,
-    ServerState, SyncProgress,
+    ServerState, StopCheckpoint, SyncProgress,
 };

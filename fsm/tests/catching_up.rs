@@ -4,7 +4,8 @@
 use crate::rig::{NodeRig, history_of};
 use fsm::node::view::{PersistedState, ProvenAdmission, UpstreamMissing};
 use fsm::node::{
-    ArchiveState, ConfiguredUpstream, LocalData, LocalView, PlanStep, PostmasterState, ServerState,
+    ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogEnd, PlanStep, PostmasterState,
+    ServerState,
 };
 use shared::goal::{self, Assignment, AssignmentVersion, GroupMember, NodeGoal, PendingCommands};
 use shared::history::{EpochStart, Lineage, LineageEntry};
@@ -69,15 +70,10 @@ fn standby(epoch: u64, end: u64) -> NodeRig {
         history: history.clone(),
         clean_end: None,
     };
-    let server = ServerState {
-        in_recovery: true,
-        history,
-        end: Some(Lsn(end)),
-        sealed: true,
-        streaming: false,
-    };
+    let server = ServerState { in_recovery: true, history, end: Some(Lsn(end)), streaming: false };
     let (server, process) = (Some(server), PostmasterState::Running);
     let view = LocalView { data, process, server, heard: true, adopted: true, ..empty_view() };
+    let view = LocalView { end: LogEnd::Replayed(Lsn(end)), ..view };
     let persisted = PersistedState { own: Some(OWN), ..PersistedState::of(assignment) };
     NodeRig { view, persisted, end: Lsn(end), monitor: true, lease: false, stuck: false }
 }
@@ -86,6 +82,7 @@ fn standby(epoch: u64, end: u64) -> NodeRig {
 fn restored(epoch: u64, end: u64) -> NodeRig {
     let mut rig = standby(epoch, end);
     (rig.view.server, rig.view.process) = (None, PostmasterState::Stopped);
+    rig.view.end = LogEnd::Open;
     rig.persisted.restored = true;
     rig.persisted.min_position = Some(at(2, 700));
     rig
@@ -99,9 +96,7 @@ fn left_behind() -> NodeRig {
     rig.view.file.current = true;
     rig.view.upstream_lacks = Some(UpstreamMissing::Wal);
     rig.persisted.admitted = Some(admitted());
-    if let Some(server) = &mut rig.view.server {
-        server.sealed = false;
-    }
+    rig.view.end = LogEnd::Open;
     rig
 }
 

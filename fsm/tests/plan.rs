@@ -91,7 +91,7 @@ fn memories(assignment: &Assignment) -> Vec<PersistedState> {
 fn is_coherent(view: &LocalView, persisted: &PersistedState, end: Lsn) -> bool {
     let server = view.server.as_ref();
     let streaming = server.is_some_and(|server| server.streaming);
-    let sealed = server.is_some_and(|server| server.sealed);
+    let sealed = view.end != fsm::node::LogEnd::Open;
     let member = matches!(view.file.upstream, Some(ConfiguredUpstream::Member { .. }));
     if streaming && !member || sealed && view.file.upstream.is_some() {
         return false;
@@ -133,10 +133,10 @@ fn holds(rig: &NodeRig) -> bool {
         NodeGoal::Follow { .. } => server.is_some_and(|server| server.streaming),
         NodeGoal::Seal { drain } => {
             view.established().is_some()
-                && (*drain && stopped || server.is_some_and(|server| server.sealed))
+                && (*drain && stopped || server.is_some() && view.replayed().is_some())
         }
         NodeGoal::FastForward { target, .. } => {
-            rig.end >= target.lsn && server.is_some_and(|server| server.sealed)
+            rig.end >= target.lsn && server.is_some() && view.replayed().is_some()
         }
         NodeGoal::FollowArchive { .. } => server.is_some_and(|server| server.in_recovery),
         NodeGoal::Maintenance => !view.is_writable(),

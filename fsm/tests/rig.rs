@@ -4,13 +4,14 @@
 use fsm::node::plan::NextAction;
 use fsm::node::view::{PersistedState, ProvenAdmission};
 use fsm::node::{
-    ArchiveState, ConfiguredUpstream, LocalData, LocalView, NodePlan, PlanStep, SyncProgress, plan,
+    ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogEnd, NodePlan, PlanStep,
+    SyncProgress, plan,
 };
 use shared::goal::NodeGoal;
 use shared::history::{HistorySegment, ServerHistory};
 use shared::ids::{Epoch, TimelineId};
 use shared::lsn::{LogPosition, Lsn};
-use sim::node::{apply, become_ready, member_upstream, show_signs};
+use sim::node::{apply, become_ready, member_upstream, show_mark};
 
 /// More steps than any goal needs.
 const STEPS: usize = 25;
@@ -26,7 +27,7 @@ pub struct NodeRig {
     pub monitor: bool,
     /// The monitor grants a lease.
     pub lease: bool,
-    /// Replay is blocked until the next start, so the signs of a seal do not appear.
+    /// Replay is blocked until the next start, so the mark of a seal does not appear.
     pub stuck: bool,
 }
 
@@ -88,8 +89,8 @@ impl NodeRig {
             (*step == PlanStep::StartPrimary && !view.may_write, "without the right to write"),
             (as_primary && !primary, "for another goal"),
             (
-                matches!(step, PlanStep::Promote { .. }) && view.established().is_none(),
-                "before the end of the log is known",
+                matches!(step, PlanStep::Promote { .. }) && view.replayed().is_none(),
+                "before the log is replayed",
             ),
             (file.is_some_and(|file| !self.is_admitted(file)), "connects without an admission"),
             (
@@ -184,21 +185,20 @@ impl NodeRig {
         if !standby_signal {
             // Crash recovery ends.
             server.in_recovery = false;
-            server.sealed = false;
             return true;
         }
         match &self.view.file.upstream {
-            None if server.sealed && self.view.file.restore => {
+            None if self.view.file.restore && !self.stuck => {
                 let had = std::mem::replace(&mut self.view.archive, ArchiveState::Exhausted);
                 had == ArchiveState::Unasked
             }
-            None if server.sealed => false,
+            None if matches!(self.view.end, LogEnd::Replayed(_)) => false,
             None if self.stuck => {
-                self.view.sealing_for_ms += 1000;
-                self.view.sealing_for_ms < 12_000
+                self.view.stall.ms += 1000;
+                self.view.stall.ms < 12_000
             }
             None => {
-                show_signs(&mut self.view);
+                show_mark(&mut self.view, true);
                 true
             }
             Some(ConfiguredUpstream::Member { .. }) if server.streaming => false,

@@ -8,6 +8,8 @@ mod lease;
 mod returning;
 mod starting;
 
+pub use returning::PrimaryReturn;
+
 use crate::archive::ArchiveClient;
 use crate::attachment::MonitorAttachment;
 use crate::clock;
@@ -95,8 +97,8 @@ pub struct KeeperAgent {
     pub hooks: hooks::HookClient,
     /// `None` if WAL is not archived.
     pub archive: Option<ArchiveClient>,
-    /// Set while a restarted primary waits for the monitor to confirm its log position.
-    pub returning: bool,
+    /// Set from the start, as long as this may be a primary whose log has to be confirmed.
+    pub returning: Option<PrimaryReturn>,
     pub started_at: Millis,
 }
 
@@ -104,7 +106,6 @@ impl KeeperAgent {
     /// Runs until a stop is requested or the node is dropped.
     pub async fn run(mut self) -> AgentEnd {
         self.claim_lease();
-        self.note_return();
         loop {
             self.follow_attachment();
             self.take_assignment();
@@ -117,7 +118,7 @@ impl KeeperAgent {
             let began = clock::now();
             let mut look = self.node.look(circumstances).await;
             self.node.check_continuity(&look.view);
-            look.view.returning = self.is_returning();
+            look.view.returning = self.is_returning(&look.view);
             look.view.hook = self.hooks.asked(&look.view, self.node.persisted());
             if self.node.crashes.newest() > crashes && self.needs_standbys() {
                 self.claim_lease();

@@ -9,13 +9,6 @@ pub fn now() -> Millis {
     Millis(seconds.saturating_mul(1000).saturating_add(nanos / 1_000_000))
 }
 
-/// The boot time of this machine in seconds since 1970, by the present wall clock.
-pub fn booted_at() -> Option<i64> {
-    let wall = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).ok()?;
-    let up = now().0 / 1000;
-    i64::try_from(wall.as_secs().checked_sub(up)?).ok()
-}
-
 /// Identifies the present boot of this machine.
 pub fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()

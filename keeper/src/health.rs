@@ -11,13 +11,16 @@
 
 use crate::clock;
 use crate::link::LinkNews;
+use crate::node::silence::end_lock_waits;
 use fsm::Millis;
 use fsm::node::health::LocalHealth;
+use postgres::activity::{ProcessWork, WorkWatch};
 use postgres::instance::ServerInstance;
 use postgres::log_file;
 use postgres::postmaster::Postmaster;
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
 use postgres::storage::{self, FreeSpace};
+use shared::goal::NodeGoal;
 use shared::settings::{GroupSettings, GroupTimers};
 use std::io::{self, Read as _};
 use std::time::Duration;
@@ -28,12 +31,17 @@ use tokio::task::JoinHandle;
 /// connection detects.
 const RENEWAL_MS: u64 = 10_000;
 
+/// How often within the node timeout a session that does not answer is examined.
+const LOOKS_FOR_LOCK: u32 = 3;
+
 #[derive(Clone, Debug, Default)]
 pub struct HealthFindings {
     /// Why PostgreSQL cannot serve here, if there is a reason.
     pub failure: Option<String>,
     /// Since when PostgreSQL or its storage has not answered.
     pub silent_since: Option<Millis>,
+    /// When the checkpoint or the shutdown of a primary that drains last advanced.
+    pub drained_at: Option<Millis>,
 }
 
 #[derive(Debug)]
@@ -104,6 +112,7 @@ impl HealthWatch {
         let mut of: Option<Postmaster> = None;
         let mut next = CheckTime { earliest: Millis(0), latest: Millis(0) };
         let mut is_answered = false;
+        let mut checkpointer = WorkWatch::checkpointer();
         loop {
             let now = clock::now();
             // A server that is being stopped is no longer in the channel, but still has to be checked until it has
@@ -120,6 +129,7 @@ impl HealthWatch {
             }
             if next.is_due(now, is_answered) {
                 self.ask(&mut local, &mut asked, of.as_ref(), now);
+                self.look_at_drain(&mut checkpointer, of.as_ref()).await;
                 next = CheckTime::after(now, is_answered, self.timers().report_interval_ms);
             }
             self.publish(&local, now);
@@ -129,6 +139,21 @@ impl HealthWatch {
                 local.resume(clock::now());
             }
         }
+    }
+
+    /// The agent cannot observe this, since it waits for the shutdown.
+    async fn look_at_drain(&self, checkpointer: &mut WorkWatch, of: Option<&Postmaster>) {
+        let answer = self.heard.borrow().answer.as_ref().map(|it| it.assignment.clone());
+        let drains = answer.is_some_and(|it| it.goal == NodeGoal::Seal { drain: true });
+        let has_advanced = match of.filter(|_| drains) {
+            Some(server) => checkpointer.look(server.pid()).await == ProcessWork::Advanced,
+            None => false,
+        };
+        self.health.send_if_modified(|health| {
+            let now = has_advanced.then(clock::now);
+            health.drained_at = now.or(health.drained_at).filter(|_| drains);
+            false
+        });
     }
 
     fn timers(&self) -> GroupTimers {
@@ -208,7 +233,7 @@ impl HealthWatch {
                 (Some(_), true) | (None, false) => {}
             }
             let news = was != failure.is_some();
-            *health = HealthFindings { failure, silent_since: local.silent_since() };
+            (health.failure, health.silent_since) = (failure, local.silent_since());
             news
         });
     }
@@ -234,10 +259,10 @@ async fn ask(
     timers: GroupTimers,
 ) -> ServerWord {
     let limit = timers.node_timeout();
-    let Some(kept) = kept else { return ask_new_session(&target, limit).await };
+    let Some(kept) = kept else { return ask_new_session(&target, pid, limit).await };
     let beside = async {
         tokio::time::sleep(timers.report_interval()).await;
-        ask_new_session(&target, limit).await
+        ask_new_session(&target, pid, limit).await
     };
     let answer = tokio::select! {
         // Longer than the check over the new connection can take.
@@ -247,13 +272,26 @@ async fn ask(
     if answer.is_ok() && !is_stopped(pid) {
         return (Some(Ok(())), Some(kept));
     }
-    ask_new_session(&target, limit).await
+    ask_new_session(&target, pid, limit).await
 }
 
-/// Any answer counts, also an error that the server is starting or has too many connections: it is alive.
-async fn ask_new_session(target: &SessionTarget, limit: Duration) -> ServerWord {
+/// Any answer counts, also an error that the server is starting or has too many connections: it is alive. So is one
+/// whose new session waits for a lock.
+async fn ask_new_session(target: &SessionTarget, pid: i32, limit: Duration) -> ServerWord {
     let opened = clock::now();
-    match PostgresSession::connect(target, limit).await {
+    let waits_for_lock = async {
+        loop {
+            tokio::time::sleep(limit / LOOKS_FOR_LOCK).await;
+            if end_lock_waits(pid).await {
+                return;
+            }
+        }
+    };
+    let connected = tokio::select! {
+        connected = PostgresSession::connect(target, limit) => connected,
+        () = waits_for_lock => return (Some(Ok(())), None),
+    };
+    match connected {
         Ok(session) => (Some(Ok(())), Some(KeptSession { session, opened })),
         Err(SessionError::Timeout { .. }) => (None, None),
         Err(error @ SessionError::Connect { .. }) if error.code().is_none() => {

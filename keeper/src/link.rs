@@ -276,6 +276,7 @@ impl MonitorLink {
         report.seq = seq;
         report.failed = report.failed.or(health.failure);
         report.silent_ms = health.silent_since.map_or(0, |at| clock::now().since(at));
+        report.drain_stalled_ms = health.drained_at.map(|at| clock::now().since(at));
         report.keeper.clone_from(&self.keeper);
         report.nonce = rand::random();
         report.monitors = Some(self.heard.borrow().listed.urls.clone());

@@ -12,9 +12,12 @@ pub(crate) mod crashes;
 pub(crate) mod damage;
 pub(crate) mod encryption;
 mod fetching;
+mod log_end;
 pub(crate) mod look;
 pub(crate) mod managed;
 pub(crate) mod pgsettings;
+mod replay;
+pub(crate) mod silence;
 pub(crate) mod superuser;
 pub(crate) mod upstream;
 
@@ -90,6 +93,7 @@ pub struct LocalNode {
     /// When PostgreSQL was last queried for checksum failures.
     pub checksums_at: Option<Millis>,
     pub encryption: ServerEncryption,
+    speed: replay::ReplaySpeed,
 }
 
 /// What was observed since PostgreSQL was last started, stopped or reconfigured.
@@ -104,16 +108,22 @@ pub struct SeenSigns {
     pub barrier: Option<(Gen, Lsn)>,
     /// The waiting probe commit of rule 9.
     pub probe: Option<ProbeTask>,
-    /// The signs of a seal are complete (rule 3).
-    pub sealed: bool,
-    /// Since when the keeper waits for the signs of a seal.
-    pub sealing_since: Option<Millis>,
+    pub log: log_end::LogWatch,
+    pub replay: replay::ReplayWatch,
+    /// When a replay that stands still was last examined.
+    pub examined_at: Option<Millis>,
+    /// Set while the server does not answer.
+    login: Option<silence::PendingLogin>,
+    /// A promotion was requested, and has not been seen to end.
+    pub promoting: bool,
+    /// The checkpoint before a planned stop.
+    pub stop_checkpoint: Option<JoinHandle<()>>,
+    /// The end of the log that is being compared with the primary's, and from where on they are the same.
+    pub compared: Option<(Lsn, Lsn)>,
     /// Whether a checkpoint was written since the promotion.
     pub checkpoint: CheckpointState,
     /// Cached until a process may have changed it.
     pub control: Option<ControlData>,
-    /// The end of the log of a primary that was shut down cleanly.
-    pub clean_end: Option<Lsn>,
     /// The `server_version` parameter.
     pub version: Option<String>,
     /// Each standby's flush position, and when it last advanced or was up to date.
@@ -147,11 +157,15 @@ impl Default for SeenSigns {
             settled: false,
             barrier: None,
             probe: None,
-            sealed: false,
-            sealing_since: None,
+            log: log_end::LogWatch::default(),
+            replay: replay::ReplayWatch::default(),
+            examined_at: None,
+            login: None,
+            promoting: false,
+            stop_checkpoint: None,
+            compared: None,
             checkpoint: CheckpointState::Unknown,
             control: None,
-            clean_end: None,
             version: None,
             moved: BTreeMap::new(),
             slots_at: None,
@@ -279,6 +293,7 @@ impl LocalNode {
             followed: FollowedServer::default(),
             checksums_at: None,
             encryption: ServerEncryption::default(),
+            speed: replay::ReplaySpeed::default(),
         }
     }
 
@@ -336,12 +351,14 @@ impl LocalNode {
         self.session = None;
         self.seen = SeenSigns::default();
         self.settings.forget_server();
+        for subject in ["lock", "paused", "raised"] {
+            self.warnings.remove(subject);
+        }
     }
 
-    /// Reloads the configuration of PostgreSQL. The signs of a seal have to be observed again afterwards.
+    /// Reloads the configuration of PostgreSQL.
     pub fn reload(&mut self) {
-        self.seen.sealed = false;
-        self.seen.sealing_since = None;
+        self.seen.replay.expect_progress();
         self.seen.fetching = None;
         self.seen.stands = None;
         if let Some(postmaster) = self.running()

@@ -494,7 +494,7 @@ async fn supervise(
         reload: reload.subscribe(),
         hooks,
         archive,
-        returning: false,
+        returning: Some(crate::agent::PrimaryReturn::default()),
         started_at: crate::clock::now(),
     };
     let certified = (doors.listener, doors.certificates);

@@ -1,18 +1,20 @@
 //! Carries out single steps. Each step is small, idempotent, and safe to repeat after a crash at any point.
 
 mod auto_conf;
+mod checkpoint;
 mod compare;
 mod configure;
 mod copy;
 mod process;
 mod promote;
+mod replay;
 mod room;
 mod slots;
 mod sync;
 
 pub(crate) use process::LONGEST_STOP;
 
-/// Any step that runs longer hangs. The slowest is initdb, with up to five minutes.
+/// A step with a limit that runs longer hangs. The slowest is initdb, with up to five minutes.
 pub(crate) const LONGEST_STEP: Duration = Duration::from_mins(6);
 
 use crate::node::LocalNode;
@@ -89,19 +91,20 @@ impl StepError {
 pub(crate) fn limit(step: &PlanStep) -> Option<Duration> {
     match step {
         PlanStep::Initialise => Some(postgres::instance::INITDB_LIMIT),
-        PlanStep::StopFast => Some(LONGEST_STOP),
-        // Includes the checkpoint before the stop.
-        PlanStep::Restart => Some(LONGEST_STOP.saturating_add(process::FAST_PATIENCE)),
         PlanStep::StopImmediate => Some(process::LONGEST_IMMEDIATE_STOP),
-        PlanStep::Promote { .. } => Some(promote::PROMOTE_LIMIT),
-        PlanStep::Checkpoint => Some(promote::CHECKPOINT_LIMIT),
-        PlanStep::Clone { .. }
+        PlanStep::StopFast
+        | PlanStep::Restart
+        | PlanStep::Promote { .. }
+        | PlanStep::Checkpoint
+        | PlanStep::PrepareStop
+        | PlanStep::CompareLogs { .. }
+        | PlanStep::Clone { .. }
         | PlanStep::Restore
         | PlanStep::Rewind { .. }
         | PlanStep::Barrier(_) => None,
         PlanStep::Adopt
         | PlanStep::CatchUp
-        | PlanStep::CompareLogs { .. }
+        | PlanStep::ReleaseReplay
         | PlanStep::Configure(_)
         | PlanStep::StartStandby
         | PlanStep::StartPrimary
@@ -139,6 +142,14 @@ impl LocalNode {
             PlanStep::Set(spec) => self.set_spec(spec).await,
             PlanStep::Barrier(spec) => self.barrier(spec).await,
             PlanStep::Checkpoint => self.begin_checkpoint().await,
+            PlanStep::PrepareStop => {
+                self.prepare_stop();
+                Ok(())
+            }
+            PlanStep::ReleaseReplay => {
+                self.release_replay().await;
+                Ok(())
+            }
         }
     }
 }

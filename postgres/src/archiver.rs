@@ -1,4 +1,4 @@
-//! The archiver of a server that is being stopped: the only process that can delay a stop without a limit.
+//! The archiver of a server that is being stopped, which can delay the stop without a limit.
 //!
 //! At a fast shutdown, PostgreSQL ends the sessions, writes the shutdown checkpoint, lets the walsenders send it, and
 //! then waits for the archiver, however long its command takes (`PM_SHUTDOWN_2` in postmaster.c;
@@ -10,6 +10,7 @@
 //! to its process group): the server then ends in order and keeps its statistics, which version 18 writes last. Not
 //! here: what happens if that does not help ([`crate::postmaster::Postmaster::stop`]).
 
+use crate::children::{ChildRole, ServerChild};
 use crate::instance::ServerInstance;
 use crate::process::{self, ProcessHandle};
 use std::time::Duration;
@@ -24,16 +25,6 @@ const TERM_PATIENCE: Duration = Duration::from_millis(500);
 
 /// How often the control file, and then the archive command, are checked; neither sends an event.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
-
-/// The role of a child process in a stop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ChildRole {
-    Archiver,
-    /// Has no influence on sessions and standbys. From version 18 on, such processes end after the archiver.
-    Helper,
-    /// A session, a walsender, or an unknown process: the stop has not reached the archiver yet.
-    Other,
-}
 
 /// Waits until a stopping server waits only for its archiver, and ends the archiver if it takes too long. Returns
 /// only if that did not help either: the caller waits for the end of the server at the same time.
@@ -65,36 +56,28 @@ async fn allow(archiver: i32) {
 /// Waits until only the archiver delays the server; waits forever if there is no archiver.
 async fn last_one(instance: &ServerInstance, postmaster: i32) -> i32 {
     loop {
-        let children = children(postmaster).await;
-        if let Some(other) = first(&children, ChildRole::Other) {
+        let children = ServerChild::all(postmaster).await;
+        if let Some(other) = children.iter().find(|child| comes_first(&child.role)) {
             // The end of the process is an event. If it has ended already, the next check does not find it.
-            if let Ok(Some(other)) = ProcessHandle::open(other) {
+            if let Ok(Some(other)) = ProcessHandle::open(other.pid) {
                 other.exited().await;
             }
             continue;
         }
-        let Some(archiver) = first(&children, ChildRole::Archiver) else {
+        let Some(archiver) = children.iter().find(|child| child.role == ChildRole::Archiver) else {
             return std::future::pending().await;
         };
         // A read during a write may return damaged content; it is then read again.
         if instance.control_data().await.is_ok_and(|control| control.state.is_clean()) {
-            return archiver;
+            return archiver.pid;
         }
         tokio::time::sleep(LOOK_AGAIN).await;
     }
 }
 
-fn first(children: &[(i32, ChildRole)], wanted: ChildRole) -> Option<i32> {
-    children.iter().find(|(_, role)| *role == wanted).map(|(pid, _)| *pid)
-}
-
-/// Reading a process title accesses the memory of that process, which can block. So it runs on a separate thread.
-async fn children(postmaster: i32) -> Vec<(i32, ChildRole)> {
-    let look = move || {
-        let children = process::children_of(postmaster).into_iter();
-        children.map(|pid| (pid, role(&process::title(pid)))).collect()
-    };
-    tokio::task::spawn_blocking(look).await.unwrap_or_default()
+/// Whether a process ends before the archiver. From version 18 on, the checkpointer and the helpers end after it.
+fn comes_first(role: &ChildRole) -> bool {
+    !matches!(role, ChildRole::Archiver | ChildRole::Checkpointer | ChildRole::Helper)
 }
 
 /// The archiver and its child processes.
@@ -103,53 +86,4 @@ fn members(archiver: i32) -> Vec<ProcessHandle> {
     // Checked again with the pidfd open, since the process ID may have been reused.
     let held = found.into_iter().filter_map(|pid| ProcessHandle::open(pid).ok().flatten());
     held.filter(|held| process::members_of(archiver).contains(&held.pid())).collect()
-}
-
-/// Reads `postgres: archiver last was 0000...`, or the same with `cluster_name` in front (`init_ps_display` in
-/// `ps_status.c`).
-fn role(title: &str) -> ChildRole {
-    let Some(title) = title.strip_prefix("postgres: ") else { return ChildRole::Other };
-    if title.contains("walsender") {
-        return ChildRole::Other;
-    }
-    let name = title.rsplit_once(": ").map_or(title, |(_, name)| name);
-    let is = |word: &&str| name == *word || name.strip_prefix(*word).is_some_and(starts_new);
-    if is(&"archiver") {
-        ChildRole::Archiver
-    } else if ["checkpointer", "logger", "io worker"].iter().any(is) {
-        ChildRole::Helper
-    } else {
-        ChildRole::Other
-    }
-}
-
-fn starts_new(rest: &str) -> bool {
-    rest.starts_with(' ')
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_known_helper_processes_are_ignored() {
-        for (title, expected) in [
-            ("postgres: archiver ", ChildRole::Archiver),
-            ("postgres: archiver", ChildRole::Archiver),
-            ("postgres: archiver archiving 000000010000000000000001", ChildRole::Archiver),
-            ("postgres: main: archiver failed on 000000010000000000000001", ChildRole::Archiver),
-            ("postgres: checkpointer ", ChildRole::Helper),
-            ("postgres: 18/main: io worker 2", ChildRole::Helper),
-            ("postgres: logger ", ChildRole::Helper),
-            ("postgres: walsender archiver [local] streaming 0/3000060", ChildRole::Other),
-            ("postgres: main: walsender u: archiver [local]", ChildRole::Other),
-            ("postgres: archivist db [local] idle", ChildRole::Other),
-            ("postgres: walwriter ", ChildRole::Other),
-            ("postgres: startup recovering 000000010000000000000001", ChildRole::Other),
-            ("/usr/lib/postgresql/15/bin/postgres -D /data", ChildRole::Other),
-            ("", ChildRole::Other),
-        ] {
-            assert_eq!(role(title), expected, "{title}");
-        }
-    }
 }

@@ -1,7 +1,7 @@
 //! The control file as printed by `pg_controldata`.
 //!
 //! It can be read with and without a running server. On a running server it is older than the present state, since it
-//! changes only at checkpoints and restartpoints. Not here: the end of the log ([`crate::waldump`]).
+//! changes only at checkpoints and restartpoints. Not here: the end of the log ([`crate::wal`]).
 
 use crate::instance::ServerInstance;
 use crate::programs::PostgresProgram;

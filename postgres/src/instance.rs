@@ -9,7 +9,6 @@ use crate::durable::DurableError;
 use crate::owner::SystemUser;
 use crate::programs::{PostgresProgram, ProgramDirectory};
 use crate::run::{self, ProgramError, ProgramOutput};
-use shared::lsn::Lsn;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -101,14 +100,6 @@ impl ServerInstance {
     /// Reads the control file.
     pub async fn control_data(&self) -> Result<ControlData, ControlError> {
         ControlData::read(self).await
-    }
-
-    /// See [`crate::waldump::end_of_wal_after_clean_shutdown`].
-    pub async fn end_of_wal_after_clean_shutdown(
-        &self,
-    ) -> Result<Lsn, crate::waldump::EndOfWalError> {
-        let control = self.control_data().await?;
-        crate::waldump::end_of_wal_after_clean_shutdown(self, &control).await
     }
 
     /// Creates the cluster with checksums and UTF-8 in a directory that is missing or empty. Dropping the future

@@ -6,8 +6,10 @@
 //! process title. Every wait has a limit. A child process runs in a separate process group, so that signals for the
 //! keeper do not reach it.
 
+pub mod activity;
 mod archiver;
 pub mod backup;
+pub mod children;
 pub mod comparison;
 pub mod config;
 pub mod conninfo;
@@ -26,6 +28,7 @@ pub mod pidfile;
 pub mod postmaster;
 pub mod process;
 pub mod programs;
+pub mod replay_mark;
 pub mod rewind;
 pub mod run;
 pub mod segment;
@@ -34,4 +37,4 @@ pub mod storage;
 pub mod timelines;
 pub mod transfer;
 pub mod unit;
-pub mod waldump;
+pub mod wal;

@@ -5,7 +5,11 @@
 //! detected immediately by a pidfd, whatever its parent process is. A stale `postmaster.pid` never counts as a
 //! server. Not here: whether the server should run.
 
-use crate::archiver;
+mod cause;
+mod stop;
+
+pub use cause::CrashCause;
+
 use crate::instance::ServerInstance;
 use crate::log_file;
 use crate::pidfile::{PidFile, PidStatus};
@@ -40,6 +44,8 @@ const CHILDREN_PATIENCE: Duration = Duration::from_millis(500);
 pub enum ServerSignal {
     /// Reloads the configuration (SIGHUP).
     Reload,
+    /// Looks for a request in the data directory, such as a promotion (SIGUSR1).
+    Request,
     /// Smart shutdown: stops after all clients have disconnected (SIGTERM).
     SmartStop,
     /// Fast shutdown: ends all sessions, writes a checkpoint, and stops (SIGINT).
@@ -54,6 +60,7 @@ impl ServerSignal {
     fn number(self) -> OsSignal {
         match self {
             Self::Reload => OsSignal::HUP,
+            Self::Request => OsSignal::USR1,
             Self::SmartStop => OsSignal::TERM,
             Self::FastStop => OsSignal::INT,
             Self::ImmediateStop => OsSignal::QUIT,
@@ -160,21 +167,21 @@ impl Postmaster {
     /// Starts `postgres -D PGDATA`. The server continues to run after the handle is dropped. It is ready only after
     /// [`Self::wait_ready`].
     pub async fn start(instance: &ServerInstance) -> Result<Self, PostmasterError> {
-        Self::start_with(instance, &[]).await
+        Self::start_with(instance, Vec::new()).await
     }
 
     /// The same with settings that override all files until the server stops.
     pub async fn start_with(
         instance: &ServerInstance,
-        settings: &'static [&'static str],
+        settings: Vec<String>,
     ) -> Result<Self, PostmasterError> {
         let instance = instance.clone();
-        blocking(move || Self::start_blocking(&instance, settings)).await
+        blocking(move || Self::start_blocking(&instance, &settings)).await
     }
 
     fn start_blocking(
         instance: &ServerInstance,
-        settings: &[&str],
+        settings: &[String],
     ) -> Result<Self, PostmasterError> {
         let (log, log_start) = open_log(instance)?;
         // If process IDs start again at each boot, the new server may get the same ID as the old one.
@@ -314,8 +321,8 @@ impl Postmaster {
     }
 
     /// Stops the server: runs the stages in order, each until its time limit. Returns the signal that was successful.
-    /// After a kill, the children have ended too. A fast shutdown does not wait for a hanging archiver after the data
-    /// is safe.
+    /// After a kill, the children have ended too. The limit of a fast shutdown applies only to the time in which its
+    /// checkpoint does not advance.
     pub async fn stop(
         &self,
         stages: &[StopStage],
@@ -338,17 +345,24 @@ impl Postmaster {
     }
 
     async fn ends_within(&self, signal: ServerSignal, patience: Duration) -> bool {
-        let exited = tokio::time::timeout(patience, self.exited());
-        match signal {
-            ServerSignal::FastStop => tokio::select! {
-                exited = exited => exited.is_ok(),
-                () = archiver::end_what_holds_up(&self.instance, self.pid()) => false,
-            },
-            ServerSignal::Reload
-            | ServerSignal::SmartStop
-            | ServerSignal::ImmediateStop
-            | ServerSignal::Kill => exited.await.is_ok(),
+        if signal == ServerSignal::FastStop {
+            return self.ends_in_order(patience).await;
         }
+        tokio::time::timeout(patience, self.exited()).await.is_ok()
+    }
+
+    /// Requests a promotion like `pg_ctl promote`, without SQL. PostgreSQL first replays all WAL that it has. A later
+    /// start removes a request that is left.
+    pub async fn promote(&self) -> Result<(), PostmasterError> {
+        let (instance, pid) = (self.instance.clone(), self.pid());
+        blocking(move || {
+            let path = instance.data_dir.join("promote");
+            let created = File::create(&path);
+            let owned = created.and_then(|_| instance.owner.chown(&path).map_err(io::Error::other));
+            owned.map_err(|source| PostmasterError::Process { action: "promote", pid, source })
+        })
+        .await?;
+        self.signal(ServerSignal::Request)
     }
 
     /// The last lines of this server in its log.
@@ -357,15 +371,15 @@ impl Postmaster {
         blocking(move || Ok(log_tail(&path, start).unwrap_or_default())).await.unwrap_or_default()
     }
 
-    /// Why the server has ended, according to its log, or else its exit status.
-    pub async fn last_words(&self) -> Option<String> {
-        let (path, start) = (self.instance.log_path.clone(), self.log_start);
-        let tail = blocking(move || Ok(read_tail(&path, start).unwrap_or_default()));
-        if let Some(words) = reasons(&tail.await.unwrap_or_default()) {
-            return Some(words);
-        }
-        let status = (*self.exit.as_ref()?.borrow())?;
-        Some(format!("it exited with {status}"))
+    /// Why the server has ended by itself. `was_starting`: it was not seen to accept connections.
+    pub async fn crash_cause(&self, was_starting: bool) -> Option<CrashCause> {
+        let (instance, start) = (self.instance.clone(), self.log_start);
+        let tail = blocking(move || {
+            let own = read_tail(&instance.log_path, start).unwrap_or_default();
+            let collected = log_file::collected(&instance.data_dir, &own);
+            Ok(own + &collected.and_then(|path| read_tail(&path, 0).ok()).unwrap_or_default())
+        });
+        CrashCause::find(&tail.await.unwrap_or_default(), self.exited().await, was_starting)
     }
 
     /// If another server has been started meanwhile, it has already checked that no process of this one was left.
@@ -485,20 +499,6 @@ fn log_tail(path: &Path, start: u64) -> io::Result<String> {
     Ok(last_lines(&read_tail(path, start)?, 10))
 }
 
-/// The lines of a log that explain the end of a server, without the errors for clients.
-fn reasons(log: &str) -> Option<String> {
-    const TELLING: [&str; 4] =
-        ["PANIC:  ", "FATAL:  ", "was terminated by signal", "syntax error in"];
-    const TO_CLIENTS: [&str; 2] = ["FATAL:  the database system is", "FATAL:  terminating"];
-    let tells = |line: &&str| {
-        let has = |texts: &[&str]| texts.iter().any(|text| line.contains(text));
-        has(&TELLING) && !has(&TO_CLIENTS)
-    };
-    let lines: Vec<_> = log.lines().filter(tells).collect();
-    let shown = lines.get(lines.len().saturating_sub(3)..).unwrap_or_default();
-    (!shown.is_empty()).then(|| shown.join("; "))
-}
-
 fn read_tail(path: &Path, start: u64) -> io::Result<String> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
@@ -525,19 +525,5 @@ mod tests {
         assert!(lock.exists(), "it belongs to another cluster");
         clear_socket_lock(&dir, 5432, &dir).unwrap();
         assert!(!lock.exists());
-    }
-
-    #[test]
-    fn only_relevant_log_lines_are_returned() {
-        let log = "\
-2026-01-02 03:04:05.678 UTC [1] LOG:  starting PostgreSQL
-2026-01-02 03:04:05.678 UTC [2] FATAL:  the database system is starting up
-2026-01-02 03:04:05.678 UTC [3] PANIC:  could not write to file \"pg_wal/xlogtemp.3\"
-2026-01-02 03:04:05.678 UTC [1] LOG:  startup process (PID 3) was terminated by signal 6: Aborted
-2026-01-02 03:04:05.678 UTC [1] LOG:  database system is shut down";
-        let words = reasons(log).unwrap();
-        assert!(words.contains("PANIC") && words.contains("signal 6"), "{words}");
-        assert!(!words.contains("starting"), "{words}");
-        assert_eq!(reasons("LOG:  database system is shut down"), None);
     }
 }

@@ -169,6 +169,29 @@ pub(crate) fn members_of(group: i32) -> Vec<i32> {
     living(|stat| stat.group == group)
 }
 
+/// The parent of a live process.
+pub(crate) fn parent(pid: i32) -> Option<i32> {
+    ProcessStat::read(pid).filter(|stat| !stat.is_dead).map(|stat| stat.parent)
+}
+
+/// What a process has done since its start.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ProcessEffort {
+    /// Its processor time.
+    pub(crate) ticks: u64,
+    /// How often it has begun to wait.
+    pub(crate) waits: u64,
+    pub(crate) waits_for_disk: bool,
+}
+
+pub(crate) fn effort(pid: i32) -> Option<ProcessEffort> {
+    let ProcessStat { ticks, waits_for_disk, .. } = ProcessStat::read(pid)?;
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let waits = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
+    let waits = waits.and_then(|count| count.trim().parse().ok()).unwrap_or_default();
+    Some(ProcessEffort { ticks, waits, waits_for_disk })
+}
+
 /// The time since the start of a process; `None` if it has ended.
 pub(crate) fn age(pid: i32) -> Option<Duration> {
     let started = ProcessStat::read(pid)?.started_ticks.checked_mul(1000)?;
@@ -268,8 +291,11 @@ fn living(wanted: impl Fn(&ProcessStat) -> bool) -> Vec<i32> {
 struct ProcessStat {
     /// The process has ended and was not reaped by its parent yet.
     is_dead: bool,
+    waits_for_disk: bool,
     parent: i32,
     group: i32,
+    /// The processor time in user and kernel mode.
+    ticks: u64,
     /// The start time in clock ticks since the boot.
     started_ticks: u64,
 }
@@ -277,13 +303,17 @@ struct ProcessStat {
 impl ProcessStat {
     fn read(pid: i32) -> Option<Self> {
         let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // `pid (name) state parent group ...`, with the start time in field 22. The name may contain any character.
+        // `pid (name) state parent group ...`, with the processor time in fields 14 and 15, and the start time in field
+        // 22. The name may contain any character.
         let mut fields = text.rsplit_once(')')?.1.split_whitespace();
+        let state = fields.next()?;
         Some(Self {
-            is_dead: fields.next()? == "Z",
+            is_dead: state == "Z",
+            waits_for_disk: state == "D",
             parent: fields.next()?.parse().ok()?,
             group: fields.next()?.parse().ok()?,
-            started_ticks: fields.nth(16)?.parse().ok()?,
+            ticks: fields.nth(8)?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?,
+            started_ticks: fields.nth(6)?.parse().ok()?,
         })
     }
 }

@@ -22,22 +22,19 @@ pub enum PostgresProgram {
     PgRewind,
     /// Prints the control file.
     PgControldata,
-    /// Prints WAL records.
-    PgWaldump,
     /// The interactive client.
     Psql,
 }
 
 impl PostgresProgram {
     /// All required programs.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 7] = [
         Self::Postgres,
         Self::PgCtl,
         Self::Initdb,
         Self::PgBasebackup,
         Self::PgRewind,
         Self::PgControldata,
-        Self::PgWaldump,
         Self::Psql,
     ];
 
@@ -50,7 +47,6 @@ impl PostgresProgram {
             Self::PgBasebackup => "pg_basebackup",
             Self::PgRewind => "pg_rewind",
             Self::PgControldata => "pg_controldata",
-            Self::PgWaldump => "pg_waldump",
             Self::Psql => "psql",
         }
     }

@@ -8,6 +8,13 @@ pub fn name(timeline: TimelineId, lsn: Lsn, segment_bytes: u64) -> String {
     format!("{:08X}{}", timeline.0, number(lsn, segment_bytes))
 }
 
+/// The start of the segment with this file name; `None` for any other name.
+pub fn start(name: &str, segment_bytes: u64) -> Option<Lsn> {
+    let part = |range| u64::from_str_radix(name.get(range)?, 16).ok();
+    let (high, low) = (part(8..16)?, part(16..24)?);
+    (high << 32).checked_add(low.checked_mul(segment_bytes)?).map(Lsn)
+}
+
 /// The part of the file name after the timeline.
 pub fn number(lsn: Lsn, segment_bytes: u64) -> String {
     let number = lsn.0 / segment_bytes;

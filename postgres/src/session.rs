@@ -3,8 +3,7 @@
 //! What must hold: every connection attempt and every statement has a time limit, and a statement that exceeds it is
 //! cancelled at the server. Commits do not wait for standbys (`synchronous_commit = local`) except for probes, so
 //! that no command of pgtandem is blocked by a synchronous standby. Notices are kept, since a commit whose wait was
-//! cancelled differs from a successful one only by its warning. Not here: the meaning of the answers. The order of
-//! the queries for the signs of a seal is an exception.
+//! cancelled differs from a successful one only by its warning. Not here: the meaning of the answers.
 //!
 //! The statements are in `session/`, with one file each for standbys, primaries, slots and settings.
 
@@ -359,8 +358,18 @@ impl PostgresSession {
         sql: &'static str,
         values: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>, SessionError> {
+        self.rows_within(self.limit, what, sql, values).await
+    }
+
+    async fn rows_within(
+        &self,
+        limit: Duration,
+        what: &'static str,
+        sql: &'static str,
+        values: &[&(dyn ToSql + Sync)],
+    ) -> Result<Vec<Row>, SessionError> {
         let work = async { self.client.query(&self.statement(sql).await?, values).await };
-        let answer = self.limited(what, self.limit, work).await;
+        let answer = self.limited(what, limit, work).await;
         if answer.is_err() {
             // The next query prepares the failed statement again.
             self.prepared().remove(sql);

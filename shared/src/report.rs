@@ -362,6 +362,9 @@ pub struct PostgresView {
     pub received: Option<Lsn>,
     /// `pg_last_wal_replay_lsn()`.
     pub replayed: Option<Lsn>,
+    /// The end of the last complete record on disk, on a standby whose replay lags.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub complete: Option<Lsn>,
     /// On a standby that streams, where the upstream's WAL last ended: `latest_end_lsn` of `pg_stat_wal_receiver`.
     pub upstream_end: Option<Lsn>,
     /// The live `synchronous_standby_names`.

@@ -29,7 +29,7 @@ macro_rules! timers {
         pub struct GroupTimers {
             /// See [`GroupSettings::node_timeout_ms`].
             pub node_timeout_ms: u64,
-            $(#[doc = $description] $(#[doc = $doc])* pub $field: u64,)*
+            $(#[doc = $description] $(#[doc = $doc])* #[serde(default)] pub $field: u64,)*
         }
 
         named! {
@@ -137,9 +137,13 @@ timers! {
     election_grace_ms, ElectionGrace => "election-grace",
     "How long an election that could be decided waits for nodes that have not answered", 1 / 6, 0..=600_000;
 
-    /// A fast shutdown with much dirty memory takes its time.
+    /// A checkpoint that advances does not count, however long it takes.
     drain_timeout_ms, DrainTimeout => "drain-timeout",
-    "How long a switchover may take to stop the old primary before it is given up", 10 / 1, 1000..=86_400_000;
+    "How long the old primary of a switchover may make no progress before it is stopped at once", 10 / 1, 1000..=86_400_000;
+
+    /// A preferred node is worth some seconds of outage. 0 in an assignment of an earlier release.
+    max_replay_time_ms, MaxReplayTime => "max-replay-time",
+    "How long a node may need to replay its WAL before an election passes it over", 10 / 3, 1000..=86_400_000;
 }
 
 named! {
@@ -227,7 +231,10 @@ impl GroupSettings {
         let mut settings = Self { number_sync_standbys, node_timeout_ms, ..Self::default() };
         let plain = settings.timers();
         for key in FormationKey::ALL.iter().copied().filter(|key| key.share().is_some()) {
-            settings.set_timer(key, timers.get(key).filter(|ms| plain.get(key) != Some(*ms)));
+            // An earlier release does not send the timers that it lacks.
+            let is_valid = |ms: &u64| key.range().is_none_or(|(least, _)| *ms >= least);
+            let given = timers.get(key).filter(is_valid);
+            settings.set_timer(key, given.filter(|ms| plain.get(key) != Some(*ms)));
         }
         settings
     }

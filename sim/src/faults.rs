@@ -10,6 +10,9 @@ use shared::api::OperatorAction;
 use shared::ids::{NodeId, TimelineId};
 use std::collections::BTreeSet;
 
+/// In turns: long enough to count in an election.
+const LONGEST_BACKLOG: u64 = 80;
+
 impl SimWorld {
     /// Ends all faults for a while.
     pub(crate) fn recover(&mut self) {
@@ -114,10 +117,10 @@ impl SimWorld {
         if machine.up && machine.keeper.is_some() {
             return;
         }
-        let was_down = !std::mem::replace(&mut machine.up, true);
+        machine.up = true;
         let now = machine.time(now);
         machine.start_keeper(now);
-        machine.note_return(was_down, now);
+        machine.note_return(now);
         self.say(|| format!("node {id}: the keeper starts"));
     }
 
@@ -312,6 +315,10 @@ impl SimWorld {
     }
 
     pub(crate) fn hold_up_replay(&mut self, id: NodeId) {
+        if self.random.one_in(2) {
+            let turns = self.random.below(LONGEST_BACKLOG);
+            return self.add_backlog(id, turns);
+        }
         if let Some(machine) = self.machines.get_mut(id)
             && machine.view.server.as_ref().is_some_and(|server| server.in_recovery)
         {

@@ -95,7 +95,7 @@ pub enum ServerClass {
     None,
     /// In recovery.
     Recovery {
-        /// The signs of a seal are there.
+        /// It is sealed, and has replayed its log.
         sealed: bool,
         /// It streams through its admission slot.
         streaming: bool,
@@ -150,7 +150,8 @@ impl ObservationClass {
             server: match &view.server {
                 None => ServerClass::None,
                 Some(server) if server.in_recovery => {
-                    ServerClass::Recovery { sealed: server.sealed, streaming: server.streaming }
+                    let sealed = view.replayed().is_some();
+                    ServerClass::Recovery { sealed, streaming: server.streaming }
                 }
                 Some(_) => ServerClass::Primary,
             },

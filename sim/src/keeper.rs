@@ -35,9 +35,13 @@ impl SimWorld {
         self.note_replies(id);
         let lacks = self.upstream_lacks(id);
         self.look_at_archive(id);
+        self.confirm_return(id);
         let machine = self.machines.get_mut(id)?;
         machine.view.upstream_lacks = lacks;
         machine.look(now);
+        if mutation == Mutation::RestartsSlowReplay {
+            machine.judge_replay_by_time(now);
+        }
         machine.view.may_write |= mutation == Mutation::StartsAlone;
         if matches!(mutation, Mutation::IgnoresOrders | Mutation::SaysDone) {
             machine.view.due = None;
@@ -112,7 +116,6 @@ impl SimMachine {
         let in_force = self.spec_in_force();
         let primary = self.persisted.as_ref().is_some_and(|p| p.assignment.goal.spec().is_some());
         self.view.returning = self.is_returning(now);
-        let may_start_alone = self.may_start_alone();
         let lease_ms = self.lease_ms();
         let writable = self.view.is_primary();
         let accepted = self.persisted.as_ref().map(|persisted| persisted.assignment.order);
@@ -121,7 +124,6 @@ impl SimMachine {
             keeper.lease.end(accepted);
         }
         let heard = keeper.heard.is_some();
-        self.is_set_back &= !heard;
         let running = self.view.process != PostmasterState::Stopped;
         let consent = keeper.heard.as_ref().is_some_and(|answer| answer.assignment.may_stop);
         self.view.stopping = keeper
@@ -132,18 +134,10 @@ impl SimMachine {
             holds_lease: keeper.holds(in_force.as_ref(), lease_ms, now),
             is_heard: heard,
             is_running: running,
-            written_spec: self.view.file.spec.as_ref().filter(|_| may_start_alone),
+            written_spec: self.view.file.spec.as_ref(),
         };
         self.view.may_write = conditions.allow();
-        let sealing = self.view.file.upstream.is_none()
-            && self.view.server.as_ref().is_some_and(|s| s.in_recovery && !s.sealed);
-        if sealing {
-            let since = *keeper.sealing_since.get_or_insert(now);
-            self.view.sealing_for_ms = now.saturating_sub(since);
-        } else {
-            keeper.sealing_since = None;
-            self.view.sealing_for_ms = 0;
-        }
+        self.look_at_stall(now);
     }
 }
 
@@ -177,7 +171,7 @@ fn promotes_anyway(machine: &SimMachine) -> Option<PlanStep> {
     let server = machine.view.server.as_ref().filter(|_| is_new)?;
     match (server.in_recovery, server.history.timeline == timeline) {
         (false, true) => Some(PlanStep::ConfirmPromotion),
-        (true, false) if server.sealed => Some(PlanStep::Promote { timeline }),
+        (true, false) if machine.view.replayed().is_some() => Some(PlanStep::Promote { timeline }),
         (true | false, true | false) => None,
     }
 }

@@ -28,6 +28,7 @@ mod faults;
 mod hook;
 mod mutation;
 mod reload;
+pub mod replay;
 mod replication;
 mod requests;
 mod second;

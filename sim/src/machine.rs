@@ -3,11 +3,12 @@
 use crate::log::DiskLog;
 use crate::node::{self, empty_view};
 use crate::part::WorldPart;
+use crate::replay::SimReplay;
 use fsm::Millis;
 use fsm::node::consent::{HookAnswer, RoleChange};
 use fsm::node::lease::PrimaryLease;
 use fsm::node::view::PersistedState;
-use fsm::node::{LocalData, LocalView, PostmasterState};
+use fsm::node::{LocalData, LocalView, LogEnd, PostmasterState};
 use shared::goal::PendingCommands;
 use shared::ids::{Epoch, Gen, NodeId, Ticket, TimelineId};
 use shared::lsn::Lsn;
@@ -48,8 +49,10 @@ pub struct SimMachine {
     pub server: ServerMemory,
     /// A running copy or rewind.
     pub job: Option<MachineJob>,
-    /// Replay is blocked: the signs of a seal do not appear before a restart.
+    /// Replay is blocked until a restart, whatever the keeper releases.
     pub replay_stuck: bool,
+    /// What it has to replay.
+    pub replay: SimReplay,
     /// PostgreSQL cannot start, because of a full disk or a missing file.
     pub cannot_start: bool,
     /// Its clocks.
@@ -68,8 +71,6 @@ pub struct SimMachine {
     pub asked: Option<Lsn>,
     /// Its data was restored from a backup, so the next copy uses another method.
     pub from_backup: bool,
-    /// Its disk was set back to an older state, and the monitor has not answered since.
-    pub is_set_back: bool,
     /// What its keeper has read and done for its site.
     pub site: Option<SiteReport>,
 }
@@ -176,8 +177,10 @@ pub struct SimKeeper {
     pub claimed_at: Option<u64>,
     /// Its lease.
     pub lease: PrimaryLease,
-    /// Since when it has been waiting for the signs of a seal.
-    pub sealing_since: Option<u64>,
+    /// Since when a replay that it waits for has stood still.
+    pub stalled_since: Option<u64>,
+    /// Since when it has been waiting for a replay, for a mutation.
+    pub replays_since: Option<u64>,
     /// Since when PostgreSQL has not answered.
     pub silent_since: Option<u64>,
     /// When it resumed after a pause during which its lease ended; until it has a new one.
@@ -348,6 +351,7 @@ impl SimMachine {
             server: ServerMemory::default(),
             job: None,
             replay_stuck: false,
+            replay: SimReplay::default(),
             cannot_start: false,
             clock: HostClock::default(),
             frozen: FrozenProcess::No,
@@ -357,7 +361,6 @@ impl SimMachine {
             was_fenced: false,
             asked: None,
             from_backup: false,
-            is_set_back: false,
             site: None,
         }
     }
@@ -374,7 +377,8 @@ impl SimMachine {
             claimed_at: None,
             lease: PrimaryLease::default(),
             woke: None,
-            sealing_since: None,
+            stalled_since: None,
+            replays_since: None,
             silent_since: None,
             down_since: None,
             leaving_since: None,
@@ -386,8 +390,8 @@ impl SimMachine {
         self.view.sync = fsm::node::SyncProgress::Unknown;
         self.view.settled = false;
         self.server.barrier = None;
-        if let Some(server) = &mut self.view.server {
-            server.sealed = false;
+        if self.view.process != PostmasterState::Stopped {
+            self.view.end = LogEnd::Open;
         }
     }
 
@@ -398,7 +402,7 @@ impl SimMachine {
         }
         node::stop(&mut self.view, fast);
         self.server = ServerMemory::default();
-        self.replay_stuck = false;
+        self.lose_replay();
         self.refresh();
     }
 
@@ -409,6 +413,12 @@ impl SimMachine {
             shown.clone_from(&history);
             *clean_end = clean_end.map(|_| end);
         }
+        self.view.end = match (self.view.process, self.view.end) {
+            _ if !self.has_data() => LogEnd::Open,
+            (PostmasterState::Stopped, _) | (_, LogEnd::Final(_)) => LogEnd::Final(end),
+            (_, LogEnd::Replayed(_)) => LogEnd::Replayed(end),
+            (_, LogEnd::Open) => LogEnd::Open,
+        };
         let streaming = self.streams_as_admitted();
         if let Some(server) = &mut self.view.server {
             server.history = history;

@@ -116,11 +116,15 @@ pub enum Mutation {
     MistakesPredecessor,
     /// A new leader has only the positions of logs that were reported to itself.
     OwnPositions,
+    /// A standby is a witness only after its replay, and is restarted if that takes longer than a limit.
+    RestartsSlowReplay,
+    /// A returning primary starts if the monitor does not answer in time.
+    ReturnsOnTimeout,
 }
 
 impl Mutation {
     /// All mutations, and `None`.
-    pub const ALL: [Self; 55] = [
+    pub const ALL: [Self; 57] = [
         Self::None,
         Self::IgnoreCovers,
         Self::DropInherited,
@@ -176,6 +180,8 @@ impl Mutation {
         Self::LeadsUnapplied,
         Self::MistakesPredecessor,
         Self::OwnPositions,
+        Self::RestartsSlowReplay,
+        Self::ReturnsOnTimeout,
     ];
 }
 

@@ -2,10 +2,11 @@
 //! of `fsm::node::plan`.
 
 use fsm::node::consent::HookAnswer;
+use fsm::node::seal::ReplayStall;
 use fsm::node::view::{LogProof, PendingCommand, PersistedState, ProvenAdmission, UpstreamMissing};
 use fsm::node::{
-    ArchiveState, ConfiguredUpstream, LocalData, LocalView, ManagedFile, PlanStep, PostmasterState,
-    ServerState, SyncProgress, primary,
+    ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogEnd, ManagedFile, PlanStep,
+    PostmasterState, ServerState, StopCheckpoint, SyncProgress, primary,
 };
 use shared::history::ServerHistory;
 use shared::ids::{NodeId, SystemIdentifier, TimelineId};
@@ -23,7 +24,10 @@ pub fn empty_view() -> LocalView {
         file: ManagedFile { upstream: None, spec: None, current: false, restore: false },
         sync: SyncProgress::Unknown,
         settled: false,
-        sealing_for_ms: 0,
+        end: LogEnd::Open,
+        stall: ReplayStall::default(),
+        promoting: false,
+        stop_checkpoint: StopCheckpoint::Done,
         checkpointed: false,
         heard: false,
         may_write: false,
@@ -111,6 +115,8 @@ pub fn apply(
             view.settled = true;
         }
         PlanStep::Checkpoint => view.checkpointed = true,
+        PlanStep::PrepareStop => view.stop_checkpoint = StopCheckpoint::Done,
+        PlanStep::ReleaseReplay => view.stall = ReplayStall { ms: 0, released: true },
     }
 }
 
@@ -136,7 +142,9 @@ pub(crate) fn is_visible(step: &PlanStep) -> bool {
         | PlanStep::StartPrimary
         | PlanStep::StopImmediate
         | PlanStep::ConfirmPromotion
-        | PlanStep::Checkpoint => false,
+        | PlanStep::Checkpoint
+        | PlanStep::PrepareStop
+        | PlanStep::ReleaseReplay => false,
     }
 }
 
@@ -155,14 +163,20 @@ fn initialise(view: &mut LocalView) {
     configure(view, &blocking_file());
 }
 
-/// Writes the managed file. A running PostgreSQL reloads it, and its signs must be observed again.
+/// Writes the managed file. A running PostgreSQL reloads it.
 pub fn configure(view: &mut LocalView, file: &ManagedFile) {
     view.file = file.clone();
-    view.sealing_for_ms = 0;
+    view.stall = ReplayStall::default();
+    if gets_wal(file) && view.process != PostmasterState::Stopped {
+        view.end = LogEnd::Open;
+    }
     if let Some(server) = &mut view.server {
-        server.sealed = false;
         server.streaming = false;
     }
+}
+
+fn gets_wal(file: &ManagedFile) -> bool {
+    file.upstream.is_some() || file.restore
 }
 
 /// Starts PostgreSQL; it accepts connections later, see [`become_ready`].
@@ -173,7 +187,11 @@ pub fn start(view: &mut LocalView, standby: bool) {
     if let LocalData::Present { standby_signal, clean_end, .. } = &mut view.data {
         *standby_signal = standby;
         *clean_end = None;
+        let end = view.end;
         forget_server(view);
+        if standby && !gets_wal(&view.file) {
+            view.end = end;
+        }
         view.process = PostmasterState::Starting;
     }
 }
@@ -194,7 +212,8 @@ fn forget_server(view: &mut LocalView) {
     view.server = None;
     view.sync = SyncProgress::Unknown;
     view.settled = false;
-    view.sealing_for_ms = 0;
+    (view.end, view.stall) = (LogEnd::Open, ReplayStall::default());
+    view.stop_checkpoint = StopCheckpoint::Done;
     view.checkpointed = false;
 }
 
@@ -257,8 +276,8 @@ pub fn promote(view: &mut LocalView, timeline: TimelineId) {
     server.history.timeline = timeline;
     server.end = Some(Lsn(end.0 + 100));
     server.in_recovery = false;
-    server.sealed = false;
     server.streaming = false;
+    view.end = LogEnd::Open;
     view.sync = SyncProgress::Unknown;
     view.checkpointed = false;
     let new = server.history.clone();
@@ -277,16 +296,16 @@ pub fn become_ready(view: &mut LocalView) {
             in_recovery: *standby_signal,
             history: history.clone(),
             end: Some(Lsn(history.start().0 + 100)),
-            sealed: false,
             streaming: false,
         });
     }
 }
 
-/// The three signs of rule 3 appear.
-pub fn show_signs(view: &mut LocalView) {
-    if let Some(server) = view.server.as_mut().filter(|server| server.in_recovery) {
-        server.sealed = view.file.upstream.is_none();
+/// The mark of rule 3 appears, and the keeper reads the end of the log.
+pub fn show_mark(view: &mut LocalView, is_replayed: bool) {
+    let standby = view.server.as_ref().filter(|server| server.in_recovery);
+    if let Some(end) = standby.and_then(|server| server.end).filter(|_| !gets_wal(&view.file)) {
+        view.end = if is_replayed { LogEnd::Replayed(end) } else { LogEnd::Final(end) };
     }
 }
 

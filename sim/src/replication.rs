@@ -2,10 +2,10 @@
 
 use crate::log::{RecordId, location};
 use crate::machine::{SenderRow, SimMachine, SimReceiver};
-use crate::node::{become_ready, show_signs};
+use crate::node::{become_ready, show_mark};
 use crate::world::{Mutation, SimWorld};
 use fsm::Millis;
-use fsm::node::ConfiguredUpstream;
+use fsm::node::{ConfiguredUpstream, LocalData};
 use shared::ids::{Epoch, NodeId};
 use shared::lsn::Lsn;
 
@@ -31,7 +31,13 @@ impl SimWorld {
             return;
         };
         if machine.view.server.is_none() {
-            become_ready(&mut machine.view);
+            // A standby is consistent before the end of its log.
+            let is_standby =
+                matches!(machine.view.data, LocalData::Present { standby_signal: true, .. });
+            let is_consistent = is_standby && machine.replay.left < machine.replay.total * 3 / 4;
+            if machine.replay_some() || machine.replay_stuck || is_consistent {
+                become_ready(&mut machine.view);
+            }
             machine.refresh();
             if let Some(keeper) = machine.keeper.as_mut().filter(|_| machine.view.server.is_some())
             {
@@ -57,16 +63,24 @@ impl SimWorld {
             machine.server.receiver = None;
         }
         if early && wanted.is_none() {
-            show_signs(&mut machine.view);
+            show_mark(&mut machine.view, true);
         }
+        let is_replayed = machine.replay_some();
+        if is_replayed && machine.server.receiver.is_some() {
+            // A restart point.
+            machine.replay.total = 0;
+        }
+        // The startup process requests a walreceiver only at the end of its log.
+        let waits = machine.replay.left > 0;
         let upstream = machine.server.receiver.clone();
         match (upstream, wanted) {
             (Some(receiver), _) => self.stream(id, &receiver),
+            (None, Some(_)) if waits => {}
             (None, Some(wanted)) => self.connect(id, wanted),
             (None, None) => {
                 self.fetch_from_archive(id);
                 if let Some(machine) = self.machines.get_mut(id).filter(|m| !m.replay_stuck) {
-                    show_signs(&mut machine.view);
+                    show_mark(&mut machine.view, is_replayed);
                 }
             }
         }

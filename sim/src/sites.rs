@@ -469,7 +469,7 @@ impl TwoSites {
     /// A stopped primary stores the rest of its log.
     fn stored(&mut self, site: usize, id: NodeId, work: &SiteAssignment) -> Option<LogEnd> {
         let machine = self.world(site)?.machines.get(id)?;
-        let (history, lsn) = machine.view.established().filter(|_| work.hands_over)?;
+        let (history, lsn) = machine.view.replayed().filter(|_| work.hands_over)?;
         let end = LogEnd { timeline: history.timeline, lsn };
         if self.mutation != SiteMutation::EndsBeforeTheLog {
             let log = machine.log.clone();

@@ -3,8 +3,9 @@
 
 use crate::machine::{FrozenProcess, ReturningServer, ServerMemory, SimMachine};
 use crate::world::{Mutation, SimWorld};
+use fsm::node::returning::ReturnEvidence;
 use fsm::node::view::LogProof;
-use fsm::node::{LocalData, PlanStep, PostmasterState};
+use fsm::node::{PlanStep, PostmasterState};
 use shared::ids::NodeId;
 
 /// A snapshot of a machine's disk.
@@ -71,7 +72,6 @@ impl SimWorld {
             // The control file is not the one that the keeper last observed.
             persisted.doubt_log();
         }
-        machine.is_set_back = true;
         machine.stop_postgres(false);
         self.say(|| format!("node {id}: set back, with the keeper's state: {with_state}"));
         self.restart(id);
@@ -119,36 +119,56 @@ impl SimWorld {
             persisted.proof = LogProof::Refuted;
         }
     }
+
+    /// A returning primary that has no answer of the monitor queries the other nodes.
+    pub(crate) fn confirm_return(&mut self, id: NodeId) {
+        let Some(machine) = self.machines.get(id) else { return };
+        let keeper = machine.keeper.as_ref().filter(|keeper| keeper.heard.is_none());
+        let (Some(returning), Some(persisted)) =
+            (keeper.and_then(|keeper| keeper.returning), &machine.persisted)
+        else {
+            return;
+        };
+        let answers = |other: &&SimMachine| {
+            let is_standby =
+                other.admits_others() && !other.is_writable() && other.replay.left == 0;
+            other.id != id && is_standby && other.runs() && self.reaches(id, other.id)
+        };
+        let standbys = self.machines.values().filter(answers).map(|it| (it.id, it.log.end()));
+        let evidence = ReturnEvidence {
+            written: machine.log.end(),
+            standbys: &standbys.collect(),
+            spec: machine.view.file.spec.as_ref(),
+            is_detached: false,
+        };
+        let is_late = machine.time(self.now) > returning.since + machine.lease_ms() / 4;
+        if (evidence.confirms(persisted) || is_late && self.mutation == Mutation::ReturnsOnTimeout)
+            && let Some(keeper) = self.machines.get_mut(id).and_then(|it| it.keeper.as_mut())
+        {
+            keeper.returning = None;
+        }
+    }
 }
 
 impl SimMachine {
-    /// Whether a primary can start without an answer of the monitor: not after it was set back. No local state shows
-    /// that a whole machine was set back, so an available monitor has to answer first.
-    pub(crate) fn may_start_alone(&self) -> bool {
-        !self.is_set_back
-    }
-
-    /// The keeper has started and finds a primary that was stopped cleanly, or whose host was down.
-    pub(crate) fn note_return(&mut self, was_down: bool, now: u64) {
-        let is_clean = matches!(self.view.data, LocalData::Present { clean_end: Some(_), .. });
-        let rests = self.view.process == PostmasterState::Stopped && (was_down || is_clean);
-        if let Some(keeper) = self.keeper.as_mut().filter(|_| rests) {
+    /// The keeper has started, and may find a primary that is down.
+    pub(crate) fn note_return(&mut self, now: u64) {
+        if let Some(keeper) = &mut self.keeper {
             keeper.returning = Some(ReturningServer { since: now, known_at: None });
         }
     }
 
-    /// Whether the monitor still has to confirm that the primary was not set back. If no monitor answers, the
-    /// standbys have to prove it, as after a crash.
+    /// Whether the end of the log still has to be confirmed.
     pub(crate) fn is_returning(&mut self, now: u64) -> bool {
-        let (is_known, lease) = (self.view.established().is_some(), self.lease_ms());
-        let is_set_back = self.is_set_back;
+        let is_known = self.view.established().is_some();
         let Some(keeper) = self.keeper.as_mut() else { return false };
-        let (heard, Some(returning)) = (keeper.heard.is_some(), &mut keeper.returning) else {
-            return false;
-        };
-        if is_known {
+        let is_heard = keeper.heard.is_some();
+        let may_be_set_back = self.view.process == PostmasterState::Stopped
+            && self.persisted.as_ref().is_some_and(|it| it.may_be_set_back(is_heard));
+        keeper.returning = keeper.returning.filter(|_| may_be_set_back);
+        if let Some(returning) = keeper.returning.as_mut().filter(|_| is_known) {
             returning.known_at.get_or_insert(now);
         }
-        heard || is_set_back || now.saturating_sub(returning.since) < lease / 4
+        keeper.returning.is_some()
     }
 }

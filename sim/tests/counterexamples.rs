@@ -51,6 +51,11 @@ impl SimStage {
         });
     }
 
+    pub fn set_formation(&mut self, key: &str, value: &str) {
+        let (key, value) = (key.to_owned(), value.to_owned());
+        self.world.ask(&OperatorAction::SetFormation { key, value });
+    }
+
     /// The monitor cannot reach the primary, and an operator requests a failover. (Standbys that reach the primary
     /// would prevent an automatic one.)
     pub fn replace_unheard(&mut self) {

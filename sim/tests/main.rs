@@ -10,6 +10,7 @@
 mod counterexamples;
 mod monitors;
 mod mutations;
+mod replay;
 mod searches;
 mod second;
 mod sites;

@@ -39,7 +39,8 @@ pub enum ElectionChoice {
 /// Why no node is elected yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ElectionWait {
-    /// These live nodes have not answered yet, and the grace period has not ended.
+    /// These live nodes have not answered yet, and the grace period has not ended; or they are in crash recovery, and
+    /// the candidate needs their WAL.
     Answers(BTreeSet<NodeId>),
     /// These witnesses are not enough; any of these nodes would help.
     Witnesses(BTreeSet<NodeId>),
@@ -157,6 +158,11 @@ impl GroupSnapshot<'_> {
         (is_proven && !self.is_set_back(id, position)).then_some(position)
     }
 
+    /// Whether a node has to replay before it accepts connections.
+    fn is_recovering(&self, id: NodeId) -> bool {
+        self.report(id).is_some_and(|report| !report.postgres.running && report.backlog.is_some())
+    }
+
     fn is_sealed(&self, id: NodeId) -> bool {
         self.view.is_sealed(id, self.record.ticket)
     }
@@ -242,6 +248,10 @@ fn best(
         }
         let proof = proof_of(witnesses, candidate, &rank);
         if !covers(&group.record.specs, &proof.witnesses) {
+            let sources = recovering_sources(group, election, witnesses, &proof);
+            if !sources.is_empty() {
+                return ElectionChoice::Wait(ElectionWait::Answers(sources));
+            }
             without_proof.get_or_insert(proof);
         } else if is_furthest(group, witnesses, &proof) {
             return ElectionChoice::Elect { candidate, witnesses: proof.witnesses };
@@ -273,14 +283,32 @@ fn proof_of(
     CandidateProof { candidate, witnesses: contained.map(|(id, it)| (*id, *it)).collect() }
 }
 
-/// Whether no living witness has more than the candidate.
+/// Whether no living witness has more than the candidate. No election waits for a crash recovery that it does not need.
 fn is_furthest(
     group: &GroupSnapshot<'_>,
     witnesses: &BTreeMap<NodeId, LogPosition>,
     proof: &CandidateProof,
 ) -> bool {
     let mut further = witnesses.keys().filter(|id| !proof.witnesses.contains_key(id));
-    !further.any(|id| !group.is_dead(*id))
+    !further.any(|id| !group.is_dead(*id) && !group.is_recovering(*id))
+}
+
+/// The witnesses that have more WAL than the candidate, and can send it after their crash recovery. They could not take
+/// writes any earlier themselves.
+fn recovering_sources(
+    group: &GroupSnapshot<'_>,
+    election: &ElectionState,
+    witnesses: &BTreeMap<NodeId, LogPosition>,
+    proof: &CandidateProof,
+) -> BTreeSet<NodeId> {
+    let may_wait = election.loss.is_none() && !election.cannot_fetch.contains(&proof.candidate);
+    let own = witnesses.get(&proof.candidate).filter(|_| may_wait);
+    let is_source = |(id, ahead): &(&NodeId, &LogPosition)| {
+        let is_able = !group.is_dead(**id) && group.report(**id).is_some_and(has_data);
+        let continues = |own| *ahead > own && group.record.lineage.is_prefix(*own, ahead.epoch);
+        is_able && group.is_recovering(**id) && own.is_some_and(continues)
+    };
+    witnesses.iter().filter(is_source).map(|(id, _)| *id).collect()
 }
 
 /// The most advanced live witness with more WAL than the candidate, if the candidate's log is a prefix of that

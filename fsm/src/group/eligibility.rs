@@ -63,6 +63,8 @@ pub(crate) enum Ineligible {
     Cascaded,
     NotStreaming,
     FarBehind,
+    /// Its replay takes so many seconds, which is longer than `max-replay-time`.
+    LongReplay(u64),
 }
 
 type Fact = fn(&GroupSnapshot<'_>, NodeId) -> Option<Ineligible>;
@@ -117,6 +119,7 @@ const FACTS: &[(Fact, &[NodeJob])] = {
         (cascaded, &[SwitchoverTarget]),
         (not_streaming, &[Successor, SwitchoverTarget]),
         (far_behind, &[SwitchoverTarget]),
+        (long_replay, &[SwitchoverTarget]),
     ]
 };
 
@@ -172,6 +175,9 @@ impl Ineligible {
             ),
             Self::NotStreaming => format!("{name} is not streaming from the primary"),
             Self::FarBehind => format!("{name} is more than 16 MB behind the primary"),
+            Self::LongReplay(seconds) => format!(
+                "{name} needs about {seconds} s to replay its WAL, and writes would wait as long; wait for it, or raise max-replay-time"
+            ),
         }
     }
 }
@@ -274,6 +280,11 @@ fn not_streaming(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
         || group.replica(id).is_some_and(|row| row.stalled_ms < group.timers.stall_timeout_ms);
     let streams = group.report(id)?.streaming && (is_cascaded || is_answering());
     (!streams).then_some(Ineligible::NotStreaming)
+}
+
+fn long_replay(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
+    let ms = group.replay_ms(id);
+    (ms > group.timers.max_replay_time_ms).then_some(Ineligible::LongReplay(ms / 1000))
 }
 
 fn far_behind(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
 
-/// Updates the positions from the report of a node. Only replayed WAL counts, and a log whose end is established:
+/// Updates the positions from the report of a node. Only complete records count, replayed or not:
 /// what a standby has received, and what a primary has flushed, may end within a record, and may be less after a
 /// crash. `last_end` is the end of the log by the previous report.
 pub(super) fn note_positions(
@@ -21,7 +21,10 @@ pub(super) fn note_positions(
 ) {
     let Some(report) = view.report(id).filter(|report| !report.behind) else { return };
     let postgres = &report.postgres;
-    let own = postgres.timeline.zip(postgres.replayed).filter(|_| postgres.running);
+    let own = postgres
+        .timeline
+        .zip(postgres.replayed.max(postgres.complete))
+        .filter(|_| postgres.running);
     let mut reached: Vec<_> = own.into_iter().map(|at| (id, at)).collect();
     if let Some(timeline) = postgres.timeline.filter(|_| record.primary == Some(id)) {
         let rows = report.replicas.iter().filter_map(|row| Some((row.node, row.replayed?)));

@@ -29,7 +29,11 @@ pub(crate) struct CandidateRank {
     pub(crate) is_sound: bool,
     /// Its disks have free space.
     pub(crate) has_room: bool,
+    /// The time that its replay needs if that is above `max-replay-time`, else 0.
+    pub(crate) overdue_ms: Reverse<u64>,
     pub(crate) priority: u8,
+    /// The time that its replay needs, in whole seconds: the estimates are no more exact.
+    pub(crate) replay_s: Reverse<u64>,
     pub(crate) position: LogPosition,
     /// It is already fetching WAL and continues if other nodes are equal.
     pub(crate) begun: bool,
@@ -49,7 +53,11 @@ pub(crate) enum RankReason {
     /// PostgreSQL has counted checksum failures on the other one.
     Sound,
     Room,
+    /// The replay of the other one takes longer than `max-replay-time`.
+    Overdue,
     Priority,
+    /// It has less to replay.
+    Replay,
     Position,
     /// It is already fetching WAL.
     Begun,
@@ -66,7 +74,9 @@ impl CandidateRank {
             replaces,
             is_sound,
             has_room,
+            overdue_ms,
             priority,
+            replay_s,
             position,
             begun,
             chance: _,
@@ -81,14 +91,40 @@ impl CandidateRank {
             RankReason::Sound
         } else if has_room != next.has_room {
             RankReason::Room
+        } else if overdue_ms != next.overdue_ms {
+            RankReason::Overdue
         } else if priority != next.priority {
             RankReason::Priority
+        } else if replay_s != next.replay_s {
+            RankReason::Replay
         } else if position != next.position {
             RankReason::Position
         } else if begun != next.begun {
             RankReason::Begun
         } else {
             RankReason::Chance
+        }
+    }
+
+    /// The same for operators; `next` is the name of the other node.
+    pub(crate) fn why_above(&self, next: &str, other: &Self) -> String {
+        let (priority, replay_s) = (self.priority, other.replay_s.0);
+        match self.reason_over(other) {
+            RankReason::Preferred => "an operator asked for it".to_owned(),
+            RankReason::Remains => format!("{next} is being dropped"),
+            RankReason::Replaces => format!("{next} is the one to be replaced"),
+            RankReason::Sound => format!("pages of {next} are damaged"),
+            RankReason::Room => format!("a disk of {next} is full"),
+            RankReason::Overdue => {
+                format!("{next} needs about {replay_s} s to replay, more than max-replay-time")
+            }
+            RankReason::Priority => format!("its candidate priority, {priority}, is the highest"),
+            RankReason::Replay => format!("{next} needs longer to replay, about {replay_s} s"),
+            RankReason::Position => {
+                format!("its log goes furthest among those with candidate priority {priority}")
+            }
+            RankReason::Begun => "it is fetching already".to_owned(),
+            RankReason::Chance => format!("as good as {next}: chance decides"),
         }
     }
 }
@@ -113,13 +149,17 @@ pub(crate) fn rank(
             continue;
         }
         let is_replaced = election.planned && record.primary == Some(*id);
+        let replay_ms = group.replay_ms(*id);
+        let is_overdue = replay_ms > group.timers.max_replay_time_ms;
         let rank = CandidateRank {
             preferred: election.preferred == Some(*id),
             remains: !node.dropping,
             replaces: !is_replaced,
             is_sound: group.report(*id).is_none_or(|report| report.damage.is_sound()),
             has_room: disk_full(group, *id).is_none(),
+            overdue_ms: Reverse(if is_overdue { replay_ms } else { 0 }),
             priority: node.candidate_priority,
+            replay_s: Reverse(replay_ms / 1000),
             position: *position,
             begun: is_fetching(&record.phase, *id),
             chance: (id.0 ^ tie_break).wrapping_mul(SPREAD),

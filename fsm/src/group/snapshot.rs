@@ -49,6 +49,11 @@ impl<'a> GroupSnapshot<'a> {
         self.report(self.record.primary?)
     }
 
+    /// How long a node has to replay before it can take writes or stream; 0 for the usual lag of a standby.
+    pub(crate) fn replay_ms(&self, id: NodeId) -> u64 {
+        self.report(id).map_or(0, NodeReport::replay_ms)
+    }
+
     /// Whether this node is the primary and serves.
     pub fn is_serving_primary(&self, id: NodeId) -> bool {
         self.record.phase == GroupPhase::Serving && self.record.primary == Some(id)

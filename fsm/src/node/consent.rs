@@ -4,7 +4,7 @@
 //! the role waits for it; the lease, the guard and the reports never do. How a hook is run, and its time limit, is in
 //! `keeper/src/hooks/`.
 
-use super::view::{LocalView, PersistedState};
+use super::view::{LocalView, PersistedState, StopCheckpoint};
 use serde::{Deserialize, Serialize};
 use shared::goal::NodeGoal;
 
@@ -38,7 +38,12 @@ pub enum RoleChange {
 /// The change that the assignment requires and that has not been made yet.
 pub fn coming(view: &LocalView, persisted: &PersistedState) -> Option<RoleChange> {
     match &persisted.assignment.goal {
-        NodeGoal::Seal { drain: true } if view.is_primary() => Some(RoleChange::Demotion),
+        // The hook may hold up clients, so it runs after the checkpoint.
+        NodeGoal::Seal { drain: true }
+            if view.is_primary() && view.stop_checkpoint == StopCheckpoint::Done =>
+        {
+            Some(RoleChange::Demotion)
+        }
         // A promotion that may have begun must not be stopped.
         NodeGoal::Primary { timeline: Some(_), .. }
             if !persisted.is_promoted() && !view.is_primary() =>

@@ -85,17 +85,18 @@ fn required(
 }
 
 /// Detects a standby whose value is lower than the log of its primary requires. It does not replay WAL until it is
-/// restarted. This happens, for example, if a node that was already restarted with a higher value is elected. Returns
-/// the setting and both values.
+/// restarted. This happens, for example, if a node that was already restarted with a higher value is elected. A value
+/// that pgtandem manages has to be in the file first; any other is raised for that start. Returns the setting and both
+/// values.
 pub fn cannot_replay(
     assigned: &NodeSettings,
     local: &BTreeMap<&str, LocalValue>,
 ) -> Option<(&'static str, u64, u64)> {
     REQUIRED.into_iter().find_map(|name| {
         let LocalValue { running, control, file, beneath } = local.get(name).copied()?;
-        let (running, control, next) = (running?, control?, file.or(beneath)?);
-        let in_hand = assigned.limits.contains_key(name);
-        (in_hand && running < control && next >= control).then_some((name, running, control))
+        let (running, control) = (running?, control?);
+        let is_ready = !assigned.limits.contains_key(name) || file.or(beneath)? >= control;
+        (running < control && is_ready).then_some((name, running, control))
     })
 }
 

@@ -4,9 +4,9 @@
 use super::consent::HookAnswer;
 use super::view::{
     ConfiguredUpstream, LocalData, LocalView, ManagedFile, PendingCommand, PersistedState,
-    PostmasterState,
+    PostmasterState, StopCheckpoint,
 };
-use super::{primary, standby};
+use super::{primary, seal, standby};
 use serde::{Deserialize, Serialize};
 use shared::goal::{self, NodeGoal};
 use shared::ids::{NodeId, Ticket, TimelineId};
@@ -77,6 +77,10 @@ pub enum PlanStep {
     Barrier(SyncSpec),
     /// Checkpoint, so that pg_rewind sees the new timeline in the control file.
     Checkpoint,
+    /// Checkpoint, so that the stop which follows is short.
+    PrepareStop,
+    /// End what holds up the replay of a standby without an upstream: a pause, and queries.
+    ReleaseReplay,
 }
 
 /// What a step does to PostgreSQL, for code that handles several steps alike.
@@ -126,7 +130,9 @@ impl PlanStep {
             | Self::Block
             | Self::Set(_)
             | Self::Barrier(_)
-            | Self::Checkpoint => false,
+            | Self::Checkpoint
+            | Self::PrepareStop
+            | Self::ReleaseReplay => false,
         }
     }
 
@@ -152,6 +158,8 @@ impl PlanStep {
             Self::Set(_) => ("set sync spec", StepKind::Configure),
             Self::Barrier(_) => ("wait for the barrier", StepKind::Other),
             Self::Checkpoint => ("checkpoint", StepKind::Other),
+            Self::PrepareStop => ("checkpoint before the stop", StepKind::Other),
+            Self::ReleaseReplay => ("release replay", StepKind::Other),
         }
     }
 }
@@ -235,7 +243,8 @@ fn ordered(view: &LocalView, persisted: &PersistedState) -> Option<NodePlan> {
             PendingCommand::Restart,
             NodeGoal::Primary { .. } | NodeGoal::Follow { .. } | NodeGoal::FollowArchive { .. },
         ) if view.server.is_some() => {
-            Some(NodePlan::step(assignment.goal_state, PlanStep::Restart))
+            let next = prepare_stop(view).unwrap_or(NextAction::Do(PlanStep::Restart));
+            Some(NodePlan::new(assignment.goal_state, next))
         }
         (
             PendingCommand::Copy | PendingCommand::Restart,
@@ -296,14 +305,9 @@ fn seal(view: &LocalView, persisted: &PersistedState, drain: bool) -> NodePlan {
     } else {
         (NodeState::ReportLsn, NodeState::ReportLsn)
     };
-    if view.is_primary() && drain && view.hook == HookAnswer::Running {
-        return NodePlan::wait(doing, PRE_DEMOTE);
-    }
     if view.is_primary() {
-        return NodePlan::step(
-            doing,
-            if drain { PlanStep::StopFast } else { PlanStep::StopImmediate },
-        );
+        let next = if drain { drained(view) } else { NextAction::Do(PlanStep::StopImmediate) };
+        return NodePlan::new(doing, next);
     }
     match &view.data {
         LocalData::Empty | LocalData::Rebuilding | LocalData::Unusable => {
@@ -316,9 +320,25 @@ fn seal(view: &LocalView, persisted: &PersistedState, drain: bool) -> NodePlan {
     }
     // A drained primary can report the end of its log without being started again, which keeps a switchover short
     // (rule 3). It is started when it is elected or assigned to follow.
-    if drain && view.process == PostmasterState::Stopped && view.established().is_some() {
+    if drain && view.process == PostmasterState::Stopped && view.replayed().is_some() {
         return NodePlan::new(doing, NextAction::Reached);
     }
-    let prepare = standby::sealed_standby(view, done);
+    let prepare = seal::sealed_standby(view, done);
     prepare.unwrap_or_else(|| NodePlan::new(persisted.assignment.goal_state, NextAction::Reached))
+}
+
+/// The steps to a clean stop of a primary. Clients work until the last one.
+fn drained(view: &LocalView) -> NextAction {
+    prepare_stop(view).unwrap_or(match view.hook {
+        HookAnswer::Running => NextAction::Wait(PRE_DEMOTE),
+        HookAnswer::Clear | HookAnswer::Refused => NextAction::Do(PlanStep::StopFast),
+    })
+}
+
+fn prepare_stop(view: &LocalView) -> Option<NextAction> {
+    match view.stop_checkpoint {
+        StopCheckpoint::Due => Some(NextAction::Do(PlanStep::PrepareStop)),
+        StopCheckpoint::Running => Some(NextAction::Wait("the checkpoint before the stop")),
+        StopCheckpoint::Done => None,
+    }
 }

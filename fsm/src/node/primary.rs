@@ -2,7 +2,8 @@
 
 use super::consent::HookAnswer;
 use super::plan::{NextAction, NodePlan, PlanStep};
-use super::standby::{is_known, sealed_standby};
+use super::seal::{LogEnd, sealed_standby};
+use super::standby::is_known;
 use super::view::{
     LocalData, LocalView, LogProof, ManagedFile, PersistedState, PostmasterState, SyncProgress,
     UpstreamMissing,
@@ -25,8 +26,7 @@ const FOREIGN: &str = "PostgreSQL ran here without the keeper, and the log that 
 const SET_BACK: &str =
     "this node has less than it was elected with: its data was set back to an older state";
 
-/// What a primary waits for that was started as a standby to determine the end of its log, and whose keeper has lost
-/// the record of its promotion.
+/// What a primary waits for that runs as a standby, and whose keeper has lost the record of its promotion.
 const FORGOTTEN: &str =
     "an election: its keeper's state is lost, and with it what it was promoted to";
 
@@ -92,20 +92,36 @@ fn promote(view: &LocalView, lineage: &Lineage, reserved: TimelineId) -> NodePla
             let next = if promoted { PlanStep::ConfirmPromotion } else { PlanStep::StopImmediate };
             NodePlan::step(state, next)
         }
-        Some(server) if server.history.timeline == reserved => {
-            NodePlan::wait(state, "another timeline number: the promotion was interrupted")
-        }
-        Some(server) if !is_ours(lineage, &server.history) => {
-            NodePlan::wait(state, PROMOTED_OUTSIDE)
-        }
-        Some(_) | None => sealed_standby(view, state).unwrap_or_else(|| match view.hook {
-            HookAnswer::Clear => NodePlan::step(state, PlanStep::Promote { timeline: reserved }),
-            HookAnswer::Running => NodePlan::wait(state, "the pre_promote hook"),
-            HookAnswer::Refused => {
-                NodePlan::wait(state, "another primary: the pre_promote hook rejects the promotion")
+        Some(_) | None if view.promoting => NodePlan::wait(state, "the end of recovery"),
+        Some(_) | None => match standby_history(view) {
+            Some(history) if history.timeline == reserved => {
+                NodePlan::wait(state, "another timeline number: the promotion was interrupted")
             }
-        }),
+            Some(history) if !is_ours(lineage, history) => NodePlan::wait(state, PROMOTED_OUTSIDE),
+            Some(_) | None => sealed_standby(view, state).unwrap_or_else(|| begin(view, reserved)),
+        },
     }
+}
+
+/// Promotes a standby that has replayed its log, unless a hook objects.
+fn begin(view: &LocalView, timeline: TimelineId) -> NodePlan {
+    let state = NodeState::PreparePromotion;
+    match view.hook {
+        HookAnswer::Clear => NodePlan::step(state, PlanStep::Promote { timeline }),
+        HookAnswer::Running => NodePlan::wait(state, "the pre_promote hook"),
+        HookAnswer::Refused => {
+            NodePlan::wait(state, "another primary: the pre_promote hook rejects the promotion")
+        }
+    }
+}
+
+/// The history of a running standby that is not being promoted. It need not answer queries.
+fn standby_history(view: &LocalView) -> Option<&ServerHistory> {
+    let in_recovery = match &view.server {
+        Some(server) => server.in_recovery,
+        None => matches!(view.end, LogEnd::Replayed(_)),
+    };
+    view.history().filter(|_| in_recovery && !view.promoting)
 }
 
 /// Whether a log belongs to the group up to its very end, and so is the one with which its node was elected. If it
@@ -141,21 +157,25 @@ pub fn cannot_serve(view: &LocalView, persisted: &PersistedState) -> Option<&'st
     if is_set_back(view, persisted) {
         return Some(SET_BACK);
     }
-    let sealed = view.server.as_ref().filter(|server| server.in_recovery);
+    let sealed = standby_history(view);
     let spoiled = match &assignment.goal {
         NodeGoal::Primary { .. } if persisted.is_promoted() => {
             view.process == PostmasterState::Stopped && is_elsewhere(view, persisted)
         }
-        NodeGoal::Primary { timeline: Some(reserved), .. } => sealed.is_some_and(|server| {
-            let history = &server.history;
+        NodeGoal::Primary { timeline: Some(reserved), .. } => sealed.is_some_and(|history| {
             history.timeline == *reserved || !is_ours(&assignment.lineage, history)
         }),
         NodeGoal::FastForward { .. } if view.upstream_lacks == Some(UpstreamMissing::Wal) => {
             return Some("the source no longer has the WAL that this node lacks");
         }
+        // A keeper of an earlier release counts the bytes of an incomplete record.
+        NodeGoal::FastForward { target, .. } if ends_within_record(view, target.lsn) => {
+            return Some("the log of the source ends with an incomplete record");
+        }
         // The server is on the same timeline, but the source does not have it.
-        NodeGoal::FastForward { target, .. } => sealed
-            .is_some_and(|server| !is_known(&assignment.lineage, &server.history, target.epoch)),
+        NodeGoal::FastForward { target, .. } => {
+            sealed.is_some_and(|history| !is_known(&assignment.lineage, history, target.epoch))
+        }
         NodeGoal::Primary { timeline: None, .. } if has_forgotten(view, persisted) => {
             return Some("its keeper's state is lost, and with it what it was promoted to");
         }
@@ -168,6 +188,12 @@ pub fn cannot_serve(view: &LocalView, persisted: &PersistedState) -> Option<&'st
         | NodeGoal::Dropped => false,
     };
     spoiled.then_some(NO_FIT)
+}
+
+/// Whether a standby has received all WAL up to `target`, and its last complete record ends before that.
+fn ends_within_record(view: &LocalView, target: Lsn) -> bool {
+    let received = view.server.as_ref().and_then(|server| server.end);
+    received >= Some(target) && view.replayed().is_some_and(|(_, end)| end < target)
 }
 
 /// Whether this node was set back since its election: its log ends earlier than at the election, or the assigned
@@ -205,10 +231,7 @@ fn serve(
     let state = persisted.assignment.goal_state;
     let down = if view.may_write || !promoted { state } else { NodeState::DemoteTimeout };
     if promoted && view.returning {
-        // After a crash no file contains the end of the log. Without a monitor, the end is not needed.
-        let is_known = view.established().is_some() || !view.heard;
-        let prepare = if is_known { None } else { sealed_standby(view, down) };
-        return prepare.unwrap_or_else(|| NodePlan::wait(down, "the monitor's answer"));
+        return NodePlan::wait(down, "the monitor's answer");
     }
     if !view.adopted && view.process != PostmasterState::Starting {
         return NodePlan::step(state, PlanStep::Adopt);

@@ -39,14 +39,11 @@ pub fn report(
     }
 }
 
-/// The seal is effective once no commit can be acknowledged any more: PostgreSQL is stopped, or is a standby whose
-/// walreceiver is known to have ended.
+/// The seal is effective once no commit can be acknowledged any more: PostgreSQL is stopped, or is a standby whose log
+/// cannot grow.
 fn sealed_log(view: &LocalView, persisted: &PersistedState) -> Option<SealedLog> {
     let ticket = persisted.sealed?;
-    let is_quiet = match &view.server {
-        Some(server) => server.in_recovery && server.sealed,
-        None => view.process == PostmasterState::Stopped,
-    };
+    let is_quiet = view.process == PostmasterState::Stopped || view.established().is_some();
     is_quiet.then(|| SealedLog { ticket, position: persisted.position(view) })
 }
 

@@ -1,6 +1,7 @@
 //! The steps of a standby: sealed, fetching WAL, or following. Its PostgreSQL is never writable.
 
 use super::plan::{NextAction, NodePlan, PlanStep, file_is, sealed_file};
+use super::seal::{StallLimits, sealed_standby};
 use super::view::{
     ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogProof, ManagedFile, PersistedState,
     PostmasterState, ProvenAdmission, UpstreamMissing,
@@ -12,11 +13,8 @@ use shared::lsn::{LogPosition, Lsn};
 use shared::report::DivergedLog;
 use shared::state::NodeState;
 
-/// How long to wait for the signs of a seal after a reload before PostgreSQL is restarted instead (rule 3). If replay
-/// is paused, delayed or blocked, the signs never appear.
-const SEAL_PATIENCE_MS: u64 = 1500;
-/// The same while WAL is fetched from an archive, since the last file arrived. One file may take long.
-const ARCHIVE_PATIENCE_MS: u64 = 10_000;
+/// One file of an archive may take long.
+const ARCHIVE_STALL: StallLimits = StallLimits { release_ms: 5000, restart_ms: 10_000 };
 
 /// What a node waits for that should stream from a standby and cannot. Data is copied from the primary only, so the
 /// monitor has to reattach the node there first (rule `reattached`).
@@ -26,48 +24,6 @@ const ATTACHMENT: &str = "the primary as its upstream";
 const OTHER_TIMELINE: &str = "the first timeline of the other site in the archive";
 /// What a node waits for that has WAL which the other site does not have.
 const DIVERGED: &str = "waiting for `pgtandem reinit` to give up WAL that the other site lacks";
-
-/// The steps to a running standby that connects to no upstream, with the end of its log established; `None` if that
-/// is reached.
-pub(super) fn sealed_standby(view: &LocalView, state: NodeState) -> Option<NodePlan> {
-    if lacks_roles(view) {
-        return Some(NodePlan::wait(
-            state,
-            "pgtandem's roles, which come from the server that it follows",
-        ));
-    }
-    if !file_is(view, None) {
-        return Some(NodePlan::step(state, PlanStep::Configure(sealed_file())));
-    }
-    match (view.process, &view.server) {
-        (PostmasterState::Stopped, _) => Some(NodePlan::step(state, PlanStep::StartStandby)),
-        (PostmasterState::Starting | PostmasterState::Running, None) => {
-            Some(NodePlan::wait(state, "PostgreSQL to accept connections"))
-        }
-        (PostmasterState::Starting | PostmasterState::Running, Some(server))
-            if !server.in_recovery =>
-        {
-            Some(NodePlan::step(state, PlanStep::StopImmediate))
-        }
-        (PostmasterState::Starting | PostmasterState::Running, Some(server)) if server.sealed => {
-            None
-        }
-        (PostmasterState::Starting | PostmasterState::Running, Some(_)) => {
-            Some(if view.sealing_for_ms > SEAL_PATIENCE_MS {
-                NodePlan::step(state, PlanStep::StopImmediate)
-            } else {
-                NodePlan::wait(state, "the signs that the walreceiver has ended")
-            })
-        }
-    }
-}
-
-/// Whether this is a standby that was running before its keeper. The keeper cannot log in until the primary's keeper
-/// has created the roles.
-fn lacks_roles(view: &LocalView) -> bool {
-    let is_standby = matches!(&view.data, LocalData::Present { standby_signal: true, .. });
-    is_standby && !view.adopted && view.process != PostmasterState::Stopped && view.server.is_none()
-}
 
 /// Stays sealed, but fetches WAL up to `target` (rule 5).
 pub(super) fn fast_forward(
@@ -100,7 +56,7 @@ pub(super) fn fast_forward(
     if let Some(plan) = sealed_standby(view, state) {
         return plan;
     }
-    let Some((history, end)) = view.established() else {
+    let Some((history, end)) = view.replayed() else {
         return NodePlan::wait(state, "the end of the local log");
     };
     let position = persisted.assignment.lineage.position(history, end);
@@ -256,13 +212,10 @@ fn from_archive(view: &LocalView, upstream: &goal::StandbyUpstream) -> NodePlan 
         {
             NodePlan::step(state, PlanStep::Configure(sealed_file()))
         }
-        (PostmasterState::Starting | PostmasterState::Running, Some(_))
-            if view.sealing_for_ms > ARCHIVE_PATIENCE_MS =>
-        {
-            NodePlan::step(state, PlanStep::StopImmediate)
-        }
         (PostmasterState::Starting | PostmasterState::Running, _) => {
-            NodePlan::wait(state, "WAL from the archive")
+            let step = view.stall.remedy(ARCHIVE_STALL).filter(|_| view.server.is_some());
+            let next = step.map_or(NextAction::Wait("WAL from the archive"), NextAction::Do);
+            NodePlan::new(state, next)
         }
     }
 }
@@ -337,7 +290,7 @@ fn join_archive(view: &LocalView, persisted: &PersistedState) -> Option<NodePlan
     if persisted.restored || replays || assignment.lineage.0.is_empty() {
         return None;
     }
-    let Some((history, end)) = view.established() else {
+    let Some((history, end)) = view.replayed() else {
         let prepare = sealed_standby(view, state);
         return prepare.or(Some(NodePlan::wait(state, "the end of the local log")));
     };
@@ -367,7 +320,7 @@ fn admit(
     if view.file.restore || persisted.restored && view.archive == ArchiveState::Unasked {
         return from_archive(view, upstream);
     }
-    let Some((history, end)) = view.established() else {
+    let Some((history, end)) = view.replayed() else {
         return sealed_standby(view, state)
             .unwrap_or_else(|| NodePlan::wait(state, "the end of the local log"));
     };

@@ -27,21 +27,23 @@ pub const STEP_TABLE: &[StepRow] = &[
         "restart",
     ),
     row("maintenance", "PostgreSQL is writable", "stop (immediate)"),
+    row("seal", "PostgreSQL is writable and draining", "checkpoint before the stop, once"),
     row(
         "seal",
         "PostgreSQL is writable and draining, a pre_demote hook has not answered yet",
         "wait for it, within its time limit",
     ),
     row("seal", "PostgreSQL is writable", "stop (fast if it drains, else immediate)"),
-    row("seal", "standby with an upstream", "configure without upstream, wait for the three signs"),
-    row("seal", "standby without the three signs", "stop (immediate), start as a standby"),
+    row("seal", "standby with an upstream", "configure without upstream, wait for the replay"),
+    row("seal", "replay stands still", "release replay"),
+    row("seal", "replay still does nothing", "stop (immediate), start as a standby"),
     row(
         "seal",
         "PostgreSQL is stopped",
         "start as a standby without upstream; a drained primary stays down",
     ),
     row("fast_forward", "sealed, behind the target", "configure with the source as upstream"),
-    row("fast_forward", "target reached", "configure without upstream, wait for the three signs"),
+    row("fast_forward", "target reached", "configure without upstream, wait for the replay"),
     row("follow", "empty or incomplete data directory", "clone"),
     row("follow", "PostgreSQL is writable", "stop (immediate)"),
     row(
@@ -57,7 +59,7 @@ pub const STEP_TABLE: &[StepRow] = &[
     row(
         "follow",
         "the archive has no newer WAL",
-        "configure without it, wait for the three signs; clone if it never became consistent",
+        "configure without it, wait for the replay; clone if it never became consistent",
     ),
     row("follow", "the upstream lacks WAL, and so does the archive", "clone"),
     row("follow", "end of the log unknown", "seal"),
@@ -100,7 +102,11 @@ pub const STEP_TABLE: &[StepRow] = &[
         "sealed standby, a pre_promote hook has not answered yet, or rejects",
         "wait for it, within its time limit; run it again later",
     ),
-    row("primary", "sealed standby", "promote onto the reserved timeline, confirm promotion"),
+    row(
+        "primary",
+        "sealed standby that has replayed its log",
+        "promote onto the reserved timeline, confirm promotion",
+    ),
     row("primary", "promoted, stopped, lease held", "start as the primary"),
     row(
         "primary",

@@ -1,7 +1,7 @@
 //! What a keeper observes of its node at one instant, and the state that it has saved.
 
 use super::consent::HookAnswer;
-use crate::Millis;
+use super::seal::{LogEnd, ReplayStall};
 use serde::{Deserialize, Serialize};
 use shared::goal::{Assignment, NodeGoal, PendingCommands};
 use shared::history::ServerHistory;
@@ -204,9 +204,14 @@ pub struct LocalView {
     pub sync: SyncProgress,
     /// A spec has been in force since PostgreSQL was started.
     pub settled: bool,
-    /// How long the current step of a seal has been waiting for its signs. While WAL comes from the archive, this
-    /// counts from the last file.
-    pub sealing_for_ms: u64,
+    /// Whether the log can still grow, and where it ends if not.
+    pub end: LogEnd,
+    /// Whether the replay of a standby without an upstream stands still.
+    pub stall: ReplayStall,
+    /// The keeper has requested a promotion of the running server.
+    pub promoting: bool,
+    /// The checkpoint of a primary that drains, or is to be restarted.
+    pub stop_checkpoint: StopCheckpoint,
     /// A checkpoint has been completed since the promotion.
     pub checkpointed: bool,
     /// This keeper process has received an answer from the monitor.
@@ -216,9 +221,8 @@ pub struct LocalView {
     /// It may not, because it could not read the archive within the lease of its site.
     #[serde(default)]
     pub awaits_archive: bool,
-    /// This primary and its host were down, or it has been stopped cleanly since. In these cases the local files
-    /// cannot show whether all of the data was set back to an older state. The monitor has not answered since the end
-    /// of the log could be reported.
+    /// This primary was down when its keeper started, and the end of its log is not confirmed yet
+    /// ([`super::returning`]).
     #[serde(default)]
     pub returning: bool,
     /// The keeper is stopping, and may stop PostgreSQL.
@@ -238,6 +242,19 @@ pub struct LocalView {
     /// Whether an archive may have the next WAL for this node.
     #[serde(default)]
     pub archive: ArchiveState,
+}
+
+/// The checkpoint before a planned stop. It writes the dirty pages while clients still work, so that the shutdown
+/// checkpoint is short.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum StopCheckpoint {
+    /// It has not begun.
+    Due,
+    /// It has not ended.
+    Running,
+    /// It has ended, is not possible, or is not needed.
+    #[default]
+    Done,
 }
 
 /// The state of the archive.
@@ -322,10 +339,8 @@ pub struct ServerState {
     pub in_recovery: bool,
     /// The history of its log; on a primary including the timeline that it writes.
     pub history: ServerHistory,
-    /// Primary: `pg_current_wal_flush_lsn()`; standby: the greater of received and replayed.
+    /// Primary: `pg_current_wal_flush_lsn()`; standby: the end of the WAL on disk, as far as it is known.
     pub end: Option<Lsn>,
-    /// Standby: the three signs of rule 3 were seen in order, so `end` is established.
-    pub sealed: bool,
     /// Standby: a walreceiver streams through the admission slot.
     pub streaming: bool,
 }
@@ -378,16 +393,25 @@ pub enum SyncProgress {
 impl LocalView {
     /// The end of the node's log if it is established (rule 4), with the log's history.
     pub fn established(&self) -> Option<(&ServerHistory, Lsn)> {
-        match (&self.server, &self.data) {
-            (Some(server), _) if server.in_recovery && server.sealed => {
-                server.end.map(|end| (&server.history, end))
+        let end = self.clean_end().or(self.end.lsn()).filter(|_| !self.is_writable())?;
+        Some((self.history()?, end))
+    }
+
+    /// The same if nothing is left to replay, so that the data are those of that position.
+    pub fn replayed(&self) -> Option<(&ServerHistory, Lsn)> {
+        let is_replayed = matches!(self.end, LogEnd::Replayed(_)) || self.clean_end().is_some();
+        self.established().filter(|_| is_replayed)
+    }
+
+    fn clean_end(&self) -> Option<Lsn> {
+        match &self.data {
+            LocalData::Present { clean_end, .. } if self.process == PostmasterState::Stopped => {
+                *clean_end
             }
-            (None, LocalData::Present { history, clean_end: Some(end), .. })
-                if self.process == PostmasterState::Stopped =>
-            {
-                Some((history, *end))
-            }
-            (Some(_) | None, _) => None,
+            LocalData::Present { .. }
+            | LocalData::Empty
+            | LocalData::Rebuilding
+            | LocalData::Unusable => None,
         }
     }
 
@@ -420,26 +444,4 @@ impl LocalView {
             (None, LocalData::Rebuilding) => false,
         }
     }
-}
-
-/// How often PostgreSQL may be restarted within a certain time before its keeper reports that it cannot run. A short
-/// success does not reset the count.
-pub const RESTARTS: usize = 3;
-
-/// Whether a PostgreSQL that crashed must be reported as failed: it has been starting for longer than a failover
-/// would take, or has crashed too often.
-pub fn is_failed(
-    down_since: Option<Millis>,
-    crashes: &[Millis],
-    now: Millis,
-    budget_ms: u64,
-) -> bool {
-    let slow = down_since.is_some_and(|since| now.since(since) > budget_ms);
-    slow || down_since.is_some() && is_broken(crashes, now, budget_ms)
-}
-
-/// Whether PostgreSQL has crashed too often recently, however long each start took.
-pub fn is_broken(crashes: &[Millis], now: Millis, budget_ms: u64) -> bool {
-    let window = budget_ms.saturating_mul(100).max(30_000);
-    crashes.iter().filter(|at| now.since(**at) <= window).count() > RESTARTS
 }

@@ -6,7 +6,8 @@ use crate::group::accepted_timeline::{DivergedTimeline, with_accepted_timelines}
 use crate::group::detector::NodeHealth;
 use crate::group::election::{ElectionChoice, missing, witnesses};
 use crate::group::eligibility::has_data;
-use crate::group::record::{ElectionState, GroupPhase, GroupRecord};
+use crate::group::ranking::{CandidateRank, RankReason, rank};
+use crate::group::record::{ElectionState, EventNote, GroupPhase, GroupRecord};
 use crate::group::sync::strictest;
 use serde_json::json;
 use shared::api::OperationOutcome;
@@ -62,7 +63,7 @@ pub(super) fn drain_given_up(context: &RuleContext<'_>) -> Option<RuleChange> {
     let why = match group.health(primary) {
         NodeHealth::Dead(why) => format!("{name} died while it was stopping: {why}"),
         NodeHealth::Good | NodeHealth::Unknown | NodeHealth::Suspect => {
-            if context.phase_ms() < timeout_ms {
+            if context.phase_ms().min(drain_stalled_ms(group, primary)) < timeout_ms {
                 return None;
             }
             format!("{name} has not stopped within the drain timeout of {timeout_ms} ms")
@@ -73,6 +74,15 @@ pub(super) fn drain_given_up(context: &RuleContext<'_>) -> Option<RuleChange> {
     next.ticket = next.ticket.next();
     let note = context.phase_note(&next, why).about(primary);
     Some(RuleChange { next, notes: vec![note] })
+}
+
+/// For how long the checkpoint or the shutdown of a primary has not advanced.
+fn drain_stalled_ms(group: &GroupSnapshot<'_>, primary: NodeId) -> u64 {
+    let stalled = group.view.nodes.get(&primary).and_then(|evidence| {
+        let reported = evidence.report.as_ref()?.drain_stalled_ms?;
+        Some(reported.saturating_add(group.now.mono.since(evidence.reported_at)))
+    });
+    stalled.unwrap_or(u64::MAX)
 }
 
 /// The primary that is being stopped so that another node can take over.
@@ -111,6 +121,8 @@ pub(super) fn elected(context: &RuleContext<'_>) -> Option<RuleChange> {
         let reason = why_elected(group, &name, witnesses, given_up.as_deref());
         (given_up, reason)
     };
+    let comparison = compare_with_next(context, election, candidate);
+    let reason = comparison.iter().fold(reason, |reason, more| format!("{reason}; {more}"));
     let specs = record.specs.iter().map(|spec| record.describe_spec(spec));
     let mut note = context.phase_note(&next, reason).about(candidate).evidence(json!({
         "cause": election.cause,
@@ -122,6 +134,7 @@ pub(super) fn elected(context: &RuleContext<'_>) -> Option<RuleChange> {
     note.lsn = position.map(|position| position.lsn);
     note.timeline = next.present_timeline().map(|entry| entry.timeline);
     let mut notes = vec![note];
+    notes.extend(passed_over(context, candidate));
     if record.nodes.get(&candidate).is_some_and(|node| node.dropping) {
         let reason = format!("{name} is not dropped: {NEEDED}");
         notes.push(context.note(EventKind::Operation, reason).about(candidate));
@@ -131,6 +144,48 @@ pub(super) fn elected(context: &RuleContext<'_>) -> Option<RuleChange> {
         notes.push(context.note(EventKind::Sync, reason).about(candidate));
     }
     Some(RuleChange { next, notes })
+}
+
+/// Why the winner beat the next candidate, if there is one.
+fn compare_with_next(
+    context: &RuleContext<'_>,
+    election: &ElectionState,
+    winner: NodeId,
+) -> Option<String> {
+    let group = &context.group;
+    let ranked = rank(group, election, &witnesses(group.record, group.view), context.tie_break);
+    let (_, own) = ranked.iter().find(|(id, _)| *id == winner)?;
+    let (next, other) = ranked.iter().find(|(id, _)| *id != winner)?;
+    let next = group.record.name_of(*next);
+    let why = if own > other {
+        own.why_above(&next, other)
+    } else {
+        format!("{next} lacks WAL that it cannot fetch")
+    };
+    Some(format!("chosen over {next}: {why}"))
+}
+
+/// An event for each node that its candidate priority would have made the primary, but for its replay.
+fn passed_over(context: &RuleContext<'_>, winner: NodeId) -> Vec<EventNote> {
+    let group = &context.group;
+    let positions = witnesses(group.record, group.view);
+    let ranked = rank(group, &ElectionState::because(""), &positions, 0);
+    let Some((_, own)) = ranked.iter().find(|(id, _)| *id == winner) else { return Vec::new() };
+    let passed = ranked.iter().filter(|(_, other)| {
+        other.priority > own.priority
+            && own > other
+            && own.reason_over(other) == RankReason::Overdue
+    });
+    let note = |(id, other): &(NodeId, CandidateRank)| {
+        let reason = format!(
+            "{} is passed over despite its candidate priority: it needs about {} s to replay its WAL, and max-replay-time is {} ms",
+            group.record.name_of(*id),
+            other.replay_s.0,
+            group.timers.max_replay_time_ms
+        );
+        context.note(EventKind::Node, reason).about(*id)
+    };
+    passed.map(note).collect()
 }
 
 /// Rule 6: raises ticket and epoch, sets the primary, reserves a timeline and appends the start spec, all in one
@@ -166,6 +221,7 @@ fn with_new_epoch(
         !group.is_dead(*id)
             && next.quorum_standbys().any(|standby| standby == *id)
             && group.report(*id).is_some_and(|report| !report.leaving)
+            && group.replay_ms(*id) <= group.replay_ms(candidate)
             && follows_at_once(record, *id, candidate, witnesses)
     };
     let ready: BTreeSet<_> = witnesses.keys().copied().filter(is_ready).collect();

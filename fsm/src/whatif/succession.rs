@@ -29,7 +29,7 @@ fn ranking(group: &GroupSnapshot<'_>) -> Vec<RankedNode> {
         let before = index.checked_sub(1).and_then(|index| ranked.get(index));
         let mut reason = match (before, ranked.get(index + 1)) {
             (Some((other, better)), _) => below(&group.record.name_of(*other), better, own),
-            (None, Some((other, next))) => above(&group.record.name_of(*other), own, next),
+            (None, Some((other, next))) => own.why_above(&group.record.name_of(*other), next),
             (None, None) => "the only one that may be promoted".to_owned(),
         };
         for remark in remarks(group, *id) {
@@ -58,25 +58,6 @@ fn row(
     Some(RankedNode { node: group.node(id)?.name.clone(), place, reason, lag_bytes })
 }
 
-/// Why the first node ranks above the next one.
-fn above(next: &str, own: &CandidateRank, other: &CandidateRank) -> String {
-    match own.reason_over(other) {
-        RankReason::Preferred => "an operator asked for it".to_owned(),
-        RankReason::Remains => format!("{next} is being dropped"),
-        RankReason::Replaces => format!("{next} is the one to be replaced"),
-        RankReason::Sound => format!("pages of {next} are damaged"),
-        RankReason::Room => format!("a disk of {next} is full"),
-        RankReason::Priority => {
-            format!("its candidate priority, {}, is the highest", own.priority)
-        }
-        RankReason::Position => {
-            format!("its log goes furthest among those with candidate priority {}", own.priority)
-        }
-        RankReason::Begun => "it is fetching already".to_owned(),
-        RankReason::Chance => format!("as good as {next}: chance decides"),
-    }
-}
-
 /// Why another node ranks above this one.
 fn below(better: &str, other: &CandidateRank, own: &CandidateRank) -> String {
     match other.reason_over(own) {
@@ -85,6 +66,12 @@ fn below(better: &str, other: &CandidateRank, own: &CandidateRank) -> String {
         RankReason::Replaces => "it is the one to be replaced".to_owned(),
         RankReason::Sound => "its pages are damaged: only if no other node can".to_owned(),
         RankReason::Room => "its disk is full".to_owned(),
+        RankReason::Overdue => {
+            format!("it needs about {} s to replay, more than max-replay-time", own.replay_s.0)
+        }
+        RankReason::Replay => {
+            format!("it needs about {} s to replay, longer than {better}", own.replay_s.0)
+        }
         RankReason::Priority => {
             let (own, other) = (own.priority, other.priority);
             format!("its candidate priority, {own}, is below {better}'s, {other}")

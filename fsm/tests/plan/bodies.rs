@@ -3,7 +3,7 @@
 use super::UPSTREAM;
 use super::assignments::spec;
 use fsm::node::{
-    ConfiguredUpstream, LocalData, LocalView, ManagedFile, PostmasterState, ServerState,
+    ConfiguredUpstream, LocalData, LocalView, LogEnd, ManagedFile, PostmasterState, ServerState,
 };
 use shared::history::{HistorySegment, ServerHistory};
 use shared::ids::{Ticket, TimelineId};
@@ -40,19 +40,26 @@ pub fn bodies() -> Vec<(LocalView, Lsn)> {
             for (sealed, streaming) in [(false, false), (true, false), (false, true)] {
                 let in_recovery = standby_signal || sealed;
                 if in_recovery && !standby_signal {
-                    // Only a standby shows the signs of a seal.
+                    // Only a standby shows the mark of a seal.
                     continue;
                 }
                 let server = ServerState {
                     in_recovery: standby_signal,
                     history: history.clone(),
                     end: Some(end),
-                    sealed: sealed && standby_signal,
                     streaming: streaming && standby_signal,
                 };
-                let server = Some(server);
-                bodies
-                    .push((LocalView { data: data(false), process, server, ..empty_view() }, end));
+                let view =
+                    LocalView { data: data(false), process, server: Some(server), ..empty_view() };
+                if sealed {
+                    // It does not answer queries.
+                    bodies.push((
+                        LocalView { server: None, end: LogEnd::Replayed(end), ..view.clone() },
+                        end,
+                    ));
+                }
+                let known = if sealed { LogEnd::Replayed(end) } else { LogEnd::Open };
+                bodies.push((LocalView { end: known, ..view }, end));
             }
         }
     }

@@ -93,15 +93,11 @@ fn an_accepted_timeline_is_valid_on_its_node_only() {
             },
             PostmasterState::Running,
         );
-        let server = Some(ServerState {
-            in_recovery: true,
-            history,
-            end: Some(Lsn(end)),
-            sealed: true,
-            streaming: false,
-        });
+        let server =
+            Some(ServerState { in_recovery: true, history, end: Some(Lsn(end)), streaming: false });
         let file = ManagedFile { upstream: None, spec: None, current: true, restore: false };
-        LocalView { data, process, server, file, heard: true, ..empty_view() }
+        let end = fsm::node::LogEnd::Replayed(Lsn(end));
+        LocalView { data, process, server, file, end, heard: true, ..empty_view() }
     };
     let persisted = PersistedState { admitted: None, ..memories(&assignment).remove(0) };
     let next = |view: &LocalView| plan(view, Some(&persisted)).next;

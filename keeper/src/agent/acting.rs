@@ -7,12 +7,13 @@ use crate::link::flushed;
 use crate::node::look::LocalLook;
 use crate::steps::{LONGEST_STEP, StepError};
 use fsm::node::plan::NextAction;
+use fsm::node::seal::REPLAY;
 use fsm::node::{NodePlan, PlanStep, StepKind};
 use std::time::Duration;
 
 /// Poll interval while waiting for a condition that sends no event.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
-/// Poll interval while a copy is running.
+/// Poll interval during a copy or a long replay.
 const LOOK_AT_COPY: Duration = Duration::from_millis(100);
 /// Poll interval of a primary that holds its lease only by the replies of its standbys. It must be shorter than the
 /// time in which one of them could be sealed and promoted.
@@ -38,11 +39,13 @@ impl KeeperAgent {
                         self.look_after_settings(look).await;
                     }
                     let since = self.since.1;
-                    self.node.show_step(what, None, since);
+                    let progress = self.node.seen.replay.progress().filter(|_| *what == REPLAY);
+                    self.node.show_step(what, progress, since);
                 }
                 // A primary that has to drain may wait long for its hook and still needs its lease.
                 self.ask_for_proof(look).await;
-                if rebuilding { LOOK_AT_COPY } else { LOOK_AGAIN }
+                let is_long = self.node.seen.replay.backlog.is_some_and(|it| it.is_notable());
+                if rebuilding || is_long { LOOK_AT_COPY } else { LOOK_AGAIN }
             }
             NextAction::Reached => {
                 self.node.step.send_replace(None);
@@ -78,6 +81,7 @@ impl KeeperAgent {
         if self.archive.as_mut().is_some_and(|archive| archive.is_due(clock::now())) {
             self.node.look_after_archiving().await;
         }
+        self.node.examine_held_replay().await;
         let restarted = self.node.restart_if_stuck().await;
         if let Err(error) = restarted.and(self.node.restart_if_misled().await) {
             tracing::warn!("cannot restart PostgreSQL: {}", error.in_full());
@@ -142,8 +146,11 @@ impl KeeperAgent {
     async fn carry_out(&mut self, step: &PlanStep) -> Option<Result<(), StepError>> {
         let may_be_hurried = matches!(step, PlanStep::StopFast | PlanStep::Restart);
         let mut ending = self.ending.clone();
+        // A fast shutdown has its own limit for the time without progress; a rewind begins with one.
+        let stops = may_be_hurried || matches!(step, PlanStep::Rewind { .. });
+        let limit = if stops { Duration::MAX } else { LONGEST_STEP };
         tokio::select! {
-            result = self.line.alive_during(LONGEST_STEP, self.node.carry_out(step)) => Some(result),
+            result = self.line.alive_during(limit, self.node.carry_out(step)) => Some(result),
             Ok(_) = ending.wait_for(|ending| *ending == StopMode::Immediate), if may_be_hurried => None,
         }
     }

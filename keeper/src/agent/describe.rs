@@ -7,8 +7,8 @@ use crate::archive::condition::ArchiveCondition;
 use crate::clock;
 use crate::node::look::LocalLook;
 use crate::watchdog::HostWatchdog;
+use fsm::node::crashes::CrashedServer;
 use fsm::node::plan::NextAction;
-use fsm::node::view::is_failed;
 use fsm::node::{NodePlan, report};
 use postgres::storage::FreeSpace;
 use shared::pgsettings::SettingsReport;
@@ -39,6 +39,7 @@ impl KeeperAgent {
             site: self.site_report().map(Box::new),
             catalogue: self.node.settings.catalogue().filter(|_| self.wants_catalogue()),
             retained_from: self.node.seen.retained_from,
+            backlog: self.node.seen.replay.backlog,
             ..NodeReport::of_new_node("")
         };
         report(&look.view, self.node.persisted(), plan, measured)
@@ -86,19 +87,29 @@ impl KeeperAgent {
 
     /// Why PostgreSQL cannot run, if it has been down for too long or has crashed too often.
     fn failed(&self, look: &LocalLook) -> Option<String> {
-        let budget = self.node.persisted()?.assignment.timers.restart_budget_ms;
-        let crashes = &self.node.crashes;
+        let persisted = self.node.persisted()?;
+        let budget = persisted.assignment.timers.restart_budget_ms;
+        let (crashes, replay) = (&self.node.crashes, &self.node.seen.replay);
         let now = clock::now();
         let (since, times) = (crashes.down_since(), crashes.times());
-        if look.view.server.is_some() || !is_failed(since, &times, now, budget) {
+        let down = CrashedServer {
+            down_since: since,
+            crashes: &times,
+            replay_ms: replay.backlog.map_or(0, |backlog| backlog.ms),
+            replayed_at: replay.worked_at,
+        };
+        if look.view.server.is_some() || !down.is_failed(persisted, now) {
             return None;
         }
+        let recovery = (down.replay_ms > budget)
+            .then(|| format!(", needs about {} ms for its crash recovery", down.replay_ms));
         let down = since.map_or(0, |since| now.since(since));
         let trouble = self.trouble.as_ref().map(|(_, error)| error.as_str());
         let data = self.node.warnings.get("data directory").map(String::as_str);
         let why = trouble.or(data).or(crashes.why()).map(|why| format!(": {why}"));
         Some(format!(
-            "PostgreSQL has been down for {down} ms, and has exited by itself {} times recently{}",
+            "PostgreSQL has been down for {down} ms{}, and has exited by itself {} times recently{}",
+            recovery.unwrap_or_default(),
             times.len(),
             why.unwrap_or_default()
         ))

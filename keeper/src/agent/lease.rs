@@ -6,9 +6,9 @@ use crate::archive::ArchiveClient;
 use crate::clock;
 use crate::guard::PrimaryStatus;
 use crate::node::look::{LOOK_LIMIT, LocalLook, streaming};
-use fsm::node::PostmasterState;
 use fsm::node::lease::WriteConditions;
 use fsm::node::view::PersistedState;
+use fsm::node::{PostmasterState, StopCheckpoint};
 use postgres::session::primary::WalsenderRow;
 use shared::goal::NodeGoal;
 use shared::ids::Epoch;
@@ -73,7 +73,10 @@ impl KeeperAgent {
         let is_ready = look.view.is_primary() && look.view.process == PostmasterState::Running;
         // The proof also clears the stored claim, but storing that can fail.
         let is_proven = !self.node.state.claimed || self.lease.is_proven();
-        let serves = persisted.is_primary() && is_ready && is_proven && self.is_backed(look);
+        // A primary that drains takes all clients during its checkpoint, which may last minutes.
+        let is_primary =
+            persisted.is_primary() || look.view.stop_checkpoint != StopCheckpoint::Done;
+        let serves = is_primary && is_ready && is_proven && self.is_backed(look);
         serves.then_some(persisted.assignment.epoch)
     }
 

@@ -1,31 +1,100 @@
-//! A primary that returns after a reboot or a clean stop. If the whole machine was reset to an older state, nothing
-//! on it shows that. The monitor has recorded how far the log went, so it must confirm the log position before the
-//! primary serves.
+//! A primary that was down when its keeper started. It serves after the monitor, or else all other nodes, have
+//! confirmed the end of its log. `fsm::node::returning` has the rule.
 
 use super::KeeperAgent;
 use crate::clock;
-use fsm::node::continuity::LastServer;
-use shared::goal::NodeGoal;
+use crate::node::SQL_LIMIT;
+use fsm::Millis;
+use fsm::node::returning::ReturnEvidence;
+use fsm::node::{LocalData, LocalView, PostmasterState};
+use postgres::session::overview::ServerRole;
+use postgres::session::{PostgresSession, SessionTarget};
+use shared::ids::NodeId;
+use shared::lsn::Lsn;
+use std::collections::BTreeMap;
+use tokio::task::JoinSet;
+
+/// How often the nodes are queried that have not answered.
+const ASK_AGAIN_MS: u64 = 250;
+
+/// The state of a primary that waits for a confirmation.
+#[derive(Debug, Default)]
+pub struct PrimaryReturn {
+    /// They cannot receive more from this node while it is down.
+    standbys: BTreeMap<NodeId, Lsn>,
+    questions: JoinSet<Option<(NodeId, Lsn)>>,
+    asked_at: Option<Millis>,
+}
 
 impl KeeperAgent {
-    /// Called once, when the keeper starts.
-    pub(super) fn note_return(&mut self) {
-        let Some(persisted) = self.node.persisted() else { return };
-        let is_primary = matches!(persisted.assignment.goal, NodeGoal::Primary { .. });
-        let booted = clock::booted_at();
-        let was_down = match &self.node.state.last_server {
-            LastServer::Running { server } => booted.is_some_and(|at| server.started_at < at),
-            LastServer::Stopped { .. } => true,
-            LastServer::Unknown | LastServer::Starting { .. } => false,
-        };
-        self.returning = is_primary && persisted.promoted.is_some() && was_down;
+    /// Whether the end of the log still has to be confirmed.
+    pub(super) fn is_returning(&mut self, view: &LocalView) -> bool {
+        if self.returning.is_some() && (!self.may_be_set_back(view) || self.is_confirmed(view)) {
+            self.returning = None;
+        }
+        self.returning.is_some()
     }
 
-    /// Whether the monitor still has to answer a report that contains the end of the log.
-    pub(super) fn is_returning(&mut self) -> bool {
-        let expects_answer = self.awaits_first_answer();
+    fn may_be_set_back(&self, view: &LocalView) -> bool {
+        let Some(persisted) = self.node.persisted() else { return false };
         let heard = self.heard.borrow();
-        self.returning &= !heard.knows_end && (heard.answer.is_some() || expects_answer);
-        self.returning
+        let is_heard =
+            heard.answer.as_ref().is_some_and(|it| *it.assignment == persisted.assignment);
+        view.process == PostmasterState::Stopped
+            && persisted.may_be_set_back(is_heard)
+            && !(is_heard && heard.knows_end)
+    }
+
+    fn is_confirmed(&mut self, view: &LocalView) -> bool {
+        let Some(extent) = self.node.seen.log.extent.filter(|_| view.established().is_some())
+        else {
+            if matches!(view.data, LocalData::Present { .. }) {
+                let why = "the end of its WAL cannot be read from pg_wal";
+                self.node.crashes.checked(Err(why.to_owned()));
+                self.node.crashes.is_kept_down(clock::now());
+            }
+            return false;
+        };
+        if self.heard.borrow().answer.is_some() || self.awaits_first_answer() {
+            return false;
+        }
+        self.ask_standbys();
+        let both = self.returning.as_ref().zip(self.node.persisted());
+        both.is_some_and(|(returning, persisted)| {
+            let evidence = ReturnEvidence {
+                written: extent.written,
+                standbys: &returning.standbys,
+                spec: view.file.spec.as_ref(),
+                is_detached: self.node.state.suspended,
+            };
+            evidence.confirms(persisted)
+        })
+    }
+
+    fn ask_standbys(&mut self) {
+        let (Some(returning), now) = (&mut self.returning, clock::now()) else { return };
+        while let Some(answer) = returning.questions.try_join_next() {
+            returning.standbys.extend(answer.ok().flatten());
+        }
+        let is_early = returning.asked_at.is_some_and(|at| now.since(at) < ASK_AGAIN_MS);
+        let Some(persisted) = self.node.persisted() else { return };
+        if is_early || !returning.questions.is_empty() {
+            return;
+        }
+        returning.asked_at = Some(now);
+        for member in &persisted.assignment.members {
+            if member.id != self.node.id && !returning.standbys.contains_key(&member.id) {
+                returning.questions.spawn(end_of(member.id, self.node.replicator_at(member)));
+            }
+        }
+    }
+}
+
+/// `None` also while a standby replays after its start: it does not know the end of its log then.
+async fn end_of(id: NodeId, target: SessionTarget) -> Option<(NodeId, Lsn)> {
+    let session = PostgresSession::connect(&target, SQL_LIMIT).await.ok()?;
+    match session.overview().await.ok()?.role {
+        ServerRole::Standby(standby) => standby.received.and(standby.end()).map(|end| (id, end)),
+        ServerRole::Primary { .. } => None,
     }
 }

@@ -20,7 +20,7 @@ impl KeeperAgent {
         if matches!(step, PlanStep::Promote { .. }) {
             return self.awaits_fresh_answer() || self.has_new_assignment();
         }
-        // A drained primary has reported the end of its log. While it starts it has none, and the election would wait.
+        // The start of a former primary would take processor and disk from the election.
         let is_demoted =
             self.node.persisted().is_some_and(|it| it.assignment.goal_state == NodeState::Demoted);
         *step == PlanStep::StartStandby

@@ -158,7 +158,7 @@ fn facts(node: &LocalNode, look: &LocalLook, in_force: Option<SyncSpec>) -> Opti
 }
 
 fn ends_at(look: &LocalLook) -> Option<LogEnd> {
-    let (history, lsn) = look.view.established()?;
+    let (history, lsn) = look.view.replayed()?;
     Some(LogEnd { timeline: history.timeline, lsn })
 }
 

@@ -163,7 +163,6 @@ mod tests {
                 timeline: shared::ids::TimelineId(3),
             },
             end: None,
-            sealed: false,
             streaming: false,
         };
         let view = |process, server| LocalView { process, server, ..view_of_nothing() };
@@ -203,7 +202,10 @@ mod tests {
             sync: fsm::node::SyncProgress::Unknown,
             settled: false,
             returning: false,
-            sealing_for_ms: 0,
+            end: fsm::node::LogEnd::Open,
+            stall: fsm::node::seal::ReplayStall::default(),
+            promoting: false,
+            stop_checkpoint: fsm::node::StopCheckpoint::Done,
             checkpointed: false,
             heard: true,
             may_write: false,

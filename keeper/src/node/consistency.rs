@@ -5,11 +5,13 @@
 //! PostgreSQL would wait for ever. So the data counts as broken, and a copy replaces it.
 
 use crate::clock;
-use crate::node::LocalNode;
+use crate::node::{LocalNode, disk_in_task};
 use fsm::Millis;
 use fsm::node::{ManagedFile, PostmasterState};
+use postgres::instance::ServerInstance;
 use postgres::postmaster::ServerSignal;
-use postgres::waldump::ends_before_consistency;
+use postgres::timelines;
+use postgres::wal::WalFiles;
 use shared::goal::NodeGoal;
 use tokio::task::JoinHandle;
 
@@ -41,7 +43,7 @@ impl LocalNode {
             ConsistencyCheck::WaitingSince(since) if now.since(since) >= PATIENCE_MS => {
                 let instance = self.instance.clone();
                 ConsistencyCheck::Reading(tokio::spawn(async move {
-                    ends_before_consistency(&instance).await
+                    ends_before_consistency(instance).await
                 }))
             }
             ConsistencyCheck::Reading(task) if task.is_finished() => {
@@ -66,4 +68,17 @@ impl LocalNode {
             tracing::warn!("{error}");
         }
     }
+}
+
+/// Whether the WAL files end before the position at which a standby becomes consistent; `None` if that is unknown.
+async fn ends_before_consistency(instance: ServerInstance) -> Option<bool> {
+    let control = instance.control_data().await.ok()?;
+    let needed = control.min_recovery_end?;
+    disk_in_task(move || {
+        let dir = &instance.data_dir;
+        let history = timelines::own_history(dir, &control).ok()?;
+        let extent = WalFiles { dir, control: &control, history: &history }.extent(None).ok()?;
+        Some(extent.is_none_or(|extent| extent.end < needed))
+    })
+    .await
 }

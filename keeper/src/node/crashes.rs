@@ -1,5 +1,5 @@
 //! Counts how often PostgreSQL has crashed recently, in which role and with which message. The restart limit and the
-//! status use these counts; the consequences are decided in `fsm::node::view`.
+//! status use these counts; the consequences are decided in `fsm::node::crashes`.
 
 use fsm::Millis;
 
@@ -26,6 +26,7 @@ pub struct CrashHistory {
 #[derive(Clone, Copy, Debug)]
 struct ServerCrash {
     at: Millis,
+    /// It was a standby, and its data may be the cause. A query that was killed for its memory is no such crash.
     standby: bool,
 }
 

@@ -51,7 +51,7 @@ impl LocalNode {
         self.seen.fetching = Some(ArchiveFetch { since, delivered, end: reached });
         if stands.is_none_or(|it| it.delivered != delivered) || fetched.busy {
             // A server that neither replays nor requests anything is restarted after a while.
-            self.seen.sealing_since = Some(now);
+            self.seen.replay.expect_progress();
         }
         let refused_at = fetched.no_at.filter(|at| *at >= since);
         let nothing_for = refused_at.and(fetched.no_since).map(|at| now.since(at.max(since)));

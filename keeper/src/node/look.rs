@@ -1,6 +1,7 @@
 //! Observes the node: files, process, and answers of PostgreSQL. It collects facts only and decides nothing.
 
 mod files;
+mod log;
 mod process;
 
 use crate::archive::FetchedSegments;
@@ -10,8 +11,11 @@ use crate::node::pgsettings::GivenSettings;
 use crate::node::{CheckpointState, LocalNode, disk};
 use files::DataFiles;
 use fsm::node::consent::HookAnswer;
-use fsm::node::view::{PendingCommand, is_broken};
-use fsm::node::{LocalData, LocalView, ManagedFile, PostmasterState, ServerState};
+use fsm::node::crashes::is_broken;
+use fsm::node::seal::ReplayStall;
+use fsm::node::view::PendingCommand;
+use fsm::node::{LocalData, LocalView, LogEnd, ManagedFile, PostmasterState, ServerState};
+use log::FoundServer;
 use postgres::config::ManagedConfig;
 use postgres::session::SessionError;
 use postgres::session::overview::{ServerOverview, ServerRole, StandbyOverview};
@@ -19,6 +23,7 @@ use postgres::session::primary::WalsenderRow;
 use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
 use shared::ids::{NodeId, TimelineId};
+use shared::lsn::Lsn;
 use shared::report::{PostgresView, ReplicaRow};
 use shared::spec::SyncSpec;
 use std::time::Duration;
@@ -51,13 +56,6 @@ pub(crate) fn streaming(
 ) -> impl Iterator<Item = (NodeId, &WalsenderRow)> {
     let streams = walsenders.iter().filter(|sender| sender.state == "streaming");
     streams.filter_map(|sender| Some((managed::member_of(&sender.application_name)?, sender)))
-}
-
-#[derive(Debug)]
-struct ServerAnswers {
-    overview: ServerOverview,
-    /// Whether the three signs of rule 3 are present.
-    sealed: bool,
 }
 
 /// Facts that a look needs from other parts of the keeper.
@@ -98,21 +96,21 @@ impl LocalNode {
             answered = self.ask_in_time(managed.as_ref(), &mut postgres, &mut walsenders).await;
         }
         // Read after the query: a history that is older than a position may assign the wrong timeline to it.
-        let files = self.read_files(answered.as_ref().map(|it| &it.overview.role)).await;
-        let server = answered.as_ref().map(|it| self.server(it, &files, &mut postgres));
-        let data = self.data(postmaster.is_some(), &files).await;
+        let role = answered.as_ref().map(|overview| &overview.role);
+        let files = self.read_files(role).await;
+        let mut data = self.data(&files);
         if postmaster.is_none() && matches!(data, LocalData::Present { .. }) {
             self.look_beneath().await;
         }
-        if data == LocalData::Unusable && server.is_none() {
+        if data == LocalData::Unusable && role.is_none() {
             self.crashes.is_kept_down(clock::now());
         }
-        if let (None, LocalData::Present { history, clean_end, standby_signal, .. }) =
-            (&server, &data)
-        {
-            postgres.in_recovery = standby_signal.then_some(true);
-            postgres.timeline = Some(history.timeline);
-            postgres.lsn = *clean_end;
+        let file = managed.as_ref().map(managed::read);
+        let on_disk =
+            self.look_at_log(FoundServer { data: &data, file: file.as_ref(), process, role }).await;
+        let server = role.map(|role| self.server(role, &files, on_disk, &mut postgres));
+        if server.is_none() {
+            self.describe_files(&mut data, process, on_disk, &mut postgres);
         }
         self.look_at_encryption(managed.as_ref(), server.is_some()).await;
         let file = self.file_in(managed.as_ref());
@@ -122,14 +120,18 @@ impl LocalNode {
         if server.as_ref().is_some_and(|server| server.streaming || self.follows_archive()) {
             self.leads_somewhere();
         }
+        let due = self.due();
         let view = LocalView {
+            stall: self.stall(&file, server.as_ref()),
+            stop_checkpoint: self.stop_checkpoint(postgres.in_recovery == Some(false), due),
             data,
             process,
             server,
             file,
             sync: self.seen.sync,
             settled: self.seen.settled,
-            sealing_for_ms: self.seen.sealing_since.map_or(0, |since| clock::now().since(since)),
+            end: self.seen.log.end(),
+            promoting: self.seen.promoting,
             checkpointed: self.is_checkpointed(&postgres).await,
             heard: circumstances.heard,
             may_write: circumstances.may_write,
@@ -140,17 +142,38 @@ impl LocalNode {
             adopted: managed.is_some(),
             broken: !circumstances.full && self.is_broken(),
             upstream_lacks,
-            due: self.due(),
+            due,
             // Set by the agent, from the state of the hooks.
             hook: HookAnswer::Clear,
             archive,
         };
-        LocalLook {
-            view,
-            postgres,
-            walsenders,
-            overview: answered.map(|answered| answered.overview),
+        LocalLook { view, postgres, walsenders, overview: answered }
+    }
+
+    /// What the files show of a server that does not answer.
+    fn describe_files(
+        &self,
+        data: &mut LocalData,
+        process: PostmasterState,
+        end: Option<Lsn>,
+        postgres: &mut PostgresView,
+    ) {
+        let is_clean = process == PostmasterState::Stopped && self.is_shut_down(data);
+        if let LocalData::Present { history, clean_end, standby_signal, .. } = data {
+            *clean_end = end.filter(|_| is_clean);
+            postgres.in_recovery = standby_signal.then_some(true);
+            postgres.timeline = Some(end.map_or(history.timeline, |end| history.timeline_at(end)));
+            postgres.lsn = end;
         }
+    }
+
+    /// Only a replay that something waits for counts.
+    fn stall(&self, file: &ManagedFile, server: Option<&ServerState>) -> ReplayStall {
+        let is_awaited = file.upstream.is_none()
+            && server.is_none_or(|server| server.in_recovery)
+            && self.running().is_some()
+            && !matches!(self.seen.log.end(), LogEnd::Replayed(_));
+        if is_awaited { self.seen.replay.stall() } else { ReplayStall::default() }
     }
 
     fn due(&self) -> Option<PendingCommand> {
@@ -166,10 +189,14 @@ impl LocalNode {
         managed: Option<&ManagedConfig>,
         postgres: &mut PostgresView,
         walsenders: &mut Vec<WalsenderRow>,
-    ) -> Option<ServerAnswers> {
+    ) -> Option<ServerOverview> {
+        if self.is_silent().await {
+            return None;
+        }
         match tokio::time::timeout(LOOK_LIMIT, self.ask(managed, postgres, walsenders)).await {
             Ok(Ok(answer)) => {
                 self.note_ready();
+                self.warnings.remove("lock");
                 Some(answer)
             }
             Ok(Err(error)) => {
@@ -180,7 +207,8 @@ impl LocalNode {
             // The server may have to be stopped next: the monitor's assignment has priority over its answers.
             Err(_) => {
                 tracing::debug!("PostgreSQL does not respond in time");
-                (postgres.running, self.session) = (false, None);
+                postgres.running = false;
+                self.note_silence();
                 None
             }
         }
@@ -191,8 +219,8 @@ impl LocalNode {
         managed: Option<&ManagedConfig>,
         postgres: &mut PostgresView,
         walsenders: &mut Vec<WalsenderRow>,
-    ) -> Result<ServerAnswers, SessionError> {
-        let mut overview = self.session().await?.overview().await?;
+    ) -> Result<ServerOverview, SessionError> {
+        let overview = self.session().await?.overview().await?;
         if self.seen.version.is_none() {
             self.seen.version = Some(self.session().await?.server_version().await?);
         }
@@ -204,49 +232,39 @@ impl LocalNode {
             let names = &overview.synchronous_standby_names;
             self.check_source(managed, names).await?;
             postgres.synchronous_standby_names = Some(names.clone());
-            return Ok(ServerAnswers { overview, sealed: false });
+            self.seen.promoting = false;
         }
-        let was_sealed = self.seen.sealed;
-        let follows = managed.is_some_and(|found| {
-            let file = managed::read(found);
-            file.upstream.is_some() || file.restore
-        });
-        let sealed = self.look_for_seal(follows).await?;
-        if sealed && !was_sealed {
-            // Until the signs were complete, more WAL could arrive: a position that was read before them is not the
-            // end.
-            overview = self.session().await?.overview().await?;
-        }
-        Ok(ServerAnswers { overview, sealed })
+        Ok(overview)
     }
 
     /// Converts an answer to the view for the plan and the report.
     fn server(
         &self,
-        answered: &ServerAnswers,
+        role: &ServerRole,
         files: &DataFiles,
+        on_disk: Option<Lsn>,
         postgres: &mut PostgresView,
     ) -> ServerState {
         let unknown = |timeline| ServerHistory { ancestors: Vec::new(), timeline };
-        match &answered.overview.role {
+        match role {
             ServerRole::Primary { timeline, flushed } => {
                 let (timeline, flushed) = (*timeline, *flushed);
                 (postgres.timeline, postgres.lsn) = (Some(timeline), Some(flushed));
                 let history = files.written.clone().unwrap_or_else(|| unknown(timeline));
                 let end = Some(flushed);
-                ServerState { in_recovery: false, history, end, sealed: false, streaming: false }
+                ServerState { in_recovery: false, history, end, streaming: false }
             }
             ServerRole::Standby(standby) => {
                 let history = files.history.clone().unwrap_or_else(|| unknown(TimelineId(0)));
-                let (end, streaming) = (standby.end(), self.is_admitted(standby));
+                let (end, streaming) = (standby.end().max(on_disk), self.is_admitted(standby));
                 postgres.lsn = end;
+                postgres.complete = on_disk.filter(|end| Some(*end) > standby.replayed);
                 postgres.received = standby.received;
                 postgres.replayed = standby.replayed;
                 let follows = streaming || self.follows_archive();
                 postgres.upstream_end = standby.upstream_end.filter(|_| follows);
                 postgres.timeline = end.map(|end| history.timeline_at(end));
-                let sealed = answered.sealed;
-                ServerState { in_recovery: true, history, end, sealed, streaming }
+                ServerState { in_recovery: true, history, end, streaming }
             }
         }
     }
@@ -286,18 +304,6 @@ impl LocalNode {
             self.warnings.insert("alter system", text.to_owned());
         }
         Ok(())
-    }
-
-    /// Checks the three signs of rule 3, the first on a new connection. They stay valid until something changes.
-    async fn look_for_seal(&mut self, follows: bool) -> Result<bool, SessionError> {
-        if self.seen.sealed || follows {
-            return Ok(self.seen.sealed);
-        }
-        self.seen.sealing_since.get_or_insert(clock::now());
-        if self.connect().await?.current_setting("primary_conninfo").await?.is_empty() {
-            self.seen.sealed = self.session().await?.seal_signs().await?.is_sealed();
-        }
-        Ok(self.seen.sealed)
     }
 
     /// The managed configuration file.

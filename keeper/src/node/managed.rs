@@ -74,6 +74,14 @@ const FIXED: &[(&str, &str)] = &[
     ("wal_keep_size", "64MB"),
 ];
 
+/// A standby without an upstream shows that it has none, and replays as fast as it can: writes may wait for it.
+const SEALED: &[(&str, &str)] = &[
+    ("restore_command", postgres::replay_mark::COMMAND),
+    ("max_standby_archive_delay", "0"),
+    ("max_standby_streaming_delay", "0"),
+    ("recovery_min_apply_delay", "0"),
+];
+
 /// How often a node of a standby cluster looks for new WAL in the archive. Each look starts some programs.
 const ARCHIVE_INTERVAL: &str = "3s";
 
@@ -122,7 +130,22 @@ pub fn render(
         config.set("restore_command", if file.restore { restore } else { String::new() });
     }
     given.write(&mut config);
+    if is_sealed_standby(node, file) {
+        for (name, value) in SEALED {
+            config.set(*name, *value);
+        }
+    }
     config
+}
+
+/// Whether this is the file of a standby that gets no WAL. A primary has the same while it blocks commits.
+pub fn is_sealed_standby(node: &LocalNode, file: &ManagedFile) -> bool {
+    let is_primary = node.persisted().is_some_and(|persisted| {
+        let is_first =
+            matches!(persisted.assignment.goal, NodeGoal::Primary { timeline: None, .. });
+        is_first || persisted.is_primary()
+    });
+    file.upstream.is_none() && file.spec.is_none() && !file.restore && !is_primary
 }
 
 /// Reads a file that [`render`] has written; the result is complete only if nothing else has changed since. An

@@ -15,6 +15,7 @@ use fsm::Millis;
 use fsm::node::pgsettings::{LocalValue, ReplicationSide, cannot_replay, values};
 use fsm::pgsettings::managed::MARK;
 use postgres::config::{self, ManagedConfig};
+use postgres::control::{ClusterState, ControlData};
 use postgres::run::ProgramError;
 use postgres::session::SessionError;
 use postgres::session::overview::ServerOverview;
@@ -348,11 +349,35 @@ impl LocalNode {
             let behind = found.is_some_and(|found| limit.is_none_or(|limit| found.running < limit));
             behind || present.values.get(name) != wanted.get(name)
         };
-        if limits.iter().any(matters)
-            && let Ok(control) = self.instance.control_data().await
-        {
+        if limits.iter().any(matters) {
+            self.read_demands().await;
+        }
+    }
+
+    pub(crate) async fn read_demands(&mut self) {
+        if let Ok(control) = self.instance.control_data().await {
             self.settings.demanded = Some(control.required);
         }
+    }
+
+    /// The settings that are lower in the files than the log of a standby requires, with the required values. They were
+    /// raised on the primary outside pgtandem, perhaps by `ALTER SYSTEM`, which only the command line overrides.
+    pub(crate) async fn lacking_settings(&self, control: &ControlData) -> Vec<String> {
+        if !matches!(
+            control.state,
+            ClusterState::InArchiveRecovery | ClusterState::ShutDownInRecovery
+        ) {
+            return Vec::new();
+        }
+        let mut lacking = Vec::new();
+        for (name, required) in &control.required {
+            let configured = self.instance.configured(name).await.ok();
+            if configured.and_then(|value| value.parse().ok()).is_some_and(|it: u64| it < *required)
+            {
+                lacking.push(format!("{name}={required}"));
+            }
+        }
+        lacking
     }
 
     /// A standby pauses replay if its settings are lower than its log requires, and only a restart resolves that. It
@@ -364,7 +389,7 @@ impl LocalNode {
             return Ok(());
         }
         let assigned = known.assignment.settings.clone();
-        if assigned.limits.is_empty() {
+        if assigned.limits.is_empty() && self.settings.demanded.is_none() {
             return Ok(());
         }
         let local = self.required_here(&self.given());

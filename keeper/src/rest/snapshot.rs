@@ -112,7 +112,9 @@ impl NodeSnapshot {
     /// lease, they must have been streaming in a very recent look.
     pub(super) fn is_primary(&self) -> bool {
         let is_wanted = self.assignment().is_none_or(|assigned| {
-            is_primary(&assigned.goal) && self.primary_epoch == Some(assigned.epoch)
+            // The agent ends the epoch after the checkpoint with which a primary begins to drain.
+            let drains = assigned.goal == NodeGoal::Seal { drain: true };
+            (is_primary(&assigned.goal) || drains) && self.primary_epoch == Some(assigned.epoch)
         });
         let is_proved = self.granted || self.look_age_ms() <= PROOF_MS;
         self.primary_epoch.is_some()

@@ -40,6 +40,11 @@ pub(super) fn is_of_standby(name: &str) -> bool {
     OF_STANDBY.contains(&name) || name.starts_with("recovery_target")
 }
 
+/// The same, and the source of WAL that would take the place of the seal's mark.
+pub(super) fn is_against_seal(name: &str) -> bool {
+    is_of_standby(name) || name == "restore_command"
+}
+
 /// Handles lines as `ALTER SYSTEM` writes them: `name = 'value'`.
 fn without(text: &str, is_past: fn(&str) -> bool) -> String {
     let is_kept = |line: &&str| {

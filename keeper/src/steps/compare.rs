@@ -18,6 +18,8 @@ use shared::lsn::Lsn;
 const SEGMENTS_BEFORE: u64 = 2;
 /// How much is compared at each admission: some pages with commit records, each with its time.
 const END_BYTES: u64 = 64 << 10;
+/// How much one attempt at the step compares. The next one continues there.
+const SLICE_BYTES: u64 = 128 << 20;
 
 impl LocalNode {
     pub(super) async fn compare_logs(&mut self, with: NodeId) -> Result<(), StepError> {
@@ -35,8 +37,24 @@ impl LocalNode {
             // The primary must still have this segment, so this is a different log.
             Some(to) if upstream.flush_lsn().await? >= to => {
                 let logs = ((&self.instance.data_dir, &own), (&upstream, &other));
-                let compared = compare(logs, redo.min(to), to, control.wal_segment_size).await;
-                compared.map_err(|error| StepError::NotSo(error.to_string()))?
+                let (redo, size) = (redo.min(to), control.wal_segment_size);
+                // From the end backwards: logs that differ do so there.
+                let known = self.seen.compared.filter(|(of, _)| *of == to);
+                let upto = known.map_or(to, |(_, from)| from);
+                let from = Lsn(upto.0.saturating_sub(SLICE_BYTES));
+                let compared = if from > redo {
+                    ComparedRange { from, to: upto, segment_size: size }
+                        .compare(logs.0, logs.1)
+                        .await
+                } else {
+                    compare(logs, redo, upto, size).await
+                };
+                let compared = compared.map_err(|error| StepError::NotSo(error.to_string()))?;
+                if from > redo && compared == LogComparison::Same {
+                    self.seen.compared = Some((to, from));
+                    return Err(StepError::NotYet("the rest of the comparison"));
+                }
+                compared
             }
             Some(_) | None => LogComparison::Different(end),
         };
@@ -126,10 +144,10 @@ impl LocalNode {
         Ok(())
     }
 
-    /// The established end of the log. A server that was stopped cleanly is not started for it.
+    /// The established end of the log, or the present one of a standby that has an upstream.
     async fn end_of_log(&mut self) -> Result<Option<Lsn>, StepError> {
-        if self.seen.clean_end.is_some() {
-            return Ok(self.seen.clean_end);
+        if let Some(end) = self.seen.log.end().lsn() {
+            return Ok(Some(end));
         }
         let recovery = self.session().await?.recovery().await?;
         Ok(recovery.receive_lsn.max(recovery.replay_lsn))

@@ -122,10 +122,17 @@ impl LocalNode {
         let assignment = &known.assignment;
         let before = self.given();
         let after = self.settings_to_write(assignment, &before);
+        let is_sealed = managed::is_sealed_standby(self, file);
+        if !is_sealed && self.running().is_some() {
+            self.seen.log.open();
+        }
         let mut changed = self.write_files(&known, file, &after)?;
         if !self.check_settings(assignment, (&before, &after)).await {
             let kept = self.settings_to_write(assignment, &before);
             changed |= self.write_files(&known, file, &kept)?;
+        }
+        if is_sealed && self.running().is_some() {
+            self.await_mark();
         }
         if changed {
             self.reload();
@@ -188,6 +195,9 @@ impl LocalNode {
         let config = managed::render(self, &known.assignment, file, given);
         let rules = managed::hba_rules(self.config.hba, known, self.id);
         let (dir, owner) = (&self.instance.data_dir, &self.instance.owner);
+        let is_sealed = managed::is_sealed_standby(self, file);
+        let overrides =
+            if is_sealed { auto_conf::is_against_seal } else { auto_conf::is_of_standby };
         let changed = disk(|| -> Result<bool, StepError> {
             let passwords = self.state.passwords.as_ref();
             if let Some(passwords) = passwords {
@@ -197,7 +207,7 @@ impl LocalNode {
             let written = [
                 config.write(dir, owner)?,
                 hba::apply(dir, &rules, owner)?,
-                auto_conf::forget(dir, owner, auto_conf::is_of_standby)?,
+                auto_conf::forget(dir, owner, overrides)?,
                 config::ensure_included(dir, owner)?,
             ];
             Ok(written.contains(&WriteResult::Changed))

@@ -1,27 +1,26 @@
-//! Starts and stops PostgreSQL, with a time limit for each stage of a stop.
+//! Starts and stops PostgreSQL. A stage of a stop is given up only if it makes no progress.
 
 use super::{StepError, auto_conf};
 use crate::node::upstream::UpstreamQuestion;
-use crate::node::{LocalNode, disk};
+use crate::node::{LocalNode, disk, managed};
 use postgres::postmaster::{Postmaster, PostmasterError, ServerSignal, end_children};
-use postgres::session::SessionError;
 use postgres::timelines;
 use postgres::timelines::skipped::SkippedTimelines;
 use std::time::Duration;
 
-/// The limit for a fast shutdown, whose checkpoint writes all dirty pages.
-pub(super) const FAST_PATIENCE: Duration = Duration::from_secs(30);
+/// How long a fast shutdown may take while its checkpoint does not advance.
+const FAST_PATIENCE: Duration = Duration::from_secs(30);
 /// An immediate shutdown writes nothing. After 5 s, PostgreSQL kills its remaining processes.
 const IMMEDIATE_PATIENCE: Duration = Duration::from_secs(6);
 /// A killed process ends unless the kernel hangs.
 const KILL_PATIENCE: Duration = Duration::from_secs(5);
-/// A fast shutdown, an immediate one and a kill, one after the other.
+/// A fast shutdown without progress, an immediate one and a kill, one after the other.
 pub(crate) const LONGEST_STOP: Duration = FAST_PATIENCE.saturating_add(LONGEST_IMMEDIATE_STOP);
 /// An immediate shutdown and a kill.
 pub(super) const LONGEST_IMMEDIATE_STOP: Duration =
     IMMEDIATE_PATIENCE.saturating_add(KILL_PATIENCE);
 
-/// A standby that has to report the end of its log must replay all of it. These options override a delay or a
+/// A standby without an upstream must replay all of its log. These options override a delay or a
 /// recovery target that an operator has set.
 const TO_THE_END: &[&str] = &[
     "recovery_min_apply_delay=0",
@@ -52,6 +51,7 @@ impl LocalNode {
             postgres::durable::create_dir(&instance.socket_dir, 0o755, &instance.owner)?;
             if standby {
                 auto_conf::forget(&instance.data_dir, &instance.owner, auto_conf::is_of_standby)?;
+                postgres::config::ensure_included(&instance.data_dir, &instance.owner)?;
                 instance.data_dir.set_standby(&instance.owner)?;
                 if let Some(skipped) = SkippedTimelines::find(&instance.data_dir, &control) {
                     skipped.replace(&instance.data_dir, &instance.owner)?;
@@ -64,13 +64,37 @@ impl LocalNode {
             Ok(())
         })?;
         self.allow_slots().await?;
+        let mut settings = self.lacking_settings(&control).await;
+        let log = std::mem::take(&mut self.seen.log);
         self.forget_server();
+        self.seen.log = log;
+        self.warn_of_raised(&settings);
         self.crashes.is_starting();
         self.expect_own_server()?;
-        let settings = if standby && self.has_no_connection_info() { TO_THE_END } else { &[] };
+        if standby && self.has_no_connection_info() {
+            settings.extend(TO_THE_END.iter().map(|setting| (*setting).to_owned()));
+        }
+        // The log of a standby that gets no WAL cannot grow, so its end stays known.
+        let file = self.managed().as_ref().map(managed::read);
+        if standby && file.is_some_and(|file| managed::is_sealed_standby(self, &file)) {
+            self.await_mark();
+        } else {
+            self.seen.log.open();
+        }
         let postmaster = Postmaster::start_with(&self.instance, settings).await?;
         self.postmaster.send_replace(Some(postmaster));
         Ok(())
+    }
+
+    fn warn_of_raised(&mut self, settings: &[String]) {
+        if !settings.is_empty() {
+            let settings = settings.join(" ");
+            let text = format!(
+                "PostgreSQL was started with {settings}, since the primary has more than this node's files: set it for all nodes with `pgtandem config set {settings}`"
+            );
+            tracing::warn!(node.id = self.id.0, "{text}");
+            self.warnings.insert("raised", text);
+        }
     }
 
     /// Stops PostgreSQL to apply settings that need a restart. The next plan starts it again.
@@ -99,19 +123,9 @@ impl LocalNode {
         self.stop(true).await
     }
 
-    /// Stops PostgreSQL for a restart. A checkpoint before the stop writes most dirty pages while clients continue to
-    /// work.
+    /// Stops PostgreSQL for a restart.
     pub(super) async fn stop_to_restart(&mut self) -> Result<(), StepError> {
         let order = self.assignment()?.orders.restart;
-        let session = self.session().await?;
-        match session.checkpoint(FAST_PATIENCE).await {
-            Err(SessionError::Timeout { .. }) => {
-                tracing::warn!(
-                    "the checkpoint before the restart takes long: stopping PostgreSQL completes it"
-                );
-            }
-            outcome => outcome?,
-        }
         self.stop(false).await?;
         self.persist(|state| state.done.restart = order)?;
         Ok(())

@@ -1,4 +1,4 @@
-//! Promotion: reserves the timeline, ends recovery, verifies the result, and writes a checkpoint.
+//! Promotion: reserves the timeline, ends recovery, and verifies the result.
 
 use super::StepError;
 use crate::archive::queue;
@@ -10,15 +10,15 @@ use postgres::{segment, timelines};
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
 use std::time::Duration;
-use tokio::time::Instant;
 
-/// Recovery ends after the startup process has replayed the local WAL.
-pub(super) const PROMOTE_LIMIT: Duration = Duration::from_mins(1);
-/// The checkpoint may have many dirty pages to write.
-pub(super) const CHECKPOINT_LIMIT: Duration = Duration::from_hours(1);
+/// How long the step polls for the end of recovery. After that the looks do, for as long as it takes.
+const POLLED: Duration = Duration::from_secs(2);
+/// No event reports it, and writes wait.
+const LOOK_AGAIN: Duration = Duration::from_millis(3);
 
 impl LocalNode {
-    /// Reserves the timeline (rule 8), calls `pg_promote` and waits for the end of recovery.
+    /// Reserves the timeline (rule 8), requests the promotion and waits for the end of recovery. It needs no SQL: a
+    /// replayed lock on a catalog ends only with recovery.
     pub(super) async fn promote(&mut self, reserved: TimelineId) -> Result<(), StepError> {
         let control = self.known_control().await?;
         let instance = self.instance.clone();
@@ -32,30 +32,30 @@ impl LocalNode {
             )?;
             Ok(())
         })?;
-        self.keep_for_archive(control.wal_segment_size).await?;
-        let session = self.session().await?;
-        if !session.promote().await? {
-            return Err(StepError::NotSo("PostgreSQL refused the promotion".to_owned()));
-        }
-        let deadline = Instant::now() + PROMOTE_LIMIT;
-        while matches!(self.session().await?.overview().await?.role, ServerRole::Standby(_)) {
-            if Instant::now() > deadline {
-                return Err(StepError::NotYet("the end of recovery"));
-            }
-            tokio::time::sleep(Duration::from_millis(3)).await;
-        }
-        self.seen.sealed = false;
+        self.keep_for_archive(control.wal_segment_size);
+        let postmaster = self.running().ok_or(StepError::NotYet("a running standby"))?;
+        postmaster.promote().await?;
+        self.seen.promoting = true;
         self.seen.sync = fsm::node::SyncProgress::Unknown;
         self.seen.checkpoint = CheckpointState::Due;
-        Ok(())
+        let ended = async {
+            loop {
+                let overview = self.session.as_ref()?.overview().await.ok()?;
+                if matches!(overview.role, ServerRole::Primary { .. }) {
+                    return Some(());
+                }
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
+        };
+        let ended = tokio::time::timeout(POLLED, ended).await.ok().flatten();
+        ended.ok_or(StepError::NotYet("the end of recovery"))
     }
 
     /// Only this node may have a segment that it did not receive completely, so the archive needs it from here.
-    async fn keep_for_archive(&mut self, segment_size: u64) -> Result<(), StepError> {
-        if self.config.archive.is_none() {
-            return Ok(());
-        }
-        let Some(end) = self.session().await?.replayed().await? else { return Ok(()) };
+    fn keep_for_archive(&self, segment_size: u64) {
+        let Some(end) = self.seen.log.end().lsn().filter(|_| self.config.archive.is_some()) else {
+            return;
+        };
         let before = segment::number(end, segment_size);
         let instance = &self.instance;
         let marked =
@@ -63,7 +63,6 @@ impl LocalNode {
         if let Err(error) = marked {
             tracing::warn!("cannot mark the segments that were not received completely: {error}");
         }
-        Ok(())
     }
 
     /// Completes the promotion only after the new timeline is verified: PostgreSQL writes to it, and its history file
@@ -90,21 +89,6 @@ impl LocalNode {
                 persisted.proof = LogProof::Proven;
             }
         })?;
-        Ok(())
-    }
-
-    /// Starts a checkpoint in the background. `pg_rewind` on the former primary needs it; clients do not.
-    pub(super) async fn begin_checkpoint(&mut self) -> Result<(), StepError> {
-        let session = self.connect().await?;
-        self.seen.checkpoint = CheckpointState::Running(tokio::spawn(async move {
-            match session.checkpoint(CHECKPOINT_LIMIT).await {
-                Ok(()) => true,
-                Err(error) => {
-                    tracing::info!("the checkpoint after the promotion was not written: {error}");
-                    false
-                }
-            }
-        }));
         Ok(())
     }
 }

@@ -106,6 +106,10 @@ impl LocalNode {
     ) -> Result<(), StepError> {
         let session = self.confirmed(upstream).await?;
         let name = self.id.admission_slot(admission);
+        if !self.state.rebuilding && self.has_upstream() {
+            // It connects as soon as the slot exists.
+            self.check_end_of_log(&session).await?;
+        }
         if session.slots().await?.iter().any(|slot| slot.name == name && slot.is_lost()) {
             session.drop_slot(&name).await?;
         }
@@ -130,6 +134,10 @@ impl LocalNode {
             }
         })?;
         Ok(())
+    }
+
+    fn has_upstream(&self) -> bool {
+        self.managed().is_some_and(|found| managed::read(&found).upstream.is_some())
     }
 
     /// The log may get WAL that does not come from the archive.

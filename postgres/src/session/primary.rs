@@ -11,6 +11,9 @@ use tokio_postgres::Row;
 /// The wait event of a commit that waits for standbys.
 pub const SYNC_WAIT: &str = "SyncRep";
 
+/// The size of a tablespace takes a system call for each of its files, of which there may be millions.
+const SIZE_LIMIT: Duration = Duration::from_mins(2);
+
 /// A row of `pg_stat_replication`. Do not use `sync_state` for decisions: it combines the walsender's priority with
 /// the settings of the querying session (docs/postgres-facts.md, section 1).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,7 +124,8 @@ impl PostgresSession {
 
     /// The tablespaces outside the data directory.
     pub async fn tablespaces(&self) -> Result<Vec<OutsideTablespace>, SessionError> {
-        let rows = self.rows("ask for the tablespaces", TABLESPACES, &[]).await?;
+        let rows =
+            self.rows_within(SIZE_LIMIT, "ask for the tablespaces", TABLESPACES, &[]).await?;
         let read = |row: &Row| {
             let location: String = column(row, 0, "pg_tablespace_location")?;
             let size: i64 = column(row, 1, "pg_tablespace_size")?;
@@ -134,9 +138,11 @@ impl PostgresSession {
 
     /// The size of the databases in the data directory, and of the retained WAL, in bytes.
     pub async fn data_size(&self) -> Result<(u64, u64), SessionError> {
-        let row = self.one("ask for the size of the data", DATA_SIZE, &[]).await?;
+        let rows =
+            self.rows_within(SIZE_LIMIT, "ask for the size of the data", DATA_SIZE, &[]).await?;
+        let row = rows.first().ok_or(SessionError::Answer("a row"))?;
         let bytes = |index, name| {
-            let bytes: i64 = column(&row, index, name)?;
+            let bytes: i64 = column(row, index, name)?;
             Ok(u64::try_from(bytes).unwrap_or_default())
         };
         Ok((bytes(0, "pg_tablespace_size")?, bytes(1, "pg_stat_file")?))

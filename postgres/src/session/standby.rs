@@ -1,14 +1,10 @@
-//! Queries for a standby: recovery, the signs of a seal, and replay.
+//! Queries for a standby: recovery and replay.
 
 use super::{PostgresSession, SessionError, column};
 use shared::ids::{SystemIdentifier, TimelineId};
 use shared::lsn::Lsn;
 use tokio_postgres::Row;
 use tokio_postgres::types::PgLsn;
-
-/// The wait event of a startup process that has read all available WAL (rule 4). PostgreSQL does not guarantee this
-/// name; any other name is no sign.
-pub const RETRY_WAIT: &str = "RecoveryRetrieveRetryInterval";
 
 /// The state of recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,36 +62,6 @@ pub struct StreamStatus {
     pub receives: Option<(String, TimelineId)>,
 }
 
-/// The signs of a seal, in the order of the queries.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SealSigns {
-    /// The server is in recovery.
-    pub in_recovery: bool,
-    /// 1: `primary_conninfo` is empty in this session.
-    pub conninfo_empty: bool,
-    /// 2: the wait event of the startup process, queried after 1.
-    pub startup_wait_event: Option<String>,
-    /// 3: the number of walreceiver processes, queried after 2.
-    pub walreceivers: i64,
-    /// 4: greatest(receive, replay), queried after 3.
-    pub position: Option<Lsn>,
-}
-
-impl SealSigns {
-    /// Whether all signs are present.
-    pub fn is_sealed(&self) -> bool {
-        self.in_recovery
-            && self.conninfo_empty
-            && self.startup_wait_event.as_deref() == Some(RETRY_WAIT)
-            && self.walreceivers == 0
-    }
-
-    /// The end of the log, if the signs establish it.
-    pub fn sealed_position(&self) -> Option<Lsn> {
-        self.position.filter(|_| self.is_sealed())
-    }
-}
-
 impl PostgresSession {
     /// Queries the state of recovery. Only a superuser and members of `pg_monitor` can see `primary_conninfo` and the
     /// activity of other processes.
@@ -132,29 +98,6 @@ impl PostgresSession {
         })
     }
 
-    /// Queries the signs of a seal (rule 3), each by a separate statement. They are valid only on a session that was
-    /// opened *after* the reload, since an older one continues to show its old settings. The wait event is valid only
-    /// after the setting was seen empty, since a standby whose upstream is down has the same event.
-    pub async fn seal_signs(&self) -> Result<SealSigns, SessionError> {
-        let what = "ask for the signs of a seal";
-        let row = self.one(what, "SELECT pg_is_in_recovery()", &[]).await?;
-        let in_recovery = column(&row, 0, "pg_is_in_recovery")?;
-        let sql = "SELECT current_setting('primary_conninfo') = ''";
-        let row = self.one(what, sql, &[]).await?;
-        let conninfo_empty = column(&row, 0, "primary_conninfo")?;
-        let sql = "SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup'";
-        let rows = self.rows(what, sql, &[]).await?;
-        let startup_wait_event =
-            rows.first().map_or(Ok(None), |row| column(row, 0, "wait_event"))?;
-        let sql = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
-        let row = self.one(what, sql, &[]).await?;
-        let walreceivers = column(&row, 0, "walreceivers")?;
-        let sql = "SELECT greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())";
-        let row = self.one(what, sql, &[]).await?;
-        let position = lsn(&row, 0, "position")?;
-        Ok(SealSigns { in_recovery, conninfo_empty, startup_wait_event, walreceivers, position })
-    }
-
     /// The replay position of a standby; available to every role.
     pub async fn replayed(&self) -> Result<Option<Lsn>, SessionError> {
         let sql = "SELECT pg_last_wal_replay_lsn()";
@@ -164,12 +107,6 @@ impl PostgresSession {
     /// Resumes a paused replay.
     pub async fn resume_replay(&self) -> Result<(), SessionError> {
         self.execute_as("resume replay", "SELECT pg_wal_replay_resume()", self.limit).await
-    }
-
-    /// `pg_promote` without waiting for the startup process; false if the signal failed.
-    pub async fn promote(&self) -> Result<bool, SessionError> {
-        let row = self.one("promote", "SELECT pg_promote(false)", &[]).await?;
-        column(&row, 0, "pg_promote")
     }
 }
 

@@ -38,8 +38,10 @@ mod commit;
 mod contents;
 #[path = "../real/harness.rs"]
 mod harness;
+mod log_end;
 mod node;
 mod processes;
+mod replay_mark;
 mod rule_10;
 mod rule_3;
 mod rule_4;

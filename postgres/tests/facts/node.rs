@@ -1,13 +1,12 @@
 //! A server: its changing settings, its processes, and frequent queries.
 
 use crate::harness::{
-    LIMIT, SUPERUSER, clone, configure, connect, eventually, source, start, stop,
+    LIMIT, SUPERUSER, SealSigns, clone, configure, connect, eventually, source, start, stop,
 };
 use crate::stage::LOOK_AGAIN;
 use postgres::instance::ServerInstance;
 use postgres::postmaster::{Postmaster, ServerSignal};
 use postgres::session::primary::WalsenderRow;
-use postgres::session::standby::SealSigns;
 use postgres::session::{PostgresSession, SessionTarget};
 use shared::ids::NodeId;
 use shared::lsn::Lsn;
@@ -95,7 +94,7 @@ impl FactNode {
     /// Promotes it and waits for the end of recovery.
     pub async fn promote(&self) {
         let session = self.connect().await;
-        assert!(session.promote().await.unwrap());
+        self.server.promote().await.unwrap();
         eventually("the promotion", async || {
             let recovery = session.recovery().await.unwrap();
             if recovery.in_recovery { Err("in recovery".to_owned()) } else { Ok(()) }
@@ -154,7 +153,7 @@ impl FactNode {
 
     /// The signs of a seal on a new connection.
     pub async fn seal_signs(&self) -> SealSigns {
-        self.connect().await.seal_signs().await.unwrap()
+        SealSigns::of(&self.instance).await
     }
 
     /// Waits until its startup process waits for `event`.

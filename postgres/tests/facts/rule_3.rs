@@ -119,7 +119,7 @@ pub async fn delayed(stage: &FactStage) {
 }
 
 /// A with the spec `ANY 1 (B)`.
-async fn pair(stage: &FactStage) -> (FactNode, FactNode) {
+pub async fn pair(stage: &FactStage) -> (FactNode, FactNode) {
     let mut a = stage.primary(1, &[]).await;
     let b = stage.standby(2, &a).await;
     a.apply_spec(&any(1, &[&b])).await;

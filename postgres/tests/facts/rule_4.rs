@@ -1,9 +1,9 @@
 //! Rule 4, positions: when the end of local WAL is known after a restart.
 
+use crate::harness::RETRY_WAIT;
 use crate::node::FactNode;
 use crate::stage::{FactStage, LOOK_AGAIN, meanwhile};
 use postgres::postmaster::ServerSignal;
-use postgres::session::standby::RETRY_WAIT;
 use shared::lsn::Lsn;
 
 /// For `recovery_min_apply_delay`, in milliseconds: longer than any test.

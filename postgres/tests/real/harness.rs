@@ -10,6 +10,7 @@ use postgres::postmaster::{Postmaster, ServerSignal};
 use postgres::process;
 use postgres::programs::ProgramDirectory;
 use postgres::session::{PostgresSession, SessionTarget};
+use shared::lsn::Lsn;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -176,4 +177,48 @@ pub async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, S
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
     }
+}
+
+/// The wait event of a startup process that has read all available WAL.
+pub const RETRY_WAIT: &str = "RecoveryRetrieveRetryInterval";
+
+/// What SQL shows of a standby without an upstream. The product does not use this, so it can check what that finds.
+#[derive(Debug)]
+pub struct SealSigns {
+    pub conninfo_empty: bool,
+    pub walreceivers: i64,
+    is_waiting: bool,
+    position: Option<Lsn>,
+}
+
+impl SealSigns {
+    /// On a new connection, each sign after the one before it.
+    pub async fn of(instance: &ServerInstance) -> Self {
+        let session = connect(instance).await;
+        let conninfo_empty = session.recovery().await.unwrap().primary_conninfo.is_empty();
+        let event = session.recovery().await.unwrap().startup_wait_event;
+        let last = session.recovery().await.unwrap();
+        Self {
+            conninfo_empty,
+            walreceivers: last.walreceivers,
+            is_waiting: event.as_deref() == Some(RETRY_WAIT),
+            position: last.receive_lsn.max(last.replay_lsn),
+        }
+    }
+
+    pub fn is_sealed(&self) -> bool {
+        self.conninfo_empty && self.is_waiting && self.walreceivers == 0
+    }
+
+    pub fn sealed_position(&self) -> Option<Lsn> {
+        self.position.filter(|_| self.is_sealed())
+    }
+}
+
+/// The end of the log by its files.
+pub async fn end_of_files(instance: &ServerInstance) -> Lsn {
+    let (dir, control) = (&instance.data_dir, instance.control_data().await.unwrap());
+    let history = postgres::timelines::own_history(dir, &control).unwrap();
+    let files = postgres::wal::WalFiles { dir, control: &control, history: &history };
+    files.extent(None).unwrap().unwrap().end
 }

@@ -88,7 +88,7 @@ async fn whether_a_server_would_start() {
     instance.check_start().await.unwrap();
     let server = Postmaster::start(&instance).await.unwrap();
     server.wait_ready(LIMIT).await.unwrap_err();
-    let words = server.last_words().await.unwrap();
+    let words = server.crash_cause(true).await.unwrap().words;
     assert!(words.contains("PANIC"), "{words}");
 }
 

@@ -1,6 +1,7 @@
 //! The frequent queries of a server, and the session for them.
 
 use crate::harness::{LIMIT, TestPlace, clone, connect, eventually, start, stop};
+use postgres::postmaster::Postmaster;
 use postgres::postmaster::ServerSignal;
 use postgres::session::SessionError;
 use postgres::session::overview::{ServerOverview, ServerRole};
@@ -43,7 +44,7 @@ async fn a_primary_a_standby_and_its_promotion() {
     assert_eq!(standby.streams_from.as_deref(), Some("b"));
     assert!(standby.upstream_end >= Some(end), "{standby:?}");
 
-    assert!(on_b.promote().await.unwrap());
+    Postmaster::adopt(&b).await.unwrap().unwrap().promote().await.unwrap();
     eventually("a primary on a timeline of its own", async || {
         match on_b.overview().await.unwrap() {
             overview if timeline(&overview) == Some(TimelineId(2)) => Ok(()),

@@ -1,16 +1,16 @@
 //! Copies, standbys, seals, the end of the log, promotions and rewinds.
 
 use crate::harness::{
-    LIMIT, TestPlace, clone, configure, connect, eventually, follow, source, start, stop,
+    LIMIT, RETRY_WAIT, SealSigns, TestPlace, clone, configure, connect, end_of_files, eventually,
+    follow, source, start, stop,
 };
 use postgres::backup::{self, BackupOptions};
 use postgres::control::ClusterState;
 use postgres::datadir::DirectoryContents;
 use postgres::instance::ServerInstance;
-use postgres::postmaster::ServerSignal;
+use postgres::postmaster::{Postmaster, ServerSignal};
 use postgres::process;
 use postgres::rewind::{self, RewindOptions, RewindResult};
-use postgres::session::standby::RETRY_WAIT;
 use postgres::timelines;
 use shared::ids::TimelineId;
 use shared::lsn::Lsn;
@@ -36,11 +36,11 @@ async fn wait_streaming(primary: &ServerInstance, application_name: &str) {
 }
 
 /// Seals a running standby by reload and returns its position.
-async fn seal(standby: &ServerInstance, server: &postgres::postmaster::Postmaster) -> Lsn {
+async fn seal(standby: &ServerInstance, server: &Postmaster) -> Lsn {
     configure(standby, &[]);
     server.signal(ServerSignal::Reload).unwrap();
     eventually("the signs of the seal", async || {
-        let signs = connect(standby).await.seal_signs().await.unwrap();
+        let signs = SealSigns::of(standby).await;
         signs.sealed_position().ok_or(format!("{signs:?}"))
     })
     .await
@@ -69,7 +69,7 @@ async fn a_standby_streams_and_is_sealed() {
     assert_eq!(receiver.status, "streaming");
     assert_eq!(receiver.received_timeline, Some(TimelineId(1)));
     assert_eq!(recovery.primary_slot_name, "pgtandem_2_7");
-    let signs = on_b.seal_signs().await.unwrap();
+    let signs = SealSigns::of(&b).await;
     assert!(!signs.is_sealed() && !signs.conninfo_empty, "{signs:?}");
 
     let position = seal(&b, &server).await;
@@ -122,7 +122,7 @@ async fn the_end_of_the_log_of_a_stopped_primary_is_what_its_standby_has() {
         assert_eq!(control.checkpoint.0 % 8192, 8192 - room, "the record is where it was wanted");
         assert!(!of_segment || control.checkpoint.0 % SEGMENT == SEGMENT - room);
         let later = made_for_later(&a);
-        let end = a.end_of_wal_after_clean_shutdown().await.unwrap();
+        let end = end_of_files(&a).await;
         for path in later {
             fs::remove_file(path).unwrap();
         }
@@ -136,7 +136,6 @@ async fn the_end_of_the_log_of_a_stopped_primary_is_what_its_standby_has() {
         server = start(&a).await;
     }
     stop(&server, ServerSignal::ImmediateStop).await;
-    assert!(a.end_of_wal_after_clean_shutdown().await.is_err());
 }
 
 /// Preallocated segments without content. There are so many that the first file in the directory is one of them.
@@ -199,7 +198,7 @@ async fn a_diverged_old_primary_is_rewound() {
     let placed = timelines::place_placeholders(&b.data_dir, own, reserved, &b.owner).unwrap();
     assert_eq!(placed, 3);
     let on_b = connect(&b).await;
-    assert!(on_b.promote().await.unwrap());
+    Postmaster::adopt(&b).await.unwrap().unwrap().promote().await.unwrap();
     eventually("the promotion", async || {
         let recovery = on_b.recovery().await.unwrap();
         if recovery.in_recovery { Err("in recovery".to_owned()) } else { Ok(()) }

@@ -2,6 +2,7 @@
 
 use crate::machine::{MachineJob, ServerMemory, SimMachine};
 use crate::node::{begin_copy, finish_copy};
+use crate::replay::SimReplay;
 use crate::world::{Mutation, SimWorld};
 use fsm::node::PlanStep;
 use fsm::node::view::PendingCommand;
@@ -24,7 +25,7 @@ impl SimWorld {
         {
             let epoch = persisted.assignment.epoch;
             machine.server = ServerMemory::default();
-            machine.replay_stuck = false;
+            (machine.replay_stuck, machine.replay) = (false, SimReplay::default());
             begin_copy(&mut machine.view, persisted);
             if let Some(lsn) = end.filter(|_| !rewind && !skips_check) {
                 persisted.min_position = Some(LogPosition { epoch, lsn });

@@ -5,9 +5,9 @@ use crate::machine::{FrozenProcess, SimKeeper, SimMachine};
 use crate::world::{Mutation, SimWorld, WorldMessage};
 use fsm::Millis;
 use fsm::node::consent::HookAnswer;
+use fsm::node::crashes::CrashedServer;
 use fsm::node::health::LocalHealth;
-use fsm::node::view::is_failed;
-use fsm::node::{ArchiveState, LocalData, NodePlan, report};
+use fsm::node::{ArchiveState, LocalData, NodePlan, PostmasterState, report};
 use shared::Timestamp;
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
@@ -87,6 +87,7 @@ impl SimMachine {
             vetoes: keeper.vetoes(now),
             certificate: Some(self.certificate()),
             archive: (self.view.archive != ArchiveState::None).then(ArchiveView::default),
+            backlog: self.backlog(),
             site: self.site.clone().map(Box::new),
             ..NodeReport::of_new_node(&keeper.name)
         };
@@ -120,9 +121,14 @@ impl SimMachine {
             local.postgres.begin(Millis(since));
             return local.failure(Millis(now), persisted.assignment.timers.node_timeout_ms);
         }
-        let budget = persisted.assignment.timers.restart_budget_ms;
-        let failed =
-            self.view.server.is_none() && is_failed(keeper.down_since, &[], Millis(now), budget);
+        let down = CrashedServer {
+            down_since: keeper.down_since,
+            crashes: &[],
+            replay_ms: self.backlog().filter(|_| self.replay.left > 0).map_or(0, |it| it.ms),
+            replayed_at: (self.view.process == PostmasterState::Starting && self.replay.left > 0)
+                .then_some(Millis(now)),
+        };
+        let failed = self.view.server.is_none() && down.is_failed(persisted, Millis(now));
         failed.then(|| "postgres is down".to_owned())
     }
 
@@ -140,10 +146,10 @@ impl SimMachine {
                     Some(server.history.timeline)
                 };
             }
-            (None, LocalData::Present { history, clean_end, standby_signal, .. }) => {
+            (None, LocalData::Present { history, standby_signal, .. }) => {
                 postgres.in_recovery = standby_signal.then_some(true);
-                postgres.timeline = Some(history.timeline);
-                postgres.lsn = *clean_end;
+                postgres.timeline = Some(history.timeline_at(self.log.end()));
+                postgres.lsn = Some(self.log.end());
             }
             (None, LocalData::Empty | LocalData::Rebuilding | LocalData::Unusable) => {}
         }

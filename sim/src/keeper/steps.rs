@@ -44,6 +44,8 @@ impl SimWorld {
             | PlanStep::StopImmediate
             | PlanStep::ConfirmPromotion
             | PlanStep::CatchUp
+            | PlanStep::PrepareStop
+            | PlanStep::ReleaseReplay
             | PlanStep::Checkpoint => self.simple(id, step),
             PlanStep::Restore => self.restore_backup(id),
         }
@@ -63,20 +65,19 @@ impl SimWorld {
             StepKind::Start | StepKind::Stop => {
                 machine.server = ServerMemory::default();
                 machine.server.waiting_from = machine.log.records().len();
-                machine.replay_stuck = false;
+                machine.lose_replay();
             }
-            StepKind::Configure => {
-                if let Some(keeper) = &mut machine.keeper {
-                    keeper.sealing_since = None;
-                }
-            }
-            StepKind::Copy | StepKind::Other => {}
+            StepKind::Configure | StepKind::Copy | StepKind::Other => {}
+        }
+        if let Some(keeper) = &mut machine.keeper {
+            keeper.stalled_since = None;
         }
         if *step == PlanStep::Initialise {
             machine.log = crate::log::DiskLog::new(id);
         }
         if *step == PlanStep::Checkpoint {
             machine.control = machine.log.timeline();
+            machine.replay.total = 0;
         }
         // After a reload or a start, the file is in effect.
         let file = machine.view.file.spec.clone();

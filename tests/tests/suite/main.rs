@@ -8,6 +8,7 @@ mod archive_conflicts;
 mod archiving;
 mod backups;
 mod birth;
+mod busy;
 mod cannot_run;
 mod cascading;
 mod catching_up;

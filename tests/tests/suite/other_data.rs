@@ -4,6 +4,7 @@
 use anyhow::{Context as _, Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, TestCluster};
 
@@ -172,7 +173,7 @@ async fn a_standby_from_a_snapshot_is_not_promoted() -> Result<()> {
     cluster.checks().without_workload().await
 }
 
-/// The standby has all commits of the primary.
+/// The standby has all commits of the primary. The monitor is slow, and the standby's replies would release any commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_from_a_snapshot_is_replaced() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
@@ -187,7 +188,15 @@ async fn a_primary_from_a_snapshot_is_replaced() -> Result<()> {
     primary.sql().await?.run("insert into t values ('acknowledged')").await?;
     primary.stop_keeper().await?;
     snapshot.restore()?;
+    cluster.monitor().freeze()?;
     primary.start_keeper()?;
+    let began = Instant::now();
+    eventually("the end of a lease", DEADLINE, async || {
+        ensure!(!primary.has_postgres(), "it was started without a confirmation");
+        Ok(if began.elapsed() > Duration::from_secs(3) { Ok(()) } else { Err(String::new()) })
+    })
+    .await?;
+    cluster.monitor().thaw()?;
     cluster.perform(&["resume"]).await?;
     let replaced = |status: &shared::api::GroupStatus| {
         status.primary.as_ref().is_some_and(|name| name.as_str() != primary.name())

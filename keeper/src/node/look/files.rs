@@ -4,7 +4,7 @@ use crate::clock;
 use crate::node::{LocalNode, disk};
 use crate::steps::StepError;
 use fsm::node::LocalData;
-use postgres::control::{ClusterState, ControlData};
+use postgres::control::ControlData;
 use postgres::datadir::DirectoryContents;
 use postgres::session::overview::ServerRole;
 use postgres::timelines;
@@ -95,7 +95,7 @@ impl LocalNode {
         LocalData::Unusable
     }
 
-    pub(super) async fn data(&mut self, running: bool, files: &DataFiles) -> LocalData {
+    pub(super) fn data(&mut self, files: &DataFiles) -> LocalData {
         if self.state.rebuilding {
             return LocalData::Rebuilding;
         }
@@ -113,19 +113,12 @@ impl LocalNode {
             return self.is_unusable(&why.unwrap_or("cannot read its timeline history".into()));
         };
         self.warnings.remove("data directory");
-        let standby_signal = files.standby_signal;
-        let clean = !running && !standby_signal && control.state == ClusterState::ShutDown;
-        if clean && self.seen.clean_end.is_none() {
-            match self.instance.end_of_wal_after_clean_shutdown().await {
-                Ok(end) => self.seen.clean_end = Some(end),
-                Err(error) => tracing::warn!("cannot find the end of the log: {error}"),
-            }
-        }
         LocalData::Present {
             system_identifier: control.system_identifier,
-            standby_signal,
+            standby_signal: files.standby_signal,
             history,
-            clean_end: self.seen.clean_end.filter(|_| clean),
+            // Set after the log was read.
+            clean_end: None,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::clock;
 use crate::node::{LocalNode, disk};
-use fsm::node::view::RESTARTS;
+use fsm::node::crashes::RESTARTS;
 use fsm::node::{PlanStep, PostmasterState};
 use postgres::pidfile::PidStatus;
 use postgres::postmaster::Postmaster;
@@ -68,15 +68,17 @@ impl LocalNode {
             return;
         }
         let standby = disk(|| self.instance.data_dir.is_standby());
-        let why = ended.last_words().await;
         let starting = self.crashes.was_starting();
+        let cause = ended.crash_cause(starting).await;
+        let suspects_data = cause.as_ref().map_or(starting, |cause| cause.suspects_data);
+        let why = cause.map(|cause| cause.words);
         tracing::warn!(
             node.id = self.id.0,
             "PostgreSQL on node {} exited by itself: {}",
             self.id,
             why.as_deref().unwrap_or("no reason was logged")
         );
-        self.crashes.ended(now, standby, why);
+        self.crashes.ended(now, standby && suspects_data, why);
         if starting || self.crashes.times().len() > RESTARTS {
             let step = if standby { PlanStep::StartStandby } else { PlanStep::StartPrimary };
             self.backoff.failed(&step, now);

@@ -42,12 +42,16 @@ impl SearchState {
         }
     }
 
-    /// PostgreSQL completes its start, or shows the signs of a seal, before any other event.
+    /// PostgreSQL completes its start, or shows the mark of a seal, before any other event.
     fn postgres_moves(&mut self, node: NodeId) -> bool {
         let Some(machine) = self.world.machines.get(node) else { return false };
         let sealing = |machine: &SimMachine| {
-            let unsealed = machine.view.server.as_ref().is_some_and(|s| s.in_recovery && !s.sealed);
-            machine.view.file.upstream.is_none() && unsealed && !machine.replay_stuck
+            let unsealed = machine.view.server.as_ref().is_some_and(|s| s.in_recovery)
+                && machine.view.replayed().is_none();
+            machine.view.file.upstream.is_none()
+                && !machine.view.file.restore
+                && unsealed
+                && !machine.replay_stuck
         };
         let starting =
             machine.view.server.is_none() && machine.view.process != PostmasterState::Stopped;

@@ -238,7 +238,7 @@ fn check_keeper(
     }
 }
 
-/// The end of a sealed log is final (rule 4): positions are only reported after the signs of the seal.
+/// The end of a sealed log is final (rule 4): it is read only after the log has ceased to grow.
 fn check_seals(name: &str, lines: &NumberedLines<KeeperLine>, fit: &mut TraceFit) {
     let mut sealed = None;
     for (number, line) in lines {
@@ -246,12 +246,13 @@ fn check_seals(name: &str, lines: &NumberedLines<KeeperLine>, fit: &mut TraceFit
             KeeperDeed::Started => None,
             KeeperDeed::Acted(..) => continue,
             KeeperDeed::Looked(pass) => {
-                let server = pass.view.server.as_ref().filter(|server| server.sealed);
-                server.map(|server| (server.end, server.streaming))
+                let streaming = pass.view.server.as_ref().is_some_and(|server| server.streaming);
+                let is_running = pass.view.process != fsm::node::PostmasterState::Stopped;
+                pass.view.end.lsn().filter(|_| is_running).map(|end| (end, streaming))
             }
         };
         if let (Some((before, _)), Some((end, streaming))) = (sealed, now)
-            && (before != end || streaming)
+            && (before < end || streaming)
         {
             fit.wrong.push(format!(
                 "{name}:{number}: the sealed log ended at {before:?} and ends at {end:?}, streaming: \

@@ -1,0 +1,98 @@
+//! A standby without an upstream (rules 3 and 4). The end of its log is known from its files, so it is a witness at
+//! once. It has to replay up to there before it can be promoted or follow another node.
+//!
+//! What must hold: a replay that advances is never interrupted, since a start begins again at the last restart point.
+
+use super::plan::{NextAction, NodePlan, PlanStep, file_is, sealed_file};
+use super::view::{LocalData, LocalView, PostmasterState};
+use serde::{Deserialize, Serialize};
+use shared::lsn::Lsn;
+use shared::state::NodeState;
+
+/// What a node waits for while it replays.
+pub const REPLAY: &str = "the replay of its WAL";
+
+/// Writes may wait for this replay. What remains after the release is a delay that an operator has set, or a process
+/// that was stopped.
+const SEALED_STALL: StallLimits = StallLimits { release_ms: 100, restart_ms: 1500 };
+
+/// Whether the log of a node can still grow.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum LogEnd {
+    /// It may, or its end cannot be read.
+    #[default]
+    Open,
+    /// It ends here: no process of the server is left, or the server is a standby that receives no WAL.
+    Final(Lsn),
+    /// It ends here, and the running standby has replayed it.
+    Replayed(Lsn),
+}
+
+impl LogEnd {
+    /// The end, if it is known.
+    pub fn lsn(self) -> Option<Lsn> {
+        match self {
+            Self::Open => None,
+            Self::Final(end) | Self::Replayed(end) => Some(end),
+        }
+    }
+}
+
+/// A replay that stands still.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ReplayStall {
+    /// For how long its position has not changed. After a release: for how long its process has done nothing at all.
+    pub ms: u64,
+    /// The keeper has ended pauses and queries since the position last changed.
+    pub released: bool,
+}
+
+/// For how long a replay may stand still before each remedy.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StallLimits {
+    pub(super) release_ms: u64,
+    pub(super) restart_ms: u64,
+}
+
+impl ReplayStall {
+    pub(super) fn remedy(self, limits: StallLimits) -> Option<PlanStep> {
+        if self.released {
+            (self.ms > limits.restart_ms).then_some(PlanStep::StopImmediate)
+        } else {
+            (self.ms > limits.release_ms).then_some(PlanStep::ReleaseReplay)
+        }
+    }
+}
+
+/// The steps to a running standby that connects to no upstream and has replayed its log; `None` if that is reached.
+pub(super) fn sealed_standby(view: &LocalView, state: NodeState) -> Option<NodePlan> {
+    let next = if lacks_roles(view) {
+        NextAction::Wait("pgtandem's roles, which come from the server that it follows")
+    } else if !file_is(view, None) {
+        NextAction::Do(PlanStep::Configure(sealed_file()))
+    } else {
+        match (view.process, view.end) {
+            (PostmasterState::Stopped, _) => NextAction::Do(PlanStep::StartStandby),
+            (_, _) if view.is_writable() => NextAction::Do(PlanStep::StopImmediate),
+            (_, LogEnd::Replayed(_)) => return None,
+            // Nothing holds up a server that accepts no connections yet.
+            (PostmasterState::Starting, LogEnd::Open | LogEnd::Final(_)) => {
+                NextAction::Wait(REPLAY)
+            }
+            (PostmasterState::Running, _) if view.is_primary() => {
+                NextAction::Wait("PostgreSQL to accept connections")
+            }
+            (PostmasterState::Running, LogEnd::Open | LogEnd::Final(_)) => {
+                view.stall.remedy(SEALED_STALL).map_or(NextAction::Wait(REPLAY), NextAction::Do)
+            }
+        }
+    };
+    Some(NodePlan::new(state, next))
+}
+
+/// Whether this is a standby that was running before its keeper. The keeper cannot log in until the primary's keeper
+/// has created the roles.
+fn lacks_roles(view: &LocalView) -> bool {
+    let is_standby = matches!(&view.data, LocalData::Present { standby_signal: true, .. });
+    is_standby && !view.adopted && view.process != PostmasterState::Stopped && view.server.is_none()
+}

@@ -1,0 +1,101 @@
+//! Observes the log and its replay, in whichever way the state of the server allows.
+
+use crate::node::LocalNode;
+use crate::node::log_end::SealedStandby;
+use fsm::node::{LocalData, ManagedFile, PostmasterState};
+use postgres::session::overview::ServerRole;
+use shared::history::ServerHistory;
+use shared::lsn::Lsn;
+
+/// What a look has found before it turns to the log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FoundServer<'a> {
+    pub(super) data: &'a LocalData,
+    /// `None` before the cluster is adopted.
+    pub(super) file: Option<&'a ManagedFile>,
+    pub(super) process: PostmasterState,
+    /// `None` if it does not answer.
+    pub(super) role: Option<&'a ServerRole>,
+}
+
+impl LocalNode {
+    /// Returns the end of the last complete record on disk, if the files were read for it.
+    pub(super) async fn look_at_log(&mut self, found: FoundServer<'_>) -> Option<Lsn> {
+        let LocalData::Present { history, standby_signal, .. } = found.data else {
+            return self.ignore_log();
+        };
+        let Some(postmaster) = self.running().filter(|_| found.process != PostmasterState::Stopped)
+        else {
+            return self.look_at_log_at_rest(found, history).await;
+        };
+        let is_running = found.process == PostmasterState::Running;
+        let recovers = *standby_signal || !is_running && self.crashes.was_starting();
+        let standby = match found.role {
+            Some(ServerRole::Standby(standby)) => Some(standby),
+            None if recovers => None,
+            Some(ServerRole::Primary { .. }) | None => return self.ignore_log(),
+        };
+        let replayed = standby.and_then(|standby| standby.replayed);
+        self.look_at_startup(postmaster.pid(), standby.is_some()).await;
+        let restores = found.file.is_some_and(|file| file.restore);
+        if *standby_signal && !restores && found.file.is_some_and(|file| file.upstream.is_none()) {
+            self.look_at_sealed_log(SealedStandby { history, process: found.process, replayed })
+                .await;
+        } else {
+            self.seen.log.open();
+        }
+        // WAL from an archive is replayed as it arrives.
+        let may_lag = standby.is_none_or(|it| !restores && self.seen.replay.may_lag(it));
+        if may_lag {
+            self.look_at_open_log(history, standby.and_then(|standby| standby.end()));
+        }
+        let is_known = may_lag || self.seen.log.end().lsn().is_some();
+        let end = self.seen.log.extent.map(|extent| extent.end).filter(|_| is_known);
+        let position = replayed.or_else(|| self.position_without_sql(is_running, end));
+        self.note_replay(position, end);
+        if !is_running {
+            // Nothing holds up a server that accepts no connections.
+            self.seen.replay.expect_progress();
+        }
+        end
+    }
+
+    fn ignore_log(&mut self) -> Option<Lsn> {
+        self.seen.log.open();
+        self.note_replay(None, None);
+        None
+    }
+
+    async fn look_at_log_at_rest(
+        &mut self,
+        found: FoundServer<'_>,
+        history: &ServerHistory,
+    ) -> Option<Lsn> {
+        if found.process != PostmasterState::Stopped {
+            // It has ended during this look.
+            return self.seen.log.end().lsn();
+        }
+        self.look_at_stopped_log(history).await;
+        let end = self.seen.log.end().lsn();
+        let redo = self.seen.control.as_ref().map(|control| control.redo);
+        self.note_replay(redo.filter(|_| !self.is_shut_down(found.data)), end);
+        end
+    }
+
+    /// Whether this is a primary that was stopped cleanly.
+    pub(super) fn is_shut_down(&self, data: &LocalData) -> bool {
+        let state = self.seen.control.as_ref().map(|control| control.state);
+        matches!(data, LocalData::Present { standby_signal: false, .. })
+            && state == Some(postgres::control::ClusterState::ShutDown)
+    }
+
+    /// A running server that reads its last segment counts as having replayed it.
+    fn position_without_sql(&self, is_running: bool, end: Option<Lsn>) -> Option<Lsn> {
+        let control = self.seen.control.as_ref()?;
+        let Some(segment) = self.replayed_segment() else {
+            return (!is_running).then_some(control.redo);
+        };
+        let last = end.filter(|end| end.bytes_since(segment) <= control.wal_segment_size);
+        Some(last.filter(|_| is_running).unwrap_or(segment.max(control.redo)))
+    }
+}

@@ -1,0 +1,61 @@
+//! Whether a process of the server works. A checkpoint or a replay may take any time, so limits apply only to the time
+//! in which its process does nothing.
+
+use crate::children::{ChildRole, ServerChild};
+use crate::process::{self, ProcessEffort};
+
+/// A process that is observed from time to time.
+#[derive(Clone, Debug)]
+pub struct WorkWatch {
+    is_wanted: fn(&ChildRole) -> bool,
+    last: Option<(i32, ProcessEffort)>,
+}
+
+/// What a process has done since it was last observed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProcessWork {
+    /// It has computed, or a wait for the disk has ended.
+    Advanced,
+    /// It still waits for the disk.
+    WaitsForDisk,
+    /// It sleeps, was stopped, or does not exist.
+    Nothing,
+}
+
+impl WorkWatch {
+    /// Observes the checkpointer.
+    pub fn checkpointer() -> Self {
+        Self { is_wanted: |role| *role == ChildRole::Checkpointer, last: None }
+    }
+
+    /// Observes the startup process.
+    pub fn startup() -> Self {
+        Self { is_wanted: |role| matches!(role, ChildRole::Startup { .. }), last: None }
+    }
+
+    /// The process, after it was observed.
+    pub fn pid(&self) -> Option<i32> {
+        self.last.map(|(pid, _)| pid)
+    }
+
+    /// Observes the process of this server.
+    pub async fn look(&mut self, postmaster: i32) -> ProcessWork {
+        let before = self.last.take().filter(|(pid, _)| process::parent(*pid) == Some(postmaster));
+        let pid = if let Some((pid, _)) = before {
+            Some(pid)
+        } else {
+            let children = ServerChild::all(postmaster).await;
+            children.iter().find(|child| (self.is_wanted)(&child.role)).map(|child| child.pid)
+        };
+        self.last = pid.and_then(|pid| Some((pid, process::effort(pid)?)));
+        let Some((_, now)) = self.last else { return ProcessWork::Nothing };
+        let before = before.map_or(now, |(_, effort)| effort);
+        if now.ticks > before.ticks || now.waits_for_disk && now.waits > before.waits {
+            ProcessWork::Advanced
+        } else if now.waits_for_disk {
+            ProcessWork::WaitsForDisk
+        } else {
+            ProcessWork::Nothing
+        }
+    }
+}

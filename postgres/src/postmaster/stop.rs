@@ -1,0 +1,54 @@
+//! What can delay a fast shutdown: its checkpoint, which takes as long as it needs, and processes that wait for other
+//! programs, which are ended.
+
+use super::Postmaster;
+use crate::activity::{ProcessWork, WorkWatch};
+use crate::archiver;
+use crate::children::ServerChild;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The time in which a consumer of WAL can confirm the end of the log. PostgreSQL would wait for it without a limit,
+/// and so would all writes of a switchover.
+const CONSUMER_PATIENCE: Duration = Duration::from_millis(400);
+/// How often the checkpointer is observed.
+const LOOK_AGAIN: Duration = Duration::from_millis(250);
+
+impl Postmaster {
+    /// Waits for the end of a fast shutdown; `false` if it has made no progress for `patience`.
+    pub(super) async fn ends_in_order(&self, patience: Duration) -> bool {
+        let helped = async {
+            let archiver = archiver::end_what_holds_up(&self.instance, self.pid());
+            tokio::join!(self.end_consumers(), archiver);
+        };
+        tokio::select! {
+            _ = self.exited() => true,
+            () = self.stands_still(patience) => false,
+            () = helped => false,
+        }
+    }
+
+    async fn stands_still(&self, patience: Duration) {
+        let (mut checkpointer, mut since) = (WorkWatch::checkpointer(), Instant::now());
+        while let Some(left) = patience.checked_sub(since.elapsed()) {
+            sleep(left.min(LOOK_AGAIN)).await;
+            if checkpointer.look(self.pid()).await == ProcessWork::Advanced {
+                since = Instant::now();
+            }
+        }
+    }
+
+    /// Their slots keep the WAL that they have not confirmed.
+    async fn end_consumers(&self) {
+        sleep(CONSUMER_PATIENCE).await;
+        let children = ServerChild::all(self.pid()).await;
+        for child in children.iter().filter(|child| child.is_foreign_walsender()) {
+            tracing::warn!(
+                pid = child.pid,
+                "walsender {} of another program delays the shutdown: terminating it",
+                child.pid
+            );
+            child.terminate();
+        }
+    }
+}

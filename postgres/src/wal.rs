@@ -1,0 +1,80 @@
+//! Finds the end of a log in the files of `pg_wal`, without a server and without replay (docs/safety.md, rule 4).
+//!
+//! PostgreSQL flushes each segment before it begins the next one. So only the headers of the segments since the redo
+//! position are read, and the records of the last one: the time hardly depends on how much there is to replay.
+//!
+//! What must hold: the result is the position that replay reaches, and all WAL before it is on disk. Not here: whether
+//! the log can still grow.
+
+mod pages;
+mod records;
+
+use crate::control::ControlData;
+use crate::control_file::ControlFile;
+use crate::datadir::DataDir;
+use pages::WalPages;
+use shared::history::ServerHistory;
+use shared::lsn::Lsn;
+use std::io;
+
+/// Where a log ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogExtent {
+    /// The end of its last complete record.
+    pub end: Lsn,
+    /// The end of the pages that an incomplete record after it fills, or else `end`. A standby may have received them.
+    pub written: Lsn,
+}
+
+/// The WAL files of a data directory. All methods block on the disk.
+#[derive(Clone, Copy, Debug)]
+pub struct WalFiles<'a> {
+    /// The data directory.
+    pub dir: &'a DataDir,
+    /// For the sizes of pages and segments; it may be outdated.
+    pub control: &'a ControlData,
+    /// The timelines of the log.
+    pub history: &'a ServerHistory,
+}
+
+impl WalFiles<'_> {
+    /// The end of the log, which is known to reach `known`. `None` if its last checkpoint cannot be read.
+    pub fn extent(&self, known: Option<Lsn>) -> io::Result<Option<LogExtent>> {
+        self.read(|pages, redo| {
+            let Some(last) = pages.last_segment(redo)? else { return Ok(None) };
+            let start = pages.complete_record_before(last.max(known.unwrap_or(last)), redo)?;
+            records::read_to_end(pages, start, Lsn(u64::MAX))
+        })
+    }
+
+    /// The end of the log if it is within two segments after `replayed`, whatever the later files contain. A damaged
+    /// record ends a log for PostgreSQL.
+    pub fn end_near(&self, replayed: Lsn) -> io::Result<Option<LogExtent>> {
+        let limit = Lsn(replayed.0.saturating_add(2 * self.control.wal_segment_size));
+        self.read(|pages, redo| {
+            if pages.last_segment(redo)?.is_none() {
+                return Ok(None);
+            }
+            let start = pages.complete_record_before(replayed, redo)?;
+            records::read_to_end(pages, start, limit)
+        })
+    }
+
+    /// A restart point removes older segments after it has changed the control file. The log would seem to end there,
+    /// so it is read again then.
+    fn read(
+        &self,
+        find: impl Fn(&mut WalPages<'_>, Lsn) -> io::Result<Option<LogExtent>>,
+    ) -> io::Result<Option<LogExtent>> {
+        loop {
+            let before = ControlFile::read(self.dir)?;
+            let mut pages = WalPages::new(*self);
+            let found = find(&mut pages, before.redo)?;
+            if ControlFile::read(self.dir)?.redo != before.redo {
+                continue;
+            }
+            pages.flush()?;
+            return Ok(found.filter(|found| found.end > before.checkpoint));
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The pages of a log, from the files that PostgreSQL's recovery would read (`XLogFileReadAnyTLI` in
+//! `xlogrecovery.c`). Their header, `XLogPageHeaderData` in `xlog_internal.h`, is the same in all supported versions.
+
+use super::WalFiles;
+use crate::segment;
+use shared::ids::TimelineId;
+use shared::lsn::Lsn;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+
+/// `SizeOfXLogShortPHD`, and `SizeOfXLogLongPHD` for the first page of a segment.
+const SHORT_HEADER: usize = 24;
+const LONG_HEADER: usize = 40;
+/// `XLP_FIRST_IS_CONTRECORD`.
+const CONTINUES: u16 = 1;
+/// `XLP_FIRST_IS_OVERWRITE_CONTRECORD`.
+const OVERWRITES: u16 = 8;
+/// `MAXALIGN`.
+pub(super) const ALIGNMENT: u64 = 8;
+
+/// A page whose header has its own address. A recycled segment has the addresses of its former life.
+#[derive(Debug)]
+pub(super) struct WalPage {
+    pub(super) start: u64,
+    bytes: Vec<u8>,
+    header: usize,
+    /// How much is left of a record that began on an earlier page.
+    pub(super) continued: Option<u32>,
+    /// The record that began on an earlier page was given up after a crash.
+    pub(super) overwrites: bool,
+}
+
+impl WalPage {
+    fn parse(start: u64, bytes: Vec<u8>, header: usize) -> Option<Self> {
+        let flags = u16::from_ne_bytes(field(&bytes, 2)?);
+        let address = u64::from_ne_bytes(field(&bytes, 8)?);
+        let left = u32::from_ne_bytes(field(&bytes, 16)?);
+        let continued = (flags & CONTINUES != 0).then_some(left);
+        let overwrites = flags & OVERWRITES != 0;
+        (address == start).then_some(Self { start, bytes, header, continued, overwrites })
+    }
+
+    /// The first position after the header.
+    pub(super) fn first(&self) -> u64 {
+        self.start + self.header as u64
+    }
+
+    pub(super) fn end(&self) -> u64 {
+        self.start + self.bytes.len() as u64
+    }
+
+    /// The rest of the page.
+    pub(super) fn from(&self, at: u64) -> &[u8] {
+        let offset = at.checked_sub(self.start).and_then(|offset| usize::try_from(offset).ok());
+        offset.and_then(|offset| self.bytes.get(offset..)).unwrap_or_default()
+    }
+}
+
+/// A number in the byte order of this machine.
+pub(super) fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..)?.first_chunk().copied()
+}
+
+#[derive(Debug)]
+pub(super) struct WalPages<'a> {
+    files: WalFiles<'a>,
+    /// The timeline of each segment, by its start.
+    timelines: BTreeMap<u64, TimelineId>,
+    /// The segments whose records were read.
+    open: BTreeMap<u64, File>,
+}
+
+impl<'a> WalPages<'a> {
+    pub(super) fn new(files: WalFiles<'a>) -> Self {
+        Self { files, timelines: BTreeMap::new(), open: BTreeMap::new() }
+    }
+
+    pub(super) fn segment_size(&self) -> u64 {
+        self.files.control.wal_segment_size
+    }
+
+    /// Finds the segments that follow each other from `redo` on, and returns the start of the last one. No other
+    /// segment is read afterwards.
+    pub(super) fn last_segment(&mut self, redo: Lsn) -> io::Result<Option<Lsn>> {
+        let mut start = redo.0 - redo.0 % self.segment_size();
+        while let Some((timeline, file)) = self.newest_file(start)? {
+            if self.read(&file, start)?.is_none() {
+                break;
+            }
+            self.timelines.insert(start, timeline);
+            start += self.segment_size();
+        }
+        Ok(self.timelines.last_key_value().map(|(start, _)| Lsn(*start)))
+    }
+
+    /// The first segment of a timeline begins with a copy of its parent's. Later files of the parent do not count.
+    fn newest_file(&self, start: u64) -> io::Result<Option<(TimelineId, File)>> {
+        let history = self.files.history;
+        let oldest = self.timelines.last_key_value().map(|(_, timeline)| *timeline);
+        let newest = history.timeline_at(Lsn(start + self.segment_size()));
+        let all = history.ancestors.iter().map(|it| it.timeline).chain([history.timeline]);
+        for timeline in all.rev().filter(|it| *it <= newest && Some(*it) >= oldest) {
+            if let Some(file) = self.file(timeline, start)? {
+                return Ok(Some((timeline, file)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn file(&self, timeline: TimelineId, start: u64) -> io::Result<Option<File>> {
+        let name = segment::name(timeline, Lsn(start), self.segment_size());
+        match File::open(self.files.dir.wal_dir().join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            opened => opened.map(Some),
+        }
+    }
+
+    fn read(&self, file: &File, start: u64) -> io::Result<Option<WalPage>> {
+        let size = usize::try_from(self.files.control.wal_block_size).map_err(io::Error::other)?;
+        let (mut bytes, offset) = (vec![0; size], start % self.segment_size());
+        match file.read_exact_at(&mut bytes, offset) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+            read => read?,
+        }
+        Ok(WalPage::parse(start, bytes, if offset == 0 { LONG_HEADER } else { SHORT_HEADER }))
+    }
+
+    /// The page that contains a position, if it was written.
+    pub(super) fn page(&mut self, at: u64) -> io::Result<Option<WalPage>> {
+        let segment = at - at % self.segment_size();
+        if !self.open.contains_key(&segment)
+            && let Some(timeline) = self.timelines.get(&segment)
+            && let Some(file) = self.file(*timeline, segment)?
+        {
+            self.open.insert(segment, file);
+        }
+        let Some(file) = self.open.get(&segment) else { return Ok(None) };
+        self.read(file, at - at % self.files.control.wal_block_size)
+    }
+
+    /// A record is complete if another one begins after it.
+    pub(super) fn complete_record_before(&mut self, written: Lsn, redo: Lsn) -> io::Result<Lsn> {
+        let later = self.record_before(written, redo)?;
+        self.record_before(later, redo)
+    }
+
+    /// The start of a record before `written`, up to which the log is known to be written. Later bytes may be remains
+    /// of a recycled segment, which only their link to the record before them shows.
+    fn record_before(&mut self, written: Lsn, redo: Lsn) -> io::Result<Lsn> {
+        let size = self.files.control.wal_block_size;
+        let mut start = written.0.saturating_sub(1) / size * size;
+        while start > redo.0 {
+            if let Some(page) = self.page(start)? {
+                let continued = u64::from(page.continued.unwrap_or(0));
+                let record = page.first() + continued.next_multiple_of(ALIGNMENT);
+                if record < page.end().min(written.0) {
+                    return Ok(Lsn(record));
+                }
+            }
+            start -= size;
+        }
+        Ok(redo)
+    }
+
+    /// A process that was killed may have written records without flushing them.
+    pub(super) fn flush(&self) -> io::Result<()> {
+        self.open.values().try_for_each(File::sync_data)
+    }
+}

@@ -1,0 +1,131 @@
+//! Follows the records of a log by their lengths, links and checksums, like `XLogDecodeNextRecord` in `xlogreader.c`.
+//! Their header, `XLogRecord` in `xlogrecord.h`, is the same in all supported versions. Their contents are not decoded.
+
+use super::LogExtent;
+use super::pages::{ALIGNMENT, WalPage, WalPages, field};
+use shared::lsn::Lsn;
+use std::io;
+
+/// `SizeOfXLogRecord`, and the offsets of `xl_prev`, `xl_info`, `xl_rmid` and `xl_crc`.
+const HEADER: usize = 24;
+const PREVIOUS: usize = 8;
+const INFO: usize = 16;
+const MANAGER: usize = 17;
+const CHECKSUM: usize = 20;
+/// `RM_XLOG_ID` and `XLOG_SWITCH`: the rest of the segment belongs to this record.
+const SWITCH: (u8, u8) = (0, 0x40);
+
+/// Reads from the record at `start` to the end of the log. `None` if there is no record, or the log reaches `limit`.
+pub(super) fn read_to_end(
+    pages: &mut WalPages<'_>,
+    start: Lsn,
+    limit: Lsn,
+) -> io::Result<Option<LogExtent>> {
+    let mut reader = RecordReader { pages, page: None, previous: None };
+    let (mut at, mut end) = (start.0, None);
+    while at < limit.0 {
+        match reader.read(at)? {
+            NextRecord::EndsAt(next) => (at, end) = (next, Some(Lsn(next))),
+            NextRecord::GivenUp { page } => at = page,
+            NextRecord::Invalid { written } => {
+                return Ok(end.map(|end| LogExtent { end, written: end.max(Lsn(written)) }));
+            }
+        }
+    }
+    Ok(None)
+}
+
+enum NextRecord {
+    EndsAt(u64),
+    /// The log continues on this page.
+    GivenUp {
+        page: u64,
+    },
+    /// The pages that it fills end here.
+    Invalid {
+        written: u64,
+    },
+}
+
+struct RecordReader<'a, 'b> {
+    pages: &'a mut WalPages<'b>,
+    page: Option<WalPage>,
+    /// The start of the last valid record.
+    previous: Option<u64>,
+}
+
+impl RecordReader<'_, '_> {
+    fn page(&mut self, at: u64) -> io::Result<Option<&WalPage>> {
+        if self.page.as_ref().is_none_or(|page| !(page.start..page.end()).contains(&at)) {
+            self.page = self.pages.page(at)?;
+        }
+        Ok(self.page.as_ref())
+    }
+
+    fn read(&mut self, after: u64) -> io::Result<NextRecord> {
+        let nothing = NextRecord::Invalid { written: after };
+        let Some(page) = self.page(after)? else { return Ok(nothing) };
+        if after <= page.first() && page.continued.is_some() {
+            return Ok(nothing);
+        }
+        let start = after.max(page.first());
+        let length = field(page.from(start), 0).map_or(0, u32::from_ne_bytes);
+        let mut record = PartialRecord::new(length);
+        if record.left < HEADER {
+            return Ok(nothing);
+        }
+        let mut at = start + record.take(page.from(start));
+        while record.left > 0 {
+            match self.page(at)? {
+                Some(page) if page.overwrites => return Ok(NextRecord::GivenUp { page: at }),
+                Some(page) if page.continued == u32::try_from(record.left).ok() => {
+                    at = page.first() + record.take(page.from(page.first()));
+                }
+                Some(_) | None => return Ok(NextRecord::Invalid { written: at }),
+            }
+        }
+        if !record.is_valid(self.previous) {
+            return Ok(nothing);
+        }
+        self.previous = Some(start);
+        let unit = if record.is_switch() { self.pages.segment_size() } else { ALIGNMENT };
+        Ok(NextRecord::EndsAt(at.next_multiple_of(unit)))
+    }
+}
+
+/// A record of which some pages have been read. A record can have a gigabyte, so only its header is kept.
+struct PartialRecord {
+    header: Vec<u8>,
+    /// Of the bytes after the header.
+    checksum: u32,
+    left: usize,
+}
+
+impl PartialRecord {
+    fn new(length: u32) -> Self {
+        Self { header: Vec::with_capacity(HEADER), checksum: 0, left: length as usize }
+    }
+
+    /// Takes its part of these bytes, and returns the length of that part.
+    fn take(&mut self, bytes: &[u8]) -> u64 {
+        let (own, _) = bytes.split_at(self.left.min(bytes.len()));
+        let (header, data) = own.split_at((HEADER - self.header.len()).min(own.len()));
+        self.header.extend_from_slice(header);
+        self.checksum = crc32c::crc32c_append(self.checksum, data);
+        self.left -= own.len();
+        own.len() as u64
+    }
+
+    fn is_valid(&self, previous: Option<u64>) -> bool {
+        let link = field(&self.header, PREVIOUS).map(u64::from_ne_bytes);
+        let covered = self.header.get(..CHECKSUM).unwrap_or_default();
+        let checksum = crc32c::crc32c_append(self.checksum, covered);
+        (previous.is_none() || link == previous)
+            && field(&self.header, CHECKSUM).map(u32::from_ne_bytes) == Some(checksum)
+    }
+
+    fn is_switch(&self) -> bool {
+        let kind = self.header.get(MANAGER).zip(self.header.get(INFO));
+        kind.is_some_and(|(manager, info)| (*manager, info & 0xF0) == SWITCH)
+    }
+}

@@ -1,0 +1,184 @@
+//! What a database does all day: reports that hold up replay, locks on catalogs, consumers of WAL, queries that are
+//! killed for their memory, settings that are raised on the primary, long checkpoints.
+
+use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
+use shared::api::GroupStatus;
+use std::time::Duration;
+use tests::harness::process::{self, TestDaemon};
+use tests::harness::sql::SqlSession;
+use tests::harness::wait::{DEADLINE, eventually};
+use tests::harness::{ClusterNode, NodeOptions, TestCluster, binaries};
+
+/// More than two segments of WAL.
+const BATCH: &str = "select pg_logical_emit_message(true, '', repeat('x', 20000000)) \
+                     from generate_series(1, 2)";
+
+async fn is_true(session: &SqlSession, query: &str) -> Result<()> {
+    eventually(query, DEADLINE, async || {
+        Ok(if session.value(query, &[]).await? { Ok(()) } else { Err("false".to_owned()) })
+    })
+    .await
+}
+
+async fn becomes_primary(cluster: &TestCluster, node: &ClusterNode) -> Result<()> {
+    let leads = |status: &GroupStatus| {
+        status.writable && status.primary.as_ref().is_some_and(|it| it.as_str() == node.name())
+    };
+    cluster.wait_until(&format!("{} as the primary", node.name()), leads).await.map(drop)
+}
+
+async fn warns(cluster: &TestCluster, node: &ClusterNode, text: &str) -> Result<()> {
+    cluster
+        .wait_for_node(node.name(), text, |it| it.warnings.iter().any(|w| w.contains(text)))
+        .await?;
+    Ok(())
+}
+
+/// A report holds up the replay of one standby, and an operator has paused that of the other.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standbys_with_a_backlog_elect_a_primary_and_keep_what_they_have_replayed() -> Result<()> {
+    let reporting = NodeOptions { candidate_priority: Some(0), ..NodeOptions::default() };
+    let cluster = TestCluster::builder().nodes(2).node(reporting).secure().start().await?;
+    cluster.settled().await?;
+    cluster.perform(&["config", "set", "max_standby_streaming_delay=-1"]).await?;
+    let (primary, reporting) = (cluster.primary().await?, cluster.node("node3")?);
+    let standbys = cluster.standbys().await?;
+    let paused = *standbys.iter().find(|node| node.name() != "node3").context("no candidate")?;
+    let workload = cluster.workload().await?;
+    primary.sql().await?.run("create table report ()").await?;
+    reporting.catches_up_with(primary).await?;
+    let report = reporting.sql().await?;
+    report.run("begin; select from report").await?;
+    paused.sql().await?.run("select pg_wal_replay_pause()").await?;
+    primary.sql().await?.run(&format!("truncate report; {BATCH}")).await?;
+    warns(&cluster, paused, "replay is paused").await?;
+    let servers = (paused.postmaster()?, reporting.postmaster()?);
+
+    primary.kill_both()?;
+    becomes_primary(&cluster, paused).await?;
+    workload.goes_on().await?;
+    ensure!((paused.postmaster()?, reporting.postmaster()?) == servers, "one was restarted");
+    ensure!(report.run("select 1").await.is_err(), "the report was in the way");
+    let delay: String = paused.sql().await?.value("show max_standby_streaming_delay", &[]).await?;
+    ensure!(delay == "-1", "the operator's setting is {delay} afterwards");
+    primary.start_keeper()?;
+    cluster.settled().await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_locked_catalog_is_no_hang_and_blocks_no_election() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    let epoch = cluster.settled().await?.epoch;
+    let primary = cluster.primary().await?;
+    let standby = *cluster.standbys().await?.first().context("no standby")?;
+    let workload = cluster.workload().await?;
+    let holder = primary.sql().await?;
+    let sessions = || process::servers_in(&primary.pgdata()).len();
+    let before = sessions();
+    holder.run("begin; lock pg_class, pg_authid, pg_proc").await?;
+    // The lock is replayed, and the keepers have to log in again.
+    for node in [primary, standby] {
+        node.kill_keeper()?;
+        node.start_keeper()?;
+    }
+    warns(&cluster, primary, "wait for a lock").await?;
+    warns(&cluster, standby, "wait for a lock").await?;
+    let serves = |status: &GroupStatus| status.epoch == epoch && status.phase == "serving";
+    cluster.stays("without an election", Duration::from_secs(7), serves).await?;
+    ensure!(primary.ask_keeper("/primary").await?.0 == 200);
+    ensure!(sessions() < before + 10, "{} processes, {before} before the lock", sessions());
+
+    primary.kill_both()?;
+    becomes_primary(&cluster, standby).await?;
+    workload.goes_on().await?;
+    primary.start_keeper()?;
+    cluster.settled().await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_follows_a_setting_that_was_raised_on_the_primary() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    cluster.settled().await?;
+    let primary = cluster.primary().await?;
+    let standby = *cluster.standbys().await?.first().context("no standby")?;
+    let workload = cluster.workload().await?;
+    standby.sql().await?.run("alter system set max_connections = 100").await?;
+    primary.sql().await?.run("alter system set max_connections = 130").await?;
+    cluster.perform(&["restart", primary.name()]).await?;
+    warns(&cluster, standby, "max_connections=130").await?;
+    cluster.settled().await?;
+    standby.catches_up_with(primary).await?;
+
+    primary.kill_both()?;
+    becomes_primary(&cluster, standby).await?;
+    workload.goes_on().await?;
+    primary.start_keeper()?;
+    cluster.settled().await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_switchover_serves_during_its_checkpoint_and_ends_consumers_of_wal() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    cluster.settled().await?;
+    let primary = cluster.primary().await?;
+    let standby = *cluster.standbys().await?.first().context("no standby")?;
+    let workload = cluster.workload().await?;
+    let session = primary.sql().await?;
+    let mut command = process::command(&binaries::postgres("pg_receivewal")?);
+    command.args(["-h", "127.0.0.1", "-U", "postgres", "-p", &primary.port().to_string(), "-D"]);
+    command.arg(cluster.sandbox().dir("consumer")?);
+    let consumer =
+        TestDaemon::start("consumer", command, &cluster.sandbox().root().join("wal.out"))?;
+    let streams = "select exists (select from pg_stat_replication \
+                   where application_name = 'pg_receivewal' and state = 'streaming')";
+    is_true(&session, streams).await?;
+    let checkpointer = "select pid from pg_stat_activity where backend_type = 'checkpointer'";
+    let checkpointer: i32 = session.value(checkpointer, &[]).await?;
+    process::signal(checkpointer, Signal::STOP)?;
+
+    ensure!(cluster.pgtandem(&["switchover", "--no-wait"]).await?.code == 0);
+    let waits = "select exists (select from pg_stat_activity where query = 'CHECKPOINT')";
+    is_true(&session, waits).await?;
+    workload.goes_on().await?;
+    ensure!(primary.ask_keeper("/primary").await?.0 == 200, "balancers would send no clients");
+    consumer.signal(Signal::STOP)?;
+    process::signal(checkpointer, Signal::CONT)?;
+    becomes_primary(&cluster, standby).await?;
+    ensure!(primary.keeper_log()?.contains("of another program delays the shutdown"));
+    drop(consumer);
+    cluster.settled().await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killed_queries_are_named_and_cause_no_new_copy() -> Result<()> {
+    let reporting = NodeOptions { candidate_priority: Some(0), ..NodeOptions::default() };
+    let cluster = TestCluster::builder().nodes(2).node(reporting).start().await?;
+    cluster.settled().await?;
+    let standby = cluster.node("node3")?;
+    let data = standby.pgdata_inode()?;
+    for _ in 0..=fsm::node::crashes::RESTARTS {
+        let connect = async || Ok(standby.sql().await.map_err(|error| error.to_string()));
+        let session = eventually("a session", DEADLINE, connect).await?;
+        let pid: i32 = session.value("select pg_backend_pid()", &[]).await?;
+        process::signal(pid, Signal::KILL)?;
+        let cause = format!("(PID {pid}) was terminated by signal 9");
+        eventually("the cause", DEADLINE, async || {
+            Ok(if standby.keeper_log()?.contains(&cause) { Ok(()) } else { Err(cause.clone()) })
+        })
+        .await?;
+    }
+    // A node that is down when its log has to be proved again is copied if its crashes are blamed on the data.
+    cluster.settled().await?;
+    standby.freeze_keeper()?;
+    standby.kill_backend()?;
+    cluster.perform(&["switchover"]).await?;
+    standby.thaw_keeper()?;
+    cluster.settled().await?;
+    ensure!(standby.pgdata_inode()? == data, "the data were copied again");
+    cluster.checks().without_workload().await
+}
