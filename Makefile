@@ -65,7 +65,7 @@ fuzz: setup ## Test all parsers with damaged files and new random numbers, until
 	  $(FUZZED) -E '(test(damaged) + test(round_trip)) - package(tests)' || exit; \
 	done
 
-check-deep: ## Check the decision code in all reachable states and in random walks: docs/proof.md
+check-deep: ## Check the decision code in all reachable states and in random walks: docs/internals/testing.md
 	$(CARGO) build --locked --release -p sim
 	target/release/sim deep
 	target/release/sim walk --seeds 0..$(WALKS)
@@ -76,13 +76,13 @@ chaos: setup build ## Inject random faults and check that no commit is lost: MIN
 calm: setup build ## Inject faults shorter than node-timeout and check that none causes a failover: MINUTES=60 SEED=1
 	target/debug/chaos calm --minutes $(MINUTES) $(addprefix --seed ,$(SEED))
 
-first-hour: setup build ## Run the tutorial on a real cluster and write docs/first-hour.md
+first-hour: setup build ## Run the tutorial on a real cluster and write docs/start/tutorial.md
 	target/debug/first_hour
 
-site-session: setup build ## Change the active site on real clusters and write docs/site-session.md
+site-session: setup build ## Change the active site on real clusters and write docs/reference/site-session.md
 	target/debug/site_session
 
-reference: ## Write docs/commands.md from the definitions of the programs
+reference: ## Write docs/reference/commands.md from the definitions of the programs
 	$(CARGO) run --locked -p tests --bin reference
 
 # Branch coverage needs an unstable flag. The searches are skipped: they are slow and cover no further code.
@@ -105,7 +105,7 @@ bench-failover: setup ## Measure how long writes wait at a failover: ROUNDS=20 O
 	target/release/bench_failover --rounds $(ROUNDS) $(if $(ONLY),--only '$(ONLY)')
 
 bench-clients: ROUNDS = 10
-bench-clients: setup ## Measure the outage for real clients at a failover, for docs/clients.md: ROUNDS=10
+bench-clients: setup ## Measure the outage for real clients at a failover, for docs/guides/clients.md: ROUNDS=10
 	$(RELEASE_WITH) --bin bench_clients --bin client
 	target/release/bench_clients --rounds $(ROUNDS)
 

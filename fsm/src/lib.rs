@@ -2,7 +2,7 @@
 //! monitor), the plan of a node and the lease of a primary (for the keepers).
 //!
 //! Time, random numbers and settings are arguments. This crate uses no clock, file, lock or unordered map, so the
-//! simulator runs the same functions as the services. The rules are those of `docs/safety.md`.
+//! simulator runs the same functions as the services. The rules are those of `docs/internals/safety.md`.
 //!
 //! The monitor's modules are in layers, and each uses only the earlier ones: [`group`] (the state of a group and what
 //! follows from it), [`recovery`] (rebuilding a lost record), [`rules`] (the state machine), [`explain`]

@@ -1,5 +1,5 @@
-//! The way out of quarantine (docs/safety.md, rule 14): rebuilds the record from the state that the keepers have
-//! saved, or lists what is still missing.
+//! The way out of quarantine (docs/internals/safety.md, rule 14): rebuilds the record from the state that the keepers
+//! have saved, or lists what is still missing.
 //!
 //! For each commit that may have been acknowledged, the new record must show which nodes have it, as the lost record
 //! did. This is proved if all members have reported, or the primary and enough of its standbys (see `unproven`).

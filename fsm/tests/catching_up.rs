@@ -1,5 +1,5 @@
 //! WAL from an archive, and copies that are older than their primary. WAL from an archive is proved before it counts,
-//! and a node that has not reached its minimum position is no witness (docs/safety.md, rules 10 and 11).
+//! and a node that has not reached its minimum position is no witness (docs/internals/safety.md, rules 10 and 11).
 
 use crate::rig::{NodeRig, history_of};
 use fsm::node::view::{PersistedState, ProvenAdmission, UpstreamMissing};

@@ -1,4 +1,4 @@
-//! The guard: stops a primary whose lease has ended (docs/safety.md, rule 12).
+//! The guard: stops a primary whose lease has ended (docs/internals/safety.md, rule 12).
 //!
 //! It is a separate task that never waits for the disk, for PostgreSQL or for the monitor, so it works whatever the
 //! agent is doing. It uses an immediate shutdown, does not wait for sessions, and kills processes that do not end.

@@ -46,8 +46,8 @@ pub struct HostWatchdog {
 
 impl HostWatchdog {
     /// Starts to protect the server in a data directory (canonical path). `claim` is set if it may be running as a
-    /// primary; this is the time that it has to prove its lease (docs/safety.md, rule 13). The device is armed
-    /// immediately, since the last keeper may have left it armed.
+    /// primary; this is the time that it has to prove its lease (docs/internals/safety.md, rule 13). The device is
+    /// armed immediately, since the last keeper may have left it armed.
     pub fn start(device: PathBuf, data_dir: PathBuf, claim: Option<Duration>) -> io::Result<Self> {
         let (messages, inbox) = sync_channel(MESSAGES);
         let (sender, warning) = watch::channel(None);

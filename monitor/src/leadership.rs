@@ -1,4 +1,5 @@
-//! Whether this monitor leads, and for which requests a majority has confirmed that (docs/safety.md, rule 15).
+//! Whether this monitor leads, and for which requests a majority has confirmed that (docs/internals/safety.md, rule
+//! 15).
 //!
 //! `peers` writes this state; groups, hooks and the HTTP API read it. A single monitor leads from its start and needs no
 //! confirmation.

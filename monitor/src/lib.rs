@@ -1,5 +1,5 @@
 //! The monitor: keeps the durable record of every group, runs the group's state machine (`fsm::group`) on it, and
-//! sends the keepers their assignments. See `docs/architecture.md`.
+//! sends the keepers their assignments. See `docs/internals/architecture.md`.
 
 pub mod access;
 mod budget;

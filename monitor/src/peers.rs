@@ -1,4 +1,4 @@
-//! Several monitors (docs/monitors.md). They agree on a leader and on the stored data in one of two ways: by a
+//! Several monitors (docs/guides/monitors.md). They agree on a leader and on the stored data in one of two ways: by a
 //! replicated log ([`crate::raft`]), or on a database that they share ([`shared_database`]). This module has what
 //! both have in common with the rest of the monitor.
 

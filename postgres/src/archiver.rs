@@ -2,7 +2,7 @@
 //!
 //! At a fast shutdown, PostgreSQL ends the sessions, writes the shutdown checkpoint, lets the walsenders send it, and
 //! then waits for the archiver, however long its command takes (`PM_SHUTDOWN_2` in postmaster.c;
-//! docs/postgres-facts.md, section 12).
+//! docs/internals/postgres-facts.md, section 12).
 //!
 //! What must hold: the archiver is ended only after the control file says "shut down" and no process that sends or
 //! writes data is left, so that neither the data nor a standby is incomplete. A segment that was not archived keeps

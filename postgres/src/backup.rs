@@ -1,8 +1,8 @@
 //! A copy of a running primary or standby by `pg_basebackup`.
 //!
 //! What must hold: it never uses the `application_name` of a member. The flush position of a walsender that sends a
-//! copy stays NULL, which would block every change of the sync spec (docs/postgres-facts.md, section 6). Not here:
-//! files that must be written into the copy before its start, such as `standby.signal`.
+//! copy stays NULL, which would block every change of the sync spec (docs/internals/postgres-facts.md, section 6). Not
+//! here: files that must be written into the copy before its start, such as `standby.signal`.
 
 use crate::conninfo::CopySource;
 use crate::durable::{self, DurableError};

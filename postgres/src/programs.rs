@@ -198,7 +198,7 @@ impl ServerVersion {
 
     /// Rejects versions before 15, and minor versions without the fix of April 2025. With the fix, commits wait for
     /// synchronous standbys from the start of the server. Without it, a commit could return between the start and the
-    /// checkpointer's first read of `synchronous_standby_names` (docs/postgres-facts.md, section 4).
+    /// checkpointer's first read of `synchronous_standby_names` (docs/internals/postgres-facts.md, section 4).
     pub fn refuse_if_too_old(self) -> Result<(), ProgramsError> {
         let (minor, why) = match self.major {
             0..=14 => (13, "older major versions are not supported"),

@@ -1,5 +1,5 @@
 //! Timeline history files in `pg_wal`: the server's own history, and the placeholders that make a promotion use its
-//! reserved timeline ID (docs/safety.md, rule 8).
+//! reserved timeline ID (docs/internals/safety.md, rule 8).
 //!
 //! A placeholder is an *empty* history file. PostgreSQL uses the first ID without a history file
 //! (`findNewestTimeLine` in timeline.c), so all IDs in between need one. A standby cannot start if its newest history

@@ -286,7 +286,7 @@ pub struct Assignment {
 }
 
 /// Operators' settings that the keepers do not use themselves. They store them for a monitor that loses its record
-/// (docs/safety.md, rule 14).
+/// (docs/internals/safety.md, rule 14).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MonitorBackup {
     /// The formation's settings.

@@ -73,8 +73,8 @@ number!(
     NodeId
 );
 number!(
-    /// Orders elections and assignments (docs/safety.md, rule 2): an election term. Stored durably before the monitor
-    /// sends a message with it.
+    /// Orders elections and assignments (docs/internals/safety.md, rule 2): an election term. Stored durably before the
+    /// monitor sends a message with it.
     Ticket
 );
 number!(

@@ -1,8 +1,8 @@
 //! Types shared by the monitor, the keepers and the operator's command: identifiers, log positions,
 //! synchronous-replication specs, goals, reports, settings and the messages of the monitor's HTTP API.
 //!
-//! This crate makes no decisions (the `fsm` crate does) and reads no clock, file or socket. `docs/safety.md` defines
-//! the terms.
+//! This crate makes no decisions (the `fsm` crate does) and reads no clock, file or socket. `docs/internals/safety.md`
+//! defines the terms.
 
 pub mod api;
 pub mod event;

@@ -207,7 +207,7 @@ pub enum ArchiveWork {
 }
 
 /// What a keeper has stored about its group. A monitor that has lost its record rebuilds it from the saved states of
-/// all keepers (docs/safety.md, rule 14).
+/// all keepers (docs/internals/safety.md, rule 14).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SavedState {
     /// The newest assignment that it has accepted.

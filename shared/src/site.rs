@@ -1,5 +1,5 @@
 //! Two sites that share an archive take turns as the active one. A site declares each turn, and its end, in a small
-//! file in the archive (docs/safety.md, rule 22).
+//! file in the archive (docs/internals/safety.md, rule 22).
 
 use crate::Timestamp;
 use crate::host::HostAddress;

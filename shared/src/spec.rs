@@ -1,4 +1,5 @@
-//! The synchronous-replication spec, and the proof that an election has all acknowledged commits (docs/safety.md).
+//! The synchronous-replication spec, and the proof that an election has all acknowledged commits
+//! (docs/internals/safety.md).
 
 use crate::ids::{Epoch, Gen, NodeId};
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,7 @@ pub struct SyncSpec {
 }
 
 /// A name for `synchronous_standby_names` that no standby can have, so every commit waits: PostgreSQL truncates
-/// `application_name` to 63 bytes, but not this setting (docs/postgres-facts.md, section 6).
+/// `application_name` to 63 bytes, but not this setting (docs/internals/postgres-facts.md, section 6).
 pub const BLOCKING_NAME: &str =
     "pgtandem_blocks_every_commit_until_the_monitor_has_confirmed_the_new_spec";
 

@@ -1,5 +1,5 @@
 //! Records the acknowledged commits and the logs with which epochs were promoted, and checks P1 and P2 of
-//! `docs/safety.md` at each event.
+//! `docs/internals/safety.md` at each event.
 
 use crate::log::RecordId;
 use shared::ids::{Epoch, NodeId};

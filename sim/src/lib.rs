@@ -1,6 +1,6 @@
 //! A simulator for the `fsm` crate: a monitor, keepers that carry out the real plan on abstract PostgreSQL nodes, a
 //! network that delays and loses messages, and hosts and processes that crash. Every walk is determined by one seed,
-//! and the promises of `docs/safety.md` are checked after every action.
+//! and the promises of `docs/internals/safety.md` are checked after every action.
 //!
 //! The details of a keeper's step (fsync, the order of the signs of rule 3) are not simulated; they are tested on
 //! real clusters. WAL is counted in whole records.

@@ -251,8 +251,8 @@ pub struct ServerMemory {
     pub barrier: Option<(Gen, Lsn)>,
 }
 
-/// A process that has not loaded the newest `synchronous_standby_names` (docs/postgres-facts.md, sections 1, 2 and
-/// 11).
+/// A process that has not loaded the newest `synchronous_standby_names` (docs/internals/postgres-facts.md, sections 1,
+/// 2 and 11).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SettingLag {
     /// The value that it uses.

@@ -1,4 +1,4 @@
-//! `sim`: runs searches and walks manually; see docs/proof.md.
+//! `sim`: runs searches and walks manually; see docs/internals/testing.md.
 
 mod cli {
     pub(crate) mod deep;

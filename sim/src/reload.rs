@@ -1,6 +1,6 @@
 //! How the processes of a primary load a changed `synchronous_standby_names` one after the other, and which commits
-//! each of them releases meanwhile (docs/postgres-facts.md, sections 1 to 3, 6 and 11). Without the option `lags`, a
-//! change is effective at once.
+//! each of them releases meanwhile (docs/internals/postgres-facts.md, sections 1 to 3, 6 and 11). Without the option
+//! `lags`, a change is effective at once.
 
 use crate::machine::{SettingLag, SimMachine, SyncSetting};
 use crate::world::{Mutation, SimWorld};

@@ -193,7 +193,7 @@ impl SimWorld {
         let all = matches!(self.mutation, Mutation::NoLease | Mutation::StartsAlone);
         if !waits && unguarded && self.ledger.has_losses() && !all {
             // Asynchronous commits of a primary whose keeper cannot act, or has just been restarted and has only its
-            // first lease: docs/safety.md, "A pause" and "The keeper runs".
+            // first lease: docs/internals/safety.md, "A pause" and "The keeper runs".
             return;
         }
         // A monitor that has lost its record has no epochs, and one of two monitors may lack this one. The node

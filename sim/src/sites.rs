@@ -1,5 +1,5 @@
 //! Two simulated groups at two sites that share an archive and have no other connection. Checks that they take turns
-//! without losing a commit (docs/safety.md, rules 22 and 23).
+//! without losing a commit (docs/internals/safety.md, rules 22 and 23).
 
 use crate::ledger::BrokenPromise;
 use crate::log::DiskLog;

@@ -1,5 +1,5 @@
-//! The counterexamples of `docs/safety.md` that random walks rarely reach, step by step. With the rule no promise is
-//! broken, and without it one is. No primary is ever fenced here, since P1 and P2 must not depend on that.
+//! The counterexamples of `docs/internals/safety.md` that random walks rarely reach, step by step. With the rule no
+//! promise is broken, and without it one is. No primary is ever fenced here, since P1 and P2 must not depend on that.
 
 use fsm::group::GroupPhase;
 use shared::api::OperatorAction;

@@ -8,7 +8,7 @@ use sim::search::{BoundedSearch, FaultBudget};
 const THREADS: usize = 2;
 
 /// The only place with the figures of the searches.
-const PROOF: &str = include_str!("../../docs/proof.md");
+const PROOF: &str = include_str!("../../docs/internals/testing.md");
 
 fn complete(member: FamilyMember) {
     let found = member.search().run(THREADS, None);
@@ -16,13 +16,13 @@ fn complete(member: FamilyMember) {
     assert!(found.broken.is_empty(), "{:#?}", found.broken);
     assert!(found.complete);
     let stated = stated(member);
-    assert!(!stated.is_empty(), "docs/proof.md has no row {member}");
+    assert!(!stated.is_empty(), "docs/internals/testing.md has no row {member}");
     // Another number means that the reachable states have changed: check whether that is intended, then change
-    // docs/proof.md.
-    assert_eq!(stated, vec![found.states; stated.len()], "docs/proof.md, {member}");
+    // docs/internals/testing.md.
+    assert_eq!(stated, vec![found.states; stated.len()], "docs/internals/testing.md, {member}");
 }
 
-/// The numbers of states in the rows of `docs/proof.md` for this search.
+/// The numbers of states in the rows of `docs/internals/testing.md` for this search.
 fn stated(member: FamilyMember) -> Vec<usize> {
     let row = member.to_string();
     let figures = PROOF.lines().filter_map(|line| line.strip_prefix(&row));

@@ -1,4 +1,4 @@
-//! Generates `docs/first-hour.md` from the output of a real cluster. `normal::NormalText` replaces what differs
+//! Generates `docs/start/tutorial.md` from the output of a real cluster. `normal::NormalText` replaces what differs
 //! between runs (times, positions, ports, numbers of operations) by fixed values.
 //!
 //! The page shows the commands for four hosts; the cluster itself runs on loopback.
@@ -13,7 +13,7 @@ use shared::api::{GroupStatus, NodeStatus};
 use tokio::process::Command;
 
 /// The path of the page.
-pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/first-hour.md");
+pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/start/tutorial.md");
 
 const BEGINNING: &str = "\
 # A first hour

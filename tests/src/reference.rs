@@ -1,10 +1,10 @@
-//! `docs/commands.md`: all commands and options, as the programs define them.
+//! `docs/reference/commands.md`: all commands and options, as the programs define them.
 
 use clap::{Arg, ArgAction, Command};
 use std::collections::BTreeSet;
 
 /// Where the page is.
-pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/commands.md");
+pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/commands.md");
 
 const BEGINNING: &str = "\
 # Commands
@@ -12,7 +12,7 @@ const BEGINNING: &str = "\
 `make reference` writes this page from the programs' definitions. `--help` and the manual pages have the same texts.
 
 Each option can also be given as a variable (`--node-timeout` is `PGTANDEM_NODE_TIMEOUT`) or in a file:
-[install.md](install.md#options-and-files). `...` stands for the options of the program's `run`.
+[install.md](../start/install.md#options-and-files). `...` stands for the options of the program's `run`.
 
 ## Exit codes
 

@@ -1,5 +1,5 @@
-//! Generates `docs/site-session.md` from the output of two real clusters that share a bucket. Addresses and names are
-//! replaced by those of two sites with three data hosts each.
+//! Generates `docs/reference/site-session.md` from the output of two real clusters that share a bucket. Addresses and
+//! names are replaced by those of two sites with three data hosts each.
 
 use crate::first_hour::normal::NormalText;
 use crate::harness::pair::{
@@ -14,14 +14,14 @@ use shared::ids::TimelineId;
 use tokio::process::Command;
 
 /// The path of the page.
-pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/site-session.md");
+pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/site-session.md");
 
 const BEGINNING: &str = "\
 # Two sites, played
 
 The sites `tokyo` and `osaka` have three data hosts each, and share an archive in a bucket. What follows was answered by
 real clusters: `make site-session` plays it, with a directory and with a bucket, and writes this page. The lines in which
-commands show their progress are left out. [sites.md](sites.md) explains the commands.
+commands show their progress are left out. [sites.md](../guides/sites.md) explains the commands.
 ";
 
 /// The text so far, and the sites.

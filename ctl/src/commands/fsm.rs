@@ -61,14 +61,14 @@ mod tests {
     /// The table in the document is generated from the rules: if it differs, replace it with the output of this test.
     #[test]
     fn the_document_has_the_rules_that_the_program_has() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/state-machine.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/state-machine.md");
         let document = std::fs::read_to_string(path).unwrap();
         let mut table = String::from("| | rule | phase | when | next |\n|---|---|---|---|---|\n");
         for (index, rule) in RULES.iter().enumerate() {
             let (name, phase, when, next) = (rule.name, rule.phase, rule.conditions, rule.next);
             table += &format!("| {} | `{name}` | {phase} | {when} | {next} |\n", index + 1);
         }
-        assert!(document.contains(&table), "docs/state-machine.md should have:\n{table}");
+        assert!(document.contains(&table), "docs/internals/state-machine.md should have:\n{table}");
         for state in NodeState::ALL {
             assert!(document.contains(&format!("`{state}`")), "{state} is not in the document");
         }

@@ -1,7 +1,7 @@
 //! `pgtandem uri`: the nodes of a formation, as a connection string.
 //!
-//! [`client`] has what each client library accepts in a connection string; docs/clients.md has what else it needs.
-//! Passwords are never printed.
+//! [`client`] has what each client library accepts in a connection string; docs/guides/clients.md has what else it
+//! needs. Passwords are never printed.
 
 mod client;
 mod hosts;
@@ -20,7 +20,7 @@ use tls::TlsOptions;
 /// Prints a connection string that finds the right server
 ///
 /// A client that supports only one host gets one line for each node, the best one first: the program tries them in
-/// turn, and checks the role of each server. docs/clients.md has the details for each client.
+/// turn, and checks the role of each server. docs/guides/clients.md has the details for each client.
 #[derive(Debug, clap::Args)]
 pub struct UriCommand {
     /// Which server

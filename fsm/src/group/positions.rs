@@ -1,6 +1,6 @@
 //! The highest known position of each node's log. A log that ends before that was set back, for example by a restored
 //! snapshot, an old disk or `pg_resetwal`. Its node is no witness, no candidate and no primary until it has caught up
-//! (docs/safety.md, rule 11).
+//! (docs/internals/safety.md, rule 11).
 //!
 //! The monitor stores these positions, so that they survive its restart.
 

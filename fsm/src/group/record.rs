@@ -1,4 +1,4 @@
-//! The durable record of a group (docs/safety.md, rule 1). It is all that a monitor has after a restart.
+//! The durable record of a group (docs/internals/safety.md, rule 1). It is all that a monitor has after a restart.
 //!
 //! What the monitor observes of the nodes is in `view`.
 

@@ -18,7 +18,7 @@ pub(crate) enum ReplayWait {
 }
 
 impl<'a> GroupSnapshot<'a> {
-    /// The end of the leader's log, if that has all that this takeover needs (docs/safety.md, rule 23).
+    /// The end of the leader's log, if that has all that this takeover needs (docs/internals/safety.md, rule 23).
     pub(crate) fn replayed_for(
         &self,
         takeover: &SiteTakeover,

@@ -1,6 +1,6 @@
 //! Whether any server other than the one started by this keeper has run in the data directory. A position proves a
-//! prefix only if the log was watched without a gap (docs/safety.md, rule 19): the file names and numbers of WAL
-//! written while no keeper was watching look like those of the group's log.
+//! prefix only if the log was watched without a gap (docs/internals/safety.md, rule 19): the file names and numbers of
+//! WAL written while no keeper was watching look like those of the group's log.
 //!
 //! Two signs show this: the server that `postmaster.pid` names, and the contents of `pg_control` after the server has
 //! stopped. PostgreSQL writes both whenever it runs.

@@ -1,5 +1,5 @@
-//! How a keeper declares the turn of its site in the archive, and whether a primary can serve in it (docs/safety.md,
-//! rule 22). The two sites need no connection: each reads what the other one has declared.
+//! How a keeper declares the turn of its site in the archive, and whether a primary can serve in it
+//! (docs/internals/safety.md, rule 22). The two sites need no connection: each reads what the other one has declared.
 
 use super::lease::TurnRight;
 use crate::{Millis, with_drift};

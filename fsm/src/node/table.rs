@@ -1,5 +1,5 @@
 //! What a keeper does for each goal, as a table for readers: `pgtandem-keeper rules` prints it, and
-//! docs/state-machine.md has it. `plan.rs` and its neighbours decide.
+//! docs/internals/state-machine.md has it. `plan.rs` and its neighbours decide.
 
 /// One row of the table.
 #[derive(Debug, serde::Serialize)]

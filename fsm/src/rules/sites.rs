@@ -1,5 +1,5 @@
-//! Two sites take turns as the active one (docs/safety.md, rules 22 and 23): what keepers read in the archive, and the
-//! steps of a change.
+//! Two sites take turns as the active one (docs/internals/safety.md, rules 22 and 23): what keepers read in the
+//! archive, and the steps of a change.
 
 use super::primary_change::{begin, draining_primary};
 use super::{RuleChange, RuleContext};

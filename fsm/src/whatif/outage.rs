@@ -5,7 +5,7 @@ use crate::group::timings::FailoverTimings;
 use shared::api::{OutageEstimate, Prediction};
 
 /// The time for sealing, the promotion and the new sync set, if no change of the primary has been observed yet.
-/// Measured on a small machine (docs/performance.md).
+/// Measured on a small machine (docs/reference/performance.md).
 const TYPICAL_MS: u64 = 300;
 
 /// The estimate for the failure in this prediction; `None` if writes would not continue.

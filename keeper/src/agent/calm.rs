@@ -5,8 +5,8 @@
 //! An idle server is queried once for each answer of the monitor, and the end of a stream is that of its process. Its
 //! complete look follows after a difference, or after some intervals.
 //!
-//! What must hold: the proof of the lease is as fresh as rule 12 of docs/safety.md requires. While the monitor grants
-//! the lease, the replies of the standbys add nothing to it.
+//! What must hold: the proof of the lease is as fresh as rule 12 of docs/internals/safety.md requires. While the
+//! monitor grants the lease, the replies of the standbys add nothing to it.
 
 use super::KeeperAgent;
 use crate::clock;

@@ -1,5 +1,5 @@
-//! The agent's part of a primary's lease (docs/safety.md, rules 12 and 13): it claims one, adds the replies of the
-//! standbys, and passes the status of the server to the guard.
+//! The agent's part of a primary's lease (docs/internals/safety.md, rules 12 and 13): it claims one, adds the replies
+//! of the standbys, and passes the status of the server to the guard.
 
 use super::KeeperAgent;
 use crate::archive::ArchiveClient;

@@ -1,5 +1,5 @@
-//! The keeper's part in the turns of two sites (docs/safety.md, rule 22): reads what both have declared in the archive,
-//! declares what the monitor orders, and stops a primary whose site was replaced.
+//! The keeper's part in the turns of two sites (docs/internals/safety.md, rule 22): reads what both have declared in
+//! the archive, declares what the monitor orders, and stops a primary whose site was replaced.
 
 mod look;
 mod news;

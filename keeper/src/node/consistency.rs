@@ -1,8 +1,8 @@
 //! A standby that cannot become consistent without an upstream.
 //!
 //! A rewound server may need WAL from its source before it accepts connections. If the primary or the admission changes
-//! before that, its log has to be proved again (docs/safety.md, rule 10), which needs a server that accepts connections.
-//! PostgreSQL would wait for ever. So the data counts as broken, and a copy replaces it.
+//! before that, its log has to be proved again (docs/internals/safety.md, rule 10), which needs a server that accepts
+//! connections. PostgreSQL would wait for ever. So the data counts as broken, and a copy replaces it.
 
 use crate::clock;
 use crate::node::LocalNode;

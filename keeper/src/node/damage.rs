@@ -1,10 +1,11 @@
 //! Checks that the files of the cluster are complete and undamaged: tablespaces and page checksums.
 //!
-//! PostgreSQL starts without a tablespace and serves the rest (docs/postgres-facts.md, section 15). If the directory
-//! of a tablespace is missing, a standby ends before it replays a change in it. It loses nothing, continues when the
-//! disk is back, and its log stays valid. If there is an empty directory instead, the standby creates new files in
-//! it, and the replayed changes are lost when the disk is back. So a standby runs only if there is no directory in
-//! that place, and a primary is not started at all. The monitor decides the consequences for commits and elections.
+//! PostgreSQL starts without a tablespace and serves the rest (docs/internals/postgres-facts.md, section 15). If the
+//! directory of a tablespace is missing, a standby ends before it replays a change in it. It loses nothing, continues
+//! when the disk is back, and its log stays valid. If there is an empty directory instead, the standby creates new
+//! files in it, and the replayed changes are lost when the disk is back. So a standby runs only if there is no
+//! directory in that place, and a primary is not started at all. The monitor decides the consequences for commits and
+//! elections.
 
 mod tablespaces;
 

@@ -1,5 +1,5 @@
-//! The proof by contents (docs/safety.md, rule 19): compares the local log, which another server may have written to,
-//! with the log of the running primary.
+//! The proof by contents (docs/internals/safety.md, rule 19): compares the local log, which another server may have
+//! written to, with the log of the running primary.
 
 use super::StepError;
 use crate::clock;

@@ -1,5 +1,5 @@
 //! Rule 9: changes the sync spec so that every acknowledged commit satisfies the old spec or the new one. The signs
-//! are described in `docs/postgres-facts.md`, sections 1, 2 and 5.
+//! are described in `docs/internals/postgres-facts.md`, sections 1, 2 and 5.
 
 use super::StepError;
 use crate::node::managed;

@@ -5,7 +5,7 @@
 //! which the assignment last changed; the keeper sends it back.
 //!
 //! An answer that is due also waits until a majority of the monitors has confirmed the leader since the report arrived
-//! (docs/safety.md, rule 15). Usually a heartbeat has done that while the report was held.
+//! (docs/internals/safety.md, rule 15). Usually a heartbeat has done that while the report was held.
 
 use super::TaskContext;
 use super::command::{IncomingReport, ReportHold, ReportRefused, ReportReply};

@@ -2,7 +2,7 @@
 //!
 //! One row names the leader, which raises a counter in it. Another monitor takes the row once the counter has not
 //! changed for the peer timeout on its own clock. Each commit checks the row's term, and each stored beat confirms the
-//! leader for the requests that arrived before it (docs/safety.md, rule 15).
+//! leader for the requests that arrived before it (docs/internals/safety.md, rule 15).
 
 use super::{ExcludedMonitor, LocalMonitor, MemberView, MonitorPeers, PeersView};
 use crate::http::store_failed;

@@ -1,5 +1,5 @@
-//! The leader's heartbeats. They keep the others from electing, and confirm the leader (docs/safety.md, rule 15): a
-//! voter that acknowledges one has not voted for a later leader yet.
+//! The leader's heartbeats. They keep the others from electing, and confirm the leader (docs/internals/safety.md, rule
+//! 15): a voter that acknowledges one has not voted for a later leader yet.
 
 use super::RaftMonitor;
 use super::engine::RaftEngine;

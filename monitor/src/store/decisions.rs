@@ -91,7 +91,7 @@ fn check(expected: Revision, decision: &GroupDecision) -> Result<(), CommitError
 pub(super) type DecisionParts<'a> = (&'a GroupDecision, Option<&'a RequestReceipt>);
 
 /// Writes decisions of different formations; returns which had an effect. The revision keeps a late decision from
-/// replacing a newer record (docs/safety.md, rule 16).
+/// replacing a newer record (docs/internals/safety.md, rule 16).
 pub(super) async fn write(
     sql: &mut PgConnection,
     decisions: &[DecisionParts<'_>],

@@ -18,7 +18,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A random number that belongs to one data directory (docs/safety.md, rule 18).
+/// A random number that belongs to one data directory (docs/internals/safety.md, rule 18).
 pub(crate) type MonitorId = u64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

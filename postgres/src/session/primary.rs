@@ -12,7 +12,7 @@ use tokio_postgres::Row;
 pub const SYNC_WAIT: &str = "SyncRep";
 
 /// A row of `pg_stat_replication`. Do not use `sync_state` for decisions: it combines the walsender's priority with
-/// the settings of the querying session (docs/postgres-facts.md, section 1).
+/// the settings of the querying session (docs/internals/postgres-facts.md, section 1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalsenderRow {
     /// The process ID of the walsender.

@@ -1,4 +1,4 @@
-//! The observed commit, called W in docs/postgres-facts.md.
+//! The observed commit, called W in docs/internals/postgres-facts.md.
 
 use crate::harness::{LIMIT, eventually};
 use crate::node::FactNode;

@@ -1,10 +1,10 @@
-//! The facts about PostgreSQL that the safety rules depend on (docs/postgres-facts.md), tested on real servers of
-//! each major version with the queries of the product. If a new major version behaves differently, these tests fail
-//! before it can lose a commit.
+//! The facts about PostgreSQL that the safety rules depend on (docs/internals/postgres-facts.md), tested on real
+//! servers of each major version with the queries of the product. If a new major version behaves differently, these
+//! tests fail before it can lose a commit.
 //!
-//! There is one file per rule of docs/safety.md. What must hold: a fact is one function for all versions. If a rule
-//! closes a hole, the test also reproduces the hole, so that it detects when it observes the wrong thing. "Does not
-//! return" is observed for [`stage::LOOK`]; everything else is awaited. A missing version is an error. Not here:
+//! There is one file per rule of docs/internals/safety.md. What must hold: a fact is one function for all versions. If
+//! a rule closes a hole, the test also reproduces the hole, so that it detects when it observes the wrong thing. "Does
+//! not return" is observed for [`stage::LOOK`]; everything else is awaited. A missing version is an error. Not here:
 //! facts that need a process stopped while it reads a file (section 11), and measurements (section 5).
 
 #![expect(
@@ -14,7 +14,7 @@
 )]
 
 /// Creates a test module from the function with the same name, with one test for each major version. The arguments
-/// are the section of docs/postgres-facts.md and its statement.
+/// are the section of docs/internals/postgres-facts.md and its statement.
 macro_rules! fact {
     ($name:ident, $section:literal, $says:literal) => {
         mod $name {

@@ -1,5 +1,5 @@
-//! Rule 10, connecting: a diverged standby can acknowledge commits (C5 of docs/safety.md), and PostgreSQL rejects a
-//! standby whose slot does not exist.
+//! Rule 10, connecting: a diverged standby can acknowledge commits (C5 of docs/internals/safety.md), and PostgreSQL
+//! rejects a standby whose slot does not exist.
 
 use crate::commit::SentCommit;
 use crate::stage::{FactStage, any, holds, meanwhile};

@@ -1,5 +1,5 @@
-//! Rule 8, identity: two promotions from the same position use the same timeline ID (C6 of docs/safety.md), unless
-//! placeholders occupy all IDs up to a reserved one.
+//! Rule 8, identity: two promotions from the same position use the same timeline ID (C6 of docs/internals/safety.md),
+//! unless placeholders occupy all IDs up to a reserved one.
 
 use crate::harness::LIMIT;
 use crate::harness::source;

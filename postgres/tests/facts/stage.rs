@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio_postgres::error::SqlState;
 
 /// How long the tests observe that something does not happen. If it did happen, it would take some milliseconds
-/// (docs/postgres-facts.md, sections 1, 2 and 10).
+/// (docs/internals/postgres-facts.md, sections 1, 2 and 10).
 pub const LOOK: Duration = Duration::from_millis(400);
 
 /// The limit for a whole fact, so that a hanging test fails and ends its servers before the test runner kills it
@@ -92,7 +92,7 @@ impl Drop for PanicTeller {
             // The test is already failing, so an error here is ignored.
             drop(writeln!(
                 std::io::stderr(),
-                "PostgreSQL {version} was not seen to behave as docs/postgres-facts.md, section {section}, says: {says}"
+                "PostgreSQL {version} was not seen to behave as docs/internals/postgres-facts.md, section {section}, says: {says}"
             ));
         }
     }

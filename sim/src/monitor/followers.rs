@@ -1,6 +1,6 @@
-//! Several monitors with one log of decisions (docs/proof.md, "Several monitors"). Keepers report to all of them, and only
-//! the leader decides. The consensus on the log is taken as correct: a new leader has every committed entry, and a
-//! replaced one neither commits anything nor is acknowledged by a majority.
+//! Several monitors with one log of decisions (docs/internals/testing.md, "Several monitors"). Keepers report to all of
+//! them, and only the leader decides. The consensus on the log is taken as correct: a new leader has every committed
+//! entry, and a replaced one neither commits anything nor is acknowledged by a majority.
 
 use super::{SimMonitor, is_rejected};
 use crate::at;

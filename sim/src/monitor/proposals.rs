@@ -1,5 +1,5 @@
-//! Decisions whose outcome is open: the store is slow, and reports are answered meanwhile (docs/safety.md, rule 16). A
-//! proposal may outlive the process that made it.
+//! Decisions whose outcome is open: the store is slow, and reports are answered meanwhile (docs/internals/safety.md,
+//! rule 16). A proposal may outlive the process that made it.
 
 use super::SimMonitor;
 use crate::world::{Mutation, SimWorld};

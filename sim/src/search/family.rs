@@ -25,7 +25,7 @@ pub struct FamilyMember {
     pub finds_back: bool,
 }
 
-/// The searches of every test run. Both are complete, with the numbers of states in `docs/proof.md`.
+/// The searches of every test run. Both are complete, with the numbers of states in `docs/internals/testing.md`.
 pub fn quick() -> Result<[FamilyMember; 2], InvalidBudget> {
     let two = FamilyMember::new(2, 1, "writes=1,crashes=1,changes=1,switchovers=1")?;
     let three = FamilyMember::new(3, 1, "writes=1,crashes=1,cuts=1")?;
@@ -156,7 +156,7 @@ impl FamilyMember {
     }
 }
 
-/// A row of the table in `docs/proof.md`, without the figures.
+/// A row of the table in `docs/internals/testing.md`, without the figures.
 impl fmt::Display for FamilyMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { nodes, required, budget, lags, guarded, finds_back } = self;

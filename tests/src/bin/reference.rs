@@ -1,4 +1,4 @@
-//! `make reference`: writes `docs/commands.md` from the definitions of the programs.
+//! `make reference`: writes `docs/reference/commands.md` from the definitions of the programs.
 
 use tests::reference;
 

@@ -1,4 +1,5 @@
-//! `make site-session`: plays a change of the active site on real clusters, and writes `docs/site-session.md`.
+//! `make site-session`: plays a change of the active site on real clusters, and writes
+//! `docs/reference/site-session.md`.
 
 use anyhow::Result;
 use tests::harness::pair::SharedArchive;

@@ -175,8 +175,8 @@ impl BackupRepository {
         backups.iter().map(|it| start(it).with_context(|| format!("{it}"))).collect()
     }
 
-    /// Restores the first backup and all archived WAL, and starts a server without a keeper, as in docs/archiving.md.
-    /// It runs until it is dropped.
+    /// Restores the first backup and all archived WAL, and starts a server without a keeper, as in
+    /// docs/guides/backups.md. It runs until it is dropped.
     pub fn restored(&self, node: &ClusterNode) -> Result<RestoredServer> {
         let label = self.backup_label(node)?;
         let dir = self.dir.path().join("restored");

@@ -174,7 +174,7 @@ impl ClusterVerdict<'_> {
             select 'list ' || key || ' ' || items::text from lists) content (row)";
         let source = primary.sql().await?;
         // Commits that were waiting for a standby when its copy was started are invisible there until another
-        // transaction ends (docs/postgres-facts.md).
+        // transaction ends (docs/internals/postgres-facts.md).
         source.run("select pg_logical_emit_message(true, 'verdict', '')").await?;
         let wanted: String = source.value(CONTENT, &[]).await?;
         let status = self.cluster.monitor().status().await?;

@@ -1,4 +1,4 @@
-//! `docs/first-hour.md` agrees with the programs' real output.
+//! `docs/start/tutorial.md` agrees with the programs' real output.
 
 use anyhow::{Result, ensure};
 use tests::first_hour;

@@ -120,7 +120,10 @@ fn the_files_that_documents_name_are_there() -> Result<()> {
 #[test]
 fn the_command_reference_is_that_of_the_programs() -> Result<()> {
     let written = fs::read_to_string(tests::reference::PATH)?;
-    ensure!(written == tests::reference::page(), "`make reference` writes docs/commands.md");
+    ensure!(
+        written == tests::reference::page(),
+        "`make reference` writes docs/reference/commands.md"
+    );
     Ok(())
 }
 

@@ -1,5 +1,5 @@
 //! Data that was changed outside pgtandem: copies of one machine, servers that ran without their keeper, restored
-//! snapshots (rules 11 and 19 of docs/safety.md).
+//! snapshots (rules 11 and 19 of docs/internals/safety.md).
 
 use anyhow::{Context as _, Result, ensure};
 use std::path::{Path, PathBuf};

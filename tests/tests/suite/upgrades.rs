@@ -36,7 +36,7 @@ async fn replace(
 }
 
 /// Waits until the keeper has reached the monitor and no longer depends on the one lease that it may claim at its
-/// start (docs/safety.md, rule 13): the next process may then claim another.
+/// start (docs/internals/safety.md, rule 13): the next process may then claim another.
 async fn has_taken_over(node: &ClusterNode) -> Result<()> {
     eventually("a keeper that has taken over", DEADLINE, async || {
         let mut show = command(&binaries::ours("pgtandem-keeper")?);

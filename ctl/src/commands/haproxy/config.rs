@@ -1,4 +1,4 @@
-//! The configuration file, for HAProxy 2.4 and later. docs/load-balancers.md explains it.
+//! The configuration file, for HAProxy 2.4 and later. docs/guides/load-balancers.md explains it.
 
 use super::plan::{HaproxyPlan, HaproxyServer, HostPort, ListenAddress, RunAs};
 

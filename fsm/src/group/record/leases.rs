@@ -1,5 +1,5 @@
 //! Which leases a primary may hold, according to the record. A monitor that has just started has no other information
-//! about the leases that the previous process granted (docs/safety.md, rule 17).
+//! about the leases that the previous process granted (docs/internals/safety.md, rule 17).
 
 use super::GroupRecord;
 use shared::ids::Epoch;

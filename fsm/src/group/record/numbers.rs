@@ -1,6 +1,6 @@
-//! Ranges of numbers that no decision uses (docs/safety.md, rule 18). A store that has lost its last decisions would
-//! assign their numbers again. So each start of the monitor skips a range. If a keeper has accepted a number from a
-//! skipped range, that number comes from a decision that the store has lost.
+//! Ranges of numbers that no decision uses (docs/internals/safety.md, rule 18). A store that has lost its last
+//! decisions would assign their numbers again. So each start of the monitor skips a range. If a keeper has accepted a
+//! number from a skipped range, that number comes from a decision that the store has lost.
 
 use super::GroupRecord;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The site of a group that takes turns with one at another site (docs/safety.md, rule 22).
+//! The site of a group that takes turns with one at another site (docs/internals/safety.md, rule 22).
 
 use super::{GroupPhase, GroupRecord, StandbyCluster};
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
 //! A standby cluster replays the archive of another cluster. Its group stays in the phase `forming`, so it has no
-//! primary, no election and no lease (docs/safety.md, rule 21).
+//! primary, no election and no lease (docs/internals/safety.md, rule 21).
 
 use super::GroupRecord;
 use serde::{Deserialize, Serialize};

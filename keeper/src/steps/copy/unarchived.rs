@@ -1,5 +1,5 @@
 //! WAL that a new copy needs for the archive: older WAL of the primary that is not archived yet. When this node is
-//! the primary, it may be the only node that still has it (docs/safety.md, A2).
+//! the primary, it may be the only node that still has it (docs/internals/safety.md, A2).
 //!
 //! The files are read from the primary's `pg_wal` and marked as ready to archive. They are removed when the archive
 //! is known to have them. Not here: which files are needed (`fsm::node::archive`).

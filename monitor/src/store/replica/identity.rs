@@ -74,7 +74,8 @@ impl RecordStore {
         .await
     }
 
-    /// Makes this the only monitor, with all records in quarantine (docs/safety.md, rule 14). Returns how many they are.
+    /// Makes this the only monitor, with all records in quarantine (docs/internals/safety.md, rule 14). Returns how
+    /// many they are.
     ///
     /// The whole log is applied first, as a new leader would do: the lost monitors may have acknowledged its entries.
     /// Since these may not be committed, the old identity gives up its vote before.
