@@ -12,7 +12,7 @@ const BEGINNING: &str = "\
 `make reference` writes this page from the programs' definitions. `--help` and the manual pages have the same texts.
 
 Each option can also be given as a variable (`--node-timeout` is `PGTANDEM_NODE_TIMEOUT`) or in a file:
-[install.md](../start/install.md#options-and-files). `...` stands for the options of the program's `run`.
+[Settings](settings.md#options-of-the-programs). `...` stands for the options of the program's `run`.
 
 ## Exit codes
 

@@ -60,7 +60,9 @@ fn variable(key: FormationKey) -> String {
 
 fn default(key: FormationKey) -> String {
     match (key, key.share()) {
-        (FormationKey::NumberSyncStandbys, _) => "1 from the third node on".to_owned(),
+        (FormationKey::NumberSyncStandbys, _) => {
+            "0, and 1 once two standbys have streamed at the same time".to_owned()
+        }
         (_, None) => "3s".to_owned(),
         (_, Some((1, 1))) => "node-timeout".to_owned(),
         (_, Some((times, 1))) => format!("{times} times node-timeout"),
