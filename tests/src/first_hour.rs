@@ -16,11 +16,11 @@ use tokio::process::Command;
 pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/start/tutorial.md");
 
 const BEGINNING: &str = "\
-# A first hour
+# Tutorial
 
-Four hosts: the monitor is `10.0.0.10`, the data hosts are `10.0.0.11` to `10.0.0.13`. What follows was typed, and
-answered by a real cluster: `make first-hour` plays it and writes this page, and a test plays it again and compares.
-Times, WAL positions and the numbers of events are not those of the day.
+Create a cluster, change its primary, and remove a node. The monitor is `10.0.0.10`, the data hosts are `10.0.0.11` to
+`10.0.0.13`. The output is that of a real cluster (`make first-hour`), with fixed times and WAL positions. `N` stands
+for the number of an operation, an event or a generation.
 ";
 
 /// The text so far.
@@ -110,10 +110,10 @@ pub async fn play() -> Result<String> {
 }
 
 async fn create(play: &mut FirstHour<'_>) -> Result<()> {
-    play.chapter("Install", "On each host; PostgreSQL is there already.");
+    play.chapter("Install", "On each host, with PostgreSQL installed:");
     play.typed("make install");
     play.ask("--version", KeptDetail::All).await?;
-    play.chapter("Create", "On the monitor's host:");
+    play.chapter("Create a cluster", "On the monitor's host:");
     play.typed(&format!("echo 'advertise = \"{MONITOR}\"' >> /etc/pgtandem/monitor.toml"));
     play.typed("systemctl enable --now pgtandem-monitor");
     play.typed("pgtandem token create");
@@ -149,7 +149,10 @@ fn keeper(play: &mut FirstHour<'_>, name: &str) {
 }
 
 async fn look(play: &mut FirstHour<'_>) -> Result<()> {
-    play.chapter("Look", "What your applications connect to, and what each commit waits for:");
+    play.chapter(
+        "Connect and configure",
+        "What your applications connect to, and what each commit waits for:",
+    );
     play.ask("uri --dbname app", KeptDetail::All).await?;
     play.ask("sync", KeptDetail::Volatile).await?;
     play.prose("All settings, with the values in force. `node-timeout` is the one to set, the others follow:");
@@ -170,7 +173,7 @@ async fn hand_over(play: &mut FirstHour<'_>) -> Result<()> {
 
 async fn kill(play: &mut FirstHour<'_>) -> Result<()> {
     play.chapter(
-        "Kill",
+        "Failover",
         "The primary dies, on `node2`, and its keeper with it; they stay down for a while:",
     );
     play.typed("systemctl mask --runtime pgtandem-keeper");
@@ -182,7 +185,7 @@ async fn kill(play: &mut FirstHour<'_>) -> Result<()> {
     play.cluster.wait_for_node("node2", "seen to be dead", gone).await?;
     play.prose("No action is needed:");
     play.ask("status", KeptDetail::Volatile).await?;
-    play.prose("Why? Each change has an event, with the rule that it follows from:");
+    play.prose("Each decision has an event, with its rule and its reason:");
     let events = play.answer("events --count 500").await?;
     let rules = [" primary-dead ", " elected ", " promoted "];
     let decisions = events.lines().filter(|line| rules.iter().any(|rule| line.contains(rule)));
@@ -215,8 +218,8 @@ async fn maintain(play: &mut FirstHour<'_>) -> Result<()> {
 
 async fn drop_node(play: &mut FirstHour<'_>) -> Result<()> {
     play.chapter(
-        "Drop",
-        "It is needed elsewhere. PostgreSQL is stopped there for good; the data stays:",
+        "Drop a node",
+        "`node3` is needed elsewhere. Its PostgreSQL stops permanently; the data stay:",
     );
     play.ask("drop node node3", KeptDetail::Volatile).await?;
     let status = play.cluster.node("node3")?.keeper_ends().await?;

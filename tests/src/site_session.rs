@@ -17,11 +17,11 @@ use tokio::process::Command;
 pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/site-session.md");
 
 const BEGINNING: &str = "\
-# Two sites, played
+# A session with two sites
 
-The sites `tokyo` and `osaka` have three data hosts each, and share an archive in a bucket. What follows was answered by
-real clusters: `make site-session` plays it, with a directory and with a bucket, and writes this page. The lines in which
-commands show their progress are left out. [sites.md](../guides/sites.md) explains the commands.
+The sites `tokyo` and `osaka` have three data hosts each, and share an archive in a bucket. The output is that of real
+clusters (`make site-session`), without progress lines and the durations of waits. [Two sites](../guides/sites.md)
+explains the commands. `site status` shows the other site's log as of `Last seen`, so it can seem to be behind.
 ";
 
 /// The text so far, and the sites.
@@ -73,9 +73,11 @@ impl SiteSession<'_> {
         NormalText::replacing(texts).text(shown)
     }
 
-    /// Adds output.
+    /// Adds output, without the durations of waits.
     fn tell(&mut self, place: Place, shown: &str) {
         for line in self.normal(place, shown).lines() {
+            let wait = line.rsplit_once(", for ").filter(|(step, _)| step.contains(": waiting "));
+            let line = wait.map_or(line, |(step, _)| step);
             self.text += format!("    {line}").trim_end();
             self.text.push('\n');
         }
@@ -206,7 +208,7 @@ async fn hand_over(play: &mut SiteSession<'_>) -> Result<()> {
 }
 
 async fn lose(play: &mut SiteSession<'_>) -> Result<()> {
-    play.chapter("Disaster", "Nothing is given up without the operator's word:");
+    play.chapter("Disaster", "A takeover that may lose commits needs explicit options:");
     let statement = "insert into t1 select generate_series(-5, -1)";
     play.sites.osaka.primary().await?.sql().await?.run(statement).await?;
     play.typed(Place::Osaka, &format!("psql \"$(pgtandem uri)\" -c '{statement}'"));

@@ -67,12 +67,12 @@ impl NormalText {
     }
 }
 
-/// Measured numbers become zero, counters become seven.
+/// Measured numbers become zero, counters become `N`.
 fn figure(word: &str, before: &str, after: &str) -> String {
     let core = bare(word);
     match (is_number(core), is_number(before)) {
         (true, _) if UNITS.contains(&after) => word.replace(core, "0"),
-        (true, _) if COUNTED.contains(&before) => word.replace(core, "7"),
+        (true, _) if COUNTED.contains(&before) => word.replace(core, "N"),
         (false, true) if LARGE_UNITS.contains(&core) => word.replace(core, "B"),
         _ => word.to_owned(),
     }
@@ -82,7 +82,7 @@ fn figure(word: &str, before: &str, after: &str) -> String {
 fn number_of_event(line: String) -> String {
     match line.trim_start().split_once("  ") {
         Some((number, rest)) if is_number(number) && rest.starts_with(TIME) => {
-            format!("{:>6}  {rest}", 7)
+            format!("     N  {rest}")
         }
         _ => line,
     }
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn what_is_measured_is_the_same_each_time() {
         assert_eq!(normal("silent for 3200 ms, 17 B behind"), "silent for 0 ms, 0 B behind");
-        assert_eq!(normal("operation 12 done: at 0/3045748."), "operation 7 done: at 0/4000060.");
+        assert_eq!(normal("operation 12 done: at 0/3045748."), "operation N done: at 0/4000060.");
         assert_eq!(normal("2026-11-26T08:56:29.404Z x"), format!("{TIME} x"));
         assert_eq!(normal("candidate-priority 10, 3 nodes"), "candidate-priority 10, 3 nodes");
     }
