@@ -105,7 +105,7 @@ bench-failover: setup ## Measure how long writes wait at a failover: ROUNDS=20 O
 	target/release/bench_failover --rounds $(ROUNDS) $(if $(ONLY),--only '$(ONLY)')
 
 bench-clients: ROUNDS = 10
-bench-clients: setup ## Measure the outage for real clients at a failover, for docs/guides/clients.md: ROUNDS=10
+bench-clients: setup ## Measure the outage for real clients at a failover, for docs/reference/performance.md: ROUNDS=10
 	$(RELEASE_WITH) --bin bench_clients --bin client
 	target/release/bench_clients --rounds $(ROUNDS)
 

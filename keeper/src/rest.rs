@@ -1,5 +1,5 @@
 //! The REST interface for load balancers, other keepers and operators. It has the paths of Patroni
-//! (docs/guides/load-balancers.md), for GET, HEAD and OPTIONS.
+//! (docs/reference/rest.md), for GET, HEAD and OPTIONS.
 //!
 //! It answers 200 if the condition of the path holds, else 503. Every answer uses the state at that moment
 //! (`snapshot`): the present lease, and a recent look at the node. `role` has the conditions of the paths, `wanted`

@@ -1,5 +1,5 @@
 //! Verifies that the checks can fail: a rule is switched off in the simulation (never in `fsm`), and walks find the
-//! failure that it prevents. The table is in `docs/internals/testing.md`.
+//! failure that it prevents. The table is in `sim/MUTATIONS.md`.
 
 use sim::disturb::{CASCADES, DisturbanceMix, LOSSES, OTHER_DATA, SLOW_STORE};
 use sim::ledger::BrokenPromise;
@@ -230,13 +230,10 @@ fn each_is_found_and_written_down() {
         include_str!("monitors.rs"),
         include_str!("../src/twin.rs"),
     ];
-    let table = include_str!("../../docs/internals/testing.md");
+    let table = include_str!("../MUTATIONS.md");
     for mutation in Mutation::ALL.into_iter().filter(|mutation| *mutation != Mutation::None) {
         let used = format!("Mutation::{mutation:?}");
         assert!(tests.iter().any(|test| test.contains(&used)), "no test takes away {mutation}");
-        assert!(
-            table.contains(&format!("| `{mutation}` |")),
-            "docs/internals/testing.md lacks {mutation}"
-        );
+        assert!(table.contains(&format!("| `{mutation}` |")), "sim/MUTATIONS.md lacks {mutation}");
     }
 }

@@ -1,6 +1,6 @@
 // Numbered rows by node-postgres, which takes one host: several URIs are tried in turn.
 //
-//   node_postgres.js write URI...    until standard input ends: a line for each attempt (docs/guides/clients.md)
+//   node_postgres.js write URI...    until standard input ends: a line for each attempt (docs/reference/drivers.md)
 //   node_postgres.js read URI...     what it was connected to: primary or standby
 'use strict'
 

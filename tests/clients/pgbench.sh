@@ -2,7 +2,7 @@
 # Numbered rows by pgbench. It gives a client up whose connection is lost, whether or not it connects for
 # each transaction (--connect), so a loop around it is what reconnects: short runs, one after the other.
 #
-#   pgbench.sh write URI    until standard input ends: a line for each attempt (docs/guides/clients.md)
+#   pgbench.sh write URI    until standard input ends: a line for each attempt (docs/reference/drivers.md)
 #   pgbench.sh read URI     what it was connected to: primary or standby
 set -u
 export LC_ALL=C

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Numbered rows by psql, each over a connection of its own, as scripts use it.
 #
-#   psql.sh write URI    until standard input ends: a line for each attempt (docs/guides/clients.md)
+#   psql.sh write URI    until standard input ends: a line for each attempt (docs/reference/drivers.md)
 #   psql.sh read URI     what it was connected to: primary or standby
 set -u
 export LC_ALL=C

@@ -1,6 +1,6 @@
 """Numbered rows by psycopg 3.
 
-    psycopg_rows.py write URI    until standard input ends: a line for each attempt (docs/guides/clients.md)
+    psycopg_rows.py write URI    until standard input ends: a line for each attempt (docs/reference/drivers.md)
     psycopg_rows.py read URI     what it was connected to: primary or standby
 """
 

@@ -69,8 +69,13 @@ mod tests {
             table += &format!("| {} | `{name}` | {phase} | {when} | {next} |\n", index + 1);
         }
         assert!(document.contains(&table), "docs/internals/state-machine.md should have:\n{table}");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/states.md");
+        let states = std::fs::read_to_string(path).unwrap();
         for state in NodeState::ALL {
-            assert!(document.contains(&format!("`{state}`")), "{state} is not in the document");
+            assert!(
+                states.contains(&format!("`{state}`")),
+                "docs/reference/states.md lacks {state}"
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Which WAL files can be stored in the archive, and which can be fetched from it (docs/internals/safety.md, "The
-//! archive").
+//! Which WAL files can be stored in the archive, and which can be fetched from it
+//! (docs/internals/safety.md, "The archive").
 //!
 //! Everything in the archive must belong to the group's history and to the log of every later primary, and a standby
 //! must keep its own copy of a file until the file is stored. So only the confirmed primary stores files, under a

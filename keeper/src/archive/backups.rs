@@ -1,8 +1,8 @@
 //! Takes a backup after each promotion, in the background; the plan of the node does not wait for it.
 //!
 //! The confirmed primary takes it after the first checkpoint since the promotion. Before that, the control file names
-//! the old timeline, and pgBackRest fails (docs/guides/backups.md). A failed backup is retried after increasing delays.
-//! It is cancelled if the node is no longer allowed to take it.
+//! the old timeline, and pgBackRest fails (docs/reference/archive.md). A failed backup is retried after increasing
+//! delays. It is cancelled if the node is no longer allowed to take it.
 
 use super::ArchiveCall;
 use super::condition::FailingWork;

@@ -61,7 +61,7 @@ async fn has(
 
 /// The format is valid, each family is in the manual, and the files use no other names.
 fn check_names(scrapes: &[ScrapedMetrics]) -> Result<()> {
-    let manual = fs::read_to_string(deployed("../../docs/guides/monitoring.md"))?;
+    let manual = fs::read_to_string(deployed("../../docs/reference/metrics.md"))?;
     for scrape in scrapes {
         // Two released names have another unit than promtool wants.
         let text: String =

@@ -4,7 +4,7 @@
 //! unknown keys, and use different units for `tcp_user_timeout`. sqlx and node-postgres ignore unknown keys, so a
 //! limit in their string would have no effect.
 //!
-//! For other clients see docs/guides/clients.md.
+//! For other clients see docs/reference/drivers.md.
 
 use super::tls::{SslMode, TlsOptions};
 use super::{ClientLogin, ConnectionOptions, UriServer, escape, escape_but};

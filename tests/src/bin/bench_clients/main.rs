@@ -3,7 +3,7 @@
 //! All clients of `tests::clients` write concurrently, each every 50 ms. In each round the primary is killed, hands
 //! over, and is powered off with its host. A client has recovered with the first row that another primary
 //! acknowledges. The time counts from the fault, or from the operator's command. At the end every acknowledged row
-//! must exist exactly once. The output is a table for docs/guides/clients.md.
+//! must exist exactly once. The output is a table for docs/reference/performance.md.
 
 mod table;
 

@@ -11,8 +11,7 @@
 //!   nothing: a primary that is cut off may answer it with stale data until its lease ends, and a restarted one shows
 //!   commits that never reached a standby. An acknowledged commit is proof: it is in the WAL with which any later
 //!   primary was promoted (docs/internals/safety.md, P2), and so is everything that its snapshot showed. The snapshot
-//!   is older
-//!   than the commit, so no other node had been promoted when it was taken.
+//!   is older than the commit, so no other node had been promoted when it was taken.
 //! - For the same reason, a compare-and-set that does not match still updates the row, with its present value: an
 //!   UPDATE of no row would be a bare read. This way the answer also has the present value.
 
