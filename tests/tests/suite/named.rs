@@ -20,16 +20,39 @@ const TEXTS: [&str; 10] = [
     "program/src",
     "shared/src",
 ];
+/// Where else pages of the manual are named.
+const OTHER_SOURCES: [&str; 14] = [
+    ".ci",
+    ".config",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "Makefile",
+    "deploy",
+    "fsm/tests",
+    "postgres/tests",
+    "sim/src",
+    "sim/tests",
+    "tests/clients",
+    "tests/src",
+    "tests/tests",
+    "tls/src",
+];
 /// Fewer would mean that they are not found.
 const AT_LEAST: usize = 100;
 
-fn files(path: &Path, found: &mut Vec<PathBuf>) -> Result<()> {
+fn all_files(path: &Path, found: &mut Vec<PathBuf>) -> Result<()> {
     if !path.is_dir() {
-        let is_text = path.extension().is_some_and(|kind| kind == "md" || kind == "rs");
-        found.extend(is_text.then(|| path.to_owned()));
+        found.push(path.to_owned());
         return Ok(());
     }
-    fs::read_dir(path)?.try_for_each(|entry| files(&entry?.path(), found))
+    fs::read_dir(path)?.try_for_each(|entry| all_files(&entry?.path(), found))
+}
+
+/// Only Markdown and Rust.
+fn files(path: &Path, found: &mut Vec<PathBuf>) -> Result<()> {
+    all_files(path, found)?;
+    found.retain(|path| path.extension().is_some_and(|kind| kind == "md" || kind == "rs"));
+    Ok(())
 }
 
 /// Between backticks, or on a line of its own as an example.
@@ -131,8 +154,9 @@ fn the_command_reference_is_that_of_the_programs() -> Result<()> {
 #[test]
 fn links_lead_somewhere() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let mut documents =
-        vec![root.join("README.md"), root.join("CONTRIBUTING.md"), root.join("CHANGELOG.md")];
+    let others =
+        ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "sim/MUTATIONS.md"];
+    let mut documents: Vec<_> = others.iter().map(|name| root.join(name)).collect();
     files(&root.join("docs"), &mut documents)?;
     let mut broken = Vec::new();
     for document in documents {
@@ -144,16 +168,52 @@ fn links_lead_somewhere() -> Result<()> {
                 "" => document.clone(),
                 file => document.parent().context("no directory")?.join(file),
             };
-            let is_there = path.exists()
-                && (heading.is_empty()
-                    || headings(&fs::read_to_string(&path)?).any(|it| it == heading));
-            if !is_there {
+            if !is_there(&path, heading)? {
                 broken.push(format!("{}: {target}", document.display()));
             }
         }
     }
     ensure!(broken.is_empty(), "{broken:#?}");
     Ok(())
+}
+
+/// In `--help`, messages, comments, scripts and alert rules.
+#[test]
+fn the_pages_that_sources_name_are_there() -> Result<()> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let (mut sources, mut count, mut broken) = (Vec::new(), 0, Vec::new());
+    for place in TEXTS.into_iter().chain(OTHER_SOURCES) {
+        all_files(&root.join(place), &mut sources)?;
+    }
+    for source in sources {
+        let bytes = fs::read(&source)?;
+        let text = String::from_utf8_lossy(&bytes);
+        for (page, heading) in pages(&text) {
+            count += 1;
+            if !is_there(&root.join("docs").join(page), heading)? {
+                broken.push(format!("{}: {page}#{heading}", source.display()));
+            }
+        }
+    }
+    ensure!(count >= AT_LEAST, "only {count} were found");
+    ensure!(broken.is_empty(), "{broken:#?}");
+    Ok(())
+}
+
+/// The pages that a text names, relative to the manual's directory, each with its anchor or an empty one.
+fn pages(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    let ends_path = |c: char| !c.is_alphanumeric() && !"/-_.#".contains(c);
+    let paths = text.split("docs/").skip(1).filter_map(move |rest| rest.split(ends_path).next());
+    paths
+        .map(|path| path.trim_end_matches('.'))
+        .map(|path| path.split_once('#').unwrap_or((path, "")))
+        .filter(|(page, _)| Path::new(page).extension().is_some_and(|kind| kind == "md"))
+}
+
+/// Whether the file exists, and has the heading unless that is empty.
+fn is_there(path: &Path, heading: &str) -> Result<bool> {
+    Ok(path.exists()
+        && (heading.is_empty() || headings(&fs::read_to_string(path)?).any(|it| it == heading)))
 }
 
 /// The anchors of a page.
