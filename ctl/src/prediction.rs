@@ -71,6 +71,7 @@ pub fn ends(prediction: &Prediction) -> Vec<String> {
     for other in &prediction.alternatives {
         lines.push(format!("or, equally likely: {}", other.reason));
     }
+    lines.extend(prediction.describe_replays());
     lines.extend(at_risk(prediction));
     lines
 }
@@ -79,7 +80,12 @@ fn at_risk(prediction: &Prediction) -> Option<String> {
     if prediction.outcome == PredictedOutcome::ChangesNothing {
         return None;
     }
+    // Waiting for a live node loses nothing.
+    let only_waits = prediction.blocked_by.first().is_some_and(|blocker| {
+        ["waiting_for_answers", "replaying"].contains(&blocker.code.as_str())
+    });
     match (prediction.bytes_at_risk, &prediction.primary) {
+        (Some(_), None) if only_waits => None,
         (Some(0), Some(_)) => Some("no acknowledged commit would be lost".to_owned()),
         (Some(bytes), Some(primary)) => Some(format!(
             "{primary} would lack at least {} that may have been acknowledged",
@@ -96,7 +102,7 @@ fn at_risk(prediction: &Prediction) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shared::api::SyncStatus;
+    use shared::api::{Blocker, PredictedReplay, ReplayStatus, SyncStatus};
 
     fn prediction(primary: Option<&str>, bytes_at_risk: Option<u64>) -> Prediction {
         Prediction {
@@ -119,6 +125,7 @@ mod tests {
             },
             writable: true,
             writable_after_ms: Some(3000),
+            replays: Vec::new(),
             blocked_by: Vec::new(),
             bytes_at_risk,
         }
@@ -143,6 +150,25 @@ mod tests {
         assert!(risk(Some("node2"), Some(100)).starts_with("node2 would lack at least 100 B"));
         assert!(risk(None, Some(100)).contains("--allow-data-loss"));
         assert_eq!(risk(None, None), "");
+    }
+
+    #[test]
+    fn replays_are_named_and_are_no_reason_to_lose_data() {
+        let mut foreseen = prediction(Some("node2"), Some(0));
+        for (node, ms) in [("node2", 5000), ("node3", 12_000)] {
+            let replay = ReplayStatus { bytes: 2 << 30, ms: Some(ms) };
+            foreseen.replays.push(PredictedReplay { node: node.parse().unwrap(), replay });
+        }
+        assert_eq!(
+            ends(&foreseen)[1],
+            "writes would wait about 12 s for replay: \
+             node2 has 2048 MB of WAL to replay (about 5 s) before it is promoted; \
+             node3 has 2048 MB of WAL to replay (about 12 s) before it can confirm commits"
+        );
+        let mut waiting = prediction(None, Some(100));
+        let code = "waiting_for_answers".to_owned();
+        waiting.blocked_by.push(Blocker { code, nodes: Vec::new(), text: String::new() });
+        assert_eq!(at_risk(&waiting), None);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 pub use shared::size::format_bytes as bytes;
 
-use shared::api::Blocker;
+use shared::api::{Blocker, ReplayStatus};
 use shared::ids::NodeName;
 
 /// A table with headings. Columns are as wide as their widest value.
@@ -44,6 +44,11 @@ impl TextTable {
 /// A value, or a dash.
 pub fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// The size of the WAL that is not replayed yet, or a dash.
+pub fn replay_bytes(replay: Option<ReplayStatus>) -> String {
+    or_dash(replay.map(|replay| bytes(replay.bytes)))
 }
 
 /// yes or no.

@@ -66,6 +66,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Standby {{ $labels.node }} of {{ $labels.formation }} is far behind: see pgtandem status."
+      - alert: PgtandemReplayBehind
+        expr: pgtandem_node_replay_backlog_seconds > 30 or pgtandem_node_replay_backlog_bytes > 4 * 2^30
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} of {{ $labels.formation }} has much WAL to replay, which can delay a failover: see pgtandem explain."
       - alert: PgtandemDiskFilling
         expr: pgtandem_node_disk_free_bytes / pgtandem_node_disk_size_bytes < 0.1
         for: 5m

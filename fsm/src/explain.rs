@@ -3,6 +3,7 @@
 mod blockers;
 mod checks;
 mod damage;
+mod replay;
 mod set_back;
 mod sites;
 pub mod status;
@@ -10,6 +11,7 @@ pub mod timelines;
 
 pub use blockers::blockers;
 pub(crate) use blockers::why_not_replaced;
+pub(crate) use replay::long_replay;
 pub(crate) use set_back::set_back;
 
 use crate::group::GroupSnapshot;

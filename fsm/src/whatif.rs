@@ -6,6 +6,7 @@
 
 mod node;
 pub mod outage;
+mod replay;
 mod succession;
 mod world;
 
@@ -29,7 +30,7 @@ use world::PredictedWorld;
 /// Predicts what happens if these nodes fail now.
 pub fn if_dies(group: &GroupSnapshot<'_>, gone: &BTreeSet<NodeId>) -> Prediction {
     let begin = |tie_break| PredictedWorld::begin(group, gone, tie_break);
-    let mut prediction = foresee(begin, &chances(group, gone), None);
+    let mut prediction = foresee(group, begin, &chances(group, gone), None);
     // The positions do not show how many commits would be lost that waited for no standby.
     let primary_dies = group.record.primary.is_some_and(|id| gone.contains(&id));
     if primary_dies && group.weak_commits().is_some() {
@@ -61,7 +62,7 @@ pub fn ask(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Result<Predict
         world.adopt(decision.as_ref().clone());
         world
     };
-    Ok(foresee(begin, &chances(group, &gone), Some(&result)))
+    Ok(foresee(group, begin, &chances(group, &gone), Some(&result)))
 }
 
 /// For each node that can be elected, the `tie_break` with which it wins if all nodes are equal.
@@ -73,6 +74,7 @@ fn chances(group: &GroupSnapshot<'_>, gone: &BTreeSet<NodeId>) -> Vec<u64> {
 
 /// One possible sequence of decisions, and the alternatives that depend on chance.
 fn foresee(
+    now: &GroupSnapshot<'_>,
     begin: impl Fn(u64) -> PredictedWorld,
     chances: &[u64],
     asked: Option<&OperationResult>,
@@ -80,7 +82,7 @@ fn foresee(
     let run = |tie_break| {
         let mut world = begin(tie_break);
         world.run();
-        describe(world, asked)
+        describe(now, world, asked)
     };
     let mut prediction = run(chances.first().copied().unwrap_or_default());
     for other in chances.iter().skip(1).map(|tie_break| run(*tie_break)) {
@@ -93,7 +95,11 @@ fn foresee(
 }
 
 /// Describes the end of a sequence of decisions.
-fn describe(world: PredictedWorld, asked: Option<&OperationResult>) -> Prediction {
+fn describe(
+    now: &GroupSnapshot<'_>,
+    world: PredictedWorld,
+    asked: Option<&OperationResult>,
+) -> Prediction {
     let group = world.snapshot();
     let primary = primary_of(&world);
     let (outcome, reason) = outcome(&world, asked);
@@ -104,6 +110,7 @@ fn describe(world: PredictedWorld, asked: Option<&OperationResult>) -> Predictio
         sync: sync_status(&world.record),
         writable: is_writable(&group),
         writable_after_ms: world.writable_since.map(|since| world.since_began(since)),
+        replays: replay::awaited(now, &world),
         blocked_by: blockers(&group),
         bytes_at_risk: bytes_at_risk(&world, primary.is_some()),
         primary,
@@ -125,6 +132,7 @@ fn unchanged(group: &GroupSnapshot<'_>, reason: String) -> Prediction {
         sync: sync_status(group.record),
         writable,
         writable_after_ms: writable.then_some(0),
+        replays: Vec::new(),
         blocked_by: blockers(group),
         bytes_at_risk: Some(0),
     }

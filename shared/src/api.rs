@@ -8,6 +8,7 @@ mod formations;
 mod join;
 mod monitors;
 mod reason;
+mod replay;
 mod site;
 mod timelines;
 
@@ -28,6 +29,7 @@ pub use join::{
 };
 pub use monitors::{MonitorList, MonitorRole, MonitorState, MonitorStatus, TransferLeader};
 pub use reason::ErrorReason;
+pub use replay::{PredictedReplay, ReplayStatus};
 pub use site::{FollowSite, SiteKey, SiteStatus};
 pub use timelines::{GroupTimelines, StrayStatus, TimelineState, TimelineStatus};
 
@@ -217,6 +219,9 @@ pub struct NodeStatus {
     /// node does not stream or the primary does not report.
     #[serde(default)]
     pub lag_ms: Option<u64>,
+    /// The WAL that it has on disk and has not replayed yet; `None` if it is not in recovery.
+    #[serde(default)]
+    pub replay: Option<ReplayStatus>,
     /// `sync_state` of pg_stat_replication on the primary.
     pub sync_state: Option<String>,
     /// Its name in `synchronous_standby_names`.

@@ -55,7 +55,7 @@ pub fn format_bytes(count: u64) -> String {
         if count < 10 * 1024 {
             return format!("{count} {unit}");
         }
-        count = (count + 512) / 1024;
+        count = count.saturating_add(512) / 1024;
     }
     format!("{count} TB")
 }

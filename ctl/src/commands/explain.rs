@@ -69,12 +69,13 @@ fn succeed(succession: &Succession) -> Vec<String> {
     let mut lines = vec!["if the primary died now:".to_owned()];
     lines.extend(prediction::ends(prediction).into_iter().map(|line| format!("  {line}")));
     lines.extend(outage.iter().map(|outage| format!("  {}", last(outage))));
-    let mut table = text::TextTable::new(&["Place", "Node", "Behind", "Why"]);
+    let mut table = text::TextTable::new(&["Place", "Node", "Behind", "Replay", "Why"]);
     for row in ranking {
         table.row(vec![
             text::or_dash(row.place),
             row.node.to_string(),
             text::or_dash(row.lag_bytes.map(text::bytes)),
+            text::replay_bytes(row.replay),
             row.reason.clone(),
         ]);
     }
@@ -89,8 +90,12 @@ fn last(outage: &OutageEstimate) -> String {
         1 => "as at the last change of the primary".to_owned(),
         changes => format!("from the last {changes} changes of the primary"),
     };
+    let replay = match outage.replay_ms {
+        0 => String::new(),
+        ms => format!(", including {ms} ms of replay"),
+    };
     format!(
-        "writes would wait for about {} ms where its host dies, and {} ms where only its processes do ({known})",
+        "writes would wait for about {} ms where its host dies, and {} ms where only its processes do{replay} ({known})",
         outage.host_ms, outage.processes_ms
     )
 }

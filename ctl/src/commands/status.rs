@@ -5,7 +5,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::deadline_after;
 use crate::output;
-use crate::text::{TextTable, blocker, bytes, duration, host_port, or_dash, yes_no};
+use crate::text::{TextTable, blocker, bytes, duration, host_port, or_dash, replay_bytes, yes_no};
 use ctl::client::MonitorClient;
 use shared::api::{GroupStatus, NodeStatus, OperationStatus};
 use shared::ids::{NodeName, Revision};
@@ -145,6 +145,7 @@ fn nodes(status: &GroupStatus) -> String {
         "Host:Port",
         "Timeline:LSN",
         "Lag",
+        "Replay",
         "Connection",
         "Health",
         "Reported",
@@ -160,6 +161,7 @@ fn nodes(status: &GroupStatus) -> String {
             host_port(&node.host, node.port),
             format!("{}:{}", or_dash(node.timeline), or_dash(node.lsn)),
             or_dash(node.lag_bytes.map(bytes)),
+            replay_bytes(node.replay),
             connection(node).to_owned(),
             node.health.clone(),
             node.reported_state.to_string(),
@@ -208,7 +210,8 @@ fn step(node: &NodeStatus) -> Option<String> {
     let progress = progress.unwrap_or_default();
     let limit = step.limit_ms.map(|ms| format!(" of {} at most", duration(ms)));
     let limit = limit.unwrap_or_default();
-    Some(format!("{}: {}{progress}, for {elapsed}{limit}", node.name, step.name))
+    let left = node.step_time_left().map(|left| format!(", {left}")).unwrap_or_default();
+    Some(format!("{}: {}{progress}{left}, for {elapsed}{limit}", node.name, step.name))
 }
 
 fn operation(operation: &OperationStatus) -> Vec<String> {
@@ -229,7 +232,8 @@ pub mod fixture {
     //! A status for tests, as the monitor sends it.
 
     use serde_json::{Value, json};
-    use shared::api::GroupStatus;
+    use shared::api::{GroupStatus, ReplayStatus};
+    use shared::report::StepView;
 
     fn node(id: u64, host: &str, port: u16, state: &str) -> Value {
         let is_primary = state == "primary";
@@ -244,6 +248,7 @@ pub mod fixture {
             "state_changed_at": null, "pg_running": true, "in_recovery": !is_primary,
             "timeline": 2, "lsn": "0/3000060", "received_lsn": null, "replayed_lsn": null,
             "lag_bytes": if is_primary { None } else { Some(0) },
+            "replay": if is_primary { None } else { Some(json!({ "bytes": 0, "ms": 0 })) },
             "sync_state": if is_primary { None } else { Some("quorum") },
             "application_name": format!("pgtandem_{id}"), "slot_name": null,
             "maintenance_cause": null, "system_identifier": "7000000000000000001",
@@ -260,6 +265,7 @@ pub mod fixture {
         third["lsn"] = Value::Null;
         third["timeline"] = Value::Null;
         third["lag_bytes"] = json!(16 << 20);
+        third["replay"] = Value::Null;
         third["sync_state"] = Value::Null;
         third["health"] = json!("bad");
         third["step"] = json!({
@@ -282,6 +288,13 @@ pub mod fixture {
         });
         serde_json::from_value(value).unwrap()
     }
+
+    /// The first node has replayed a third of its WAL.
+    pub fn replaying(status: &mut GroupStatus) {
+        let (name, progress) = (StepView::REPLAY.to_owned(), Some((1 << 30, 3 << 30)));
+        status.nodes[0].step = Some(StepView { name, progress, elapsed_ms: 6000, limit_ms: None });
+        status.nodes[0].replay = Some(ReplayStatus { bytes: 2 << 30, ms: Some(11_500) });
+    }
 }
 
 #[cfg(test)]
@@ -291,10 +304,10 @@ mod tests {
     const GOLDEN: &str = r#"
 formation default  primary node2  epoch 3  phase serving  sync ANY 1 (node1, "node3")  writable yes
 
-Name   Id  Host:Port       Timeline:LSN  Lag    Connection  Health  Reported    Goal       Priority  Quorum  Sync
-node1  1   10.0.0.1:5432   2:0/3000060   0 B    read-only   ok      secondary   secondary  50        yes     quorum
-node2  2   10.0.0.2:5432   2:0/3000060   -      read-write  ok      primary     primary    50        yes     -
-node3  3   [fd00::3]:5433  -:-           16 MB  none        bad     catchingup  secondary  50        yes     -
+Name   Id  Host:Port       Timeline:LSN  Lag    Replay  Connection  Health  Reported    Goal       Priority  Quorum  Sync
+node1  1   10.0.0.1:5432   2:0/3000060   0 B    0 B     read-only   ok      secondary   secondary  50        yes     quorum
+node2  2   10.0.0.2:5432   2:0/3000060   -      -       read-write  ok      primary     primary    50        yes     -
+node3  3   [fd00::3]:5433  -:-           16 MB  -       none        bad     catchingup  secondary  50        yes     -
 
 node3: clone, 1024 kB of 16 MB, for 12s
 operation 7: switchover node1, requested at 03:04:05, phase serving
@@ -306,6 +319,16 @@ warning: node3: its clock is 3 s behind
     #[test]
     fn golden_status() {
         assert_eq!(render(&fixture::status()), GOLDEN.trim_start());
+    }
+
+    #[test]
+    fn a_replay_is_shown_with_its_progress_and_the_time_left() {
+        let mut status = fixture::status();
+        fixture::replaying(&mut status);
+        let text = render(&status);
+        assert!(text.contains("0 B    2048 MB  read-only   ok      secondary"), "{text}");
+        let step = "node1: the replay of its WAL, 1024 MB of 3072 MB, about 12 s left, for 6s";
+        assert!(text.contains(step), "{text}");
     }
 
     #[test]

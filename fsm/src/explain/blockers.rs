@@ -1,14 +1,15 @@
 //! The reasons why no primary takes writes, or why the current operation does not complete.
 
+use super::replay::{future_witnesses, replaying};
 use super::{damage, set_back, sites};
 use crate::group::GroupSnapshot;
-use crate::group::election::{ElectionChoice, ElectionWait, choose, missing};
+use crate::group::election::{ElectionChoice, ElectionWait, choose, missing, witnesses};
 use crate::group::eligibility::{Ineligible, NodeJob, disk_full, has_data};
 use crate::group::record::{GroupPhase, GroupRecord};
 use crate::recovery::rebuild;
 use shared::api::Blocker;
-use shared::ids::{NodeId, NodeName};
-use shared::lsn::LogPosition;
+use shared::ids::{Epoch, NodeId, NodeName};
+use shared::lsn::{LogPosition, Lsn};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn blocker(
@@ -34,7 +35,28 @@ pub fn blockers(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
         let missing = rebuild(group).err().unwrap_or_default().into_iter();
         return missing.map(|it| blocker(record, it.code, &it.nodes, it.text)).collect();
     }
-    sites::blocked_turn(group).into_iter().chain(blocked_phase(group)).collect()
+    let of_phase = blocked_phase(group);
+    let replays = replaying(group, awaited(group, &of_phase));
+    sites::blocked_turn(group).into_iter().chain(of_phase).chain(replays).collect()
+}
+
+/// The nodes whose replay, if they have one, delays the group.
+fn awaited(group: &GroupSnapshot<'_>, blockers: &[Blocker]) -> BTreeSet<NodeId> {
+    let record = group.record;
+    let primary = record.primary.into_iter();
+    match &record.phase {
+        GroupPhase::Forming => BTreeSet::new(),
+        GroupPhase::Serving if group.is_stuck() => group.ids().collect(),
+        // A primary replays in crash recovery.
+        GroupPhase::Serving => {
+            let named = blockers.iter().flat_map(|blocker| &blocker.nodes);
+            primary.chain(named.filter_map(|name| Some(record.node_named(name)?.0))).collect()
+        }
+        GroupPhase::Electing(election) if election.drain => BTreeSet::new(),
+        GroupPhase::Electing(_) => group.ids().collect(),
+        GroupPhase::Forwarding { candidate, .. } => BTreeSet::from([*candidate]),
+        GroupPhase::Promoting => primary.collect(),
+    }
 }
 
 fn blocked_phase(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
@@ -51,14 +73,16 @@ fn blocked_phase(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
             vec![blocker(record, "draining", &primary, text)]
         }
         GroupPhase::Electing(election) => match choose(group, election, 0) {
-            ElectionChoice::Wait(waiting) => blocked_election(group, &waiting),
+            ElectionChoice::Wait(waiting) => {
+                blocked_election(group, &after_future_witnesses(group, waiting))
+            }
             ElectionChoice::Elect { .. } | ElectionChoice::Forward { .. } => Vec::new(),
         },
         GroupPhase::Forwarding { election, candidate, source, target } => {
             let has_fetched =
                 group.view.sealed_position(*candidate, record.ticket) >= Some(*target);
             if has_fetched && let ElectionChoice::Wait(waiting) = choose(group, election, 0) {
-                return vec![explain_waiting(record, &waiting)];
+                return vec![explain_waiting(record, &after_future_witnesses(group, waiting))];
             }
             let (candidate, source) = (*candidate, record.name_of(*source));
             let text = format!("{} is fetching from {source}", record.name_of(candidate));
@@ -69,6 +93,23 @@ fn blocked_phase(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
             let promoting = || blocker(record, "promoting", &primary, text);
             vec![vetoed(group).unwrap_or_else(promoting)]
         }
+    }
+}
+
+/// Live nodes that will become witnesses are not missing: if they are enough, the election only waits for them.
+fn after_future_witnesses(group: &GroupSnapshot<'_>, waiting: ElectionWait) -> ElectionWait {
+    let future = future_witnesses(group);
+    if future.is_empty() || !matches!(waiting, ElectionWait::Witnesses(_)) {
+        return waiting;
+    }
+    let mut expected = witnesses(group.record, group.view);
+    let unknown = LogPosition { epoch: Epoch::default(), lsn: Lsn::default() };
+    expected.extend(future.iter().map(|id| (*id, group.last_position(*id).unwrap_or(unknown))));
+    let missing = missing(group.record, &expected);
+    if missing.is_empty() {
+        ElectionWait::Answers(future)
+    } else {
+        ElectionWait::Witnesses(missing)
     }
 }
 

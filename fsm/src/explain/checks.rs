@@ -2,7 +2,7 @@
 //! first failed check is reported.
 
 use super::damage::{damaged_pages, missing_files};
-use super::explain_failure;
+use super::{explain_failure, replay};
 use crate::group::GroupSnapshot;
 use crate::group::detector::NodeHealth;
 use crate::group::eligibility::{Ineligible, disk_full, dropping, maintenance, priority, stopping};
@@ -48,6 +48,8 @@ const NODE: &[NodeCheck] = &[
     ("stays", |group, node| {
         describe(node, dropping(group, node.id).or_else(|| stopping(group, node.id)))
     }),
+    // A long replay may be the reason why PostgreSQL accepts no connections, or does not stream.
+    ("has-replayed", |group, node| replay::describe(group, node.id)),
     ("postgres-is-up", down),
     ("on-the-history", diverged),
     ("streams", does_not_stream),

@@ -1,6 +1,7 @@
 //! Logs that end before a position that they had already reached, each with advice for the operator.
 
 use super::blockers::blocker;
+use super::replay::{future_witnesses, long_replay};
 use crate::group::GroupSnapshot;
 use crate::group::positions::min_position;
 use shared::api::Blocker;
@@ -22,9 +23,16 @@ pub(crate) fn set_back(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> 
     ))
 }
 
-/// The nodes that cannot be promoted because their logs were set back.
+/// The nodes that cannot be promoted because their logs were set back. A node that still replays, or is about to be
+/// sealed, has not shown where its log ends.
 pub(super) fn lacking(group: &GroupSnapshot<'_>) -> Option<Blocker> {
-    let set_back = group.ids().filter_map(|id| Some((id, set_back(group, id)?)));
+    let is_electing = group.record.phase.election().is_some();
+    let future = if is_electing { future_witnesses(group) } else { BTreeSet::new() };
+    let has_ended = |id: &NodeId| {
+        let is_sealed = group.view.sealed_position(*id, group.record.ticket).is_some();
+        is_sealed || !future.contains(id) && long_replay(group, *id).is_none()
+    };
+    let set_back = group.ids().filter(has_ended).filter_map(|id| Some((id, set_back(group, id)?)));
     let (nodes, texts): (BTreeSet<_>, Vec<_>) = set_back.unzip();
     let text = format!(
         "{}; start a node that has it, or continue without it: `pgtandem failover --allow-data-loss`",

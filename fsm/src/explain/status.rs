@@ -2,6 +2,7 @@
 
 use super::blockers::blockers;
 use super::damage::damage;
+use super::replay::long_replay;
 use crate::Now;
 use crate::group::GroupSnapshot;
 use crate::group::detector::NodeHealth;
@@ -148,6 +149,7 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
         replayed_lsn: postgres.replayed,
         lag_bytes: postgres.lsn.and_then(|own| lag_bytes(group, id, own)),
         lag_ms: lag_ms(group, id),
+        replay: report.and_then(NodeReport::replay),
         sync_state: sync_state(group, id, node),
         application_name: id.application_name(),
         slot_name: (record.primary != Some(id)).then(|| id.admission_slot(node.admission)),
@@ -286,6 +288,9 @@ fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> 
     if group.record.primary == Some(id) {
         warnings.extend(group.address_advice());
     }
+    warnings.extend(long_replay(group, id).map(|replay| {
+        format!("it has {replay} before it can take writes or follow a new primary")
+    }));
     warnings.extend(damage(group, id));
     warnings.extend(expiry(report, group.now));
     warnings.extend(group.settings_warnings(id));

@@ -1,5 +1,5 @@
 //! Estimates how long writes would wait during a change of the primary. The timers determine when it is decided; the
-//! last real changes show how long the nodes need.
+//! last real changes show how long the nodes need; long replays come on top.
 
 use crate::group::timings::FailoverTimings;
 use shared::api::{OutageEstimate, Prediction};
@@ -13,10 +13,13 @@ pub fn estimate(prediction: &Prediction, past: &[FailoverTimings]) -> Option<Out
     let decided_ms = prediction.writable_after_ms?;
     let mut work: Vec<_> = past.iter().map(after_detection).collect();
     work.sort_unstable();
-    let processes_ms = work.get(work.len() / 2).copied().unwrap_or(TYPICAL_MS);
+    let replay_ms = prediction.replay_ms();
+    let usual_ms = work.get(work.len() / 2).copied().unwrap_or(TYPICAL_MS);
+    let processes_ms = usual_ms.saturating_add(replay_ms);
     Some(OutageEstimate {
         host_ms: decided_ms.saturating_add(processes_ms),
         processes_ms,
+        replay_ms,
         changes: past.len(),
     })
 }
@@ -47,6 +50,7 @@ mod tests {
             },
             writable: writable_after_ms.is_some(),
             writable_after_ms,
+            replays: Vec::new(),
             blocked_by: Vec::new(),
             bytes_at_risk: Some(0),
         }
@@ -60,7 +64,10 @@ mod tests {
     fn the_median_of_what_nodes_needed() {
         let past = [stages(3000, 940), stages(0, 140), stages(15, 240)];
         let outage = estimate(&prediction(Some(3000)), &past).unwrap();
-        assert_eq!(outage, OutageEstimate { host_ms: 3300, processes_ms: 300, changes: 3 });
+        assert_eq!(
+            outage,
+            OutageEstimate { host_ms: 3300, processes_ms: 300, replay_ms: 0, changes: 3 }
+        );
         let first = estimate(&prediction(Some(3000)), &[]).unwrap();
         assert_eq!((first.host_ms, first.changes), (3000 + TYPICAL_MS, 0));
         assert_eq!(estimate(&prediction(None), &past), None);

@@ -10,6 +10,7 @@ use crate::group::record::{ElectionState, NodeRecord};
 use crate::group::timings::FailoverTimings;
 use shared::api::{RankedNode, Succession};
 use shared::ids::NodeId;
+use shared::report::NodeReport;
 use std::collections::BTreeSet;
 
 /// Predicts the effect of a failure of the primary. `past` are the last changes of the primary. `None` if no primary
@@ -55,7 +56,8 @@ fn row(
     let end = group.primary_report().and_then(|report| report.postgres.lsn);
     let own = group.report(id).and_then(|report| report.postgres.lsn);
     let lag_bytes = end.zip(own).map(|(end, own)| end.bytes_since(own));
-    Some(RankedNode { node: group.node(id)?.name.clone(), place, reason, lag_bytes })
+    let replay = group.report(id).and_then(NodeReport::replay);
+    Some(RankedNode { node: group.node(id)?.name.clone(), place, reason, lag_bytes, replay })
 }
 
 /// Why the first node ranks above the next one.

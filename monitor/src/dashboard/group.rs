@@ -99,6 +99,7 @@ impl GroupPage {
                         " At least " (format_bytes(bytes)) " of WAL are at risk."
                     }
                 }
+                @if let Some(replays) = prediction.describe_replays() { p { (replays) "." } }
                 details {
                     summary { "Decisions: " (prediction.steps.len()) }
                     ol {

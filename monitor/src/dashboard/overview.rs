@@ -4,7 +4,7 @@ use super::{GroupCondition, fact, monitors, warnings};
 use fsm::explain::status::status;
 use fsm::group::GroupSnapshot;
 use maud::{Markup, html};
-use shared::api::MonitorList;
+use shared::api::{MonitorList, ReplayStatus};
 use shared::ids::{FormationId, NodeName};
 use shared::size::format_bytes;
 
@@ -19,16 +19,19 @@ pub(crate) struct FormationLine {
     nodes: usize,
     reporting: usize,
     lag_bytes: Option<u64>,
+    replay_bytes: Option<u64>,
 }
 
 impl FormationLine {
     pub(crate) fn of(group: &GroupSnapshot<'_>) -> Self {
         let status = status(group);
+        let replays = status.nodes.iter().filter_map(|node| node.replay);
         Self {
             condition: GroupCondition::of(&status),
             nodes: status.nodes.len(),
             reporting: group.ids().filter(|id| group.is_reporting(*id)).count(),
             lag_bytes: status.nodes.iter().filter_map(|node| node.lag_bytes).max(),
+            replay_bytes: replays.filter(ReplayStatus::is_notable).map(|it| it.bytes).max(),
             name: status.formation,
             primary: status.primary,
         }
@@ -43,6 +46,7 @@ impl FormationLine {
                         @if let Some(primary) = &self.primary { "primary " (primary) " · " }
                         (self.reporting) " of " (self.nodes) " nodes report"
                         @if let Some(lag) = self.lag_bytes { " · lag " (format_bytes(lag)) }
+                        @if let Some(bytes) = self.replay_bytes { " · " (format_bytes(bytes)) " to replay" }
                     }
                 }
             }

@@ -3,7 +3,7 @@
 use super::{badge, duration, warnings};
 use maud::{Markup, html};
 use serde_json::json;
-use shared::api::{GroupStatus, NodeStatus, OperatorAction};
+use shared::api::{GroupStatus, NodeStatus, OperatorAction, ReplayStatus};
 use shared::report::Lease;
 use shared::size::format_bytes;
 use shared::state::NodeState;
@@ -66,6 +66,9 @@ impl GroupPicture<'_> {
                 small {
                     "lag " (node.lag_bytes.map_or_else(|| "unknown".to_owned(), format_bytes))
                     @if let Some(ms) = node.lag_ms.filter(|ms| *ms > 0) { ", " (duration(ms)) }
+                    @if let Some(replay) = node.replay.filter(ReplayStatus::is_notable) {
+                        br; (format_bytes(replay.bytes)) " to replay"
+                    }
                 }
             }
         }
@@ -105,6 +108,7 @@ impl GroupPicture<'_> {
                 label {
                     (step.name) " "
                     @if let Some((done, size)) = step.progress { progress max=(size) value=(done) {} }
+                    @if let Some(left) = node.step_time_left() { " " (left) }
                 }
             }
         }

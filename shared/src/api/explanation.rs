@@ -1,6 +1,6 @@
 //! Explanations of the group's state, and predictions of what would happen.
 
-use super::{Blocker, SyncStatus};
+use super::{Blocker, PredictedReplay, ReplayStatus, SyncStatus};
 use crate::ids::NodeName;
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +55,9 @@ pub struct RankedNode {
     pub reason: String,
     /// Lag behind the primary, in bytes, by the newest reports of both.
     pub lag_bytes: Option<u64>,
+    /// What it would have to replay before its promotion.
+    #[serde(default)]
+    pub replay: Option<ReplayStatus>,
 }
 
 /// How long writes would be interrupted.
@@ -64,6 +67,9 @@ pub struct OutageEstimate {
     pub host_ms: u64,
     /// If only the processes fail, and the host still refuses connections.
     pub processes_ms: u64,
+    /// The part of both that is spent on replaying WAL.
+    #[serde(default)]
+    pub replay_ms: u64,
     /// How many earlier failovers the estimate is based on; 0: it is a typical value.
     pub changes: usize,
 }
@@ -87,6 +93,9 @@ pub struct Prediction {
     pub writable: bool,
     /// The time until then, by the timers alone; the nodes' own work comes on top.
     pub writable_after_ms: Option<u64>,
+    /// The long replays that come on top: of the new primary, and of the standbys that its commits wait for.
+    #[serde(default)]
+    pub replays: Vec<PredictedReplay>,
     /// What would block the group in the end.
     pub blocked_by: Vec<Blocker>,
     /// How much WAL that may have been acknowledged the new primary would lack, at least; if no node would be

@@ -25,6 +25,10 @@ impl NodeReport {
         let (end, replayed) = (self.postgres.lsn, self.postgres.replayed);
         add("wal_end_bytes", "The end of WAL on disk.", None, end.map(|lsn| lsn.0));
         add("wal_replayed_bytes", "The end of replayed WAL.", None, replayed.map(|lsn| lsn.0));
+        let (bytes, ms) = self.replay().map(|replay| (replay.bytes, replay.ms)).unzip();
+        add("replay_backlog_bytes", "WAL on disk that is not replayed yet.", None, bytes);
+        let seconds = ms.flatten().map(|ms| ms / 1000);
+        add("replay_backlog_seconds", "The estimated time to replay that WAL.", None, seconds);
         let retained = end.zip(self.retained_from).map(|(end, from)| end.bytes_since(from));
         add("wal_retained_bytes", "WAL that replication slots retain.", None, retained);
         let end = self.certificate.as_ref().and_then(|it| it.ends_at.timestamp().try_into().ok());
@@ -34,7 +38,8 @@ impl NodeReport {
             add("disk_free_bytes", "Free space for PostgreSQL.", path, Some(room.free));
             add("disk_size_bytes", "The size of the file system.", path, Some(room.total));
         }
-        let (done, size) = self.step.as_ref().and_then(|step| step.progress).unzip();
+        let copy = self.step.as_ref().filter(|step| !step.is_replay());
+        let (done, size) = copy.and_then(|step| step.progress).unzip();
         add("copy_done_bytes", "What the running copy or rewind has transferred.", None, done);
         add("copy_size_bytes", "The size of the running copy or rewind.", None, size);
         if let Some(archive) = &self.archive {

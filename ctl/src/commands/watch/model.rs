@@ -296,7 +296,15 @@ fn sort_key(node: &NodeStatus, sort: NodeOrder) -> (bool, String, Reverse<u64>) 
             (is_well, node.reported_state.to_string(), Reverse(0))
         }
         // An unknown lag sorts as the highest.
-        NodeOrder::Lag => (false, String::new(), Reverse(node.lag_bytes.unwrap_or(u64::MAX))),
+        NodeOrder::Lag => (
+            false,
+            String::new(),
+            Reverse(
+                node.lag_bytes
+                    .unwrap_or(u64::MAX)
+                    .saturating_add(node.replay.map_or(0, |it| it.bytes)),
+            ),
+        ),
     }
 }
 

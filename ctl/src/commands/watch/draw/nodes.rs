@@ -3,7 +3,7 @@
 
 use super::text::{clean, span, width};
 use crate::commands::watch::model::{GroupPicture, NodeBranch, NodeOrder, ScreenTheme, tree};
-use crate::text::{bytes, host_port, or_dash};
+use crate::text::{bytes, host_port, or_dash, replay_bytes};
 use ratatui::style::Stylize as _;
 use ratatui::text::{Line, Span};
 use shared::report::StepView;
@@ -23,17 +23,18 @@ struct NodeColumn {
     cell: fn(&NodeBranch<'_>, &GroupPicture, ScreenTheme) -> Line<'static>,
 }
 
-const COLUMNS: [NodeColumn; 10] = [
+const COLUMNS: [NodeColumn; 11] = [
     NodeColumn { title: "Node", rank: 0, is_number: false, cell: name },
     NodeColumn { title: "State", rank: 1, is_number: false, cell: state },
-    NodeColumn { title: "Timeline:LSN", rank: 4, is_number: false, cell: position },
+    NodeColumn { title: "Timeline:LSN", rank: 5, is_number: false, cell: position },
     NodeColumn { title: "Lag", rank: 2, is_number: true, cell: lag_bytes },
-    NodeColumn { title: "Behind", rank: 3, is_number: true, cell: lag_time },
-    NodeColumn { title: "Health", rank: 5, is_number: false, cell: health },
-    NodeColumn { title: "Heard", rank: 6, is_number: true, cell: heard },
-    NodeColumn { title: "Sync", rank: 7, is_number: false, cell: sync },
-    NodeColumn { title: "Priority", rank: 8, is_number: true, cell: priority },
-    NodeColumn { title: "Host:Port", rank: 9, is_number: false, cell: address },
+    NodeColumn { title: "Replay", rank: 3, is_number: true, cell: replay },
+    NodeColumn { title: "Behind", rank: 4, is_number: true, cell: lag_time },
+    NodeColumn { title: "Health", rank: 6, is_number: false, cell: health },
+    NodeColumn { title: "Heard", rank: 7, is_number: true, cell: heard },
+    NodeColumn { title: "Sync", rank: 8, is_number: false, cell: sync },
+    NodeColumn { title: "Priority", rank: 9, is_number: true, cell: priority },
+    NodeColumn { title: "Host:Port", rank: 10, is_number: false, cell: address },
 ];
 
 /// The lines of all nodes, with headings.
@@ -142,6 +143,15 @@ fn lag_bytes(branch: &NodeBranch<'_>, _: &GroupPicture, _: ScreenTheme) -> Line<
     Line::raw(or_dash(branch.node.lag_bytes.map(bytes)))
 }
 
+fn replay(branch: &NodeBranch<'_>, _: &GroupPicture, theme: ScreenTheme) -> Line<'static> {
+    let text = replay_bytes(branch.node.replay);
+    if branch.node.replay.is_some_and(|replay| replay.is_notable()) {
+        Line::styled(text, theme.notable())
+    } else {
+        Line::raw(text)
+    }
+}
+
 fn lag_time(branch: &NodeBranch<'_>, _: &GroupPicture, _: ScreenTheme) -> Line<'static> {
     Line::raw(or_dash(branch.node.lag_ms.map(span)))
 }
@@ -186,7 +196,9 @@ fn doing(
         return Line::from(vec![beside, Span::styled(text, theme.notable())]);
     };
     let done_percent = done.saturating_mul(100).checked_div(total).unwrap_or_default().min(100);
-    let (before, percent) = (format!("{name} "), format!(" {done_percent} %"));
+    let time_left = branch.node.step_time_left().map(|left| format!(", {left}"));
+    let percent = format!(" {done_percent} %{}", time_left.unwrap_or_default());
+    let before = format!("{name} ");
     let after = format!("{percent}  {} of {}, for {elapsed}", bytes(done), bytes(total));
     let left = cells.saturating_sub(width(&branch.beside) + width(&before));
     let (most, least) = BAR;

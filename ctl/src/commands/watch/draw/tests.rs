@@ -121,6 +121,15 @@ fn the_monitor_is_away() {
 }
 
 #[test]
+fn a_replay_with_the_time_left() {
+    let mut replaying = status();
+    fixture::replaying(&mut replaying);
+    let mut screen = screen();
+    screen.take(WatchUpdate::Status(Box::new(replaying)), at(1000));
+    insta::assert_snapshot!("replay_120", text(&mut screen, (120, 24), at(1000)));
+}
+
+#[test]
 fn the_help() {
     for (wide, tall) in SIZES {
         let mut screen = screen();
