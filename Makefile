@@ -15,14 +15,14 @@ NEXTEST_PROFILE ?= default
 
 # The programs to install. The other programs of the workspace are for tests.
 PROGRAMS := pgtandem pgtandem-monitor pgtandem-keeper
-# The Cargo profile that `install` and `deb` use: release, or dev for tests.
+# The Cargo profile that `install`, `deb` and `bench-load` use: release, or dev for tests.
 PROFILE ?= release
 BUILT = target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 RELEASE_WITH = $(CARGO) build --locked --release --workspace $(addprefix --bin ,$(PROGRAMS))
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build release demo test fuzz check-deep chaos calm first-hour reference coverage lint fmt bench-failover bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
+.PHONY: help setup build release demo test fuzz check-deep chaos calm first-hour reference coverage lint fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -103,6 +103,11 @@ fmt: ## Format the source
 bench-failover: setup ## Measure how long writes wait at a failover: ROUNDS=20 ONLY='cut off'
 	$(RELEASE_WITH) --bin bench_failover
 	target/release/bench_failover --rounds $(ROUNDS) $(if $(ONLY),--only '$(ONLY)')
+
+bench-load: ROUNDS = 1
+bench-load: setup ## Measure outages of a large, busy database: SIZE=empty,tenth,full,large ONLY=switchover ROUNDS=1
+	$(CARGO) build --locked --profile $(PROFILE) --workspace $(addprefix --bin ,$(PROGRAMS) bench_load)
+	$(BUILT)/bench_load --rounds $(ROUNDS) $(addprefix --size ,$(SIZE)) $(if $(ONLY),--only "$(ONLY)")
 
 bench-clients: ROUNDS = 10
 bench-clients: setup ## Measure the outage for real clients at a failover, for docs/clients.md: ROUNDS=10

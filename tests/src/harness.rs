@@ -14,6 +14,7 @@ pub mod faults;
 pub mod haproxy;
 pub mod history;
 pub mod interruption;
+pub mod load;
 pub mod metrics;
 pub mod monitor;
 pub mod monitors;
