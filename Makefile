@@ -70,11 +70,14 @@ check-deep: ## Check the decision code in all reachable states and in random wal
 	target/release/sim deep
 	target/release/sim walk --seeds 0..$(WALKS)
 
-chaos: setup build ## Inject random faults and check that no commit is lost: MINUTES=60 SEED=1
-	target/debug/chaos --minutes $(MINUTES) $(addprefix --seed ,$(SEED))
+# BUSY=1 adds a database of SIZE, 1GB by default, and its load.
+CHAOS_OPTIONS = --minutes $(MINUTES) $(addprefix --seed ,$(SEED)) $(if $(BUSY),--busy $(addprefix --size ,$(SIZE)))
 
-calm: setup build ## Inject faults shorter than node-timeout and check that none causes a failover: MINUTES=60 SEED=1
-	target/debug/chaos calm --minutes $(MINUTES) $(addprefix --seed ,$(SEED))
+chaos: setup build ## Inject random faults and check that no commit is lost: MINUTES=60 SEED=1 BUSY=1
+	target/debug/chaos $(CHAOS_OPTIONS)
+
+calm: setup build ## Inject faults shorter than node-timeout and check that none causes a failover: MINUTES=60 SEED=1 BUSY=1
+	target/debug/chaos calm $(CHAOS_OPTIONS)
 
 first-hour: setup build ## Run the tutorial on a real cluster and write docs/first-hour.md
 	target/debug/first_hour

@@ -4,11 +4,13 @@
 //!
 //! A run is a series of episodes. Each has its own cluster, a number of faults, and a verdict.
 
+mod busy;
 pub mod calm;
 mod episode;
 mod fault;
 mod tally;
 
+pub use busy::BusyProfile;
 pub use episode::episode;
 pub use fault::{ChaosFault, FaultKind, FaultOnNode};
 pub use tally::ChaosTally;
@@ -17,7 +19,7 @@ use anyhow::{Context as _, Result};
 use std::time::{Duration, Instant};
 
 /// Runs episodes until the time is over. The seed of each depends on the seed of the run and the episode's number.
-pub fn run(seed: u64, span: Duration) -> Result<ChaosTally> {
+pub fn run(seed: u64, span: Duration, busy: Option<BusyProfile>) -> Result<ChaosTally> {
     let begun = Instant::now();
     let mut tally = ChaosTally::default();
     for number in 0.. {
@@ -26,7 +28,7 @@ pub fn run(seed: u64, span: Duration) -> Result<ChaosTally> {
         }
         let until = begun + span;
         let of = seed.wrapping_add(number);
-        episode(of, until, &mut tally).with_context(|| format!("seed {of}"))?;
+        episode(of, until, busy, &mut tally).with_context(|| format!("seed {of}"))?;
     }
     Ok(tally)
 }

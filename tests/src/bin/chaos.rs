@@ -1,39 +1,40 @@
 //! `make chaos MINUTES=60 SEED=1` and `make calm MINUTES=60 SEED=1`: see `tests::chaos`.
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::Result;
+use clap::Parser as _;
+use shared::size::ByteSize;
 use std::io::Write as _;
 use std::time::Duration;
+use tests::chaos::BusyProfile;
 
-fn main() -> Result<()> {
-    let mut arguments: Vec<_> = std::env::args().skip(1).collect();
-    let calm = arguments.first().is_some_and(|first| first == "calm");
-    if calm {
-        arguments.remove(0);
-    }
-    let (minutes, seed) = read(&arguments)?;
-    let mut out = std::io::stdout();
-    writeln!(out, "seed {seed}, {minutes} minutes")?;
-    let span = Duration::from_secs_f64(minutes * 60.0);
-    let run = if calm { tests::chaos::calm::run } else { tests::chaos::run };
-    let tally = run(seed, span)?;
-    writeln!(out, "seed {seed}\n{tally}")?;
-    Ok(())
+/// Injects random faults into real clusters
+#[derive(Debug, clap::Parser)]
+struct ChaosOptions {
+    /// Only disturbances that must not cause a failover
+    #[arg(value_parser = ["calm"])]
+    calm: Option<String>,
+    /// For how long
+    #[arg(long, default_value_t = 60.0)]
+    minutes: f64,
+    /// Determines the faults; random by default
+    #[arg(long)]
+    seed: Option<u64>,
+    /// With a large database, batch writes, reports on the standbys and a consumer of WAL
+    #[arg(long)]
+    busy: bool,
+    /// The size of that database
+    #[arg(long, default_value = "1GB", requires = "busy")]
+    size: ByteSize,
 }
 
-/// Parses the number of minutes and the seed, which is random by default.
-fn read(arguments: &[String]) -> Result<(f64, u64)> {
-    let (mut minutes, mut seed) = (60.0, rand::random::<u32>().into());
-    for pair in arguments.chunks(2) {
-        match pair {
-            [name, value] if name == "--minutes" => {
-                minutes =
-                    value.parse().with_context(|| format!("{value} is no number of minutes"))?;
-            }
-            [name, value] if name == "--seed" => {
-                seed = value.parse().with_context(|| format!("{value} is no seed"))?;
-            }
-            other => bail!("chaos [calm] [--minutes M] [--seed N], not {other:?}"),
-        }
-    }
-    Ok((minutes, seed))
+fn main() -> Result<()> {
+    let ChaosOptions { calm, minutes, seed, busy, size } = ChaosOptions::parse();
+    let seed = seed.unwrap_or_else(|| rand::random::<u32>().into());
+    let mut out = std::io::stdout();
+    writeln!(out, "seed {seed}, {minutes} minutes")?;
+    let span = Duration::try_from_secs_f64(minutes * 60.0)?;
+    let run = if calm.is_some() { tests::chaos::calm::run } else { tests::chaos::run };
+    let tally = run(seed, span, busy.then(|| BusyProfile::of(size)))?;
+    writeln!(out, "seed {seed}\n{tally}")?;
+    Ok(())
 }

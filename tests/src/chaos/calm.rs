@@ -1,6 +1,7 @@
 //! Disturbances that must not cause a failover, because they are shorter than the node timeout or do not affect the
 //! primary: `make calm MINUTES=60 SEED=1`.
 
+use super::busy::{BusyProfile, HeavyWork};
 use super::episode::EXPECTED;
 use super::fault::{FaultKind, FaultOnNode};
 use super::tally::ChaosTally;
@@ -40,6 +41,8 @@ enum CalmTrouble {
     Clock,
     /// `pg_ctl restart` on the primary, without the keeper.
     Restart,
+    /// The primary of a busy database works as hard as it can.
+    Heavy(HeavyWork, BusyProfile),
 }
 
 const TROUBLES: &[CalmTrouble] = &[
@@ -64,7 +67,7 @@ const TROUBLES: &[CalmTrouble] = &[
 ];
 
 /// Runs until the time is over; fails if a primary was replaced.
-pub fn run(seed: u64, span: Duration) -> Result<ChaosTally> {
+pub fn run(seed: u64, span: Duration, busy: Option<BusyProfile>) -> Result<ChaosTally> {
     let until = Instant::now() + span;
     let mut tally = ChaosTally::default();
     for number in 0.. {
@@ -72,16 +75,22 @@ pub fn run(seed: u64, span: Duration) -> Result<ChaosTally> {
             break;
         }
         let of = seed.wrapping_add(number);
-        episode(of, until, &mut tally).with_context(|| format!("seed {of}"))?;
+        episode(of, until, busy, &mut tally).with_context(|| format!("seed {of}"))?;
     }
     Ok(tally)
 }
 
-fn episode(seed: u64, until: Instant, tally: &mut ChaosTally) -> Result<()> {
+fn episode(
+    seed: u64,
+    until: Instant,
+    busy: Option<BusyProfile>,
+    tally: &mut ChaosTally,
+) -> Result<()> {
     let mut random = StdRng::seed_from_u64(seed);
     let network = TestNetwork::new()?;
     network.block_on(async {
-        let add = |builder: ClusterBuilder, host: &_| builder.on(host).on_volume(1024);
+        let megabytes = busy.map_or(0, BusyProfile::megabytes).saturating_add(1024);
+        let add = |builder: ClusterBuilder, host: &_| builder.on(host).on_volume(megabytes);
         let site = NetworkSite::start(
             &network,
             ClusterBuilder::default().untraced().with_clocks(),
@@ -90,10 +99,13 @@ fn episode(seed: u64, until: Instant, tally: &mut ChaosTally) -> Result<()> {
         )
         .await?;
         let epoch = site.cluster().settled().await?.epoch;
+        let clients = match busy {
+            Some(busy) => Some(busy.start(site.cluster()).await?),
+            None => None,
+        };
         let workload = site.workload().await?;
-        for _ in 0..DISTURBANCES {
-            let trouble = TROUBLES.get(random.random_range(0..TROUBLES.len())).copied();
-            let trouble = trouble.unwrap_or(CalmTrouble::Busy);
+        for number in 0..DISTURBANCES {
+            let trouble = draw(&mut random, number, busy);
             let of_primary = random.random();
             let short = NODE_TIMEOUT * random.random_range(LEAST..=MOST) / 10;
             let begun = Instant::now();
@@ -108,8 +120,20 @@ fn episode(seed: u64, until: Instant, tally: &mut ChaosTally) -> Result<()> {
                 break;
             }
         }
+        if let Some(clients) = clients {
+            clients.finish(site.cluster()).await?;
+        }
         finish(&site, workload, tally).await
     })
+}
+
+/// With the busy profile, every ten disturbances begin with each kind of heavy work.
+fn draw(random: &mut StdRng, number: usize, busy: Option<BusyProfile>) -> CalmTrouble {
+    let heavy = [HeavyWork::Writes, HeavyWork::IndexBuild, HeavyWork::Checkpoint];
+    if let (Some(busy), Some(work)) = (busy, heavy.get(number % 10)) {
+        return CalmTrouble::Heavy(*work, busy);
+    }
+    TROUBLES.get(random.random_range(0..TROUBLES.len())).copied().unwrap_or(CalmTrouble::Busy)
 }
 
 async fn finish(
@@ -160,6 +184,10 @@ async fn happen(
             node.clock()?.set(hours * 3600)?;
             cluster.monitor().clock()?.set(-hours * 3600)?;
             tokio::time::sleep(LONG).await;
+            Ok(Vec::new())
+        }
+        CalmTrouble::Heavy(work, busy) => {
+            busy.strain(primary, work).await?;
             Ok(Vec::new())
         }
         CalmTrouble::Restart => {

@@ -1,5 +1,6 @@
 //! One episode: a cluster, single faults or pairs of faults, and the verdict.
 
+use super::busy::BusyProfile;
 use super::fault::{ChaosFault, FaultOnNode};
 use super::tally::ChaosTally;
 use crate::harness::site::NetworkSite;
@@ -14,8 +15,8 @@ use std::time::{Duration, Instant};
 const DISTURBANCES: usize = 20;
 /// How long a fault lasts, in milliseconds: below the node timeout, around it, and well above.
 const SPANS: &[u64] = &[300, 1000, 2400, 3500, 6000, 10_000];
-/// How long a cluster may take to recover. A full copy of the data takes longest.
-const RECOVERY: Duration = Duration::from_mins(2);
+/// How long a cluster may take to recover. A full copy of a busy database takes longest.
+const RECOVERY: Duration = Duration::from_mins(4);
 /// Enough space for the WAL of an episode.
 const MEGABYTES: u32 = 1024;
 
@@ -28,18 +29,29 @@ pub(super) const EXPECTED: &[(&str, &str)] = &[
 ];
 
 /// Runs an episode with this seed, and with three monitors if it is odd. It ends early when its time is over.
-pub fn episode(seed: u64, until: Instant, tally: &mut ChaosTally) -> Result<()> {
+pub fn episode(
+    seed: u64,
+    until: Instant,
+    busy: Option<BusyProfile>,
+    tally: &mut ChaosTally,
+) -> Result<()> {
     let mut random = StdRng::seed_from_u64(seed);
-    let nodes = random.random_range(3..=5);
+    // Five busy nodes are too many for a small machine.
+    let nodes = random.random_range(3..=if busy.is_some() { 3 } else { 5 });
+    let megabytes = MEGABYTES.saturating_add(busy.map_or(0, BusyProfile::megabytes));
     let network = TestNetwork::new()?;
     network.block_on(async {
-        let add = |builder: ClusterBuilder, host: &_| builder.on(host).on_volume(MEGABYTES);
+        let add = |builder: ClusterBuilder, host: &_| builder.on(host).on_volume(megabytes);
         // Traces of this much activity would take longer to replay than the test itself.
         let mut builder = ClusterBuilder::default().untraced();
         if seed % 2 == 1 {
             builder = builder.three_monitors_in(&network)?;
         }
         let site = NetworkSite::start(&network, builder, nodes, add).await?;
+        let clients = match busy {
+            Some(busy) => Some(busy.start(site.cluster()).await?),
+            None => None,
+        };
         let before = site.cluster().settled().await?;
         let workload = site.workload().await?;
         for _ in 0..DISTURBANCES {
@@ -51,6 +63,9 @@ pub fn episode(seed: u64, until: Instant, tally: &mut ChaosTally) -> Result<()> 
             if Instant::now() >= until {
                 break;
             }
+        }
+        if let Some(clients) = clients {
+            clients.finish(site.cluster()).await?;
         }
         let after = site.cluster().settled().await?;
         let mut verdict = site.cluster().checks();

@@ -14,11 +14,11 @@ const SPAN: Duration = Duration::from_mins(1);
 
 #[test]
 fn a_known_seed() -> Result<()> {
-    print_tally(&chaos::run(1, SPAN)?)
+    print_tally(&chaos::run(1, SPAN, None)?)
 }
 
 /// The error message contains the seed.
 #[test]
 fn another_seed() -> Result<()> {
-    print_tally(&chaos::run(u64::from(rand::random::<u32>()), SPAN)?)
+    print_tally(&chaos::run(u64::from(rand::random::<u32>()), SPAN, None)?)
 }
