@@ -144,6 +144,13 @@ impl NodeRig {
 
     fn act(&mut self, step: &PlanStep) {
         let upstream = self.upstream_history();
+        if matches!(step, PlanStep::Promote { .. }) {
+            // The promotion ends the locks for which the keeper's queries have waited.
+            become_ready(&mut self.view);
+            if let Some(server) = &mut self.view.server {
+                server.end = Some(self.end);
+            }
+        }
         apply(&mut self.view, &mut self.persisted, step, &upstream);
         if matches!(step, PlanStep::Clone { .. } | PlanStep::Restore | PlanStep::Rewind { .. }) {
             self.end = Lsn(upstream.start().0 + 300);

@@ -168,11 +168,14 @@ mod tests {
         let timeline = TimelineId(3);
         let ours = [
             PlanStep::Initialise,
-            PlanStep::StopFast,
             PlanStep::StopImmediate,
             PlanStep::StartStandby,
+            PlanStep::Block,
         ];
-        for step in ours.into_iter().chain([PlanStep::Promote { timeline }, PlanStep::Block]) {
+        for step in [PlanStep::StopFast, PlanStep::Promote { timeline }, PlanStep::Checkpoint] {
+            assert_eq!(limit(&step), None, "its work grows with the database");
+        }
+        for step in ours {
             let limit = limit(&step).unwrap();
             assert!(!limit.is_zero() && limit <= LONGEST_STEP, "{step:?}: {limit:?}");
         }

@@ -249,20 +249,28 @@ async fn end_all(find: impl Fn() -> Vec<i32>, patience: Duration) -> bool {
     if wait_until_none(&find, patience).await {
         return true;
     }
-    for process in find().into_iter().filter_map(|pid| ProcessHandle::open(pid).ok().flatten()) {
-        // Checked again with the pidfd open, since the process ID may have been reused.
-        if find().contains(&process.pid()) {
-            tracing::warn!(
-                pid = process.pid(),
-                "killing a left-over process of the data directory"
-            );
-            if let Err(error) = process.signal(Signal::KILL) {
-                tracing::warn!(pid = process.pid(), %error, "cannot kill the process");
+    // A process may start another one before it is killed. And it still has to leave the kernel, which may take forever
+    // if the disk hangs.
+    let deadline = Instant::now() + Duration::from_secs(5);
+    let mut killed = Vec::new();
+    while Instant::now() < deadline {
+        for process in find().into_iter().filter_map(|pid| ProcessHandle::open(pid).ok().flatten())
+        {
+            // Checked again with the pidfd open, since the process ID may have been reused.
+            let pid = process.pid();
+            if !killed.contains(&pid) && find().contains(&pid) {
+                tracing::warn!(pid, "killing a left-over process of the data directory");
+                if let Err(error) = process.signal(Signal::KILL) {
+                    tracing::warn!(pid, %error, "cannot kill the process");
+                }
+                killed.push(pid);
             }
         }
+        if wait_until_none(&find, LOOK_AGAIN).await {
+            return true;
+        }
     }
-    // A killed process still has to leave the kernel, which may take forever if the disk hangs.
-    wait_until_none(&find, Duration::from_secs(5)).await
+    false
 }
 
 async fn wait_until_none(find: &impl Fn() -> Vec<i32>, patience: Duration) -> bool {

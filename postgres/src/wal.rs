@@ -1,4 +1,4 @@
-//! Finds the end of a log in the files of `pg_wal`, without a server and without replay (docs/safety.md, rule 4).
+//! Finds the end of a log in the files of `pg_wal`, without a server and without replay (docs/internals/safety.md, rule 4).
 //!
 //! PostgreSQL flushes each segment before it begins the next one. So only the headers of the segments since the redo
 //! position are read, and the records of the last one: the time hardly depends on how much there is to replay.

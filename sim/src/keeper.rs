@@ -43,6 +43,7 @@ impl SimWorld {
             machine.judge_replay_by_time(now);
         }
         machine.view.may_write |= mutation == Mutation::StartsAlone;
+        machine.view.returning &= mutation != Mutation::StartsAlone;
         if matches!(mutation, Mutation::IgnoresOrders | Mutation::SaysDone) {
             machine.view.due = None;
         }

@@ -7,10 +7,11 @@ use super::plan::{NextAction, NodePlan, PlanStep, file_is, sealed_file};
 use super::view::{LocalData, LocalView, PostmasterState};
 use serde::{Deserialize, Serialize};
 use shared::lsn::Lsn;
+use shared::report::StepView;
 use shared::state::NodeState;
 
 /// What a node waits for while it replays.
-pub const REPLAY: &str = "the replay of its WAL";
+const REPLAY: &str = StepView::REPLAY;
 
 /// Writes may wait for this replay. What remains after the release is a delay that an operator has set, or a process
 /// that was stopped.

@@ -7,8 +7,8 @@ use crate::link::flushed;
 use crate::node::look::LocalLook;
 use crate::steps::{LONGEST_STEP, StepError};
 use fsm::node::plan::NextAction;
-use fsm::node::seal::REPLAY;
 use fsm::node::{NodePlan, PlanStep, StepKind};
+use shared::report::StepView;
 use std::time::Duration;
 
 /// Poll interval while waiting for a condition that sends no event.
@@ -39,7 +39,8 @@ impl KeeperAgent {
                         self.look_after_settings(look).await;
                     }
                     let since = self.since.1;
-                    let progress = self.node.seen.replay.progress().filter(|_| *what == REPLAY);
+                    let progress =
+                        self.node.seen.replay.progress().filter(|_| *what == StepView::REPLAY);
                     self.node.show_step(what, progress, since);
                 }
                 // A primary that has to drain may wait long for its hook and still needs its lease.

@@ -1,4 +1,4 @@
-//! The end of the local log (docs/safety.md, rules 3 and 4), from files and processes. Neither replay nor SQL is
+//! The end of the local log (docs/internals/safety.md, rules 3 and 4), from files and processes. Neither replay nor SQL is
 //! needed: a server may have an hour of WAL to replay, and a lock on a catalog reaches all nodes with that WAL.
 //!
 //! What must hold: an end counts as final only if it was read after the log had ceased to grow. That is so if no

@@ -130,7 +130,8 @@ impl LocalNode {
             file,
             sync: self.seen.sync,
             settled: self.seen.settled,
-            end: self.seen.log.end(),
+            // A promotion continues the log.
+            end: if self.seen.promoting { LogEnd::Open } else { self.seen.log.end() },
             promoting: self.seen.promoting,
             checkpointed: self.is_checkpointed(&postgres).await,
             heard: circumstances.heard,

@@ -222,7 +222,10 @@ async fn paths_of_a_primary() -> Result<()> {
             Arc::make_mut(&mut a.assignment).goal = NodeGoal::Seal { drain: true }
         });
     };
-    answers("it is to stop", primary().map(|m| with(m, drains)), &["/health"]).await?;
+    answers("it writes the checkpoint before its stop", primary().map(|m| with(m, drains)), &all)
+        .await?;
+    let stops = with(with(primary()?, drains), |m| m.primary_epoch = None);
+    answers("it is to stop", Ok(stops), &["/health"]).await?;
     let newer = |m: &mut NodeSnapshot| {
         change_answer(m, |a| Arc::make_mut(&mut a.assignment).epoch = Epoch(5));
     };

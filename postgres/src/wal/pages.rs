@@ -11,8 +11,8 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 
 /// `SizeOfXLogShortPHD`, and `SizeOfXLogLongPHD` for the first page of a segment.
-const SHORT_HEADER: usize = 24;
-const LONG_HEADER: usize = 40;
+const SHORT_HEADER: u64 = 24;
+const LONG_HEADER: u64 = 40;
 /// `XLP_FIRST_IS_CONTRECORD`.
 const CONTINUES: u16 = 1;
 /// `XLP_FIRST_IS_OVERWRITE_CONTRECORD`.
@@ -25,7 +25,7 @@ pub(super) const ALIGNMENT: u64 = 8;
 pub(super) struct WalPage {
     pub(super) start: u64,
     bytes: Vec<u8>,
-    header: usize,
+    header: u64,
     /// How much is left of a record that began on an earlier page.
     pub(super) continued: Option<u32>,
     /// The record that began on an earlier page was given up after a crash.
@@ -33,7 +33,7 @@ pub(super) struct WalPage {
 }
 
 impl WalPage {
-    fn parse(start: u64, bytes: Vec<u8>, header: usize) -> Option<Self> {
+    fn parse(start: u64, bytes: Vec<u8>, header: u64) -> Option<Self> {
         let flags = u16::from_ne_bytes(field(&bytes, 2)?);
         let address = u64::from_ne_bytes(field(&bytes, 8)?);
         let left = u32::from_ne_bytes(field(&bytes, 16)?);
@@ -44,11 +44,11 @@ impl WalPage {
 
     /// The first position after the header.
     pub(super) fn first(&self) -> u64 {
-        self.start + self.header as u64
+        self.start + self.header
     }
 
     pub(super) fn end(&self) -> u64 {
-        self.start + self.bytes.len() as u64
+        self.start + length(&self.bytes)
     }
 
     /// The rest of the page.
@@ -56,6 +56,10 @@ impl WalPage {
         let offset = at.checked_sub(self.start).and_then(|offset| usize::try_from(offset).ok());
         offset.and_then(|offset| self.bytes.get(offset..)).unwrap_or_default()
     }
+}
+
+pub(super) fn length(bytes: &[u8]) -> u64 {
+    u64::try_from(bytes.len()).unwrap_or(u64::MAX)
 }
 
 /// A number in the byte order of this machine.

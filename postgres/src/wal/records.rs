@@ -2,7 +2,7 @@
 //! Their header, `XLogRecord` in `xlogrecord.h`, is the same in all supported versions. Their contents are not decoded.
 
 use super::LogExtent;
-use super::pages::{ALIGNMENT, WalPage, WalPages, field};
+use super::pages::{ALIGNMENT, WalPage, WalPages, field, length};
 use shared::lsn::Lsn;
 use std::io;
 
@@ -103,7 +103,11 @@ struct PartialRecord {
 
 impl PartialRecord {
     fn new(length: u32) -> Self {
-        Self { header: Vec::with_capacity(HEADER), checksum: 0, left: length as usize }
+        Self {
+            header: Vec::with_capacity(HEADER),
+            checksum: 0,
+            left: usize::try_from(length).unwrap_or_default(),
+        }
     }
 
     /// Takes its part of these bytes, and returns the length of that part.
@@ -113,7 +117,7 @@ impl PartialRecord {
         self.header.extend_from_slice(header);
         self.checksum = crc32c::crc32c_append(self.checksum, data);
         self.left -= own.len();
-        own.len() as u64
+        length(own)
     }
 
     fn is_valid(&self, previous: Option<u64>) -> bool {

@@ -3,7 +3,7 @@
 use crate::node::LocalNode;
 use crate::node::log_end::SealedStandby;
 use fsm::node::{LocalData, ManagedFile, PostmasterState};
-use postgres::session::overview::ServerRole;
+use postgres::session::overview::{ServerRole, StandbyOverview};
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
 
@@ -47,7 +47,7 @@ impl LocalNode {
         // WAL from an archive is replayed as it arrives.
         let may_lag = standby.is_none_or(|it| !restores && self.seen.replay.may_lag(it));
         if may_lag {
-            self.look_at_open_log(history, standby.and_then(|standby| standby.end()));
+            self.look_at_open_log(history, standby.and_then(StandbyOverview::end));
         }
         let is_known = may_lag || self.seen.log.end().lsn().is_some();
         let end = self.seen.log.extent.map(|extent| extent.end).filter(|_| is_known);
