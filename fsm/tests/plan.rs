@@ -282,7 +282,7 @@ fn every_goal_is_reached_from_everywhere() {
         }
     }
     assert!(cases > 100_000, "{cases} cases");
-    assert_eq!(seen.len(), 18, "some steps are taken in no case: {seen:?}");
+    assert_eq!(seen.len(), 19, "some steps are taken in no case: {seen:?}");
 }
 
 /// A node that is to follow an archive waits until its keeper has one.

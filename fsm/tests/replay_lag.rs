@@ -83,13 +83,17 @@ fn a_replay_that_no_commit_waits_for_is_no_outage() {
     let mut world = healthy(3);
     let [slow, fast] = standbys(&world)[..] else { panic!("two standbys") };
     lags(&mut world, slow, 12_000);
+    let to_slow = OperatorAction::Switchover { to: Some(name(&world, slow)) };
+    let refused = whatif::ask(&world.monitor.snapshot(world.now), &to_slow).unwrap_err();
+    assert!(refused.message.contains("max-replay-time"), "{refused:?}");
+    lags(&mut world, slow, 8000);
     let group = world.monitor.snapshot(world.now);
     let to = |id| {
         let action = OperatorAction::Switchover { to: Some(name(&world, id)) };
         whatif::ask(&group, &action).unwrap().replay_ms()
     };
     // The old primary confirms the commits.
-    assert_eq!((to(fast), to(slow)), (0, 12_000));
+    assert_eq!((to(fast), to(slow)), (0, 8000));
     // A standby that streams confirms commits whatever it has replayed.
     assert_eq!(whatif::if_dies(&group, &BTreeSet::from([fast])).replays, []);
 }

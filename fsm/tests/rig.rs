@@ -199,7 +199,9 @@ impl NodeRig {
                 let had = std::mem::replace(&mut self.view.archive, ArchiveState::Exhausted);
                 had == ArchiveState::Unasked
             }
-            None if matches!(self.view.end, LogEnd::Replayed(_)) => false,
+            None if !self.view.file.restore && matches!(self.view.end, LogEnd::Replayed(_)) => {
+                false
+            }
             None if self.stuck => {
                 self.view.stall.ms += 1000;
                 self.view.stall.ms < 12_000

@@ -95,6 +95,8 @@ impl LocalNode {
         if process == PostmasterState::Running {
             answered = self.ask_in_time(managed.as_ref(), &mut postgres, &mut walsenders).await;
         }
+        // During a promotion, the answer of a standby and the files of a primary do not belong together.
+        answered.take_if(|it| self.seen.promoting && matches!(it.role, ServerRole::Standby(_)));
         // Read after the query: a history that is older than a position may assign the wrong timeline to it.
         let role = answered.as_ref().map(|overview| &overview.role);
         let files = self.read_files(role).await;
@@ -257,7 +259,9 @@ impl LocalNode {
             }
             ServerRole::Standby(standby) => {
                 let history = files.history.clone().unwrap_or_else(|| unknown(TimelineId(0)));
-                let (end, streaming) = (standby.end().max(on_disk), self.is_admitted(standby));
+                let end = standby.end().max(on_disk);
+                // The mark of a seal is read after this answer, and shows that the stream has ended since.
+                let streaming = self.is_admitted(standby) && self.seen.log.end() == LogEnd::Open;
                 postgres.lsn = end;
                 postgres.complete = on_disk.filter(|end| Some(*end) > standby.replayed);
                 postgres.received = standby.received;

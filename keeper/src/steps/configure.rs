@@ -132,6 +132,9 @@ impl LocalNode {
             changed |= self.write_files(&known, file, &kept)?;
         }
         if is_sealed && self.running().is_some() {
+            // Another node fetches WAL only from a server that is reported as running. An old session would hide that a
+            // lock blocks all logins.
+            self.session = None;
             self.await_mark();
         }
         if changed {

@@ -190,10 +190,15 @@ async fn a_primary_from_a_snapshot_is_replaced() -> Result<()> {
     snapshot.restore()?;
     cluster.monitor().freeze()?;
     primary.start_keeper()?;
-    let began = Instant::now();
-    eventually("the end of a lease", DEADLINE, async || {
-        ensure!(!primary.has_postgres(), "it was started without a confirmation");
-        Ok(if began.elapsed() > Duration::from_secs(3) { Ok(()) } else { Err(String::new()) })
+    let mut failed_at = None;
+    eventually("a second without the monitor", DEADLINE, async || {
+        let is_started = primary.pgdata().join("postmaster.pid").exists();
+        ensure!(!is_started, "it was started without a confirmation");
+        if primary.keeper_log()?.contains("a report to the monitor failed") {
+            failed_at.get_or_insert_with(Instant::now);
+        }
+        let is_over = failed_at.is_some_and(|at| at.elapsed() > Duration::from_secs(1));
+        Ok(if is_over { Ok(()) } else { Err(format!("a report failed at {failed_at:?}")) })
     })
     .await?;
     cluster.monitor().thaw()?;
