@@ -70,8 +70,9 @@ impl SimWorld {
             // A restart point.
             machine.replay.total = 0;
         }
-        // The startup process requests a walreceiver only at the end of its log.
-        let waits = machine.replay.left > 0;
+        // The startup process requests a walreceiver only at the end of its log. A held replay is exempt: here it
+        // lasts until a keeper ends it, and a keeper ends it only on a node without an upstream.
+        let waits = machine.replay.left > 0 && !machine.replay_stuck;
         let upstream = machine.server.receiver.clone();
         match (upstream, wanted) {
             (Some(receiver), _) => self.stream(id, &receiver),

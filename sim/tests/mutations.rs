@@ -226,6 +226,7 @@ fn each_is_found_and_written_down() {
         include_str!("traces.rs"),
         include_str!("searches.rs"),
         include_str!("takeovers.rs"),
+        include_str!("replay.rs"),
         include_str!("second.rs"),
         include_str!("monitors.rs"),
         include_str!("../src/twin.rs"),
