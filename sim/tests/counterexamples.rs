@@ -433,3 +433,25 @@ fn a_promotion_lets_out_whom_the_standby_had_let_in() {
     };
     shows(script, Mutation::KeepsOldSlots);
 }
+
+/// C10: B is elected and lost before its promotion. A returns with a tail that no standby has.
+#[test]
+fn who_has_diverged_is_a_witness() {
+    let script = |mutation| {
+        let (mut stage, b, c) = SimStage::of_three(mutation);
+        let a = stage.a;
+        stage.world.write(a);
+        stage.world.crash_host(a);
+        stage.act_until(&[b, c], |world| epoch(world) == 2);
+        assert_eq!(epoch(&stage.world), 2);
+        assert!(!serves(&stage.world, b, 2));
+        stage.world.crash_host(b);
+        stage.world.restart(a);
+        let is_led = |world: &SimWorld| serves(world, a, 3) || serves(world, c, 3);
+        stage.act_until(&[a, c], is_led);
+        assert_eq!(stage.world.violation(), None);
+        is_led(&stage.world)
+    };
+    assert!(script(Mutation::None));
+    assert!(!script(Mutation::OnPathOnly), "the election never ends");
+}

@@ -151,11 +151,6 @@ fn a_dropped_node_must_not_promote_itself() {
 }
 
 #[test]
-fn who_has_diverged_is_a_witness() {
-    is_found(&walk(Mutation::OnPathOnly, 2, ExpectedHarm::Stuck), ExpectedHarm::Stuck);
-}
-
-#[test]
 fn a_pending_change_can_be_followed_by_another() {
     is_found(&walk(Mutation::OnePending, 3, ExpectedHarm::Stuck), ExpectedHarm::Stuck);
 }
