@@ -357,7 +357,6 @@ impl SimWorld {
             machine.stop_postgres(false);
             machine.view = node::empty_view();
             machine.view.data = LocalData::Empty;
-            machine.hidden = None;
             machine.log = crate::log::DiskLog::new(id);
             machine.slots.clear();
             machine.wal_from = 0;

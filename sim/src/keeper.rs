@@ -54,7 +54,6 @@ impl SimWorld {
         } else {
             planned(machine, mutation)
         };
-        self.note_look(id, &plan);
         self.send_report(id, &plan);
         match &plan.next {
             NextAction::Do(step) => self.carry_out(id, step),

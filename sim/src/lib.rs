@@ -7,7 +7,6 @@
 
 pub mod blind;
 pub mod disturb;
-pub mod fit;
 pub mod keeper;
 pub mod ledger;
 pub mod log;

@@ -59,8 +59,6 @@ pub struct SimMachine {
     pub clock: HostClock,
     /// What is paused.
     pub frozen: FrozenProcess,
-    /// Data that is temporarily unreadable.
-    pub hidden: Option<LocalData>,
     /// The first record that has not been recycled. Earlier ones cannot be streamed from this node.
     pub wal_from: usize,
     /// The node was informed that it was dropped.
@@ -355,7 +353,6 @@ impl SimMachine {
             cannot_start: false,
             clock: HostClock::default(),
             frozen: FrozenProcess::No,
-            hidden: None,
             wal_from: 0,
             dropped: false,
             was_fenced: false,

@@ -70,8 +70,8 @@ impl SimWorld {
             // A restart point.
             machine.replay.total = 0;
         }
-        // The startup process requests a walreceiver only at the end of its log. A held replay is exempt: here it
-        // lasts until a keeper ends it, and a keeper ends it only on a node without an upstream.
+        // The startup process requests a walreceiver only at the end of its log. A stuck replay is exempt: it stands
+        // for the worst hold, which only a restart ends, and a keeper restarts only a node without an upstream.
         let waits = machine.replay.left > 0 && !machine.replay_stuck;
         let upstream = machine.server.receiver.clone();
         match (upstream, wanted) {

@@ -56,7 +56,6 @@ impl SimWorld {
         machine.view.file = old.view.file.clone();
         machine.view.adopted = old.view.adopted;
         machine.view.upstream_lacks = None;
-        machine.hidden = None;
         machine.slots.clone_from(&old.slots);
         machine.control = old.control;
         machine.wal_from = old.wal_from;

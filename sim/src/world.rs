@@ -98,8 +98,6 @@ pub struct SimWorld {
     pub numbers: BTreeMap<NodeId, u64>,
     /// How many trace lines are kept; 0 if the trace is not used.
     pub keeps: usize,
-    /// The observations of keepers, if they are collected.
-    pub sightings: Option<Vec<crate::fit::KeeperSighting>>,
     /// Snapshots of disks, to which machines may be set back.
     pub snapshots: BTreeMap<NodeId, DiskSnapshot>,
     trace: VecDeque<String>,
@@ -139,7 +137,6 @@ impl SimWorld {
             joins: 0,
             numbers: BTreeMap::new(),
             keeps: TRACE,
-            sightings: None,
             snapshots: BTreeMap::new(),
             trace: VecDeque::new(),
             next_commit: 1,

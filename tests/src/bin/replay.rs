@@ -9,6 +9,6 @@ fn main() -> Result<()> {
     let dir = std::env::args_os().nth(1).map(PathBuf::from).context("which directory?")?;
     let fit = fit::check(&dir)?;
     writeln!(std::io::stdout(), "{fit:#?}")?;
-    ensure!(fit.wrong.is_empty(), "the traces do not fit the model");
+    ensure!(fit.wrong.is_empty(), "the replay differs from the traces");
     Ok(())
 }

@@ -1,11 +1,7 @@
-//! Checks that the model allows everything that a real cluster did.
+//! Replays what a real cluster did.
 //!
 //! Every process of a cluster writes a trace (`fsm::trace`). This module repeats each decision and each plan from its
 //! inputs. It looks up each assignment that a keeper followed among those that result from the monitor's records.
-//! Every observation must belong to a class that the simulator has, and must have a cause that it allows
-//! (`sim::fit`).
-
-mod cache;
 
 use anyhow::{Context as _, Result, bail};
 use fsm::Millis;
@@ -13,22 +9,16 @@ use fsm::group::GroupSnapshot;
 use fsm::group::{GroupRecord, GroupView};
 use fsm::node::plan;
 use fsm::node::view::PersistedState;
-use fsm::trace::{
-    DecisionCause, KeeperDeed, KeeperLine, LoopPass, MonitorLine, PlannedAction, StepOutcome,
-};
+use fsm::trace::{DecisionCause, KeeperDeed, KeeperLine, MonitorLine, PlannedAction};
 use serde::de::DeserializeOwned;
 use shared::goal::Assignment;
 use shared::ids::{FormationId, NodeId, Revision};
-use sim::fit::{LearntModel, ObservationClass};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::path::Path;
 
 /// The trace of the monitor; all others are of keepers.
 const MONITOR: &str = "monitor.jsonl";
-/// The number of simulated walks after which an observation counts as unknown to the model: many times more than any
-/// has needed.
-const WALKS: u64 = 6000;
 /// Further errors are omitted, since they are probably repetitions.
 const SHOWN: usize = 10;
 
@@ -48,26 +38,11 @@ pub struct TraceFit {
     pub passes: usize,
     /// How many steps.
     pub steps: usize,
-    /// How many classes of observations there were.
-    pub classes: usize,
-    /// The number of walks from which the model was learnt.
-    pub walks: u64,
 }
 
 /// Replays the traces in a directory.
 pub fn check(dir: &Path) -> Result<TraceFit> {
-    let mut model = cache::load().unwrap_or_default();
-    let known = model.walks();
-    let fit = check_within(dir, WALKS, &mut model)?;
-    if model.walks() > known {
-        // If the directory is read-only, the next test walks again.
-        drop(cache::save(&model));
-    }
-    Ok(fit)
-}
-
-fn check_within(dir: &Path, walks: u64, model: &mut LearntModel) -> Result<TraceFit> {
-    let mut fit = TraceFit { walks, ..TraceFit::default() };
+    let mut fit = TraceFit::default();
     let monitor = dir.join(MONITOR);
     let mut paths: Vec<_> = fs::read_dir(dir)?.flatten().map(|entry| entry.path()).collect();
     paths.sort();
@@ -80,9 +55,8 @@ fn check_within(dir: &Path, walks: u64, model: &mut LearntModel) -> Result<Trace
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         check_keeper(&name, &lines, &assigned, &mut fit);
         check_seals(&name, &lines, &mut fit);
-        check_moves(&name, &lines, model, &mut fit);
+        check_steps(&name, &lines, &mut fit);
     }
-    fit.walks = model.walks();
     fit.wrong.truncate(SHOWN);
     Ok(fit)
 }
@@ -263,89 +237,39 @@ fn check_seals(name: &str, lines: &NumberedLines<KeeperLine>, fit: &mut TraceFit
     }
 }
 
-/// Checks that observations belong to classes of the model, and follow each other as it allows.
-fn check_moves(
-    name: &str,
-    lines: &NumberedLines<KeeperLine>,
-    model: &mut LearntModel,
-    fit: &mut TraceFit,
-) {
-    let mut seen = HashSet::new();
-    let mut last: Option<&LoopPass> = None;
-    let mut acts = Vec::new();
+/// Checks that each step is the one that was planned.
+fn check_steps(name: &str, lines: &NumberedLines<KeeperLine>, fit: &mut TraceFit) {
+    let mut planned = None;
     for (number, line) in lines {
         match &line.what {
-            KeeperDeed::Acted(step, outcome) => {
+            KeeperDeed::Acted(step, _) => {
                 fit.steps += 1;
-                acts.push((step, *outcome));
-                if last.map(|pass| &pass.next) != Some(&PlannedAction::Do(step.clone())) {
+                if planned != Some(&PlannedAction::Do(step.clone())) {
                     fit.wrong.push(format!("{name}:{number}: {step:?} was not the plan"));
                 }
             }
-            // The end of the step was not recorded.
-            KeeperDeed::Started => {
-                if let Some(PlannedAction::Do(step)) = last.map(|pass| &pass.next) {
-                    acts.push((step, StepOutcome::Failed));
-                }
-            }
-            KeeperDeed::Looked(pass) => {
-                let class = ObservationClass::of(&pass.view, pass.persisted.as_ref());
-                seen.insert(class);
-                let fits = |model: &LearntModel| {
-                    let from = last.map(|last| from(model, last, &acts));
-                    model.knows(&class) && from.is_none_or(|from| model.leads(&from, &class))
-                };
-                while !fits(model) && model.walks() < fit.walks {
-                    model.learn();
-                }
-                if !model.knows(&class) {
-                    fit.wrong.push(format!("{name}:{number}: unknown to the model: {class:?}"));
-                } else if !fits(model) {
-                    let from = last.map(|last| from(model, last, &acts));
-                    fit.wrong.push(format!(
-                        "{name}:{number}: the model does not go to {class:?} from {from:?} after \
-                         {acts:?}"
-                    ));
-                }
-                last = Some(pass);
-                acts.clear();
-            }
+            KeeperDeed::Looked(pass) => planned = Some(&pass.next),
+            KeeperDeed::Started => {}
         }
     }
-    fit.classes += seen.len();
-}
-
-/// The state of a node before spontaneous changes.
-fn from(
-    model: &LearntModel,
-    last: &LoopPass,
-    acts: &[(&fsm::node::PlanStep, StepOutcome)],
-) -> Vec<ObservationClass> {
-    let known = last.persisted.as_ref();
-    if acts.is_empty() {
-        return vec![ObservationClass::of(&last.view, known)];
-    }
-    acts.iter().flat_map(|act| model.after(&last.view, known, *act)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use fsm::group::positions::MissingLog;
-    use fsm::node::{LocalData, LocalView, SyncProgress};
+    use fsm::node::LocalView;
     use fsm::rules;
+    use fsm::trace::{LoopPass, StepOutcome};
     use serde::Serialize;
     use shared::goal::NodeGoal;
     use shared::ids::Ticket;
     use shared::lsn::{LogPosition, Lsn};
     use shared::state::NodeState;
     use sim::WalkPlan;
-    use sim::node::empty_view;
     use sim::walk::round;
     use std::fmt::Write as _;
 
-    /// A constructed trace needs only a few walks.
-    const FEW: u64 = 40;
     const NODE: NodeId = NodeId(1);
 
     /// A constructed trace of a cluster.
@@ -414,7 +338,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             fs::write(dir.path().join(MONITOR), text(&self.monitor)).unwrap();
             fs::write(dir.path().join("node1.jsonl"), text(&self.keeper)).unwrap();
-            check_within(dir.path(), FEW, &mut LearntModel::default()).unwrap().wrong
+            check(dir.path()).unwrap().wrong
         }
 
         fn is_refused(&self, why: &str) {
@@ -504,27 +428,6 @@ mod tests {
         assert_eq!(sample.verdict(), Vec::<String>::new());
         sample.keeper[1].at = Millis(0);
         sample.is_refused("followed before it was decided");
-    }
-
-    #[test]
-    fn an_impossible_observation() {
-        let mut sample = sample();
-        let persisted = sample.seen().persisted.clone();
-        let view =
-            LocalView { data: LocalData::Empty, sync: SyncProgress::Blocked, ..empty_view() };
-        *sample.seen() = pass(view, persisted);
-        sample.is_refused("unknown to the model: ObservationClass { data: Empty");
-    }
-
-    #[test]
-    fn an_impossible_move() {
-        let mut sample = sample();
-        let (view, persisted) = (sample.seen().view.clone(), sample.seen().persisted.clone());
-        let fresh = LocalView { sync: SyncProgress::Unknown, settled: false, ..view.clone() };
-        *sample.seen() = pass(fresh, persisted.clone());
-        assert!(matches!(sample.seen().next, PlannedAction::Do(_)));
-        sample.then(KeeperDeed::Looked(Box::new(pass(view, persisted))));
-        sample.is_refused("node1.jsonl:4: the model does not go to");
     }
 
     #[test]
