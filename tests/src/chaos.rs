@@ -11,7 +11,7 @@ mod fault;
 mod tally;
 
 pub use busy::BusyProfile;
-pub use episode::episode;
+pub use episode::{EpisodeEnd, episode};
 pub use fault::{ChaosFault, FaultKind, FaultOnNode};
 pub use tally::ChaosTally;
 
@@ -26,9 +26,9 @@ pub fn run(seed: u64, span: Duration, busy: Option<BusyProfile>) -> Result<Chaos
         if begun.elapsed() >= span {
             break;
         }
-        let until = begun + span;
+        let end = EpisodeEnd::At(begun + span);
         let of = seed.wrapping_add(number);
-        episode(of, until, busy, &mut tally).with_context(|| format!("seed {of}"))?;
+        episode(of, end, busy, &mut tally).with_context(|| format!("seed {of}"))?;
     }
     Ok(tally)
 }

@@ -25,13 +25,22 @@ pub(super) const EXPECTED: &[(&str, &str)] = &[
     ("the lease has expired", "a primary that is cut off fences itself"),
     ("this node cannot serve", "a Postgres or a disk that stands still"),
     ("cannot stop PostgreSQL", "processes wait for a frozen disk"),
-    (" UTC [", "PostgreSQL has much to say about what is done to it; what it holds is judged"),
+    (" UTC [", "errors of PostgreSQL, except a PANIC and signs of corruption"),
 ];
 
-/// Runs an episode with this seed, and with three monitors if it is odd. It ends early when its time is over.
+/// When an episode ends early.
+#[derive(Clone, Copy, Debug)]
+pub enum EpisodeEnd {
+    /// After the disturbance in which this time passes.
+    At(Instant),
+    /// After so many disturbances, however slow the machine is.
+    After(usize),
+}
+
+/// Runs an episode with this seed, and with three monitors if it is odd.
 pub fn episode(
     seed: u64,
-    until: Instant,
+    end: EpisodeEnd,
     busy: Option<BusyProfile>,
     tally: &mut ChaosTally,
 ) -> Result<()> {
@@ -43,7 +52,7 @@ pub fn episode(
     network.block_on(async {
         let add = |builder: ClusterBuilder, host: &_| builder.on(host).on_volume(megabytes);
         // Traces of this much activity would take longer to replay than the test itself.
-        let mut builder = ClusterBuilder::default().untraced();
+        let mut builder = ClusterBuilder::default().untraced().secure();
         if seed % 2 == 1 {
             builder = builder.three_monitors_in(&network)?;
         }
@@ -54,14 +63,16 @@ pub fn episode(
         };
         let before = site.cluster().settled().await?;
         let workload = site.workload().await?;
-        for _ in 0..DISTURBANCES {
+        for done in 1..=DISTURBANCES {
             let faults = draw(&mut random, nodes);
             let span = SPANS.get(random.random_range(0..SPANS.len())).copied().unwrap_or(1000);
             disturb(&site, &workload, &faults, Duration::from_millis(span), tally)
                 .await
                 .with_context(|| format!("{faults:?} for {span} ms, of {nodes} nodes"))?;
-            if Instant::now() >= until {
-                break;
+            match end {
+                EpisodeEnd::At(time) if Instant::now() >= time => break,
+                EpisodeEnd::After(number) if done >= number => break,
+                EpisodeEnd::At(_) | EpisodeEnd::After(_) => {}
             }
         }
         if let Some(clients) = clients {

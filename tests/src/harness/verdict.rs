@@ -7,7 +7,7 @@
 //! 5. the primary's synchronous standbys are those that the monitor shows ([`states`]);
 //! 6. the standbys have the same data as the primary, and all monitors have the same tables;
 //! 7. no program has ended unexpectedly, and no log has an unexpected error ([`logs`]);
-//! 8. all decisions, plans and observations are possible in the model ([`fit`]).
+//! 8. all decisions and plans are those of `fsm` ([`fit`]).
 
 pub mod fit;
 pub mod linearizable;
@@ -72,7 +72,14 @@ impl ClusterVerdict<'_> {
     /// This test causes log lines that contain this text.
     #[must_use]
     pub fn expecting(mut self, text: &'static str, why: &'static str) -> Self {
-        self.expected.push(ExpectedLine { text, why });
+        self.expected.push(ExpectedLine { text, why, is_damage: false });
+        self
+    }
+
+    /// The same for a test that damages files or disks: the lines may be a PANIC, or report corruption.
+    #[must_use]
+    pub fn expecting_damage(mut self, text: &'static str, why: &'static str) -> Self {
+        self.expected.push(ExpectedLine { text, why, is_damage: true });
         self
     }
 
@@ -123,28 +130,12 @@ impl ClusterVerdict<'_> {
             let name = path.strip_prefix(self.cluster.sandbox().root()).unwrap_or(&path);
             wrong.extend(lines.into_iter().map(|line| format!("{}: {line}", name.display())));
         }
-        wrong.extend(self.fit()?);
+        wrong.extend(fit::check(&self.cluster.sandbox().traces())?.wrong);
         if !wrong.is_empty() {
             bail!("verdict:\n  {}", wrong.join("\n  "));
         }
         self.cluster.pass();
         Ok(())
-    }
-
-    /// The entries of the traces that the model does not allow.
-    fn fit(&self) -> Result<Vec<String>> {
-        let begun = Instant::now();
-        let fit = fit::check(&self.cluster.sandbox().traces())?;
-        eprintln!(
-            "replayed {} decisions, {} passes and {} steps, in {} classes after {} walks, in {:?}",
-            fit.decisions,
-            fit.passes,
-            fit.steps,
-            fit.classes,
-            fit.walks,
-            begun.elapsed()
-        );
-        Ok(fit.wrong)
     }
 
     async fn states(&self) -> Result<Vec<String>> {

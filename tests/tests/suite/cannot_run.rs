@@ -101,7 +101,7 @@ async fn comes_back_when_mended(
     ensure!(old.pgdata_inode()? == directory, "it was copied although nothing ailed its data");
     let mut verdict = cluster.checks();
     for word in words {
-        verdict = verdict.expecting(word, "it is what the test has done");
+        verdict = verdict.expecting_damage(word, "it is what the test has done");
     }
     verdict.of(workload).await?;
     Ok(())
@@ -153,7 +153,10 @@ async fn a_keeper_starts_without_access_rights() -> Result<()> {
     set_mode(0o700)?;
     cluster.settled().await?;
     ensure!(standby.pgdata_inode()? == directory, "it was copied although nothing ailed its data");
-    cluster.checks().expecting("Permission denied", "it is what the test has done").logs_only()
+    cluster
+        .checks()
+        .expecting_damage("Permission denied", "it is what the test has done")
+        .logs_only()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -170,8 +173,8 @@ async fn the_data_is_removed_while_it_runs() -> Result<()> {
     ensure!(!tests::harness::process::is_alive(postmaster), "the old server goes on");
     cluster
         .checks()
-        .expecting("No such file or directory", "its files are gone")
-        .expecting("could not open file", "its files are gone")
+        .expecting_damage("No such file or directory", "its files are gone")
+        .expecting_damage("could not open file", "its files are gone")
         .expecting("database \"postgres\" does not exist", "its files are gone")
         .expecting("is not a valid data directory", "its files are gone")
         .of(workload)
@@ -192,7 +195,7 @@ async fn the_data_is_removed_while_it_is_stopped() -> Result<()> {
     cluster.settled().await?;
     cluster
         .checks()
-        .expecting("No such file or directory", "its files are gone")
+        .expecting_damage("No such file or directory", "its files are gone")
         .of(workload)
         .await?;
     Ok(())
@@ -237,8 +240,8 @@ async fn a_disk_that_is_read_only() -> Result<()> {
     cluster.settled().await?;
     cluster
         .checks()
-        .expecting("Read-only file system", "its disk takes no writes")
-        .expecting("Input/output error", "its disk takes no writes")
+        .expecting_damage("Read-only file system", "its disk takes no writes")
+        .expecting_damage("Input/output error", "its disk takes no writes")
         .expecting("this node cannot serve: its storage", "it says so")
         .of(workload)
         .await?;
@@ -364,8 +367,8 @@ async fn the_disk_of_the_primary_is_full() -> Result<()> {
 fn checks_when_full(cluster: &TestCluster) -> tests::harness::verdict::ClusterVerdict<'_> {
     cluster
         .checks()
-        .expecting("No space left on device", "the disk is full")
-        .expecting("could not write", "the disk is full")
+        .expecting_damage("No space left on device", "the disk is full")
+        .expecting_damage("could not write", "the disk is full")
 }
 
 /// No other node has more space, so the primary stays, and continues when there is space.

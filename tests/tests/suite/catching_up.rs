@@ -91,7 +91,7 @@ async fn is_copied_after(die: impl AsyncFn(&ClusterNode) -> Result<()>) -> Resul
     ensure!(extra_rows(old).await? == 0, "unacknowledged rows were kept");
     let checks = cluster.checks();
     let checks =
-        checks.expecting("could not locate a valid checkpoint", "the test removed its WAL");
+        checks.expecting_damage("could not locate a valid checkpoint", "the test removed its WAL");
     checks.of(workload).await?;
     Ok(())
 }

@@ -1,24 +1,21 @@
-//! A short part of `make chaos`, with a fixed seed and a random one.
+//! Short episodes of `make chaos` with fixed seeds. `make soak` draws random ones.
 
 use anyhow::Result;
 use std::io::Write as _;
-use std::time::Duration;
-use tests::chaos;
+use tests::chaos::{self, ChaosTally, EpisodeEnd};
 
-fn print_tally(tally: &chaos::ChaosTally) -> Result<()> {
+fn episode(seed: u64) -> Result<()> {
+    let mut tally = ChaosTally::default();
+    chaos::episode(seed, EpisodeEnd::After(6), None, &mut tally)?;
     Ok(writeln!(std::io::stdout(), "{tally}")?)
 }
 
-/// The duration of each test.
-const SPAN: Duration = Duration::from_mins(1);
-
 #[test]
-fn a_known_seed() -> Result<()> {
-    print_tally(&chaos::run(1, SPAN, None)?)
+fn with_three_monitors() -> Result<()> {
+    episode(1)
 }
 
-/// The error message contains the seed.
 #[test]
-fn another_seed() -> Result<()> {
-    print_tally(&chaos::run(u64::from(rand::random::<u32>()), SPAN, None)?)
+fn with_one_monitor() -> Result<()> {
+    episode(2)
 }

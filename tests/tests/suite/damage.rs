@@ -45,8 +45,8 @@ async fn of_a_standby() -> Result<()> {
     ensure!(!warnings.iter().any(is_named), "{warnings:?}");
     let there: i64 = damaged.sql().await?.value(count, &[]).await?;
     ensure!(there == 100_000, "{there} rows");
-    let checks = cluster.checks().expecting("invalid page", "it was damaged");
-    checks.expecting("page verification failed", "it was damaged").without_workload().await
+    let checks = cluster.checks().expecting_damage("invalid page", "it was damaged");
+    checks.expecting_damage("page verification failed", "it was damaged").without_workload().await
 }
 
 /// Makes the standby start after everything that the primary has written so far.

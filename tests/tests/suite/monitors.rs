@@ -178,6 +178,6 @@ async fn the_disk_of_the_leader_stalls_or_is_full() -> Result<()> {
     volume.free()?;
     cluster.monitors_settled().await?;
     calm.check(&cluster, &workload).await?;
-    let checks = cluster.checks().expecting("No space left", "the disk is full");
+    let checks = cluster.checks().expecting_damage("No space left", "the disk is full");
     checks.expecting("monitor's own PostgreSQL", "it cannot run").of(workload).await.map(drop)
 }

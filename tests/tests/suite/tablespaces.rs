@@ -187,7 +187,10 @@ fn not_mounted() -> Result<()> {
             ensure!(node.pgdata_inode()? == before?, "{} was copied", node.name());
         }
         let checks = cluster.checks().expecting("does not exist", "the disk is away");
-        checks.expecting("No such file or directory", "the disk is away").of(workload).await?;
+        checks
+            .expecting_damage("No such file or directory", "the disk is away")
+            .of(workload)
+            .await?;
         Ok(())
     })
 }

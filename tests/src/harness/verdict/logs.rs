@@ -2,7 +2,7 @@
 //!
 //! pgtandem's programs log an error only if an operator has to act. PostgreSQL logs every rejected connection as
 //! FATAL. The messages that the tests' faults cause are listed below, each with its reason; all others are
-//! unexpected.
+//! unexpected. A PANIC or a sign of corruption is expected only in a test that damages files or disks.
 
 use anyhow::Result;
 use std::fs;
@@ -15,10 +15,27 @@ pub struct ExpectedLine {
     pub text: &'static str,
     /// The reason.
     pub why: &'static str,
+    /// The test damages files or disks, so the line may be a sign of that.
+    pub is_damage: bool,
 }
 
+/// Messages of PostgreSQL that mean damaged data, at any level.
+const DAMAGE: &[&str] = &[
+    "PANIC:  ",
+    "invalid page in block",
+    "page verification failed",
+    "checksum verification failed",
+    "could not read block",
+    "could not access status of transaction",
+    "contains unexpected zero page",
+    "missing chunk number",
+    "is corrupted",
+    "xlog min recovery request",
+    "xlog flush request",
+];
+
 const fn expected(text: &'static str, why: &'static str) -> ExpectedLine {
-    ExpectedLine { text, why }
+    ExpectedLine { text, why, is_damage: false }
 }
 
 /// Messages of PostgreSQL that are expected in every test.
@@ -62,21 +79,26 @@ pub fn unexpected(path: &Path, also: &[ExpectedLine]) -> Result<Vec<String>> {
 fn unexpected_in(text: &str, also: &[ExpectedLine]) -> Vec<String> {
     let is_error = |line: &&str| {
         let ours = line.contains(" ERROR ");
-        let postgres =
-            ["ERROR:  ", "FATAL:  ", "PANIC:  "].iter().any(|level| line.contains(level));
-        ours || postgres || line.contains("panicked at")
+        let postgres = ["ERROR:  ", "FATAL:  "].iter().any(|level| line.contains(level));
+        ours || postgres || shows_damage(line) || line.contains("panicked at")
     };
     // An error of PostgreSQL in a log record of one of pgtandem's programs: that record's level counts.
     let is_quoted = |line: &&str| {
         let level = line.split_whitespace().nth(1).unwrap_or_default();
         ["TRACE", "DEBUG", "INFO", "WARN"].contains(&level)
     };
-    let is_expected =
-        |line: &&str| ALWAYS.iter().chain(also).any(|expected| line.contains(expected.text));
+    let is_expected = |line: &&str| {
+        let mut matching = ALWAYS.iter().chain(also).filter(|it| line.contains(it.text));
+        matching.any(|it| it.is_damage || !shows_damage(line))
+    };
     text.lines()
         .filter(|line| is_error(line) && !is_quoted(line) && !is_expected(line))
         .map(str::to_owned)
         .collect()
+}
+
+fn shows_damage(line: &str) -> bool {
+    DAMAGE.iter().any(|text| line.contains(text))
 }
 
 /// The last lines of a log.
@@ -115,6 +137,16 @@ ID from the primary server: server closed the connection unexpectedly";
     fn a_test_can_expect_more() {
         let also = [expected("relation does not exist", "the test dropped it")];
         assert!(unexpected_in("1 2 ERROR:  relation does not exist", &also).is_empty());
+    }
+
+    #[test]
+    fn only_a_test_that_does_damage_can_expect_its_signs() {
+        let all = expected(" UTC [", "chaos");
+        for text in ["PANIC:  could not fsync", "WARNING:  page verification failed"] {
+            let line = format!("2026-01-02 03:04:05.678 UTC [12] {text}");
+            assert_eq!(unexpected_in(&line, &[all]), [line.as_str()]);
+            assert!(unexpected_in(&line, &[ExpectedLine { is_damage: true, ..all }]).is_empty());
+        }
     }
 
     #[test]
