@@ -2,10 +2,12 @@
 //! and a node that has not reached its minimum position is no witness (docs/internals/safety.md, rules 10 and 11).
 
 use crate::rig::{NodeRig, history_of};
+use fsm::node::plan::NextAction;
+use fsm::node::seal::ReplayStall;
 use fsm::node::view::{PersistedState, ProvenAdmission, UpstreamMissing};
 use fsm::node::{
     ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogEnd, PlanStep, PostmasterState,
-    ServerState,
+    ServerState, plan,
 };
 use shared::goal::{self, Assignment, AssignmentVersion, GroupMember, NodeGoal, PendingCommands};
 use shared::history::{EpochStart, Lineage, LineageEntry};
@@ -105,6 +107,20 @@ fn names(rig: &mut NodeRig) -> Vec<&'static str> {
 }
 
 #[test]
+fn a_held_replay_is_released_once_and_only_if_commits_wait_for_the_stream() {
+    let next = |lacks, released| {
+        let mut rig = left_behind();
+        rig.view.upstream_lacks = lacks;
+        rig.view.stall = ReplayStall { ms: 60_000, released };
+        plan(&rig.view, Some(&rig.persisted)).next
+    };
+    let waits = NextAction::Wait("the stream from its upstream");
+    assert_eq!(next(Some(UpstreamMissing::Stream), false), NextAction::Do(PlanStep::ReleaseReplay));
+    assert_eq!(next(Some(UpstreamMissing::Stream), true), waits, "a delay stays");
+    assert_eq!(next(None, false), waits);
+}
+
+#[test]
 fn a_restored_node_catches_up_before_it_is_admitted() {
     let mut rig = restored(1, 400);
     rig.view.archive = ArchiveState::Unasked;
@@ -134,16 +150,16 @@ fn a_backup_whose_wal_is_gone_is_replaced() {
     rig.view.file.current = true;
     rig.view.file.restore = true;
     (rig.view.process, rig.view.archive) = (PostmasterState::Starting, ArchiveState::Exhausted);
-    let clone = fsm::node::plan::NextAction::Do(PlanStep::Clone { from: PRIMARY });
-    assert_eq!(fsm::node::plan(&rig.view, Some(&rig.persisted)).next, clone);
+    let clone = NextAction::Do(PlanStep::Clone { from: PRIMARY });
+    assert_eq!(plan(&rig.view, Some(&rig.persisted)).next, clone);
 }
 
 #[test]
 fn wal_that_the_primary_lacks_may_be_in_the_archive() {
     let mut rig = left_behind();
     rig.view.archive = ArchiveState::Unasked;
-    let first = fsm::node::plan(&rig.view, Some(&rig.persisted)).next;
-    assert_eq!(first, fsm::node::plan::NextAction::Do(PlanStep::CatchUp));
+    let first = plan(&rig.view, Some(&rig.persisted)).next;
+    assert_eq!(first, NextAction::Do(PlanStep::CatchUp));
     sim::node::apply(
         &mut rig.view,
         &mut rig.persisted,

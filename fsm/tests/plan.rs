@@ -320,10 +320,10 @@ fn flags_do_not_prevent_a_goal() {
                     stopping: flag(2),
                     adopted: flag(3),
                     broken: flag(4),
-                    upstream_lacks: flag(5).then_some(if bits % 2 == 0 {
-                        UpstreamMissing::Wal
-                    } else {
-                        UpstreamMissing::Slot
+                    upstream_lacks: flag(5).then_some(match bits % 3 {
+                        0 => UpstreamMissing::Wal,
+                        1 => UpstreamMissing::Slot,
+                        _ => UpstreamMissing::Stream,
                     }),
                     checkpointed: bits % 3 == 0,
                     settled: bits % 5 == 0,

@@ -13,9 +13,11 @@ use shared::state::NodeState;
 /// What a node waits for while it replays.
 const REPLAY: &str = StepView::REPLAY;
 
-/// Writes may wait for this replay. What remains after the release is a delay that an operator has set, or a process
-/// that was stopped.
-const SEALED_STALL: StallLimits = StallLimits { release_ms: 100, restart_ms: 1500 };
+/// For how long pauses and queries may hold up a replay that writes wait for.
+pub(super) const NEEDED_STALL_MS: u64 = 100;
+
+/// What remains after the release is a delay that an operator has set, or a process that was stopped.
+const SEALED_STALL: StallLimits = StallLimits { release_ms: NEEDED_STALL_MS, restart_ms: 1500 };
 
 /// Whether the log of a node can still grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -57,11 +59,14 @@ pub(super) struct StallLimits {
 
 impl ReplayStall {
     pub(super) fn remedy(self, limits: StallLimits) -> Option<PlanStep> {
-        if self.released {
-            (self.ms > limits.restart_ms).then_some(PlanStep::StopImmediate)
-        } else {
-            (self.ms > limits.release_ms).then_some(PlanStep::ReleaseReplay)
+        if self.is_to_release(limits.release_ms) {
+            return Some(PlanStep::ReleaseReplay);
         }
+        (self.released && self.ms > limits.restart_ms).then_some(PlanStep::StopImmediate)
+    }
+
+    pub(super) fn is_to_release(self, after_ms: u64) -> bool {
+        !self.released && self.ms > after_ms
     }
 }
 

@@ -1,7 +1,7 @@
 //! The steps of a standby: sealed, fetching WAL, or following. Its PostgreSQL is never writable.
 
 use super::plan::{NextAction, NodePlan, PlanStep, file_is, sealed_file};
-use super::seal::{StallLimits, sealed_standby};
+use super::seal::{NEEDED_STALL_MS, StallLimits, sealed_standby};
 use super::view::{
     ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogProof, ManagedFile, PersistedState,
     PostmasterState, ProvenAdmission, UpstreamMissing,
@@ -171,7 +171,13 @@ fn stream(
                 let ProvenAdmission { upstream, admission, .. } = admitted;
                 NodePlan::step(state, PlanStep::Admit { upstream, admission })
             }
-            None => NodePlan::wait(state, "the stream from its upstream"),
+            // PostgreSQL connects only after it has replayed its log. A restart would not end a delay here.
+            Some(UpstreamMissing::Stream) if view.stall.is_to_release(NEEDED_STALL_MS) => {
+                NodePlan::step(state, PlanStep::ReleaseReplay)
+            }
+            Some(UpstreamMissing::Stream) | None => {
+                NodePlan::wait(state, "the stream from its upstream")
+            }
         },
     }
 }

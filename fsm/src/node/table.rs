@@ -62,6 +62,7 @@ pub const STEP_TABLE: &[StepRow] = &[
         "configure without it, wait for the replay; clone if it never became consistent",
     ),
     row("follow", "the upstream lacks WAL, and so does the archive", "clone"),
+    row("follow", "commits wait for its stream, and its replay stands still", "release replay"),
     row("follow", "end of the log unknown", "seal"),
     row("follow", "log is a prefix of the upstream's history", "admission, configure, stream"),
     row(

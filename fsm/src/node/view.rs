@@ -206,7 +206,7 @@ pub struct LocalView {
     pub settled: bool,
     /// Whether the log can still grow, and where it ends if not.
     pub end: LogEnd,
-    /// Whether the replay of a standby without an upstream stands still.
+    /// Whether a replay stands still that an election or commits wait for.
     pub stall: ReplayStall,
     /// The keeper has requested a promotion of the running server.
     pub promoting: bool,
@@ -297,6 +297,8 @@ pub enum UpstreamMissing {
     Wal,
     /// This node's admission slot. It was dropped outside pgtandem.
     Slot,
+    /// This node's stream: commits wait for it, since too few other standbys of the sync set stream.
+    Stream,
 }
 
 /// The state of a data directory.

@@ -13,7 +13,7 @@ use files::DataFiles;
 use fsm::node::consent::HookAnswer;
 use fsm::node::crashes::is_broken;
 use fsm::node::seal::ReplayStall;
-use fsm::node::view::PendingCommand;
+use fsm::node::view::{PendingCommand, UpstreamMissing};
 use fsm::node::{LocalData, LocalView, LogEnd, ManagedFile, PostmasterState, ServerState};
 use log::FoundServer;
 use postgres::config::ManagedConfig;
@@ -124,7 +124,7 @@ impl LocalNode {
         }
         let due = self.due();
         let view = LocalView {
-            stall: self.stall(&file, server.as_ref()),
+            stall: self.stall(&file, server.as_ref(), upstream_lacks),
             stop_checkpoint: self.stop_checkpoint(postgres.in_recovery == Some(false), due),
             data,
             process,
@@ -171,8 +171,15 @@ impl LocalNode {
     }
 
     /// Only a replay that something waits for counts.
-    fn stall(&self, file: &ManagedFile, server: Option<&ServerState>) -> ReplayStall {
-        let is_awaited = file.upstream.is_none()
+    fn stall(
+        &self,
+        file: &ManagedFile,
+        server: Option<&ServerState>,
+        upstream_lacks: Option<UpstreamMissing>,
+    ) -> ReplayStall {
+        let holds_up_commits =
+            upstream_lacks == Some(UpstreamMissing::Stream) && self.seen.replay.backlog.is_some();
+        let is_awaited = (file.upstream.is_none() || holds_up_commits)
             && server.is_none_or(|server| server.in_recovery)
             && self.running().is_some()
             && !matches!(self.seen.log.end(), LogEnd::Replayed(_));

@@ -1,5 +1,5 @@
 //! Whether the upstream still has what this node needs to stream: the next WAL, and the admission slot. PostgreSQL
-//! reports a lack of either only in its log, and retries forever.
+//! reports a lack of either only in its log, and retries forever. If it has both: whether its commits wait for this node.
 //!
 //! The queries run in the background, so that an upstream that does not answer delays nothing else.
 
@@ -39,6 +39,11 @@ pub struct UpstreamQuestion {
 
 /// What the upstream lacks, if it lacks anything.
 type UpstreamAnswer = Option<UpstreamMissing>;
+
+/// Whether the upstream has all that this node needs. That can change, so it is queried again.
+fn has_all(answer: UpstreamAnswer) -> bool {
+    matches!(answer, None | Some(UpstreamMissing::Stream))
+}
 
 impl UpstreamQuestion {
     fn new(upstream: ConfiguredUpstream, end: Option<Lsn>, since: Millis) -> Self {
@@ -93,12 +98,12 @@ impl LocalNode {
         if let Some(task) = question.task.take_if(|task| task.is_finished()) {
             // A failed query must not change anything.
             let answer = task.await.ok().flatten();
-            question.denials += u32::from(answer == Some(None));
+            question.denials += u32::from(answer.is_some_and(has_all));
             question.answer = answer.flatten();
             question.since = now;
         }
         if question.task.is_none()
-            && question.answer.is_none()
+            && has_all(question.answer)
             && now.since(question.since) >= patience
         {
             question.task = self.ask_upstream(upstream, end);
@@ -121,7 +126,7 @@ impl LocalNode {
         };
         let member = self.persisted()?.assignment.member(node)?;
         let target = self.replicator_at(member);
-        let instance = self.instance.clone();
+        let (instance, name) = (self.instance.clone(), self.id.application_name());
         Some(tokio::spawn(async move {
             let end = match end {
                 Some(end) => end,
@@ -134,7 +139,8 @@ impl LocalNode {
             let Some(slot) = slot else { return Some(None) };
             let slots = session.slots().await.ok()?;
             Some(match slots.into_iter().find(|own| own.name == slot) {
-                Some(own) => own.is_lost().then_some(UpstreamMissing::Wal),
+                Some(own) if own.is_lost() => Some(UpstreamMissing::Wal),
+                Some(_) => session.waits_for(&name).await.ok()?.then_some(UpstreamMissing::Stream),
                 None => Some(UpstreamMissing::Slot),
             })
         }))

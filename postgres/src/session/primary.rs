@@ -75,6 +75,12 @@ impl PostgresSession {
         rows.iter().map(walsender).collect()
     }
 
+    /// Whether commits wait for the standby of this name: it is in the sync set, and too few members of that stream.
+    pub async fn waits_for(&self, standby: &str) -> Result<bool, SessionError> {
+        let row = self.one("ask whether commits wait", WAITS_FOR, &[&standby]).await?;
+        column(&row, 0, "synchronous_standby_names")
+    }
+
     /// `pg_current_wal_flush_lsn()`; an error on a standby.
     pub async fn flush_lsn(&self) -> Result<Lsn, SessionError> {
         let row = self.one("ask for the end of the log", "SELECT pg_current_wal_flush_lsn()", &[]);
@@ -181,6 +187,12 @@ impl PostgresSession {
         self.execute_as("switch to a new WAL segment", "SELECT pg_switch_wal()", self.limit).await
     }
 }
+
+/// The first number of `ANY 1 (...)` is that of the required standbys.
+const WAITS_FOR: &str = "\
+    SELECT names ~* ('[( ]' || $1 || '[,)]') AND substring(names FROM '[0-9]+')::int > \
+           (SELECT count(*) FROM pg_stat_replication WHERE sync_priority > 0 AND state = 'streaming') \
+      FROM current_setting('synchronous_standby_names') AS names";
 
 const DATA_SIZE: &str = "\
     SELECT pg_tablespace_size(dattablespace), \

@@ -41,7 +41,7 @@ async fn report(node: &FactNode, table: &str) {
 fact!(
     before_the_end_of_replay,
     "10 (seal)",
-    "the mark does not appear while a query holds up replay and the walreceiver goes on; after the query it appears at the next segment, and nothing is acknowledged any more"
+    "while a query holds up replay, the walreceiver continues and there is no mark; after the query the mark appears at the next segment, and the standby acknowledges nothing more"
 );
 
 pub async fn before_the_end_of_replay(stage: &FactStage) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tests::harness::process::{self, TestDaemon};
 use tests::harness::sql::SqlSession;
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{ClusterNode, NodeOptions, TestCluster, binaries};
+use tests::harness::{ClientWorkload, ClusterNode, NodeOptions, TestCluster, binaries};
 
 /// More than two segments of WAL.
 const BATCH: &str = "select pg_logical_emit_message(true, '', repeat('x', 20000000)) \
@@ -26,6 +26,19 @@ async fn becomes_primary(cluster: &TestCluster, node: &ClusterNode) -> Result<()
         status.writable && status.primary.as_ref().is_some_and(|it| it.as_str() == node.name())
     };
     cluster.wait_until(&format!("{} as the primary", node.name()), leads).await.map(drop)
+}
+
+async fn ends_with_failover_to(
+    standby: &ClusterNode,
+    cluster: &TestCluster,
+    workload: ClientWorkload,
+) -> Result<()> {
+    let primary = cluster.primary().await?;
+    primary.kill_both()?;
+    becomes_primary(cluster, standby).await?;
+    workload.goes_on().await?;
+    primary.start_keeper()?;
+    cluster.verdict(workload).await.map(drop)
 }
 
 async fn warns(cluster: &TestCluster, node: &ClusterNode, text: &str) -> Result<()> {
@@ -67,6 +80,34 @@ async fn standbys_with_a_backlog_elect_a_primary_and_keep_what_they_have_replaye
     cluster.verdict(workload).await.map(drop)
 }
 
+/// PostgreSQL connects to a restarted primary only after its replay.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_report_is_ended_only_if_commits_wait_for_its_standby() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    cluster.perform(&["config", "set", "max_standby_streaming_delay=-1"]).await?;
+    let (primary, standbys) = (cluster.primary().await?, cluster.standbys().await?);
+    let [reporting, other] = standbys[..] else { anyhow::bail!("not two standbys") };
+    let workload = cluster.workload().await?;
+    primary.sql().await?.run("create table report ()").await?;
+    reporting.catches_up_with(primary).await?;
+    let report = reporting.sql().await?;
+    report.run("begin; select from report").await?;
+    primary.sql().await?.run("truncate report").await?;
+    let waits = "select exists (select from pg_locks where not granted)";
+    is_true(&reporting.sql().await?, waits).await?;
+
+    primary.sql().await?.run("select pg_terminate_backend(pid) from pg_stat_replication").await?;
+    cluster.wait_for_node(reporting.name(), "no stream", |it| it.step.is_some()).await?;
+    workload.goes_on_for(Duration::from_secs(2)).await?;
+    report.run("select 1").await.context("the other standby was enough")?;
+
+    other.kill_all()?;
+    workload.goes_on().await?;
+    ensure!(report.run("select 1").await.is_err(), "the report was in the way");
+    other.start_keeper()?;
+    cluster.verdict(workload).await.map(drop)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_locked_catalog_is_no_hang_and_blocks_no_election() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
@@ -89,13 +130,7 @@ async fn a_locked_catalog_is_no_hang_and_blocks_no_election() -> Result<()> {
     cluster.stays("without an election", Duration::from_secs(7), serves).await?;
     ensure!(primary.ask_keeper("/primary").await?.0 == 200);
     ensure!(sessions() < before + 10, "{} processes, {before} before the lock", sessions());
-
-    primary.kill_both()?;
-    becomes_primary(&cluster, standby).await?;
-    workload.goes_on().await?;
-    primary.start_keeper()?;
-    cluster.settled().await?;
-    cluster.verdict(workload).await.map(drop)
+    ends_with_failover_to(standby, &cluster, workload).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -111,13 +146,7 @@ async fn a_standby_follows_a_setting_that_was_raised_on_the_primary() -> Result<
     warns(&cluster, standby, "max_connections=130").await?;
     cluster.settled().await?;
     standby.catches_up_with(primary).await?;
-
-    primary.kill_both()?;
-    becomes_primary(&cluster, standby).await?;
-    workload.goes_on().await?;
-    primary.start_keeper()?;
-    cluster.settled().await?;
-    cluster.verdict(workload).await.map(drop)
+    ends_with_failover_to(standby, &cluster, workload).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
