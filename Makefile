@@ -161,7 +161,7 @@ deb: $(addprefix $(BUILT)/,$(PROGRAMS)) ## Build Debian packages of these progra
 	install -d target/deb/source
 	cp -r deploy/debian target/deb/source/debian
 	printf 'pgtandem (%s) unstable; urgency=medium\n\n  * See CHANGELOG.md.\n\n -- %s  %s\n' \
-	  "$$($(BUILT)/pgtandem --version | cut -d ' ' -f 2)" \
+	  "$$($(BUILT)/pgtandem --version | cut -d ' ' -f 2 | tr - '~')" \
 	  "$$(sed -n 's/^Maintainer: //p' deploy/debian/control)" "$$(date --rfc-email)" >target/deb/source/debian/changelog
 	cd target/deb/source && INSTALL='$(CURDIR)/deploy/install' PROGRAMS_DIR='$(CURDIR)/$(BUILT)' \
 	  dpkg-buildpackage --build=binary --no-sign

@@ -33,7 +33,7 @@ use shared::state::NodeState;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long a planned stop waits for the monitor's consent.
+/// How long a planned stop waits for the monitor's consent. The checkpoint before a switchover does not count.
 pub(crate) const STOP_PATIENCE_MS: u64 = 30_000;
 
 /// The requested way to stop the keeper.
@@ -86,7 +86,7 @@ pub struct KeeperAgent {
     pub since: (String, Millis),
     /// When this process last claimed a lease (rule 13).
     pub claimed_at: Millis,
-    /// When a planned stop was requested.
+    /// When a planned stop was requested, or its checkpoint last ran.
     pub leaving_since: Option<Millis>,
     /// Records the run for a replay; only in tests.
     pub trace: Option<KeeperTrace>,
@@ -232,6 +232,9 @@ impl KeeperAgent {
                 }
                 self.hooks.note_end();
                 return Some(AgentEnd::Requested);
+            }
+            StopMode::Planned if self.node.is_preparing_stop() => {
+                self.leaving_since = Some(clock::now());
             }
             StopMode::Planned => {
                 self.leaving_since.get_or_insert(clock::now());

@@ -4,11 +4,16 @@
 //! Not here: the content of the files.
 
 use crate::owner::{OwnerError, SystemUser};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Far more than the files of a node, apart from the marks of its archive, which are written once.
+const REMEMBERED_FILES: usize = 256;
 
 /// Whether a call has changed anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,10 +59,14 @@ pub fn write(
     let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let dir = parent(path);
     if fs::read(path).is_ok_and(|present| present == content) {
-        // An earlier call may have been interrupted between its rename and its sync.
-        let file = File::open(path).map_err(DurableError::io("open", path))?;
-        file.sync_all().map_err(DurableError::io("sync", path))?;
-        sync_dir(dir)?;
+        // An earlier call may have been interrupted between its rename and its sync, or a copy has brought the file.
+        let found = FileVersion::of(path);
+        if found.is_none() || synced_files().get(path) != found.as_ref() {
+            let file = File::open(path).map_err(DurableError::io("open", path))?;
+            file.sync_all().map_err(DurableError::io("sync", path))?;
+            sync_dir(dir)?;
+            note_synced(path, found);
+        }
         return Ok(WriteResult::Unchanged);
     }
     let temporary = temporary_beside(path);
@@ -76,7 +85,9 @@ pub fn write(
     file.sync_all().map_err(DurableError::io("sync", &temporary))?;
     drop(file);
     fs::rename(&temporary, path).map_err(DurableError::io("rename to", path))?;
+    let written = FileVersion::of(path);
     sync_dir(dir)?;
+    note_synced(path, written);
     Ok(WriteResult::Changed)
 }
 
@@ -111,6 +122,35 @@ pub fn sync_dir(dir: &Path) -> Result<(), DurableError> {
 pub fn sync_file_system(path: &Path) -> Result<(), DurableError> {
     let handle = File::open(path).map_err(DurableError::io("open", path))?;
     rustix::fs::syncfs(&handle).map_err(|error| DurableError::io("sync", path)(error.into()))
+}
+
+/// Changes with each write to a file, and with each rename.
+#[derive(Debug, PartialEq, Eq)]
+struct FileVersion {
+    inode: u64,
+    changed: (i64, i64),
+}
+
+impl FileVersion {
+    fn of(path: &Path) -> Option<Self> {
+        let meta = fs::metadata(path).ok()?;
+        Some(Self { inode: meta.ino(), changed: (meta.ctime(), meta.ctime_nsec()) })
+    }
+}
+
+/// The files that this process has synced lately. Even the sync of an unchanged file waits for a busy disk, and a
+/// failover would need dozens of them.
+fn synced_files() -> MutexGuard<'static, BTreeMap<PathBuf, FileVersion>> {
+    static SYNCED: Mutex<BTreeMap<PathBuf, FileVersion>> = Mutex::new(BTreeMap::new());
+    SYNCED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn note_synced(path: &Path, version: Option<FileVersion>) {
+    let mut synced = synced_files();
+    if synced.len() >= REMEMBERED_FILES {
+        synced.clear();
+    }
+    synced.extend(version.map(|version| (path.to_owned(), version)));
 }
 
 fn remove_if_there(path: &Path) -> Result<WriteResult, DurableError> {
@@ -153,6 +193,20 @@ mod tests {
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "nothing is left behind");
         assert_eq!(remove(&path).unwrap(), WriteResult::Changed);
         assert_eq!(remove(&path).unwrap(), WriteResult::Unchanged);
+    }
+
+    #[test]
+    fn a_file_counts_as_synced_until_another_program_replaces_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, other) = (dir.path().join("a"), dir.path().join("b"));
+        let is_synced = || synced_files().get(&path) == FileVersion::of(&path).as_ref();
+        write(&path, b"1", 0o600, &SystemUser::current()).unwrap();
+        assert!(is_synced());
+        fs::write(&other, b"1").unwrap();
+        fs::rename(&other, &path).unwrap();
+        assert!(!is_synced());
+        write(&path, b"1", 0o600, &SystemUser::current()).unwrap();
+        assert!(is_synced());
     }
 
     #[test]

@@ -55,6 +55,11 @@ impl NotifyLine {
         if self.sent.is_none_or(|sent| now.duration_since(sent) >= every / 2) {
             self.sent = Some(now);
             tell(&NotifyState::Watchdog);
+            if self.stopping {
+                // A checkpoint takes as long as it needs. The limits of a stop are the program's own.
+                let more = u32::try_from((every * SIGNS).as_micros()).unwrap_or(u32::MAX);
+                tell(&NotifyState::ExtendTimeoutUsec(more));
+            }
         }
     }
 

@@ -86,7 +86,7 @@ impl KeeperAgent {
     }
 
     /// Why PostgreSQL cannot run, if it has been down for too long or has crashed too often.
-    fn failed(&self, look: &LocalLook) -> Option<String> {
+    pub(super) fn failed(&self, look: &LocalLook) -> Option<String> {
         let persisted = self.node.persisted()?;
         let budget = persisted.assignment.timers.restart_budget_ms;
         let (crashes, replay) = (&self.node.crashes, &self.node.seen.replay);

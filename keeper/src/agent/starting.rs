@@ -10,23 +10,41 @@ use shared::state::NodeState;
 /// The monitor has a quarter of the lease for its first answer. Without one, the standbys have to confirm a primary
 /// (rule 13).
 const PATIENCE: u64 = 4;
+/// How long a start with much WAL to replay waits for a change of the primary, which is usually over by then. The start
+/// syncs the file system, and its replay takes processor and disk.
+const RECOVERY_PATIENCE_MS: u64 = 1500;
 
 impl KeeperAgent {
     pub(super) fn postpones(&self, step: &PlanStep, look: &LocalLook) -> bool {
         if *step == PlanStep::StartPrimary {
             // The lease may have ended, or an assignment arrived, since the look began.
-            return self.awaits_first_answer() || self.has_new_assignment() || !self.lease.lasts();
+            return self.awaits_first_answer()
+                || self.has_new_assignment()
+                || !self.lease.lasts()
+                || self.expects_replacement(look);
         }
         if matches!(step, PlanStep::Promote { .. }) {
             return self.awaits_fresh_answer() || self.has_new_assignment();
         }
+        if *step != PlanStep::StartStandby || look.view.established().is_none() {
+            return false;
+        }
         // The start of a former primary would take processor and disk from the election.
-        let is_demoted =
-            self.node.persisted().is_some_and(|it| it.assignment.goal_state == NodeState::Demoted);
-        *step == PlanStep::StartStandby
-            && is_demoted
-            && look.view.established().is_some()
-            && !self.has_waited()
+        let goal = self.node.persisted().map(|it| it.assignment.goal_state);
+        let is_demoted = goal == Some(NodeState::Demoted);
+        is_demoted && !self.has_waited()
+            || (is_demoted || goal == Some(NodeState::JoinSecondary)) && self.defers_long_recovery()
+    }
+
+    /// Whether this primary has reported that a failover is faster than its recovery.
+    fn expects_replacement(&self, look: &LocalLook) -> bool {
+        let has_standbys = self.node.persisted().is_some_and(|it| it.assignment.members.len() > 1);
+        has_standbys && self.defers_long_recovery() && self.failed(look).is_some()
+    }
+
+    fn defers_long_recovery(&self) -> bool {
+        self.node.seen.replay.backlog.is_some_and(|it| it.is_notable())
+            && clock::now().since(self.since.1) <= RECOVERY_PATIENCE_MS
     }
 
     pub(super) fn awaits_first_answer(&self) -> bool {

@@ -82,8 +82,14 @@ impl LocalNode {
         if self.seen.log.is_final || !self.seen.log.is_due(clock::now(), true) {
             return;
         }
-        self.seen.log.read_at = Some((clock::now(), true));
         let dir = self.instance.data_dir.canonical();
+        let has_just_crashed =
+            self.seen.log.read_at.is_none() && self.crashes.down_since().is_some();
+        if has_just_crashed && !disk(|| process::postgres_in(&dir)).is_empty() {
+            // The report of a crash needs the amount of WAL, and must not wait for the remaining processes.
+            return self.look_at_open_log(history, None);
+        }
+        self.seen.log.read_at = Some((clock::now(), true));
         process::end_postgres_in(&dir, ORPHANS_PATIENCE).await;
         if disk(|| process::postgres_in(&dir)).is_empty() {
             self.read_log(history, None);

@@ -140,7 +140,10 @@ impl LocalNode {
             let slots = session.slots().await.ok()?;
             Some(match slots.into_iter().find(|own| own.name == slot) {
                 Some(own) if own.is_lost() => Some(UpstreamMissing::Wal),
-                Some(_) => session.waits_for(&name).await.ok()?.then_some(UpstreamMissing::Stream),
+                Some(_) => {
+                    let awaited = session.awaited_standbys().await.ok()?;
+                    awaited.contains(&name).then_some(UpstreamMissing::Stream)
+                }
                 None => Some(UpstreamMissing::Slot),
             })
         }))

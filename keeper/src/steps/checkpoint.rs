@@ -13,12 +13,17 @@ use tokio::time::Instant;
 const NO_LIMIT: Duration = Duration::from_hours(24 * 365);
 /// Clients make further pages dirty during a checkpoint. After one this short, too few are left for another to help.
 const SHORT: Duration = Duration::from_millis(300);
+/// A checkpoint would slow down the standbys that the first commit waits for. But they may need it, for a rewind.
+const STANDBYS_PATIENCE: Duration = Duration::from_secs(1);
+/// No event reports that a standby streams.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 impl LocalNode {
     /// `pg_rewind` on the former primary needs this checkpoint; clients do not.
     pub(super) async fn begin_checkpoint(&mut self) -> Result<(), StepError> {
         let session = self.connect().await?;
         self.seen.checkpoint = CheckpointState::Running(tokio::spawn(async move {
+            drop(tokio::time::timeout(STANDBYS_PATIENCE, until_commits_flow(&session)).await);
             let written = session.checkpoint(NO_LIMIT).await;
             if let Err(error) = &written {
                 tracing::info!("the checkpoint after the promotion was not written: {error}");
@@ -42,6 +47,10 @@ impl LocalNode {
         }));
     }
 
+    pub(crate) fn is_preparing_stop(&self) -> bool {
+        self.seen.stop_checkpoint.as_ref().is_some_and(|task| !task.is_finished())
+    }
+
     /// `is_writable`: the server answers, as a primary.
     pub(crate) fn stop_checkpoint(
         &mut self,
@@ -58,6 +67,12 @@ impl LocalNode {
             None if is_writable => StopCheckpoint::Due,
             Some(_) | None => StopCheckpoint::Done,
         }
+    }
+}
+
+async fn until_commits_flow(session: &PostgresSession) {
+    while session.awaited_standbys().await.is_ok_and(|names| !names.is_empty()) {
+        tokio::time::sleep(LOOK_AGAIN).await;
     }
 }
 

@@ -47,13 +47,13 @@ impl LocalNode {
         let upstream = self.confirm_upstream(from).await?;
         self.check_source_is_sound(&upstream).await?;
         let tablespaces = upstream.tablespaces().await?;
-        self.check_room_to_clone(&upstream, &tablespaces).await?;
+        let bytes = upstream.data_size().await?.unwrap_or_default();
+        self.check_room_to_clone(&upstream, bytes, &tablespaces).await?;
         self.claim_tablespaces(&tablespaces)?;
         self.stop(true).await?;
         self.crashes.forget();
         self.claim_wal_dir()?;
         let ways = self.ways();
-        let bytes = upstream.data_size().await?.0;
         // The local PostgreSQL has ended, so it has acknowledged nothing beyond this position (rule 11).
         let end = LogPosition { epoch: self.assignment()?.epoch, lsn: upstream.flush_lsn().await? };
         self.begin_rebuilding(Some(end))?;
@@ -132,7 +132,7 @@ impl LocalNode {
         }
         if self.is_copy_faster(&upstream).await? {
             tracing::info!(
-                "the primary has far more WAL than data, so a new copy is faster than a rewind"
+                "there is far more WAL than data, so a new copy is faster than a rewind"
             );
             self.stop(true).await?;
             return self.begin_rebuilding(None);

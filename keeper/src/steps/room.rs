@@ -23,9 +23,9 @@ impl LocalNode {
     pub(super) async fn check_room_to_clone(
         &self,
         upstream: &PostgresSession,
+        data: u64,
         tablespaces: &[OutsideTablespace],
     ) -> Result<(), StepError> {
-        let (data, _) = upstream.data_size().await?;
         for OutsideTablespace { location, size, .. } in tablespaces {
             // The present files are removed first.
             let there = disk(|| tree_size(location));
@@ -57,29 +57,34 @@ impl LocalNode {
         &self,
         upstream: &PostgresSession,
     ) -> Result<(), StepError> {
-        let (_, wal) = upstream.data_size().await?;
+        let wal = upstream.wal_size().await?;
         let dir = self.instance.data_dir.wal_dir();
         let dir = disk(|| fs::canonicalize(&dir)).unwrap_or(dir);
         has_room("a rewind", &dir, wal.saturating_sub(size_of(&dir)) + MARGIN)
     }
 
-    /// `pg_rewind` transfers all of the primary's `pg_wal`, and a base backup does not. Only a plain directory that can
-    /// be exchanged is considered: a copy must not fail where the rewind would have worked. With an archive, a copy
-    /// needs the WAL that is not archived yet, too.
+    /// Only a plain directory that can be exchanged is considered: a copy must not fail where the rewind would have
+    /// worked. With an archive, a copy needs the WAL that is not archived yet, too.
     pub(super) async fn is_copy_faster(
         &self,
         upstream: &PostgresSession,
     ) -> Result<bool, StepError> {
-        let (data, wal) = upstream.data_size().await?;
         let is_plain = self.config.create_replica.iter().all(CopyMethod::is_of_the_primary)
             && self.config.max_rate.is_none()
             && self.config.archive.is_none()
             && self.wal_dir().is_none();
-        Ok(wal > data * 2 + QUICK_REWIND
-            && is_plain
+        let redo = self.seen.control.as_ref().map(|control| control.redo);
+        let since_checkpoint = self.seen.log.end().lsn().zip(redo);
+        let since_checkpoint = since_checkpoint.map_or(0, |(end, redo)| end.bytes_since(redo));
+        let rewind = rewind_work(upstream.wal_size().await?, since_checkpoint);
+        if !is_plain || rewind <= QUICK_REWIND {
+            return Ok(false);
+        }
+        let Some(data) = upstream.data_size().await? else { return Ok(false) };
+        Ok(rewind > data.saturating_add(data / 2).saturating_add(QUICK_REWIND)
             && disk(|| can_be_exchanged(self.instance.data_dir.path()))
             && upstream.tablespaces().await?.is_empty()
-            && self.check_room_to_clone(upstream, &[]).await.is_ok())
+            && self.check_room_to_clone(upstream, data, &[]).await.is_ok())
     }
 
     /// The WAL directory outside the data directory, if there is one: the configured one, else the present one.
@@ -137,6 +142,12 @@ impl LocalNode {
         let path = self.instance.data_dir.path();
         [path.to_owned(), super::copy::beside(path, "new")].map(DataDir::new)
     }
+}
+
+/// In bytes. `pg_rewind` transfers all of its source's `pg_wal`, and each page that was changed since the last common
+/// checkpoint, which is about as much as the WAL since then. Afterwards that WAL is replayed. A copy needs none of this.
+fn rewind_work(wal_of_source: u64, since_checkpoint: u64) -> u64 {
+    wal_of_source.saturating_add(since_checkpoint.saturating_mul(2))
 }
 
 fn has_room(what: &str, path: &Path, need: u64) -> Result<(), StepError> {

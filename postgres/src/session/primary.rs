@@ -11,8 +11,9 @@ use tokio_postgres::Row;
 /// The wait event of a commit that waits for standbys.
 pub const SYNC_WAIT: &str = "SyncRep";
 
-/// The size of a tablespace takes a system call for each of its files, of which there may be millions.
-const SIZE_LIMIT: Duration = Duration::from_mins(2);
+/// The size of a tablespace takes a system call for each of its files, of which there may be millions. Sizes are
+/// estimates for a copy, which can do without them.
+const SIZE_LIMIT: Duration = Duration::from_secs(10);
 
 /// A row of `pg_stat_replication`. Do not use `sync_state` for decisions: it combines the walsender's priority with
 /// the settings of the querying session (docs/internals/postgres-facts.md, section 1).
@@ -53,7 +54,7 @@ impl WalsenderRow {
 pub struct OutsideTablespace {
     /// The directory, the same on every node.
     pub location: PathBuf,
-    /// In bytes; 0 if the role has no permission to read it.
+    /// In bytes; 0 if the role has no permission to read it, or that takes too long.
     pub size: u64,
     /// The name of PostgreSQL's own directory in it for this version (`TABLESPACE_VERSION_DIRECTORY`).
     pub directory: String,
@@ -75,10 +76,10 @@ impl PostgresSession {
         rows.iter().map(walsender).collect()
     }
 
-    /// Whether commits wait for the standby of this name: it is in the sync set, and too few members of that stream.
-    pub async fn waits_for(&self, standby: &str) -> Result<bool, SessionError> {
-        let row = self.one("ask whether commits wait", WAITS_FOR, &[&standby]).await?;
-        column(&row, 0, "synchronous_standby_names")
+    /// The names in the sync set if too few of them stream, so that commits wait; otherwise none.
+    pub async fn awaited_standbys(&self) -> Result<Vec<String>, SessionError> {
+        let rows = self.rows("ask whether commits wait", AWAITED_STANDBYS, &[]).await?;
+        rows.iter().map(|row| column(row, 0, "synchronous_standby_names")).collect()
     }
 
     /// `pg_current_wal_flush_lsn()`; an error on a standby.
@@ -130,8 +131,7 @@ impl PostgresSession {
 
     /// The tablespaces outside the data directory.
     pub async fn tablespaces(&self) -> Result<Vec<OutsideTablespace>, SessionError> {
-        let rows =
-            self.rows_within(SIZE_LIMIT, "ask for the tablespaces", TABLESPACES, &[]).await?;
+        let rows = self.rows_with_sizes("ask for the tablespaces", TABLESPACES).await?;
         let read = |row: &Row| {
             let location: String = column(row, 0, "pg_tablespace_location")?;
             let size: i64 = column(row, 1, "pg_tablespace_size")?;
@@ -142,16 +142,30 @@ impl PostgresSession {
         rows.iter().map(read).collect()
     }
 
-    /// The size of the databases in the data directory, and of the retained WAL, in bytes.
-    pub async fn data_size(&self) -> Result<(u64, u64), SessionError> {
-        let rows =
-            self.rows_within(SIZE_LIMIT, "ask for the size of the data", DATA_SIZE, &[]).await?;
+    /// The size of the databases in the data directory, in bytes; `None` if that takes too long to find.
+    pub async fn data_size(&self) -> Result<Option<u64>, SessionError> {
+        let rows = self.rows_with_sizes("ask for the size of the data", DATA_SIZE).await?;
         let row = rows.first().ok_or(SessionError::Answer("a row"))?;
-        let bytes = |index, name| {
-            let bytes: i64 = column(row, index, name)?;
-            Ok(u64::try_from(bytes).unwrap_or_default())
-        };
-        Ok((bytes(0, "pg_tablespace_size")?, bytes(1, "pg_stat_file")?))
+        let bytes: Option<i64> = column(row, 0, "pg_tablespace_size")?;
+        Ok(bytes.and_then(|bytes| u64::try_from(bytes).ok()))
+    }
+
+    /// The size of the retained WAL, in bytes.
+    pub async fn wal_size(&self) -> Result<u64, SessionError> {
+        let row = self.one("ask for the size of the WAL", WAL_SIZE, &[]).await?;
+        Ok(u64::try_from(column::<i64>(&row, 0, "pg_stat_file")?).unwrap_or_default())
+    }
+
+    /// Runs a query whose parameter says whether it measures sizes, and repeats it without them if that takes too long.
+    async fn rows_with_sizes(
+        &self,
+        what: &'static str,
+        sql: &'static str,
+    ) -> Result<Vec<Row>, SessionError> {
+        match self.rows_within(SIZE_LIMIT, what, sql, &[&true]).await {
+            Err(SessionError::Timeout { .. }) => self.rows(what, sql, &[&false]).await,
+            answer => answer,
+        }
     }
 
     /// Writes a small record and commits it locally. All standbys reply to it immediately. Without a new record,
@@ -189,21 +203,24 @@ impl PostgresSession {
 }
 
 /// The first number of `ANY 1 (...)` is that of the required standbys.
-const WAITS_FOR: &str = "\
-    SELECT names ~* ('[( ]' || $1 || '[,)]') AND substring(names FROM '[0-9]+')::int > \
-           (SELECT count(*) FROM pg_stat_replication WHERE sync_priority > 0 AND state = 'streaming') \
-      FROM current_setting('synchronous_standby_names') AS names";
+const AWAITED_STANDBYS: &str = "\
+    SELECT regexp_split_to_table(substring(names FROM '[(](.*)[)]'), ', ') \
+      FROM current_setting('synchronous_standby_names') AS names \
+     WHERE substring(names FROM '[0-9]+')::int > \
+           (SELECT count(*) FROM pg_stat_replication WHERE sync_priority > 0 AND state = 'streaming')";
 
 const DATA_SIZE: &str = "\
-    SELECT pg_tablespace_size(dattablespace), \
-           (SELECT coalesce(sum((pg_stat_file('pg_wal/' || name, true)).size), 0)::int8 \
-              FROM pg_ls_dir('pg_wal', true, false) AS name) \
+    SELECT CASE WHEN $1 THEN pg_tablespace_size(dattablespace) END \
       FROM pg_database WHERE datname = current_database()";
+
+const WAL_SIZE: &str = "\
+    SELECT coalesce(sum((pg_stat_file('pg_wal/' || name, true)).size), 0)::int8 \
+      FROM pg_ls_dir('pg_wal', true, false) AS name";
 
 /// A tablespace in the data directory has a relative path (`allow_in_place_tablespaces`).
 const TABLESPACES: &str = "\
     SELECT pg_tablespace_location(oid), \
-           CASE WHEN pg_has_role('pg_read_all_stats', 'USAGE') THEN pg_tablespace_size(oid) \
+           CASE WHEN $1 AND pg_has_role('pg_read_all_stats', 'USAGE') THEN pg_tablespace_size(oid) \
                 ELSE 0 END::int8, \
            format('PG_%s_%s', current_setting('server_version_num')::int / 10000, \
                   catalog_version_no) \

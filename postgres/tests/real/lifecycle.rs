@@ -97,7 +97,9 @@ async fn the_size_of_the_data() {
     let place = TestPlace::new();
     let instance = place.cluster("a").await;
     let server = start(&instance).await;
-    let (data, wal) = connect(&instance).await.data_size().await.unwrap();
+    let session = connect(&instance).await;
+    let data = session.data_size().await.unwrap().unwrap();
+    let wal = session.wal_size().await.unwrap();
     assert!(data > 10 << 20 && wal >= 16 << 20, "{data} {wal}");
     postgres::storage::sync(&instance.data_dir).unwrap();
     stop(&server, ServerSignal::FastStop).await;

@@ -76,10 +76,10 @@ impl LocalNode {
             return self.seen.log.end().lsn();
         }
         self.look_at_stopped_log(history).await;
-        let end = self.seen.log.end().lsn();
         let redo = self.seen.control.as_ref().map(|control| control.redo);
-        self.note_replay(redo.filter(|_| !self.is_shut_down(found.data)), end);
-        end
+        let so_far = self.seen.log.extent.map(|extent| extent.end);
+        self.note_replay(redo.filter(|_| !self.is_shut_down(found.data)), so_far);
+        self.seen.log.end().lsn()
     }
 
     /// Whether this is a primary that was stopped cleanly.
