@@ -1,6 +1,6 @@
 //! Waiting while the node has reached its goal. No event reports that a standby starts or stops streaming, so the
 //! keeper queries PostgreSQL four times in each report interval, with cheap statements. A complete look, with files
-//! and a plan, follows only after a difference or at the end of the interval.
+//! and a plan, follows only after a difference other than in positions, or shortly before the next report.
 //!
 //! An idle server is queried once for each answer of the monitor, and the end of a stream is that of its process. Its
 //! complete look follows after a difference, or after some intervals.
@@ -33,6 +33,13 @@ pub(super) enum WakeCause {
     Event,
 }
 
+/// What the positions in the log do on a server that counts as unchanged.
+#[derive(Clone, Copy, Debug)]
+enum Positions {
+    Stand,
+    Move,
+}
+
 impl KeeperAgent {
     /// Whether the node only has to continue as it is. A primary that holds its lease only by its standbys needs
     /// complete looks.
@@ -52,11 +59,19 @@ impl KeeperAgent {
             }
             return;
         }
-        let until = Instant::now() + self.interval().min(self.line.pause());
-        while self.wait(pause).await == WakeCause::Time
-            && Instant::now() < until
-            && self.is_unchanged(look).await
-        {}
+        let interval = self.interval().min(self.line.pause());
+        let (mut until, mut is_answered) = (Instant::now() + interval, false);
+        loop {
+            match self.wait(pause).await {
+                WakeCause::Answer if !is_answered && self.is_answer_known() => {
+                    (until, is_answered) = (Instant::now() + interval * 2 / 3, true);
+                }
+                WakeCause::Time
+                    if Instant::now() < until && self.is_unchanged(look, Positions::Move).await => {
+                }
+                WakeCause::Time | WakeCause::Answer | WakeCause::Event => return,
+            }
+        }
     }
 
     async fn rest_idle(&mut self, look: &LocalLook, plan: &NodePlan) {
@@ -64,7 +79,7 @@ impl KeeperAgent {
         while self.wait(self.interval() * 5 / 4).await != WakeCause::Event
             && Instant::now() < until
             && self.is_answer_known()
-            && self.is_unchanged(look).await
+            && self.is_unchanged(look, Positions::Stand).await
         {
             self.report(look, plan);
             self.line.alive();
@@ -84,12 +99,13 @@ impl KeeperAgent {
     }
 
     /// If the server is slow, a complete look follows and reports it.
-    async fn is_unchanged(&mut self, look: &LocalLook) -> bool {
+    async fn is_unchanged(&mut self, look: &LocalLook, positions: Positions) -> bool {
         if !self.is_calm() {
             return false;
         }
         let (began, limit) = (clock::now(), (self.interval() / 4).min(LOOK_LIMIT));
-        let Ok(Ok(Some(walsenders))) = timeout(limit, self.node.ask_again(look)).await else {
+        let Ok(Ok(Some(walsenders))) = timeout(limit, self.node.ask_again(look, positions)).await
+        else {
             return false;
         };
         self.note_replies(&walsenders);
@@ -126,6 +142,7 @@ impl LocalNode {
     async fn ask_again(
         &mut self,
         look: &LocalLook,
+        positions: Positions,
     ) -> Result<Option<Vec<WalsenderRow>>, SessionError> {
         let session = self.session().await?;
         let was_primary = look.view.is_primary();
@@ -133,9 +150,17 @@ impl LocalNode {
             async { if was_primary { session.replication().await } else { Ok(Vec::new()) } };
         // Both queries are sent together, so that the backend wakes up only once.
         let (overview, walsenders) = tokio::try_join!(session.overview(), walsenders)?;
-        let is_same = look.overview.as_ref() == Some(&overview)
-            && look.walsenders.len() == walsenders.len()
-            && look.walsenders.iter().zip(&walsenders).all(|(was, is)| is.stands_as(was));
+        let Some(before) = &look.overview else { return Ok(None) };
+        let mut senders = look.walsenders.iter().zip(&walsenders);
+        let is_same = look.walsenders.len() == walsenders.len()
+            && match positions {
+                Positions::Stand => {
+                    overview == *before && senders.all(|(was, is)| is.stands_as(was))
+                }
+                Positions::Move => {
+                    overview.continues(before) && senders.all(|(was, is)| is.continues(was))
+                }
+            };
         Ok(is_same.then_some(walsenders))
     }
 }

@@ -48,6 +48,24 @@ pub struct StandbyOverview {
     pub receiver: Option<i32>,
 }
 
+impl ServerOverview {
+    /// Whether it differs from `before` only by positions in the log.
+    pub fn continues(&self, before: &Self) -> bool {
+        let is_same_role = match (&self.role, &before.role) {
+            (ServerRole::Primary { timeline, .. }, ServerRole::Primary { timeline: was, .. }) => {
+                timeline == was
+            }
+            (ServerRole::Standby(is), ServerRole::Standby(was)) => {
+                is.receiver == was.receiver && is.streams_from == was.streams_from
+            }
+            (ServerRole::Primary { .. } | ServerRole::Standby(_), _) => false,
+        };
+        is_same_role
+            && self.loaded == before.loaded
+            && self.synchronous_standby_names == before.synchronous_standby_names
+    }
+}
+
 impl StandbyOverview {
     /// The end of its log.
     pub fn end(&self) -> Option<Lsn> {

@@ -47,6 +47,12 @@ impl WalsenderRow {
         let Self { reply_time, replay_lag_ms, .. } = *before;
         Self { reply_time, replay_lag_ms, ..self.clone() } == *before
     }
+
+    /// Whether it differs only by newer replies and positions.
+    pub fn continues(&self, before: &Self) -> bool {
+        let Self { flush_lsn, replay_lsn, .. } = *before;
+        flush_lsn.is_some() && Self { flush_lsn, replay_lsn, ..self.clone() }.stands_as(before)
+    }
 }
 
 /// A tablespace outside the data directory.
