@@ -11,7 +11,6 @@ WALKS ?= 1000000
 MINUTES ?= 60
 SEED ?=
 CARGO ?= cargo
-NEXTEST_PROFILE ?= default
 
 # The programs to install. The other programs of the workspace are for tests.
 PROGRAMS := pgtandem pgtandem-monitor pgtandem-keeper
@@ -19,10 +18,13 @@ PROGRAMS := pgtandem pgtandem-monitor pgtandem-keeper
 PROFILE ?= release
 BUILT = target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 RELEASE_WITH = $(CARGO) build --locked --release --workspace $(addprefix --bin ,$(PROGRAMS))
+# Everything but the benchmarks and generators of tests/tools.
+TESTED = --locked --workspace --exclude tools
+NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build release demo test fuzz check-deep chaos calm first-hour reference coverage lint fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
+.PHONY: help setup build tools release demo test test-all soak fuzz check-deep chaos calm first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -32,7 +34,11 @@ setup: ## Install PostgreSQL and the build tools if they are missing
 
 # Together, since the tests turn on further features of libraries: built apart, most would be compiled twice.
 build: ## Build all programs and their tests
-	$(CARGO) build --locked --workspace --bins --tests
+	$(CARGO) build $(TESTED) --bins --tests
+
+# `--examples` selects the same features of libraries as a build with tests does.
+tools:
+	$(CARGO) build --locked --workspace --bins --examples
 
 release: ## Build the three programs for production
 	$(CARGO) build --locked --release $(addprefix --package ,$(PROGRAMS))
@@ -44,21 +50,38 @@ demo: ## Run a cluster on this machine, kill its primary and measure the outage
 	@echo 'demo: starting a cluster and killing its primary, which takes about half a minute'
 	target/demo/pgtandem demo
 
-test: setup build ## Run all tests: unit tests, the monitor's database, and real clusters
+test: setup build ## Run the fast tests, and each promise and feature on real clusters: the gate
 	@if $(CARGO) nextest --version >/dev/null 2>&1; then \
-	  set -x; .ci/in-memory $(CARGO) nextest run --locked --workspace --profile $(NEXTEST_PROFILE); \
+	  set -x; $(NEXTEST) --profile gate; \
 	else \
-	  echo 'cargo-nextest is not installed: cargo test instead, clusters one after the other'; \
-	  set -x; .ci/in-memory $(CARGO) test --locked --workspace --lib --bins --tests -- --test-threads 1; \
+	  echo 'cargo-nextest is not installed: all tests by cargo test instead, which takes over an hour'; \
+	  set -x; .ci/in-memory $(CARGO) test $(TESTED) --lib --bins --tests -- --test-threads 1 --skip last_release; \
 	fi
-	$(CARGO) test --locked --workspace --doc
+
+test-all: setup build ## Run all tests, the upgrade from the last release, and the packages on a clean machine
+	.ci/released
+	$(NEXTEST) --profile all
+	$(CARGO) test $(TESTED) --doc
+	$(MAKE) --no-print-directory doc deb PROFILE=dev
+	.ci/clean-machine
+
+soak: MINUTES = 30
+soak: setup build tools check-deep ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
+	target/debug/chaos --minutes $(MINUTES)
+	target/debug/chaos --minutes $(MINUTES) --busy
+	target/debug/chaos calm --minutes $(MINUTES)
+	target/debug/chaos calm --minutes $(MINUTES) --busy
+	PGTANDEM_TEST_DIR=/tmp $(NEXTEST) --profile gate -E 'binary(suite)'
+	for programs in /opt/pgtandem-test/[1-9]*/bin; do \
+	  PGTANDEM_TEST_BIN_DIR=$$programs $(NEXTEST) --profile gate -E 'binary(suite) - test(/^(backups|replicas|site)/)'; \
+	done
 
 # A test that does not end is stopped, and leaves its input in target/damage/.
 fuzz: MINUTES = 10
 fuzz: CASES = 3000
-fuzz: FUZZED = $(CARGO) nextest run --locked --workspace --status-level none --final-status-level fail
+fuzz: FUZZED = $(CARGO) nextest run $(TESTED) --status-level none --final-status-level fail
 fuzz: setup ## Test all parsers with damaged files and new random numbers, until a failure: MINUTES=10
-	$(CARGO) build --locked --workspace --tests
+	$(CARGO) build $(TESTED) --tests
 	@export PROPTEST_CASES=$(CASES); end=$$((SECONDS + 60 * $(MINUTES))); \
 	for ((round = 1; SECONDS < end; round++)); do \
 	  echo "fuzz: round $$round, $$((end - SECONDS)) s left"; \
@@ -73,20 +96,20 @@ check-deep: ## Check the decision code in all reachable states and in random wal
 # BUSY=1 adds a database of SIZE, 1GB by default, and its load.
 CHAOS_OPTIONS = --minutes $(MINUTES) $(addprefix --seed ,$(SEED)) $(if $(BUSY),--busy $(addprefix --size ,$(SIZE)))
 
-chaos: setup build ## Inject random faults and check that no commit is lost: MINUTES=60 SEED=1 BUSY=1
+chaos: setup tools ## Inject random faults and check that no commit is lost: MINUTES=60 SEED=1 BUSY=1
 	target/debug/chaos $(CHAOS_OPTIONS)
 
-calm: setup build ## Inject faults shorter than node-timeout and check that none causes a failover: MINUTES=60 SEED=1 BUSY=1
+calm: setup tools ## Inject faults shorter than node-timeout and check that none causes a failover: MINUTES=60 SEED=1 BUSY=1
 	target/debug/chaos calm $(CHAOS_OPTIONS)
 
-first-hour: setup build ## Run the tutorial on a real cluster and write docs/start/tutorial.md
+first-hour: setup tools ## Run the tutorial on a real cluster and write docs/start/tutorial.md
 	target/debug/first_hour
 
-site-session: setup build ## Change the active site on real clusters and write docs/reference/site-session.md
+site-session: setup tools ## Change the active site on real clusters and write docs/reference/site-session.md
 	target/debug/site_session
 
 reference: ## Write docs/reference/commands.md from the definitions of the programs
-	$(CARGO) run --locked -p tests --bin reference
+	$(CARGO) run --locked -p tools --bin reference
 
 # Branch coverage needs an unstable flag. The searches are skipped: they are slow and cover no further code.
 coverage: ## Measure the test coverage of the decision code (needs cargo-llvm-cov and llvm-tools)
@@ -95,9 +118,11 @@ coverage: ## Measure the test coverage of the decision code (needs cargo-llvm-co
 	RUSTC_BOOTSTRAP=1 $(CARGO) llvm-cov report --branch --summary-only \
 	  --ignore-filename-regex '/(sim|shared|tests|\.cargo|rustc)/'
 
-lint: ## Check format, Clippy lints and rustdoc, as CI does
+lint: ## Check format and Clippy lints, as CI does
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+
+doc: ## Check the documentation of the source
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --workspace --no-deps --document-private-items
 
 fmt: ## Format the source
@@ -142,11 +167,11 @@ bench-sites: setup ## Measure changes of the active site, planned and after its 
 	$(RELEASE_WITH) --bin bench_sites
 	target/release/bench_sites --rounds $(ROUNDS) $(if $(ONLY),--only '$(ONLY)')
 
-calm-sites: setup build ## Check that a slow archive with errors causes no change of the active site: MINUTES=60
+calm-sites: setup tools ## Check that a slow archive with errors causes no change of the active site: MINUTES=60
 	target/debug/bench_sites calm --minutes $(MINUTES)
 
 kill-sites: setup build ## Kill each process at each step of a change of the active site
-	$(CARGO) test --locked --workspace --test suite -- --ignored --nocapture site_kills::
+	$(CARGO) test $(TESTED) --test suite -- --ignored --nocapture site_kills::
 
 # Builds only missing programs, so that `sudo make install` does not need Rust after `make release`.
 $(addprefix $(BUILT)/,$(PROGRAMS)) &:

@@ -3,7 +3,7 @@
 //!
 //! The page shows the commands for four hosts; the cluster itself runs on loopback.
 
-pub(crate) mod normal;
+pub mod normal;
 
 use crate::harness::process::command;
 use crate::harness::{TestCluster, binaries};
@@ -90,13 +90,8 @@ fn is_reported(status: &GroupStatus) -> bool {
 
 /// Runs all commands and returns the page.
 pub async fn play() -> Result<String> {
-    let cluster = TestCluster::builder()
-        .secure()
-        .nodes(3)
-        .starting(&[])
-        .start()
-        .await
-        .context("no cluster for it")?;
+    let cluster =
+        TestCluster::builder().nodes(3).starting(&[]).start().await.context("no cluster for it")?;
     let mut play = FirstHour { cluster: &cluster, text: BEGINNING.to_owned() };
     create(&mut play).await?;
     look(&mut play).await?;

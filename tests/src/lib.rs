@@ -1,9 +1,8 @@
 //! Tests on real clusters: real processes and a real PostgreSQL on loopback.
 //!
 //! [`harness`] starts a monitor and keepers in a temporary directory, causes faults while clients write, and checks
-//! the result at the end. The scenarios are in `tests/suite/`, one file per subject; `src/bin/bench_failover/main.rs`
-//! measures outages. With a [`network`] of simulated hosts, nodes can be cut off and powered off; [`chaos`] does all
-//! of that at random.
+//! the result at the end. The scenarios are in `tests/suite/`, one file per subject; the benchmarks are in `tools/`.
+//! With a [`network`] of simulated hosts, nodes can be cut off and powered off; [`chaos`] does all of that at random.
 
 #![expect(
     clippy::print_stderr,
@@ -17,4 +16,3 @@ pub mod fleet;
 pub mod harness;
 pub mod network;
 pub mod reference;
-pub mod site_session;

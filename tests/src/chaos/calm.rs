@@ -93,7 +93,7 @@ fn episode(
         let add = |builder: ClusterBuilder, host: &_| builder.on(host).on_volume(megabytes);
         let site = NetworkSite::start(
             &network,
-            ClusterBuilder::default().untraced().secure().with_clocks(),
+            ClusterBuilder::default().untraced().with_clocks(),
             3,
             add,
         )

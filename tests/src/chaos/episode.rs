@@ -52,7 +52,7 @@ pub fn episode(
     network.block_on(async {
         let add = |builder: ClusterBuilder, host: &_| builder.on(host).on_volume(megabytes);
         // Traces of this much activity would take longer to replay than the test itself.
-        let mut builder = ClusterBuilder::default().untraced().secure();
+        let mut builder = ClusterBuilder::default().untraced();
         if seed % 2 == 1 {
             builder = builder.three_monitors_in(&network)?;
         }

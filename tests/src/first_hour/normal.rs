@@ -23,7 +23,7 @@ const COUNTED: [&str; 2] = ["operation", "generation"];
 
 /// The replacements.
 #[derive(Debug)]
-pub(crate) struct NormalText {
+pub struct NormalText {
     addresses: Vec<(String, String)>,
     detail: KeptDetail,
 }
@@ -39,11 +39,12 @@ impl NormalText {
     }
 
     /// Keeps everything but these texts.
-    pub(crate) fn replacing(addresses: Vec<(String, String)>) -> Self {
+    pub fn replacing(addresses: Vec<(String, String)>) -> Self {
         Self { addresses, detail: KeptDetail::All }
     }
 
-    pub(crate) fn text(&self, text: &str) -> String {
+    /// The text with fixed values.
+    pub fn text(&self, text: &str) -> String {
         let mut text = text.to_owned();
         for (real, shown) in &self.addresses {
             text = text.replace(real, shown);

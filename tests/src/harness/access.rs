@@ -9,8 +9,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tls::trust::TrustedAuthorities;
 
-/// Makes all clusters use HTTPS.
-const VARIABLE: &str = "PGTANDEM_TEST_HTTPS";
 /// The time limit for an answer of a running monitor.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
@@ -26,7 +24,7 @@ pub struct MonitorAccess(Arc<SharedAccess>);
 #[derive(Debug, Default)]
 struct SharedAccess {
     is_secure: AtomicBool,
-    is_measured: AtomicBool,
+    logs_everything: AtomicBool,
     tokens: OnceLock<AccessTokens>,
 }
 
@@ -37,10 +35,10 @@ struct AccessTokens {
 }
 
 impl MonitorAccess {
-    /// HTTPS if the test requires it, or the environment.
+    /// By HTTPS, or by plain HTTP.
     pub fn new(is_secure: bool) -> Self {
         let access = Self::default();
-        access.set_secure(is_secure || std::env::var_os(VARIABLE).is_some());
+        access.set_secure(is_secure);
         access
     }
 
@@ -49,9 +47,9 @@ impl MonitorAccess {
         self.0.is_secure.store(is_secure, Ordering::Relaxed);
     }
 
-    /// Keeps the usual level of the logs.
-    pub fn set_measured(&self, is_measured: bool) {
-        self.0.is_measured.store(is_measured, Ordering::Relaxed);
+    /// Lets the programs that start later log everything, for a test that searches the logs for secrets.
+    pub fn log_everything(&self) {
+        self.0.logs_everything.store(true, Ordering::Relaxed);
     }
 
     /// The token with the role admin, if one is needed.
@@ -97,16 +95,16 @@ impl MonitorAccess {
         tokens.flat_map(|tokens| [tokens.keepers.clone(), tokens.operators.clone()]).collect()
     }
 
-    /// Lets a program with secrets log everything, since a test searches for them in the logs.
-    pub fn log_everything(&self, command: &mut Command) {
-        if self.is_secure() && !self.0.is_measured.load(Ordering::Relaxed) {
+    /// Sets the log level of a keeper or monitor.
+    pub fn set_log_level(&self, command: &mut Command) {
+        if self.0.logs_everything.load(Ordering::Relaxed) {
             command.env("PGTANDEM_LOG", "trace");
         }
     }
 
     /// Gives a keeper its token.
     pub fn of_keeper(&self, command: &mut Command) {
-        self.log_everything(command);
+        self.set_log_level(command);
         if let Some(tokens) = self.0.tokens.get() {
             command.env("PGTANDEM_JOIN_TOKEN", &tokens.keepers);
         }

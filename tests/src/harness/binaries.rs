@@ -21,17 +21,26 @@ pub fn ours(name: &str) -> Result<PathBuf> {
 /// The build of the programs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ProgramBuild {
-    /// The released one.
+    /// That of this tree.
     #[default]
     Ours,
+    /// That of the last release, which `.ci/released` builds.
+    Released,
     /// A build with this protocol version.
     Other(u32),
 }
 
 impl ProgramBuild {
-    /// A command that runs `pgtandem-monitor` or `pgtandem-keeper` of this build.
+    /// A command that runs a program of this build. Another protocol version exists only for monitor and keeper.
     pub fn command(self, program: &str) -> Result<Command> {
-        let Self::Other(protocol) = self else { return Ok(command(&ours(program)?)) };
+        let protocol = match self {
+            Self::Ours => return Ok(command(&ours(program)?)),
+            Self::Released => {
+                let path = ours(&format!("released/{program}"));
+                return Ok(command(&path.context("`.ci/released` builds the last release")?));
+            }
+            Self::Other(protocol) => protocol,
+        };
         let mut command = command(&ours("pgtandem-other-build")?);
         command.arg(protocol.to_string()).arg(program.trim_start_matches("pgtandem-"));
         Ok(command)

@@ -183,8 +183,18 @@ impl TestCluster {
         wait.await
     }
 
-    /// Marks the test as passed, so that the directory can be removed.
-    pub fn pass(&self) {
+    /// Ends a test that has no verdict. Even then, no log may have a PANIC or a sign of corruption.
+    pub fn pass(&self) -> Result<()> {
+        for path in self.sandbox.logs() {
+            let damage = logs::damage(&path)?;
+            ensure!(damage.is_empty(), "{}: {}", path.display(), damage.join("\n"));
+        }
+        self.note_passed();
+        Ok(())
+    }
+
+    /// The directory can be removed.
+    pub(super) fn note_passed(&self) {
         self.passed.store(true, Ordering::Relaxed);
     }
 

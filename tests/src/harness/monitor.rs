@@ -228,7 +228,7 @@ impl ClusterMonitor {
         let mut command = build.command("pgtandem-monitor")?;
         command.arg("run").arg("--data-dir").arg(data_dir);
         command.arg("--listen").arg(self.address().to_string());
-        self.access.log_everything(&mut command);
+        self.access.set_log_level(&mut command);
         if self.access.is_secure() {
             command.args(["--advertise", &self.url()]);
         }

@@ -120,10 +120,10 @@ impl SitePair {
         Ok(())
     }
 
-    /// Marks the test as passed.
-    pub fn pass(&self) {
-        self.tokyo.pass();
-        self.osaka.pass();
+    /// See [`TestCluster::pass`].
+    pub fn pass(&self) -> Result<()> {
+        self.tokyo.pass()?;
+        self.osaka.pass()
     }
 }
 

@@ -134,7 +134,7 @@ impl ClusterVerdict<'_> {
         if !wrong.is_empty() {
             bail!("verdict:\n  {}", wrong.join("\n  "));
         }
-        self.cluster.pass();
+        self.cluster.note_passed();
         Ok(())
     }
 

@@ -175,8 +175,7 @@ async fn a_segment_that_was_received_in_part_is_archived() -> Result<()> {
     let more = fill(new, 1).await?;
     let files = has_all("the next segment", || archive.files(), &more).await?;
     ensure!(names.iter().all(|name| files.contains(name)), "{names:?} is not in {files:?}");
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 /// The JSON output: what fails, since when, and how much is not archived.

@@ -46,8 +46,7 @@ async fn killed_in_initdb_and_with_a_database_of_its_own() -> Result<()> {
     let sql = node.sql().await?;
     let made = "select count(*) from pg_database where datname = 'an \"app\"'";
     ensure!(sql.value::<i64>(made, &[]).await? == 1);
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -52,7 +52,7 @@ async fn warns(cluster: &TestCluster, node: &ClusterNode, text: &str) -> Result<
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standbys_with_a_backlog_elect_a_primary_and_keep_what_they_have_replayed() -> Result<()> {
     let reporting = NodeOptions { candidate_priority: Some(0), ..NodeOptions::default() };
-    let cluster = TestCluster::builder().nodes(2).node(reporting).secure().start().await?;
+    let cluster = TestCluster::builder().nodes(2).node(reporting).start().await?;
     cluster.settled().await?;
     cluster.perform(&["config", "set", "max_standby_streaming_delay=-1"]).await?;
     let (primary, reporting) = (cluster.primary().await?, cluster.node("node3")?);

@@ -32,7 +32,7 @@ async fn confirm(browser: &TestBrowser, action: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shows_a_failover_and_switches_back() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).secure().untraced().start().await?;
+    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
     let old = cluster.primary().await?;
     let (name, card) = (old.name(), format!("#node-{} > article", old.name()));
     let browser = TestBrowser::open(cluster.sandbox(), &cluster.monitor().url()).await?;
@@ -79,14 +79,14 @@ async fn shows_a_failover_and_switches_back() -> Result<()> {
     cluster.monitor().start()?;
     browser.shows("#login", "Log in").await?;
     browser.close().await?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_shows_the_formations_through_a_change_of_the_leader() -> Result<()> {
     let node = NodeOptions { arguments: vec![format!("--zone={ZONE}")], ..NodeOptions::default() };
-    let cluster = TestCluster::builder().node(node).three_monitors().untraced().start().await?;
+    let cluster =
+        TestCluster::builder().plain().node(node).three_monitors().untraced().start().await?;
     cluster.pgtandem(&["formation", "create", "billing"]).await?;
     let browser =
         TestBrowser::open(cluster.sandbox(), &cluster.monitor_named("mon2")?.url()).await?;
@@ -102,6 +102,5 @@ async fn a_follower_shows_the_formations_through_a_change_of_the_leader() -> Res
         "performance.getEntriesByType('resource').some(it => !it.name.startsWith(origin))";
     ensure!(browser.evaluate(foreign).await? == false);
     browser.close().await?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }

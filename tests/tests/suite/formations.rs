@@ -136,7 +136,7 @@ async fn two_side_by_side() -> Result<()> {
 /// The key `f` switches to the next formation, and from the last to the first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn are_watched_one_after_the_other() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(1).untraced().start().await?;
+    let cluster = TestCluster::builder().plain().nodes(1).untraced().start().await?;
     let created = cluster.pgtandem(&["formation", "create", OTHER]).await?;
     ensure!(created.code == 0, "{created:?}");
     let terminal = TestTerminal::open(cluster.sandbox().root(), 100, 24).await?;
@@ -157,6 +157,5 @@ async fn are_watched_one_after_the_other() -> Result<()> {
     terminal.shows("the first formation again", first).await?;
     terminal.press("q")?;
     terminal.shows("the end", |screen| !screen.contains("formation default  ")).await?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }

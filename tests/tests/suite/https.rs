@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_by_https_alone() -> Result<()> {
-    let cluster = TestCluster::builder().secure().nodes(3).start().await?;
+    let cluster = TestCluster::builder().logging_everything().nodes(3).start().await?;
     let status = format!("{}/v1/formations/default/status", cluster.monitor().url());
     let plain =
         client()?.build()?.get(status.replace("https://", "http://")).send().await?.status();
@@ -33,7 +33,6 @@ async fn a_failover_by_https_alone() -> Result<()> {
     ensure!(switched.code == 0, "{switched:?}");
     shows_no_secrets(&cluster).await?;
     cluster.verdict(workload).await?;
-    cluster.pass();
     Ok(())
 }
 
@@ -81,7 +80,7 @@ async fn shows_no_secrets(cluster: &TestCluster) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_cluster_moves_without_an_interruption() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
+    let cluster = TestCluster::builder().plain().nodes(3).start().await?;
     let workload = cluster.workload().await?;
     workload.acknowledges(20).await?;
     let before = cluster.monitor().status().await?;
@@ -104,14 +103,13 @@ async fn a_running_cluster_moves_without_an_interruption() -> Result<()> {
     let after = cluster.settled().await?;
     ensure!(after.epoch == before.epoch, "the primary was replaced");
     cluster.verdict(workload).await?;
-    cluster.pass();
     Ok(())
 }
 
 /// An operator on another host needs only the token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_logs_in() -> Result<()> {
-    let cluster = TestCluster::builder().secure().nodes(1).start().await?;
+    let cluster = TestCluster::builder().nodes(1).start().await?;
     let home = cluster.sandbox().dir("home")?;
     let url = cluster.monitor().url();
     let created = cluster.pgtandem(&["token", "create", "--role", "viewer"]).await?;
@@ -159,8 +157,7 @@ async fn an_operator_logs_in() -> Result<()> {
     let newest = events.last().context("no event")?;
     let via = newest.evidence.get("via").and_then(Value::as_str).unwrap_or_default();
     ensure!(via.starts_with("token "), "it does not say who requested it: {newest:?}");
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 /// The number of standbys whose walreceiver has verified this primary.
@@ -190,7 +187,7 @@ async fn replication_is_verified(cluster: &TestCluster) -> Result<()> {
 /// Each node gets a certificate. With it, replication and copies verify the server, and clients can.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_servers_of_nodes_are_verified() -> Result<()> {
-    let cluster = TestCluster::builder().secure().nodes(3).start().await?;
+    let cluster = TestCluster::builder().nodes(3).start().await?;
     cluster.settled().await?;
     replication_is_verified(&cluster).await?;
     let root = cluster.pgtandem(&["tls", "root"]).await?.text("certificate").to_owned();
@@ -226,7 +223,7 @@ async fn the_servers_of_nodes_are_verified() -> Result<()> {
 /// The authority is replaced while clients write, and nothing is interrupted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_authority_can_be_replaced() -> Result<()> {
-    let cluster = TestCluster::builder().secure().nodes(3).start().await?;
+    let cluster = TestCluster::builder().nodes(3).start().await?;
     cluster.settled().await?;
     replication_is_verified(&cluster).await?;
     let workload = cluster.workload().await?;
@@ -259,7 +256,6 @@ async fn the_authority_can_be_replaced() -> Result<()> {
     let after = cluster.monitor().status().await?;
     ensure!(after.epoch == before.epoch, "the primary was replaced");
     cluster.verdict(workload).await?;
-    cluster.pass();
     Ok(())
 }
 
@@ -267,7 +263,7 @@ async fn the_authority_can_be_replaced() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_of_the_operator_can_be_added() -> Result<()> {
     const NAME: &str = "monitor.example.com";
-    let cluster = TestCluster::builder().secure().nodes(2).start().await?;
+    let cluster = TestCluster::builder().nodes(2).start().await?;
     let workload = cluster.workload().await?;
     workload.acknowledges(20).await?;
     let before = cluster.settled().await?;
@@ -294,6 +290,5 @@ async fn a_certificate_of_the_operator_can_be_added() -> Result<()> {
     let after = cluster.settled().await?;
     ensure!(after.epoch == before.epoch, "the primary was replaced");
     cluster.verdict(workload).await?;
-    cluster.pass();
     Ok(())
 }

@@ -152,8 +152,7 @@ async fn a_node_that_has_moved_is_the_node() -> Result<()> {
     is_refused(&back, &["copy of", standby.name(), "has moved to", ELSEWHERE])?;
     cluster.wait_until("the node where it has moved to", is_there).await?;
     keeper.kill()?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 /// Two hosts mount the same directory; a third one has a copy of it.
@@ -181,6 +180,5 @@ async fn a_shared_data_directory_has_one_server() -> Result<()> {
     let streams = |node: &NodeStatus| node.reported_state == NodeState::Secondary;
     cluster.wait_for_node(added.name(), "a standby", streams).await?;
     cluster.all_processes_run()?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }

@@ -26,6 +26,5 @@ async fn sees_what_is_wrong() -> Result<()> {
     for (mistake, finding) in MISTAKES {
         ensure!(verdict.contains(finding), "'{mistake}' is not seen: {verdict}");
     }
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }

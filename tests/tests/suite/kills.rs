@@ -78,8 +78,7 @@ async fn a_replaced_primary_does_not_start_as_one() -> Result<()> {
     old.start_keeper()?;
     cluster.settled().await?;
     ensure!(starts()? == before, "it was started as the primary again");
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 /// With two nodes, the standby alone proves that it has all commits.

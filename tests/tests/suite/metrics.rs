@@ -121,6 +121,5 @@ async fn a_failover_and_wal_at_risk_are_measured() -> Result<()> {
         primary.metrics().await?,
         standby.metrics().await?,
     ])?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }

@@ -72,7 +72,7 @@ async fn from_one_to_three_and_through_an_upgrade() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_database_of_the_first_release_grows_to_three() -> Result<()> {
-    let cluster = with_further(TestCluster::builder().untraced().start().await?, 2)?;
+    let cluster = with_further(TestCluster::builder().plain().untraced().start().await?, 2)?;
     let first = cluster.monitor();
     first.kill()?;
     let mut database = first.database().await?;
@@ -135,7 +135,7 @@ async fn directories_are_copied_moved_restored_and_lost() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_joins_change_nothing() -> Result<()> {
-    let cluster = with_further(TestCluster::builder().untraced().start().await?, 1)?;
+    let cluster = with_further(TestCluster::builder().plain().untraced().start().await?, 1)?;
     let (first, new) = (cluster.monitor(), cluster.monitor_named("mon2")?);
     let of_keeper = cluster.pgtandem(&["token", "create"]).await?;
     let of_monitor = cluster.pgtandem(&["token", "create", "--role", "monitor"]).await?;
@@ -218,7 +218,7 @@ async fn a_majority_that_has_lost_decisions_rebuilds_them() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_and_the_authority_are_those_of_all() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(1).three_monitors().secure().start().await?;
+    let cluster = TestCluster::builder().nodes(1).three_monitors().start().await?;
     let (away, leader) = (cluster.monitor_named("mon3")?, cluster.monitor_named("mon2")?);
     cluster.make_leader(leader).await?;
     away.stop().await?;

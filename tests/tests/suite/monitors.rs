@@ -73,7 +73,7 @@ async fn the_leader_is_lost_while_the_primary_changes() -> Result<()> {
 /// Promises P6 and P7.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_and_events_outlive_their_leader() -> Result<()> {
-    let cluster = TestCluster::builder().three_monitors().start().await?;
+    let cluster = TestCluster::builder().plain().three_monitors().start().await?;
     let file = cluster.sandbox().root().join("delivered");
     let hook = format!("any=sh -c 'cat >> {0}; echo >> {0}'", file.display());
     for monitor in cluster.monitors() {

@@ -86,8 +86,7 @@ async fn by_a_setting() -> Result<()> {
     let taken = cluster.refused(&["set", "node", "renamed", "name", primary.name()]).await?;
     ensure!(taken == "duplicate_name", "{taken}");
     cluster.all_processes_run()?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 /// The primary's host has a different address than the registered one: this is reported, and the recommended steps
@@ -113,8 +112,7 @@ async fn the_primary_is_not_where_it_is_looked_for() -> Result<()> {
     let after = all_stream(&cluster, "the standby again", |_| true).await?;
     ensure!(after.epoch == before.epoch, "the primary was replaced");
     cluster.all_processes_run()?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 /// After a power failure, two nodes have each other's address.
@@ -135,8 +133,7 @@ async fn exchanged() -> Result<()> {
     };
     all_stream(&cluster, "a group of nodes that have exchanged their addresses", exchanged).await?;
     cluster.all_processes_run()?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 /// The keeper restarts with a new name and port while its PostgreSQL runs; PostgreSQL is then restarted.
@@ -158,6 +155,5 @@ async fn by_another_start_of_the_keeper() -> Result<()> {
         ensure!(gone(&after), "{after:?}");
     }
     cluster.all_processes_run()?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }

@@ -152,6 +152,5 @@ async fn manual_changes_are_detected() -> Result<()> {
     for (mistake, finding) in MISTAKES {
         ensure!(verdict.contains(finding), "'{mistake}' is not seen: {verdict}");
     }
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }

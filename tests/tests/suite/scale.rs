@@ -11,7 +11,7 @@ use tests::harness::ports::TestPort;
 
 #[tokio::test]
 async fn many_groups_pass_a_restart_and_lose_their_primaries_at_once() -> Result<()> {
-    let cluster = TestCluster::builder().untraced().start().await?;
+    let cluster = TestCluster::builder().plain().untraced().start().await?;
     let monitor = cluster.monitor();
     let mut fleet = KeeperFleet::new(&monitor.url(), None)?;
     fleet.grow(150, &GroupSettings { node_timeout_ms: 9000, ..GroupSettings::default() }).await?;
@@ -23,14 +23,13 @@ async fn many_groups_pass_a_restart_and_lose_their_primaries_at_once() -> Result
     let metrics = monitor.metrics().await?;
     ensure!(metrics.sum("primary_changes_total", "new_primary") == Some(50.0), "{metrics:?}");
     ensure!(metrics.sum("group_epoch", "") == Some(100.0), "{metrics:?}");
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 /// Nodes that never report, with the shortest interval, count as a large load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn real_standbys_are_stretched_and_take_over() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+    let cluster = TestCluster::builder().plain().nodes(3).untraced().start().await?;
     let (monitor, port) = (cluster.monitor(), TestPort::take()?);
     let client = MonitorClient::new(
         vec![monitor.url().parse()?],
@@ -61,6 +60,5 @@ async fn real_standbys_are_stretched_and_take_over() -> Result<()> {
     cluster.wait_until("a stretched standby", is_stretched).await?;
     cluster.primary().await?.kill_both()?;
     ensure!(cluster.settled().await?.epoch.0 == 2);
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }

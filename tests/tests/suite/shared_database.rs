@@ -9,7 +9,7 @@ use tests::harness::{ProcessPlace, TestCluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_two_leads() -> Result<()> {
-    let mut cluster = TestCluster::start(2).await?;
+    let mut cluster = TestCluster::builder().plain().nodes(2).start().await?;
     cluster.add_monitor(ProcessPlace::Loopback)?;
     let (first, second) = (cluster.monitor_named("mon1")?, cluster.monitor_named("mon2")?);
     let workload = cluster.workload().await?;

@@ -162,8 +162,7 @@ async fn changes_with_kills(first_victim: usize) -> Result<()> {
         write(active, i32::try_from(rows)? + 11).await?;
         rows += 20;
     }
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -201,6 +200,5 @@ async fn a_primary_that_is_killed_while_it_stops_hands_over() -> Result<()> {
     osaka.perform(&["site", "promote"]).await?;
     have_rows(osaka, 10).await?;
     following(tokyo).await?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }

@@ -41,8 +41,7 @@ async fn both_sites_are_promoted_at_the_same_moment() -> Result<()> {
     osaka.perform(&request).await?;
     have_rows(osaka, 10).await?;
     following(tokyo).await?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 /// If it wrote beats, they would hide the loss of the second site.
@@ -58,9 +57,8 @@ async fn a_third_site_only_reads() -> Result<()> {
     change(tokyo, osaka, 10).await?;
     have_rows(&nara, 20).await?;
     ensure!(archive.calls(&format!("{} push", leader.pgdata().display()))? == 0, "it wrote");
-    nara.pass();
-    sites.pass();
-    Ok(())
+    nara.pass()?;
+    sites.pass()
 }
 
 /// A standby with a lower `max_connections` than its primary stops replaying.
@@ -81,8 +79,7 @@ async fn settings_of_the_active_site_change() -> Result<()> {
     write(tokyo, 11).await?;
     fill(tokyo.primary().await?, 1).await?;
     have_rows(osaka, 20).await?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -98,7 +95,6 @@ async fn a_major_upgrade_begins_a_new_archive() -> Result<()> {
     new.tokyo.node(primary.name())?.upgrade_by_hand(primary, bin_dir)?;
     new.start_nodes().await?;
     change(&new.tokyo, &new.osaka, 10).await?;
-    old.pass();
-    new.pass();
-    Ok(())
+    old.pass()?;
+    new.pass()
 }

@@ -53,8 +53,7 @@ async fn the_archive_fails_for_one_site_or_for_both() -> Result<()> {
     write(osaka, 21).await?;
     sites.set_broken(SiteNumber::First, false)?;
     tokyo.wait_until("a standby cluster", is_standby).await?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 /// The new primary continues the lease of its site, and the other site follows it.
@@ -83,8 +82,7 @@ async fn a_failover_within_the_active_site_keeps_its_turn() -> Result<()> {
     primary.start_keeper()?;
     answers(primary, "primary", true).await?;
     ensure!(primary.postmaster()? == postmaster, "PostgreSQL was stopped");
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 /// Commits reach the other site over the link, and then the first one loses them.
@@ -115,8 +113,7 @@ async fn a_linked_site_has_commits_that_the_other_one_gave_up() -> Result<()> {
     }
     following(osaka).await?;
     have_rows(osaka, 20).await?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 /// The other site was down for longer than the archive keeps WAL.
@@ -163,8 +160,7 @@ async fn wal_has_expired_that_a_site_needs() -> Result<()> {
     following(osaka).await?;
     have_rows(osaka, 20).await?;
     osaka.wait_until("no warning", |status| !status.nodes.iter().any(says)).await?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 /// A declaration counts only if it is in both repositories. The other site may be unable to read one of them.
@@ -185,8 +181,7 @@ async fn a_site_takes_over_only_with_both_repositories() -> Result<()> {
     mended?;
     promoted?;
     tokyo.wait_until("a site that stops", |status| !status.writable).await?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 /// An object store that is down lets its clients retry for a long time, so no call fails. Later the active site's host
@@ -209,6 +204,5 @@ async fn the_archive_hangs_and_then_the_active_host() -> Result<()> {
     has_taken_over(osaka).await?;
     primary.thaw()?;
     nodes_wait(tokyo).await?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }

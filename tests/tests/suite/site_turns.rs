@@ -81,8 +81,7 @@ async fn the_end_of_a_turn_is_restored_once() -> Result<()> {
     let all = segments.len();
     segments.dedup();
     ensure!(all > 0 && segments.len() == all, "some were restored again: {restored:?}");
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -103,8 +102,7 @@ async fn sites_take_turns_without_losing_a_commit() -> Result<()> {
     }
     let files = repository.files()?;
     ensure!(holes(&files)?.is_empty(), "the archive has gaps: {files:?}");
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 /// With a link, commits arrive before their segment is archived. Then the first site is lost together with the archive.
@@ -131,8 +129,7 @@ async fn a_linked_site_loses_nothing_with_the_archive() -> Result<()> {
     have_rows(osaka, 30).await?;
     write(osaka, 31).await?;
     sites.set_broken(SiteNumber::Second, false)?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 /// With a link, the second site has WAL that the first one never archived. After the promotion the archive needs it.
@@ -157,16 +154,14 @@ async fn a_linked_site_completes_the_archive() -> Result<()> {
     let files = has_all("what came over the link", || repository.files(), &names).await?;
     ensure!(holes(&files)?.is_empty(), "the archive has gaps: {files:?}");
     have_rows(osaka, 20).await?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sites_take_turns_over_a_bucket() -> Result<()> {
     let sites = two_sites(SharedArchive::Repository(BackupRepository::on_s3()?), 1).await?;
     change(&sites.tokyo, &sites.osaka, 10).await?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 /// Waits until all nodes have WAL that the other site lacks, and wait for an operator.
@@ -209,8 +204,7 @@ async fn a_lost_site_returns_and_follows() -> Result<()> {
     following(tokyo).await?;
     have_rows(tokyo, 20).await?;
     change(osaka, tokyo, 20).await?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 /// Both sites are healthy, and an operator cuts the first one off from its clients. It stops as soon as it reads the
@@ -236,8 +230,7 @@ async fn a_site_stops_when_the_other_one_has_taken_over() -> Result<()> {
     .await?;
     tokyo.monitor().start()?;
     nodes_wait(tokyo).await?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }
 
 /// Two sites of which the first one has a lease of 10 seconds, and the other one takes over by itself.
@@ -282,6 +275,5 @@ async fn a_lost_site_is_replaced_automatically() -> Result<()> {
     nodes_wait(tokyo).await?;
     osaka.perform(&["site", "promote"]).await?;
     have_rows(osaka, 20).await?;
-    sites.pass();
-    Ok(())
+    sites.pass()
 }

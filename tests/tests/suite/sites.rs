@@ -111,7 +111,6 @@ async fn a_standby_cluster_follows_through_the_archive() -> Result<()> {
     write(new, "insert into t1 select generate_series(21, 30)").await?;
     have_rows(&osaka, 30).await?;
     is_operated(&osaka, &following(&osaka).await?).await?;
-    osaka.pass();
-    tokyo.pass();
-    Ok(())
+    osaka.pass()?;
+    tokyo.pass()
 }

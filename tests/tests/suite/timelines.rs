@@ -217,6 +217,5 @@ async fn a_point_in_time_restore_is_accepted() -> Result<()> {
         ensure!(rows == ["kept"], "{}: {rows:?}", node.name());
     }
     cluster.all_processes_run()?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }

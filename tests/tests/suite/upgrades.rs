@@ -80,6 +80,58 @@ async fn keepers_are_replaced_under_their_postgres() -> Result<()> {
     Ok(())
 }
 
+/// The steps of docs/guides/upgrade.md, with failovers while the versions are mixed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_the_programs_of_the_last_release() -> Result<()> {
+    let cluster = TestCluster::builder().released().nodes(3).three_monitors().start().await?;
+    cluster.perform(&["set", "formation", "node-timeout", "10s"]).await?;
+    cluster.perform(&["config", "set", "work_mem=7MB"]).await?;
+    cluster.perform(&["switchover"]).await?;
+    let before = cluster.settled().await?;
+    let workload = cluster.workload().await?;
+    let begin = Instant::now();
+    let leader = cluster.leader().await?.name();
+    let (leaders, followers): (Vec<_>, Vec<_>) =
+        cluster.monitors().partition(|monitor| monitor.name() == leader);
+    for monitor in followers.into_iter().chain(leaders) {
+        ensure!(monitor.stop().await?.success());
+        monitor.install(ProgramBuild::Ours);
+        monitor.start()?;
+        cluster.monitors_settled().await?;
+        workload.goes_on().await?;
+    }
+    let [first, second] = cluster.standbys().await?[..] else { anyhow::bail!("not two standbys") };
+    let old = cluster.primary().await?;
+    replace(&cluster, first, ProgramBuild::Ours, by_usr2).await?;
+    workload.so_far().none_failed_between(begin, Instant::now())?;
+    ensure!(cluster.settled().await?.epoch == before.epoch, "the upgrade changed the primary");
+
+    // An old keeper's node takes over with a new witness, and then the other way round.
+    for (failing, next, priority) in [(old, second, "60"), (second, first, "70")] {
+        cluster.perform(&["set", "node", next.name(), "candidate-priority", priority]).await?;
+        failing.kill_both()?;
+        ensure!(cluster.settled().await?.primary.is_some_and(|it| it.as_str() == next.name()));
+        workload.goes_on().await?;
+        failing.start_keeper()?;
+        cluster.settled().await?;
+    }
+    replace(&cluster, old, ProgramBuild::Ours, by_usr2).await?;
+    // The last one is upgraded while its PostgreSQL is down.
+    second.kill_all()?;
+    second.install(ProgramBuild::Ours);
+    second.start_keeper()?;
+    cluster.settled().await?;
+
+    let mut switchover = ProgramBuild::Released.command("pgtandem")?;
+    cluster.monitor().access().of_operator(&mut switchover);
+    switchover.args(["--monitor", &cluster.monitor().url(), "switchover", "--to", second.name()]);
+    let output = tokio::process::Command::from(switchover).output().await?;
+    ensure!(output.status.success(), "the old command fails: {output:?}");
+    let kept: String = second.sql().await?.value("show work_mem", &[]).await?;
+    ensure!(kept == "7MB", "work_mem is {kept}");
+    cluster.verdict(workload).await.map(drop)
+}
+
 /// The program exits with code 3, and its error names the program to upgrade.
 async fn is_refused(cluster: &mut TestCluster, build: ProgramBuild, what: &str) -> Result<()> {
     let name = cluster.add_node(NodeOptions { build, ..NodeOptions::default() })?.name().to_owned();

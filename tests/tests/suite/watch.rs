@@ -44,7 +44,7 @@ async fn is_restored(terminal: &TestTerminal) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_a_terminal() -> Result<()> {
-    let cluster = TestCluster::start(2).await?;
+    let cluster = TestCluster::builder().plain().nodes(2).start().await?;
     let status = cluster.settled().await?;
     let primary = status.primary.as_ref().context("no primary")?.as_str();
     let terminal = TestTerminal::open(cluster.sandbox().root(), 120, 30).await?;
@@ -87,8 +87,7 @@ async fn in_a_terminal() -> Result<()> {
 
     terminal.press("q")?;
     is_restored(&terminal).await?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 /// The part of a reason that fits into any line.
@@ -137,7 +136,7 @@ async fn resize(terminal: &TestTerminal, wide: u16, tall: u16) -> Result<()> {
 /// The terminal is restored after every signal; if the terminal is closed, the program ends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn is_ended_from_outside() -> Result<()> {
-    let cluster = TestCluster::start(1).await?;
+    let cluster = TestCluster::builder().plain().nodes(1).start().await?;
     cluster.settled().await?;
     let terminal = TestTerminal::open(cluster.sandbox().root(), 80, 24).await?;
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
@@ -155,14 +154,13 @@ async fn is_ended_from_outside() -> Result<()> {
         Ok(if process::is_alive(watch) { Err("it is still there".to_owned()) } else { Ok(()) })
     })
     .await?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 /// The monitor stops and returns; the program is ended by Ctrl-C.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_the_monitor() -> Result<()> {
-    let cluster = TestCluster::start(1).await?;
+    let cluster = TestCluster::builder().plain().nodes(1).start().await?;
     let terminal = TestTerminal::open(cluster.sandbox().root(), 80, 24).await?;
     start(&terminal, &cluster)?;
     terminal.shows("the node", |screen| nodes(screen).len() == 1).await?;
@@ -174,6 +172,5 @@ async fn without_the_monitor() -> Result<()> {
     cluster.settled().await?;
     terminal.press("C-c")?;
     is_restored(&terminal).await?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }

@@ -2,6 +2,7 @@
 
 use super::TestCluster;
 use crate::harness::access::MonitorAccess;
+use crate::harness::binaries::ProgramBuild;
 use crate::harness::monitor::ClusterMonitor;
 use crate::harness::node::{ClusterNode, NodeOptions};
 use crate::harness::place::ProcessPlace;
@@ -14,12 +15,15 @@ use std::sync::atomic::AtomicBool;
 
 /// The configuration of a cluster.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct ClusterBuilder {
     nodes: Vec<NodeOptions>,
     order: Option<Vec<usize>>,
     untraced: bool,
     own_clocks: bool,
-    is_secure: bool,
+    is_plain: bool,
+    logs_everything: bool,
+    build: ProgramBuild,
     monitor: ProcessPlace,
     further: Vec<ProcessPlace>,
 }
@@ -101,11 +105,25 @@ impl ClusterBuilder {
         self
     }
 
-    /// All connections to the monitor use HTTPS and tokens.
+    /// Connections to the monitor use plain HTTP and no tokens.
     #[must_use]
-    pub fn secure(mut self) -> Self {
-        self.is_secure = true;
+    pub fn plain(mut self) -> Self {
+        self.is_plain = true;
         self
+    }
+
+    /// Monitors and keepers log at the lowest level.
+    #[must_use]
+    pub fn logging_everything(mut self) -> Self {
+        self.logs_everything = true;
+        self
+    }
+
+    /// All programs are those of the last release. Their traces cannot be replayed.
+    #[must_use]
+    pub fn released(mut self) -> Self {
+        self.build = ProgramBuild::Released;
+        self.untraced()
     }
 
     /// Disables traces, for measurements.
@@ -121,9 +139,13 @@ impl ClusterBuilder {
         let sandbox = if self.untraced { sandbox.untraced() } else { sandbox };
         let sandbox = if self.own_clocks { sandbox.with_clocks() } else { sandbox };
         let monitor =
-            ClusterMonitor::new(&sandbox, self.monitor, MonitorAccess::new(self.is_secure))?;
-        monitor.access().set_measured(self.untraced);
+            ClusterMonitor::new(&sandbox, self.monitor, MonitorAccess::new(!self.is_plain))?;
+        monitor.install(self.build);
+        if self.logs_everything {
+            monitor.access().log_everything();
+        }
         let nodes = self.nodes.into_iter().zip(1..).map(|(options, number)| {
+            let options = NodeOptions { build: self.build, ..options };
             ClusterNode::new(&sandbox, &format!("node{number}"), &monitor, options)
         });
         let nodes = nodes.collect::<Result<Vec<_>>>()?;
@@ -144,6 +166,7 @@ impl ClusterBuilder {
             for place in self.further {
                 cluster.add_monitor(place)?;
             }
+            cluster.further.iter().for_each(|monitor| monitor.install(self.build));
             cluster.join_further().await?;
         }
         if !order.is_empty() {

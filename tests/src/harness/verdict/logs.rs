@@ -76,6 +76,13 @@ pub fn unexpected(path: &Path, also: &[ExpectedLine]) -> Result<Vec<String>> {
     Ok(unexpected_in(&String::from_utf8_lossy(&bytes), also))
 }
 
+/// The lines of a log with a PANIC or a sign of corruption.
+pub fn damage(path: &Path) -> Result<Vec<String>> {
+    let mut lines = unexpected(path, &[])?;
+    lines.retain(|line| shows_damage(line) || line.contains("panicked at"));
+    Ok(lines)
+}
+
 fn unexpected_in(text: &str, also: &[ExpectedLine]) -> Vec<String> {
     let is_error = |line: &&str| {
         let ours = line.contains(" ERROR ");

@@ -171,8 +171,7 @@ impl<'a> LoadBench<'a> {
             wrong.lost.len()
         ))?;
         ensure!(wrong == rows::WrongRows::default(), "{wrong:?}");
-        cluster.pass();
-        Ok(())
+        cluster.pass()
     }
 
     /// Gives up a cluster that has not recovered. Its rows are checked if it has a primary.
@@ -187,7 +186,6 @@ impl<'a> LoadBench<'a> {
         say(
             "it takes no writes, so its newest rows are not checked; KEEP_TEST_DIRS=1 keeps its logs",
         )?;
-        self.cluster().pass();
-        Ok(())
+        self.cluster().pass()
     }
 }

@@ -100,7 +100,7 @@ async fn measure(rounds: u64, only: &str) -> Result<()> {
             let row = format!("{name}: {what}");
             table.push(format!("{row:<60} {:>6} {}", times.0.len(), times.columns()));
         }
-        sites.pass();
+        sites.pass()?;
     }
     ensure!(!table.is_empty(), "the cases are {:?}", CASES.map(|(name, _)| name));
     say(&format!("\n{:<60} {:>6} {}", "seconds", "rounds", TimeDistribution::heads()))?;
@@ -291,6 +291,5 @@ async fn stay_calm(span: Duration) -> Result<()> {
         span.as_secs() / 60
     ))?;
     ensure!(takeovers == 0, "{takeovers} takeovers");
-    sites.pass();
-    Ok(())
+    sites.pass()
 }

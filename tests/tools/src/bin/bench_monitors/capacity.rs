@@ -35,18 +35,17 @@ async fn decide_for(span: Duration, pause: Duration, client: &MonitorClient) -> 
 
 #[tokio::main]
 pub async fn single() -> Result<()> {
-    let cluster = TestCluster::builder().untraced().start().await?;
+    let cluster = TestCluster::builder().plain().untraced().start().await?;
     let (client, dir) = (client(cluster.monitor())?, cluster.monitor().data_dir());
     say(&format!("one monitor with its PostgreSQL, empty: {} MB", megabytes(&dir)))?;
     say(&format!("  a decision: {}", decide_for(SPAN, Duration::ZERO, &client).await?))?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 /// The leader reaches its followers through proxies that delay each direction by a millisecond.
 #[tokio::main]
 pub async fn commits() -> Result<()> {
-    let mut cluster = TestCluster::builder().untraced().start().await?;
+    let mut cluster = TestCluster::builder().plain().untraced().start().await?;
     let mut proxies = Vec::new();
     for name in ["mon2", "mon3"] {
         cluster.add_monitor(ProcessPlace::Loopback)?;
@@ -69,6 +68,6 @@ pub async fn commits() -> Result<()> {
     say(&format!("  when it returns: {}", decide_for(SPAN, Duration::ZERO, &client).await?))?;
     ensure!(cluster.monitors_settled().await?.term == term, "there was an election");
     cluster.same_on_monitors().await?;
-    cluster.pass();
+    cluster.pass()?;
     say("  same term, same tables")
 }

@@ -17,7 +17,7 @@ const CALM: Duration = Duration::from_secs(5);
 
 #[tokio::main]
 pub async fn run(options: &BenchOptions) -> Result<()> {
-    let cluster = TestCluster::builder().three_monitors().untraced().start().await?;
+    let cluster = TestCluster::builder().plain().three_monitors().untraced().start().await?;
     let mut fleets = Vec::new();
     for first in (0..options.keepers).step_by(IN_ONE_PROCESS) {
         let mut command = Command::new(std::env::current_exe()?);
@@ -64,8 +64,7 @@ pub async fn run(options: &BenchOptions) -> Result<()> {
         epochs.sum("group_epoch", "") == epochs.sum("group_phase", "serving"),
         "there was a failover"
     );
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 /// Prints a line after the joins, one in answer to a line, and one when all keepers have a newer ticket than then.

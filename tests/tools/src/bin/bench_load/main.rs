@@ -88,7 +88,7 @@ fn measure(options: &BenchOptions, column: &mut ResultColumn) -> Result<()> {
     while throughputs > 0 || !left.is_empty() {
         let network = TestNetwork::new()?;
         network.block_on(async {
-            let builder = ClusterBuilder::default().untraced().secure();
+            let builder = ClusterBuilder::default().untraced();
             let site = NetworkSite::start(&network, builder, 3, ClusterBuilder::on).await?;
             column.size.set_up(site.cluster()).await?;
             for _ in 0..std::mem::take(&mut throughputs) {

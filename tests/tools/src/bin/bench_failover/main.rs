@@ -197,8 +197,7 @@ async fn conclude(cluster: &TestCluster, workload: ClientWorkload) -> Result<()>
     let wrong = rows::check(&history, &there);
     say(&format!("{}; lost acknowledged rows: {}", history.summary(), wrong.lost.len()))?;
     ensure!(wrong == rows::WrongRows::default(), "{wrong:?}");
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 fn show(figures: &MeasuredFigures) -> Result<()> {

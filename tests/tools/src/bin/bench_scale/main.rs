@@ -74,7 +74,7 @@ fn main() -> Result<()> {
 
 async fn start(tls: bool) -> Result<(TestCluster, KeeperFleet)> {
     let builder = TestCluster::builder().untraced();
-    let cluster = if tls { builder.secure() } else { builder }.start().await?;
+    let cluster = if tls { builder } else { builder.plain() }.start().await?;
     let fleet =
         KeeperFleet::new(&cluster.monitor().url(), cluster.monitor().access().admin_token())?;
     Ok((cluster, fleet))
@@ -102,7 +102,7 @@ async fn measure(nodes: u32, tls: bool) -> Result<ScaleRow> {
     let verdicts = monitor.metrics().await?.verdicts();
 
     let elected = p99(&fleet.kill_primaries().await?);
-    cluster.pass();
+    cluster.pass()?;
     Ok((nodes, [rate, cores, size, news, scrape, restart, rate_then, verdicts, elected]))
 }
 
@@ -132,8 +132,7 @@ async fn highest_rate(tls: bool) -> Result<()> {
         ),
         None => "for a comparison, install postgresql-15-auto-failover".to_owned(),
     })?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 fn p99(times: &TimeDistribution) -> f64 {

@@ -1,4 +1,4 @@
-//! Replays the traces of a test whose directory was kept: `cargo run -p tests --bin replay /tmp/pgt-…/traces`.
+//! Replays the traces of a test whose directory was kept: `cargo run -p tools --bin replay /tmp/pgt-…/traces`.
 
 use anyhow::{Context as _, Result, ensure};
 use std::io::Write as _;

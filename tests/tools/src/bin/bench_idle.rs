@@ -31,7 +31,7 @@ struct IdleOptions {
 #[tokio::main]
 async fn main() -> Result<()> {
     let options = IdleOptions::parse();
-    let builder = TestCluster::builder().nodes(3).secure().untraced();
+    let builder = TestCluster::builder().nodes(3).untraced();
     run(builder.clone().start().await?, &options).await?;
     run(builder.three_monitors().start().await?, &options).await
 }
@@ -70,8 +70,7 @@ async fn run(cluster: TestCluster, options: &IdleOptions) -> Result<()> {
         let (name, program, postgres) = (&measured.name, cost.program, cost.postgres);
         say(&format!("{name:<18} {program:>10.2} {postgres:>10.2} {:>16.2}", alone.postgres))?;
     }
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 /// One of our programs and its PostgreSQL.

@@ -1,20 +1,20 @@
 //! Generates `docs/reference/site-session.md` from the output of two real clusters that share a bucket. Addresses and
 //! names are replaced by those of two sites with three data hosts each.
 
-use crate::first_hour::normal::NormalText;
-use crate::harness::pair::{
-    SharedArchive, SitePair, copy_key, fill_segment, following, has_diverged, start_keepers,
-};
-use crate::harness::process::command;
-use crate::harness::wait::{DEADLINE, eventually};
-use crate::harness::{TestCluster, binaries};
 use anyhow::{Result, ensure};
 use shared::api::{GroupStatus, NodeStatus};
 use shared::ids::TimelineId;
+use tests::first_hour::normal::NormalText;
+use tests::harness::pair::{
+    SharedArchive, SitePair, copy_key, fill_segment, following, has_diverged, start_keepers,
+};
+use tests::harness::process::command;
+use tests::harness::wait::{DEADLINE, eventually};
+use tests::harness::{TestCluster, binaries};
 use tokio::process::Command;
 
 /// The path of the page.
-pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/site-session.md");
+pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/site-session.md");
 
 const BEGINNING: &str = "\
 # A session with two sites
@@ -150,7 +150,7 @@ pub async fn play(archive: SharedArchive) -> Result<String> {
     hand_over(&mut play).await?;
     lose(&mut play).await?;
     let text = play.text;
-    sites.pass();
+    sites.pass()?;
     Ok(text)
 }
 

@@ -123,8 +123,7 @@ async fn conclude(cluster: &TestCluster, clients: ClientFleet) -> Result<()> {
     let acknowledged: usize =
         accounts.iter().map(|(_, account)| account.acknowledged().count()).sum();
     say(&format!("{acknowledged} rows were acknowledged, and each is there once"))?;
-    cluster.pass();
-    Ok(())
+    cluster.pass()
 }
 
 fn say(text: &str) -> Result<()> {
