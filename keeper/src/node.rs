@@ -106,6 +106,8 @@ pub struct SeenSigns {
     pub settled: bool,
     /// The barrier of a generation (rule 9).
     pub barrier: Option<(Gen, Lsn)>,
+    /// When connections were last freed for the admission of a standby.
+    pub freed_at: Option<Millis>,
     /// The waiting probe commit of rule 9.
     pub probe: Option<ProbeTask>,
     pub log: log_end::LogWatch,
@@ -156,6 +158,7 @@ impl Default for SeenSigns {
             sync: SyncProgress::Unknown,
             settled: false,
             barrier: None,
+            freed_at: None,
             probe: None,
             log: log_end::LogWatch::default(),
             replay: replay::ReplayWatch::default(),

@@ -18,7 +18,7 @@ pub enum ProcessWork {
     Advanced,
     /// It still waits for the disk.
     WaitsForDisk,
-    /// It sleeps, was stopped, or does not exist.
+    /// It sleeps or polls, was stopped, or does not exist.
     Nothing,
 }
 
@@ -50,12 +50,31 @@ impl WorkWatch {
         self.last = pid.and_then(|pid| Some((pid, process::effort(pid)?)));
         let Some((_, now)) = self.last else { return ProcessWork::Nothing };
         let before = before.map_or(now, |(_, effort)| effort);
-        if now.ticks > before.ticks || now.waits_for_disk && now.waits > before.waits {
+        let waits = now.waits.saturating_sub(before.waits);
+        if has_computed(now.ticks.saturating_sub(before.ticks), waits)
+            || now.waits_for_disk && waits > 0
+        {
             ProcessWork::Advanced
         } else if now.waits_for_disk {
             ProcessWork::WaitsForDisk
         } else {
             ProcessWork::Nothing
         }
+    }
+}
+
+/// A process that polls uses processor time too, but far less than 2 ms between two sleeps. A tick has 10 ms.
+fn has_computed(ticks: u64, waits: u64) -> bool {
+    ticks.saturating_mul(5) > waits
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checkpointer_that_polls_for_walsenders_does_not_work() {
+        assert!(!has_computed(1, 25) && !has_computed(0, 0));
+        assert!(has_computed(1, 0) && has_computed(20, 30));
     }
 }

@@ -79,6 +79,12 @@ impl ServerChild {
             if !user.starts_with(OWN_ROLES) && activity != "idle")
     }
 
+    /// Whether it serves another program than pgtandem.
+    pub fn is_foreign(&self) -> bool {
+        matches!(&self.role, ChildRole::Session { user, .. } | ChildRole::Walsender { user }
+            if !user.starts_with(OWN_ROLES))
+    }
+
     /// Whether it sends WAL to another program than a node.
     pub fn is_foreign_walsender(&self) -> bool {
         matches!(&self.role, ChildRole::Walsender { user } if !user.starts_with(OWN_ROLES))

@@ -9,6 +9,7 @@
 pub mod activity;
 mod archiver;
 pub mod backup;
+pub mod backup_label;
 pub mod children;
 pub mod comparison;
 pub mod config;

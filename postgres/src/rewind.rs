@@ -7,6 +7,10 @@
 //! checkpoint on the source first ([`crate::session::PostgresSession::checkpoint_timeline`]). It replaces the
 //! target's configuration by the source's. Not here: whether a rewind is the right step.
 
+mod early_wal;
+
+pub use early_wal::EarlyWal;
+
 use crate::conninfo::CopySource;
 use crate::instance::ServerInstance;
 use crate::programs::PostgresProgram;

@@ -3,6 +3,9 @@
 use shared::ids::TimelineId;
 use shared::lsn::Lsn;
 
+/// The length of the name of a segment.
+pub const NAME_LENGTH: usize = 24;
+
 /// The file name of the segment that contains a position, for this segment size.
 pub fn name(timeline: TimelineId, lsn: Lsn, segment_bytes: u64) -> String {
     format!("{:08X}{}", timeline.0, number(lsn, segment_bytes))

@@ -89,6 +89,11 @@ pub enum SessionError {
 }
 
 impl SessionError {
+    /// Whether the server has no connection left for this role.
+    pub fn is_full(&self) -> bool {
+        self.code() == Some(&SqlState::TOO_MANY_CONNECTIONS)
+    }
+
     /// The error code of PostgreSQL, if the error came from the server.
     pub fn code(&self) -> Option<&SqlState> {
         match self {

@@ -82,7 +82,8 @@ impl KeeperAgent {
         if self.archive.as_mut().is_some_and(|archive| archive.is_due(clock::now())) {
             self.node.look_after_archiving().await;
         }
-        self.node.examine_held_replay().await;
+        let is_streaming = look.view.server.as_ref().is_some_and(|server| server.streaming);
+        self.node.examine_held_replay(is_streaming).await;
         let restarted = self.node.restart_if_stuck().await;
         if let Err(error) = restarted.and(self.node.restart_if_misled().await) {
             tracing::warn!("cannot restart PostgreSQL: {}", error.in_full());

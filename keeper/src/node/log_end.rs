@@ -174,7 +174,7 @@ impl LocalNode {
 
     /// A copy or a rewound server may need WAL from its source first. Until then its log says nothing about its data.
     fn reaches_consistency(&self, control: Option<&ControlData>) -> bool {
-        let has_label = disk(|| self.instance.data_dir.join("backup_label").exists());
+        let has_label = disk(|| self.instance.data_dir.join(postgres::backup_label::FILE).exists());
         control.zip(self.seen.log.extent).is_some_and(|(control, extent)| {
             !has_label
                 && !control.backup_end_required

@@ -10,7 +10,7 @@ use fsm::node::view::UpstreamMissing;
 use fsm::node::{ConfiguredUpstream, ManagedFile, PostmasterState, ServerState};
 use postgres::instance::ServerInstance;
 use postgres::session::PostgresSession;
-use postgres::{segment, timelines};
+use postgres::{backup_label, segment, timelines};
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
 use tokio::task::JoinHandle;
@@ -158,7 +158,8 @@ async fn first_missing(instance: &ServerInstance) -> Option<Lsn> {
     let look = move || {
         let history = timelines::own_history(&dir, &control).ok()?;
         let exists = |name: &str| dir.path().join("pg_wal").join(name).exists();
-        Some(end_of_files(exists, &history, control.redo, control.wal_segment_size))
+        let redo = backup_label::read(&dir).map_or(control.redo, |label| label.redo);
+        Some(end_of_files(exists, &history, redo, control.wal_segment_size))
     };
     tokio::task::spawn_blocking(look).await.ok()?
 }

@@ -18,8 +18,9 @@ use fsm::node::{ManagedFile, PlanStep};
 use postgres::backup::BackupOptions;
 use postgres::conninfo::CopySource;
 use postgres::datadir::DataDir;
+use postgres::instance::ServerInstance;
 use postgres::owner::SystemUser;
-use postgres::rewind::{self, RewindOptions, RewindResult};
+use postgres::rewind::{self, EarlyWal, RewindOptions, RewindResult};
 use postgres::transfer::TransferProgress;
 use shared::goal::CopyOrigin;
 use shared::ids::NodeId;
@@ -140,6 +141,9 @@ impl LocalNode {
         self.check_room_to_rewind(&upstream).await?;
         self.stop(false).await?;
         let options = RewindOptions { restore_target_wal: self.offer_archive_to_rewind().await? };
+        let control = self.instance.control_data().await?;
+        let early = disk(|| EarlyWal::hold(&self.instance.data_dir, &control))
+            .map_err(|error| StepError::NotSo(format!("cannot open the WAL: {error}")))?;
         self.begin_rebuilding(None)?;
         logs::keep(&self.instance).await;
         let instance = self.instance.clone();
@@ -152,19 +156,7 @@ impl LocalNode {
             watched.abort();
             match ended {
                 Ok(RewindResult::Changed) => {
-                    // The server may have been a primary, and must start as a standby.
-                    prepare(&instance.data_dir, &instance.owner)
-                        .map_err(|error| error.to_string())?;
-                    // It also has the settings of the source.
-                    auto_conf::forget(
-                        &instance.data_dir,
-                        &instance.owner,
-                        auto_conf::is_of_recovery,
-                    )
-                    .map_err(|error| error.to_string())?;
-                    logs::bring_back(&instance, &instance.data_dir).await;
-                    sync(&instance.data_dir).await?;
-                    Ok(JobResult::OfThePrimary)
+                    complete_rewind(&instance, early).await.map(|()| JobResult::OfThePrimary)
                 }
                 Ok(RewindResult::NotRequired) => {
                     Err("pg_rewind sees no divergence although there is one".to_owned())
@@ -376,6 +368,21 @@ fn follow(
             to.send_replace(Some((progress.done, progress.total)));
         }
     })
+}
+
+async fn complete_rewind(instance: &ServerInstance, early: EarlyWal) -> Result<(), String> {
+    let (dir, owner) = (instance.data_dir.clone(), instance.owner.clone());
+    let repaired = tokio::task::spawn_blocking(move || {
+        early.put_back(&dir, &owner).map_err(|error| format!("cannot restore the WAL: {error}"))?;
+        // The server may have been a primary, and must start as a standby.
+        prepare(&dir, &owner).map_err(|error| error.to_string())?;
+        // It also has the settings of the source.
+        auto_conf::forget(&dir, &owner, auto_conf::is_of_recovery)
+            .map_err(|error| error.to_string())
+    });
+    repaired.await.map_err(|error| error.to_string())??;
+    logs::bring_back(instance, &instance.data_dir).await;
+    sync(&instance.data_dir).await
 }
 
 /// Syncs a new copy to disk, so that a power failure after its start loses nothing.

@@ -90,7 +90,7 @@ impl LocalNode {
         if !settings.is_empty() {
             let settings = settings.join(" ");
             let text = format!(
-                "PostgreSQL was started with {settings}, since the primary has more than this node's files: set it for all nodes with `pgtandem config set {settings}`"
+                "PostgreSQL was started with {settings}, since the primary has more than this node's files: set it for all nodes with `pgtandem config set {settings}`, and restart this node"
             );
             tracing::warn!(node.id = self.id.0, "{text}");
             self.warnings.insert("raised", text);

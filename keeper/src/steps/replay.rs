@@ -43,10 +43,14 @@ impl LocalNode {
 
     /// Finds out why a standby that follows does not replay. PostgreSQL pauses by itself if the primary has raised a
     /// setting such as `max_connections`.
-    pub(crate) async fn examine_held_replay(&mut self) {
+    pub(crate) async fn examine_held_replay(&mut self, is_streaming: bool) {
         let now = clock::now();
+        if is_streaming {
+            self.warnings.remove("delayed");
+        }
         if self.seen.replay.backlog.is_none() || !self.seen.replay.stands_still() {
             self.warnings.remove("paused");
+            self.warnings.remove("delayed");
             return;
         }
         if self.seen.examined_at.is_some_and(|at| now.since(at) < EXAMINE_MS) {
@@ -54,6 +58,15 @@ impl LocalNode {
         }
         self.seen.examined_at = Some(now);
         let Some(session) = &self.session else { return };
+        if !is_streaming
+            && let Ok(delay) = session.current_setting("recovery_min_apply_delay").await
+            && delay != "0"
+        {
+            let text = format!(
+                "recovery_min_apply_delay is {delay}, and PostgreSQL connects to its upstream only after it has replayed its WAL: wait, or reset that setting on this node and reload"
+            );
+            self.warnings.insert("delayed", text);
+        }
         if session.recovery().await.is_ok_and(|recovery| recovery.replay_paused) {
             let text = "replay is paused, and WAL piles up: continue it with `select pg_wal_replay_resume()`";
             self.warnings.insert("paused", text.to_owned());

@@ -6,13 +6,30 @@ use crate::clock;
 use crate::node::managed;
 use crate::node::{LocalNode, SQL_LIMIT};
 use fsm::node::view::ProvenAdmission;
-use postgres::session::{PostgresSession, SessionTarget};
+use postgres::session::{PostgresSession, SessionError, SessionTarget};
 use shared::goal::{Assignment, GroupMember, NodeGoal};
 use shared::ids::{NodeId, Ticket};
 use shared::lsn::Lsn;
 use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
 
 const SLOTS_INTERVAL_MS: u64 = 2000;
+/// How long and how often a primary without a free connection is tried. Its keeper frees some twice a second.
+const FULL_PATIENCE: Duration = Duration::from_secs(1);
+const TRY_AGAIN: Duration = Duration::from_millis(10);
+
+async fn connect_when_free(primary: &SessionTarget) -> Result<PostgresSession, SessionError> {
+    let began = Instant::now();
+    loop {
+        match PostgresSession::connect(primary, SQL_LIMIT).await {
+            Err(error) if error.is_full() && began.elapsed() < FULL_PATIENCE => {
+                tokio::time::sleep(TRY_AGAIN).await;
+            }
+            outcome => return outcome,
+        }
+    }
+}
 
 impl LocalNode {
     /// A connection to a member with the replicator role.
@@ -30,7 +47,7 @@ impl LocalNode {
         let member = assignment
             .member(upstream)
             .ok_or_else(|| StepError::NotSo(format!("node {upstream} is not a member")))?;
-        let session = PostgresSession::connect(&self.replicator_at(member), SQL_LIMIT).await?;
+        let session = connect_when_free(&self.replicator_at(member)).await?;
         let expected = assignment.lineage.entry(assignment.epoch).map(|entry| entry.timeline);
         // Fails during recovery: `pg_current_wal_insert_lsn()` works only on a primary.
         let timeline = session.current_timeline().await?;

@@ -2,6 +2,7 @@
 //! are described in `docs/internals/postgres-facts.md`, sections 1, 2 and 5.
 
 use super::StepError;
+use crate::clock;
 use crate::node::managed;
 use crate::node::{LocalNode, ProbeTask};
 use fsm::node::{ManagedFile, SyncProgress};
@@ -20,6 +21,8 @@ const WALSENDER_PATIENCE: Duration = Duration::from_millis(700);
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 /// The wait for the barrier is interrupted this often, so that a new goal is accepted meanwhile.
 const BARRIER_SLICE: Duration = Duration::from_millis(100);
+/// How often connections are freed for a standby. Clients may take them first.
+const FREE_AGAIN_MS: u64 = 500;
 /// A probe may wait indefinitely for a standby that is gone; it ends with its backend.
 const PROBE_LIMIT: Duration = Duration::from_hours(24 * 365);
 
@@ -96,10 +99,36 @@ impl LocalNode {
                 return Ok(());
             }
             if Instant::now() > deadline {
+                self.make_room_for_admission(spec).await?;
                 return Err(StepError::NotYet("the barrier: standbys of the new sync spec"));
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
+    }
+
+    /// The keeper of a standby needs a connection for its admission. Clients whose commits wait for that standby may
+    /// hold all connections, and would wait for ever.
+    async fn make_room_for_admission(&mut self, spec: &SyncSpec) -> Result<(), StepError> {
+        let now = clock::now();
+        if self.seen.freed_at.is_some_and(|at| now.since(at) < FREE_AGAIN_MS) {
+            return Ok(());
+        }
+        self.seen.freed_at = Some(now);
+        let assignment = self.assignment()?;
+        let members = spec.standbys.iter().filter_map(|id| assignment.member(*id));
+        let wanted: Vec<_> = members.map(|it| it.id.admission_slot(it.admission)).collect();
+        let session = self.session().await?;
+        let slots = session.slots().await?;
+        if slots.iter().filter(|slot| wanted.contains(&slot.name)).count() >= spec.required {
+            return Ok(());
+        }
+        let ended = session.free_connections().await?;
+        if ended > 0 {
+            tracing::warn!(
+                "commits wait for a standby, and max_connections leaves no connection for its keeper: terminated {ended} sessions"
+            );
+        }
+        Ok(())
     }
 
     /// A new connection shows the setting; then the walsender of every member must show the sign. A row whose flush

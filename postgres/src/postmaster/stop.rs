@@ -5,6 +5,7 @@ use super::Postmaster;
 use crate::activity::{ProcessWork, WorkWatch};
 use crate::archiver;
 use crate::children::ServerChild;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -38,17 +39,24 @@ impl Postmaster {
         }
     }
 
-    /// Their slots keep the WAL that they have not confirmed.
+    /// Their slots keep the WAL that they have not confirmed. The signal is repeated: after the first one, a process
+    /// may block while it sends the error to a client that does not read.
     async fn end_consumers(&self) {
-        sleep(CONSUMER_PATIENCE).await;
-        let children = ServerChild::all(self.pid()).await;
-        for child in children.iter().filter(|child| child.is_foreign_walsender()) {
-            tracing::warn!(
-                pid = child.pid,
-                "walsender {} of another program delays the shutdown: terminating it",
-                child.pid
-            );
-            child.terminate();
+        let mut named = BTreeSet::new();
+        loop {
+            sleep(CONSUMER_PATIENCE).await;
+            for child in ServerChild::all(self.pid()).await {
+                if child.is_foreign_walsender() && named.insert(child.pid) {
+                    tracing::warn!(
+                        pid = child.pid,
+                        "walsender {} of another program delays the shutdown: terminating it",
+                        child.pid
+                    );
+                }
+                if child.is_foreign() {
+                    child.terminate();
+                }
+            }
         }
     }
 }

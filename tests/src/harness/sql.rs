@@ -1,5 +1,6 @@
 //! Sessions with one node, as its superuser.
 
+use super::wait::{DEADLINE, eventually};
 use anyhow::{Context as _, Result};
 use std::net::SocketAddr;
 use std::ops::Deref;
@@ -72,6 +73,14 @@ impl SqlSession {
     /// Runs statements.
     pub async fn run(&self, statements: &str) -> Result<()> {
         self.client.batch_execute(statements).await.with_context(|| statements.to_owned())
+    }
+
+    /// Repeats a query until it returns true.
+    pub async fn wait_until(&self, query: &str) -> Result<()> {
+        eventually(query, DEADLINE, async || {
+            Ok(if self.value(query, &[]).await? { Ok(()) } else { Err("false".to_owned()) })
+        })
+        .await
     }
 }
 

@@ -6,20 +6,14 @@ use rustix::process::Signal;
 use shared::api::GroupStatus;
 use std::time::Duration;
 use tests::harness::process::{self, TestDaemon};
-use tests::harness::sql::SqlSession;
+use tests::harness::sql;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClientWorkload, ClusterNode, NodeOptions, TestCluster, binaries};
+use tokio_postgres::NoTls;
 
 /// More than two segments of WAL.
 const BATCH: &str = "select pg_logical_emit_message(true, '', repeat('x', 20000000)) \
                      from generate_series(1, 2)";
-
-async fn is_true(session: &SqlSession, query: &str) -> Result<()> {
-    eventually(query, DEADLINE, async || {
-        Ok(if session.value(query, &[]).await? { Ok(()) } else { Err("false".to_owned()) })
-    })
-    .await
-}
 
 async fn becomes_primary(cluster: &TestCluster, node: &ClusterNode) -> Result<()> {
     let leads = |status: &GroupStatus| {
@@ -94,7 +88,7 @@ async fn a_report_is_ended_only_if_commits_wait_for_its_standby() -> Result<()> 
     report.run("begin; select from report").await?;
     primary.sql().await?.run("truncate report").await?;
     let waits = "select exists (select from pg_locks where not granted)";
-    is_true(&reporting.sql().await?, waits).await?;
+    reporting.sql().await?.wait_until(waits).await?;
 
     primary.sql().await?.run("select pg_terminate_backend(pid) from pg_stat_replication").await?;
     cluster.wait_for_node(reporting.name(), "no stream", |it| it.step.is_some()).await?;
@@ -164,14 +158,14 @@ async fn a_switchover_serves_during_its_checkpoint_and_ends_consumers_of_wal() -
         TestDaemon::start("consumer", command, &cluster.sandbox().root().join("wal.out"))?;
     let streams = "select exists (select from pg_stat_replication \
                    where application_name = 'pg_receivewal' and state = 'streaming')";
-    is_true(&session, streams).await?;
+    session.wait_until(streams).await?;
     let checkpointer = "select pid from pg_stat_activity where backend_type = 'checkpointer'";
     let checkpointer: i32 = session.value(checkpointer, &[]).await?;
     process::signal(checkpointer, Signal::STOP)?;
 
     ensure!(cluster.pgtandem(&["switchover", "--no-wait"]).await?.code == 0);
     let waits = "select exists (select from pg_stat_activity where query = 'CHECKPOINT')";
-    is_true(&session, waits).await?;
+    session.wait_until(waits).await?;
     workload.goes_on().await?;
     ensure!(primary.ask_keeper("/primary").await?.0 == 200, "balancers would send no clients");
     consumer.signal(Signal::STOP)?;
@@ -210,4 +204,50 @@ async fn killed_queries_are_named_and_cause_no_new_copy() -> Result<()> {
     cluster.settled().await?;
     ensure!(standby.pgdata_inode()? == data, "the data were copied again");
     cluster.checks().without_workload().await
+}
+
+/// Its walsender blocks on the full socket, also while it reports its own end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_logical_consumer_that_does_not_read_holds_up_no_switchover() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    cluster.perform(&["config", "set", "wal_level=logical"]).await?;
+    cluster.perform(&["restart", "--all"]).await?;
+    let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
+    let mut command = process::command(&binaries::postgres("pg_recvlogical")?);
+    command.args(["-d", "postgres", "-U", "postgres", "-p", &primary.port().to_string(), "-h"]);
+    command.arg(primary.socket_dir()).args(["--slot=cdc", "--create-slot", "--start", "--file=-"]);
+    let consumer =
+        TestDaemon::start("consumer", command, &cluster.sandbox().root().join("cdc.out"))?;
+    let session = primary.sql().await?;
+    let sender = "select exists (select from pg_stat_activity where query like 'START%LOGICAL%'";
+    session.wait_until(&format!("{sender})")).await?;
+    consumer.signal(Signal::STOP)?;
+    session.run("create table batch as select generate_series(1, 50000)").await?;
+    session.wait_until(&format!("{sender} and wait_event = 'WalSenderWriteData')")).await?;
+    cluster.perform(&["switchover"]).await?;
+    ensure!(!primary.keeper_log()?.contains("goes on"), "the fast shutdown was given up");
+    cluster.verdict(workload).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_is_admitted_although_clients_hold_all_connections() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
+    primary.sql().await?.run("create role app login").await?;
+    let mut pool = Vec::new();
+    for standby in cluster.standbys().await? {
+        standby.catches_up_with(primary).await?;
+        let mut login = sql::config(&[standby.address()]);
+        while let Ok((client, connection)) = login.user("app").connect(NoTls).await {
+            pool.push((client, tokio::spawn(connection)));
+        }
+    }
+    ensure!(pool.len() > 150, "only {} sessions", pool.len());
+    primary.kill_both()?;
+    cluster.settled().await?;
+    drop(pool);
+    workload.goes_on().await?;
+    primary.start_keeper()?;
+    let checks = cluster.checks().expecting("remaining connection slots", "the pool has them");
+    checks.expecting("too many clients", "the pool has them").of(workload).await.map(drop)
 }

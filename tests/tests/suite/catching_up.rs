@@ -60,6 +60,53 @@ async fn an_old_primary_with_extra_rows_is_rewound() -> Result<()> {
     Ok(())
 }
 
+/// The new primary no longer has the WAL that was written during that checkpoint.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_whose_last_checkpoint_spans_segments_is_rewound() -> Result<()> {
+    const SWITCH: &str = "select pg_logical_emit_message(true, '', ''), pg_switch_wal()";
+    // With this option, a small database is not copied because that would be faster.
+    let arguments = vec!["--max-rate=1000M".to_owned()];
+    let node = NodeOptions { arguments, ..NodeOptions::default() };
+    let cluster = TestCluster::builder().node(node.clone()).node(node).start().await?;
+    let workload = cluster.workload().await?;
+    let old = cluster.primary().await?;
+    let (sql, backup) = (old.sql().await?, old.sql().await?);
+    sql.run("create table dirty as select generate_series(1, 100000)").await?;
+    let meanwhile = async {
+        let spreads = "select exists (select from pg_stat_activity \
+                       where wait_event = 'CheckpointWriteDelay')";
+        sql.wait_until(spreads).await?;
+        sql.run(&[SWITCH; 2].join(";")).await?;
+        sql.run("alter system set checkpoint_completion_target = 0").await?;
+        sql.run("select pg_reload_conf()").await
+    };
+    tokio::try_join!(backup.run("select pg_backup_start('spread')"), meanwhile)?;
+    drop(backup);
+    let first: String = sql.value("select redo_wal_file from pg_control_checkpoint()", &[]).await?;
+    sql.run(&[SWITCH; 5].join(";")).await?;
+    let standby = *cluster.standbys().await?.first().context("no standby")?;
+    let kept = "select restart_lsn from pg_replication_slots";
+    let end = cluster.wal_end().await?;
+    standby.sql().await?.wait_until(&format!("select '{end}' <= all ({kept})")).await?;
+    die_with_extra_rows(old).await?;
+    cluster.settled().await?;
+    let new = cluster.primary().await?;
+    eventually("the removal of the segment", DEADLINE, async || {
+        new.sql().await?.run("checkpoint").await?;
+        Ok(if new.pgdata().join("pg_wal").join(&first).exists() {
+            Err(first.clone())
+        } else {
+            Ok(())
+        })
+    })
+    .await?;
+    let directory = old.pgdata_inode()?;
+    old.start_keeper()?;
+    cluster.settled().await?;
+    ensure!(old.pgdata_inode()? == directory, "it was copied, not rewound");
+    cluster.verdict(workload).await.map(drop)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_that_cannot_be_rewound_is_copied_and_kept_until_then() -> Result<()> {
     is_copied_after(async |old| die_without_the_wal_for_a_rewind(old).await).await
