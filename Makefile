@@ -73,7 +73,7 @@ soak: setup build tools check-deep ## Run for hours: deep searches, random fault
 	target/debug/chaos calm --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_DIR=/tmp $(NEXTEST) --profile gate -E 'binary(suite)'
 	for programs in /opt/pgtandem-test/[1-9]*/bin; do \
-	  PGTANDEM_TEST_BIN_DIR=$$programs $(NEXTEST) --profile gate -E 'binary(suite) - test(/^(backups|replicas|site)/)'; \
+	  PGTANDEM_TEST_BIN_DIR=$$programs $(NEXTEST) --profile gate -E 'binary(suite) - test(/^(backups|dashboard|first_hour|https|replicas|site)/)'; \
 	done
 
 # A test that does not end is stopped, and leaves its input in target/damage/.

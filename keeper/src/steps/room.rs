@@ -147,7 +147,8 @@ impl LocalNode {
 /// In bytes. `pg_rewind` transfers all of its source's `pg_wal`, and each page that was changed since the last common
 /// checkpoint, which is about as much as the WAL since then. Afterwards that WAL is replayed. A copy needs none of this.
 fn rewind_work(wal_of_source: u64, since_checkpoint: u64) -> u64 {
-    wal_of_source.saturating_add(since_checkpoint.saturating_mul(2))
+    // The unused ends of some segments are no work.
+    wal_of_source.saturating_add(since_checkpoint.saturating_sub(QUICK_REWIND).saturating_mul(2))
 }
 
 fn has_room(what: &str, path: &Path, need: u64) -> Result<(), StepError> {

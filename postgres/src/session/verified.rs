@@ -1,6 +1,8 @@
 //! Encrypted connections to the server of one particular node.
 
 use rustls::ClientConfig;
+use std::error::Error as _;
+use std::io;
 use std::sync::Arc;
 use tokio_postgres::Socket;
 use tokio_postgres::tls::MakeTlsConnect;
@@ -27,4 +29,13 @@ impl MakeTlsConnect<Socket> for VerifiedServer {
     fn make_tls_connect(&mut self, _address: &str) -> Result<Self::TlsConnect, Self::Error> {
         MakeTlsConnect::<Socket>::make_tls_connect(&mut self.connect, &self.name)
     }
+}
+
+/// Whether a connection has failed because the server has no TLS, or another certificate.
+pub(super) fn lacks_certificate(error: &tokio_postgres::Error) -> bool {
+    let Some(cause) = error.source() else { return false };
+    let inner = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+    matches!(inner.and_then(|it| it.downcast_ref()), Some(rustls::Error::InvalidCertificate(_)))
+        // The library has no type for this error.
+        || cause.to_string() == "server does not support TLS"
 }

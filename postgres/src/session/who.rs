@@ -1,5 +1,6 @@
 //! Identifies the server at an address: hosts change their addresses, and another server may use the port.
 
+use super::verified::lacks_certificate;
 use super::{PostgresSession, SessionError, SessionTarget, column};
 use shared::ids::{NodeId, SystemIdentifier};
 use std::time::Duration;
@@ -8,8 +9,8 @@ use std::time::Duration;
 pub const NODE_SETTING: &str = "pgtandem.node";
 
 /// Whether the server at this address belongs to the node. A server that accepts no sessions at the moment counts as
-/// the node's. One that rejects all roles of pgtandem does not belong to the group. Fails if there was no answer in
-/// time, or the connection was refused.
+/// the node's. One that rejects all roles of pgtandem, or lacks the node's certificate, does not belong to the group.
+/// Fails if there was no answer in time, or the connection was refused.
 pub async fn is_node_at(
     target: &SessionTarget,
     node: NodeId,
@@ -18,6 +19,7 @@ pub async fn is_node_at(
 ) -> Result<bool, SessionError> {
     match PostgresSession::connect(target, limit).await {
         Ok(session) => Ok(session.is_of(node, system).await.unwrap_or(true)),
+        Err(SessionError::Connect { source, .. }) if lacks_certificate(&source) => Ok(false),
         // Class 28: invalid authorization.
         Err(error) => match error.code() {
             Some(code) => Ok(!code.code().starts_with("28")),

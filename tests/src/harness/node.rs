@@ -310,7 +310,7 @@ impl ClusterNode {
     pub async fn restart_postgres(&self) -> Result<()> {
         let before = self.postmaster()?;
         let mut command = command("setpriv".as_ref());
-        command.args(["--reuid=postgres", "--regid=postgres", "--clear-groups"]);
+        command.args(["--reuid=postgres", "--regid=postgres", "--clear-groups", "--reset-env"]);
         command.arg(binaries::postgres("pg_ctl")?);
         // If the keeper was faster, pg_ctl takes the new server for the old one, and reports that it does not stop.
         command.args(["restart", "--mode=fast", "--no-wait", "--silent", "--timeout=3", "-D"]);

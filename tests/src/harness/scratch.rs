@@ -138,7 +138,8 @@ fn program_as_postgres(program: &Path) -> Result<Command> {
     // A directory that the user postgres can access.
     command.current_dir("/");
     if let Some((uid, gid)) = postgres_user()? {
-        command.uid(uid).gid(gid);
+        // libpq would look for certificates in the home of root.
+        command.uid(uid).gid(gid).env_remove("HOME");
     }
     Ok(command)
 }

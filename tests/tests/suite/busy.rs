@@ -211,7 +211,7 @@ async fn killed_queries_are_named_and_cause_no_new_copy() -> Result<()> {
 async fn a_logical_consumer_that_does_not_read_holds_up_no_switchover() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
     cluster.perform(&["config", "set", "wal_level=logical"]).await?;
-    cluster.perform(&["restart", "--all"]).await?;
+    ensure!(cluster.pgtandem(&["restart", "--all"]).await?.code == 0);
     let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
     let mut command = process::command(&binaries::postgres("pg_recvlogical")?);
     command.args(["-d", "postgres", "-U", "postgres", "-p", &primary.port().to_string(), "-h"]);

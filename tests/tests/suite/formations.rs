@@ -89,7 +89,7 @@ async fn looks_at(cluster: &TestCluster, formation: &str, port: u16) -> Result<(
 /// A failover in one formation does not affect the other. A formation with nodes cannot be dropped, an empty one can.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_side_by_side() -> Result<()> {
-    let mut cluster = TestCluster::builder().nodes(2).untraced().start().await?;
+    let mut cluster = TestCluster::builder().plain().nodes(2).untraced().start().await?;
     let workload = cluster.workload().await?;
     with_another(&mut cluster).await?;
     looks_at(&cluster, "default", cluster.node("node1")?.port()).await?;

@@ -33,7 +33,9 @@ async fn survive_a_failover() -> Result<()> {
     ensure!(Path::new(PROGRAMS).exists(), "{PROGRAMS} is missing: `make setup` installs it");
     let arguments = vec!["--bin-dir".to_owned(), PROGRAMS.to_owned()];
     let options = NodeOptions { arguments, ..NodeOptions::default() };
-    let cluster = TestCluster::builder().node(options.clone()).node(options).start().await?;
+    // These programs are built without TLS.
+    let cluster =
+        TestCluster::builder().plain().node(options.clone()).node(options).start().await?;
     let given = ["wal_level=logical", "hot_standby_feedback=on", "sync_replication_slots=on"];
     cluster.perform(&[&["config", "set"], &given[..]].concat()).await?;
     let restarted = cluster.pgtandem(&["restart", "--all"]).await?;
@@ -56,5 +58,6 @@ async fn survive_a_failover() -> Result<()> {
     ensure!(count >= 10, "{count} changes");
     old.start_keeper()?;
     cluster.settled().await?;
-    is_copied(new, old).await
+    is_copied(new, old).await?;
+    cluster.pass()
 }

@@ -128,7 +128,7 @@ async fn a_monitor_that_is_not_there() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_that_is_not_one() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(1).starting(&[]).start().await?;
+    let cluster = TestCluster::builder().plain().nodes(1).starting(&[]).start().await?;
     let node = cluster.node("node1")?;
     let created = cluster.pgtandem(&["token", "create"]).await?;
     ensure!(created.code == 0, "{created:?}");

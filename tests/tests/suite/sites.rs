@@ -3,7 +3,7 @@
 use crate::backups::fill;
 use anyhow::{Context as _, Result, ensure};
 use tests::harness::access::client;
-use tests::harness::pair::{follow, following, monitor_of};
+use tests::harness::pair::{follow, following};
 use tests::harness::repository::BackupRepository;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, TestCluster};
@@ -79,7 +79,12 @@ async fn a_standby_cluster_follows_through_the_archive() -> Result<()> {
     .await?;
     write(old, "create table t1 (id int); insert into t1 select generate_series(1, 10)").await?;
 
-    let osaka = monitor_of(|number| repository.options(10 + number), 3).await?;
+    // Its monitor is lost below, which with HTTPS would need new tokens.
+    let mut builder = TestCluster::builder().plain().untraced().starting(&[]);
+    for number in 11..=13 {
+        builder = builder.node(repository.options(number)?);
+    }
+    let osaka = builder.start().await?;
     follow(&osaka, old, &["osaka"]).await?;
     let first = following(&osaka).await?;
     have_rows(&osaka, 10).await?;

@@ -48,7 +48,9 @@ async fn has_taken_over(node: &ClusterNode) -> Result<()> {
         let state = std::fs::read_to_string(node.state_dir().join("keeper.json"))?;
         let state: Value = serde_json::from_str(&state)?;
         let reaches = status.pointer("/monitor/reachable") == Some(&true.into());
-        let lives_on_claim = state.get("claimed") == Some(&true.into());
+        // A former primary keeps its claim until it gets a lease again.
+        let is_standby: bool = node.sql().await?.value("select pg_is_in_recovery()", &[]).await?;
+        let lives_on_claim = !is_standby && state.get("claimed") == Some(&true.into());
         Ok(if reaches && !lives_on_claim { Ok(()) } else { Err(shown) })
     })
     .await

@@ -2,7 +2,7 @@
 
 use super::TestCluster;
 use crate::harness::access::MonitorAccess;
-use crate::harness::binaries::ProgramBuild;
+use crate::harness::binaries::{self, ProgramBuild};
 use crate::harness::monitor::ClusterMonitor;
 use crate::harness::node::{ClusterNode, NodeOptions};
 use crate::harness::place::ProcessPlace;
@@ -138,12 +138,16 @@ impl ClusterBuilder {
         let sandbox = Sandbox::new()?;
         let sandbox = if self.untraced { sandbox.untraced() } else { sandbox };
         let sandbox = if self.own_clocks { sandbox.with_clocks() } else { sandbox };
-        let monitor =
-            ClusterMonitor::new(&sandbox, self.monitor, MonitorAccess::new(!self.is_plain))?;
+        // The other versions of PostgreSQL that `make setup` installs are built without TLS.
+        let is_other_version =
+            binaries::bin_dir().is_some() || self.nodes.iter().any(|node| node.bin_dir.is_some());
+        let is_secure = !self.is_plain && !is_other_version;
+        let monitor = ClusterMonitor::new(&sandbox, self.monitor, MonitorAccess::new(is_secure))?;
         monitor.install(self.build);
         if self.logs_everything {
             monitor.access().log_everything();
         }
+        let has_non_candidate = self.nodes.iter().any(|node| node.candidate_priority == Some(0));
         let nodes = self.nodes.into_iter().zip(1..).map(|(options, number)| {
             let options = NodeOptions { build: self.build, ..options };
             ClusterNode::new(&sandbox, &format!("node{number}"), &monitor, options)
@@ -161,6 +165,10 @@ impl ClusterBuilder {
         let order = self.order.unwrap_or_else(|| (1..=cluster.nodes.len()).collect());
         for number in &order {
             cluster.node(&format!("node{number}"))?.start_keeper()?;
+            if has_non_candidate {
+                // The first node that joins becomes the primary, whatever its priority.
+                cluster.wait_until("a first node", |status| !status.nodes.is_empty()).await?;
+            }
         }
         if !self.further.is_empty() {
             for place in self.further {
