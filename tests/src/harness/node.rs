@@ -15,6 +15,7 @@ use crate::network::NetworkHost;
 use anyhow::{Context as _, Result, bail};
 use rustix::process::Signal;
 use std::fs;
+use std::io::Write as _;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -424,12 +425,16 @@ impl ClusterNode {
         let Some(host) = self.host() else { return Ok(()) };
         let rule = format!("host all all {}/24 trust\n", host.address());
         let path = self.pgdata().join("pg_hba.conf");
-        let rules = fs::read_to_string(&path)?;
-        if !rules.contains(&rule) {
-            fs::write(&path, rules + &rule)?;
-        }
         let local = SqlSession::connect_locally(&self.socket_dir(), self.port()).await?;
-        local.run("select pg_reload_conf()").await
+        // A reload takes a moment, and the keeper may be replacing the file for a new certificate.
+        eventually("a client that is admitted", DEADLINE, async || {
+            if !fs::read_to_string(&path)?.contains(&rule) {
+                fs::OpenOptions::new().append(true).open(&path)?.write_all(rule.as_bytes())?;
+            }
+            local.run("select pg_reload_conf()").await?;
+            Ok(self.sql().await.map(drop).map_err(|error| format!("{error:#}")))
+        })
+        .await
     }
 
     fn signal_postgres(&self, what: Signal) {

@@ -64,7 +64,7 @@ const ALWAYS: &[ExpectedLine] = &[
     ),
     // The slot is the admission (docs/internals/safety.md, rule 10): without it, PostgreSQL refuses to stream.
     expected("replication slot \"pgtandem_", "a standby that is not admitted yet, or no more"),
-    expected("\"postgres\", no encryption", "a first copy that began before the primary had TLS"),
+    expected("\"postgres\", no encryption", "the first copy or client of a new cluster"),
     expected("read-only transaction", "writers that ask a primary that is one no more"),
     expected("ERROR:  canceling statement due to user request", "a probe that was not needed"),
     expected("ERROR:  canceling statement due to conflict with recovery", "readers on a standby"),
