@@ -228,7 +228,7 @@ impl KeeperAgent {
             StopMode::Immediate => {
                 if self.node.managed().is_some() {
                     // An interrupted stop may have lost track of the postmaster.
-                    self.node.find_postmaster(true, self.lease.fenced()).await;
+                    self.node.find_postmaster(self.lease.fenced()).await;
                     drop(self.node.carry_out(&PlanStep::StopImmediate).await);
                 }
                 self.hooks.note_end();

@@ -82,7 +82,7 @@ pub struct LookContext {
 impl LocalNode {
     pub async fn look(&mut self, circumstances: LookContext) -> LocalLook {
         self.take_address();
-        let postmaster = self.find_postmaster(circumstances.may_write, circumstances.fenced).await;
+        let postmaster = self.find_postmaster(circumstances.fenced).await;
         let (managed, mut walsenders) = (self.managed(), Vec::new());
         let (process, mut postgres, mut answered) =
             self.look_at_server(postmaster.as_ref(), managed.as_ref(), &mut walsenders).await;

@@ -321,3 +321,40 @@ async fn a_copy_waits_for_its_checkpoint_however_long_that_takes() -> Result<()>
     process::signal(checkpointer, Signal::CONT)?;
     cluster.checks().without_workload().await
 }
+
+/// A host that stalls lets the lease end. The crash recovery after that is as long as any other.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_with_a_long_recovery_is_replaced_also_after_the_end_of_its_lease() -> Result<()>
+{
+    let cluster = TestCluster::start(2).await?;
+    cluster.perform(&["set", "formation", "restart-budget", "2s"]).await?;
+    let workload = cluster.workload().await?;
+    for is_killed in [false, true] {
+        cluster.settled().await?;
+        let primary = cluster.primary().await?;
+        let standby = *cluster.standbys().await?.first().context("no standby")?;
+        // The keeper expects 3 s for this. A server that ignores the messages needs less than the budget.
+        primary.sql().await?.run(&[BATCH; 8].join(";")).await?;
+        standby.catches_up_with(primary).await?;
+        cluster.monitor().freeze()?;
+        standby.freeze()?;
+        if is_killed {
+            primary.freeze_keeper()?;
+            primary.kill_postmaster()?;
+            // A frozen keeper shows nothing that could be awaited.
+            let lease = GroupSettings::default().timers().lease_ms;
+            tokio::time::sleep(Duration::from_millis(lease)).await;
+            primary.thaw_keeper()?;
+        }
+        let cause = if is_killed { "exited by itself" } else { "the lease has expired" };
+        eventually(cause, DEADLINE, async || {
+            Ok(if primary.keeper_log()?.contains(cause) { Ok(()) } else { Err(String::new()) })
+        })
+        .await?;
+        standby.thaw()?;
+        cluster.monitor().thaw()?;
+        becomes_primary(&cluster, standby).await?;
+    }
+    let checks = cluster.checks().expecting("the lease has expired", "the others were frozen");
+    checks.of(workload).await.map(drop)
+}

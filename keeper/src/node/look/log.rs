@@ -96,15 +96,20 @@ impl LocalNode {
     /// Whether a primary has just crashed with more WAL than it may recover in place. Its report and its seal are urgent
     /// then, and the end of its log is not: the election has the standbys.
     pub(super) fn awaits_failover(&self) -> bool {
+        self.crashes.down_since().is_some_and(|since| clock::now().since(since) < FAILOVER_MS)
+            && self.seen.log.end().lsn().is_none()
+            && self.failover_is_faster()
+    }
+
+    /// Whether this primary has standbys, and more WAL since its checkpoint than it can recover in `restart-budget`.
+    pub(super) fn failover_is_faster(&self) -> bool {
         let (Some(persisted), Some(written), Some(redo)) =
             (self.persisted(), self.written, self.redo())
         else {
             return false;
         };
         let assignment = &persisted.assignment;
-        self.crashes.down_since().is_some_and(|since| clock::now().since(since) < FAILOVER_MS)
-            && self.seen.log.end().lsn().is_none()
-            && assignment.members.len() > 1
+        assignment.members.len() > 1
             && self.speed.backlog(written.bytes_since(redo)).ms
                 > assignment.timers.restart_budget_ms
     }

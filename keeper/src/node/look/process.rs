@@ -9,23 +9,21 @@ use postgres::postmaster::Postmaster;
 
 impl LocalNode {
     /// Finds the postmaster, and records a crash if it has ended by itself. It is no crash if the guard stopped it
-    /// because its lease ended.
-    pub(crate) async fn find_postmaster(
-        &mut self,
-        may_write: bool,
-        fenced: Option<i32>,
-    ) -> Option<Postmaster> {
+    /// because its lease ended, but the recovery takes just as long.
+    pub(crate) async fn find_postmaster(&mut self, fenced: Option<i32>) -> Option<Postmaster> {
         if let Some(running) = self.running() {
             return Some(running);
         }
         let ended = self.postmaster.borrow().clone();
         if let Some(ended) = ended {
             self.postmaster.send_replace(None);
+            let recovers_slowly = self.failover_is_faster();
             self.forget_server();
-            let is_primary = self.persisted().is_some_and(|p| p.assignment.goal.spec().is_some());
-            // The guard stops the server slightly before the lease ends.
-            let by_guard = fenced == Some(ended.pid());
-            if !by_guard && !self.crashes.lacks_wal && (may_write || !is_primary) {
+            if fenced == Some(ended.pid()) {
+                if recovers_slowly {
+                    self.crashes.is_kept_down(clock::now());
+                }
+            } else if !self.crashes.lacks_wal {
                 self.note_end(&ended).await;
             }
         }
