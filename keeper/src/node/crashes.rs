@@ -70,7 +70,8 @@ impl CrashHistory {
 
     /// The server accepts connections.
     pub fn is_ready(&mut self) {
-        (self.down_since, self.unfit, self.ready) = (None, None, true);
+        self.checked(Ok(()));
+        (self.down_since, self.ready) = (None, true);
     }
 
     /// A new copy starts: earlier crashes say nothing about it.
@@ -133,6 +134,7 @@ mod tests {
         crashes.is_ready();
         assert_eq!((crashes.down_since(), crashes.was_starting()), (None, false));
         assert_eq!(crashes.times().len(), 2, "a brief success does not give the budget back");
+        assert_eq!(crashes.times_as_standby(), [], "the start shows that it was repaired");
     }
 
     #[test]

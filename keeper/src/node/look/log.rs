@@ -7,6 +7,7 @@ use fsm::node::{LocalData, ManagedFile, PostmasterState};
 use postgres::session::overview::{ServerRole, StandbyOverview};
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
+use shared::settings::GroupTimers;
 
 /// An election after a crash is usually over within this time.
 const FAILOVER_MS: u64 = 1000;
@@ -98,11 +99,11 @@ impl LocalNode {
     pub(super) fn awaits_failover(&self) -> bool {
         self.crashes.down_since().is_some_and(|since| clock::now().since(since) < FAILOVER_MS)
             && self.seen.log.end().lsn().is_none()
-            && self.failover_is_faster()
+            && self.recovery_outlasts(|timers| timers.restart_budget_ms)
     }
 
-    /// Whether this primary has standbys, and more WAL since its checkpoint than it can recover in `restart-budget`.
-    pub(super) fn failover_is_faster(&self) -> bool {
+    /// Whether this primary has standbys, and more WAL since its checkpoint than it can recover within this limit.
+    pub(super) fn recovery_outlasts(&self, limit: impl Fn(&GroupTimers) -> u64) -> bool {
         let (Some(persisted), Some(written), Some(redo)) =
             (self.persisted(), self.written, self.redo())
         else {
@@ -110,8 +111,7 @@ impl LocalNode {
         };
         let assignment = &persisted.assignment;
         assignment.members.len() > 1
-            && self.speed.backlog(written.bytes_since(redo)).ms
-                > assignment.timers.restart_budget_ms
+            && self.speed.backlog(written.bytes_since(redo)).ms > limit(&assignment.timers)
     }
 
     /// Whether this is a primary that was stopped cleanly.
