@@ -125,6 +125,14 @@ mod tests {
     }
 
     #[test]
+    fn the_file_of_an_earlier_release_is_read() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/released/8b7536a/login.json");
+        let logins = StoredLogins::read(Path::new(path)).unwrap();
+        let login = logins.of(&["https://127.0.0.1:15601".parse().unwrap()]).unwrap();
+        assert!(login.token.starts_with("pgt1."));
+    }
+
+    #[test]
     fn the_file_is_private() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("new/login.json");

@@ -7,4 +7,5 @@ mod database;
 pub(crate) mod harness;
 mod interface;
 mod operator;
+mod released;
 pub(crate) mod store;

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 
 const STATUS: &str = "/v1/formations/default/status";
 const ACTIONS: &str = "/v1/formations/default/actions";
-const SECURE: AccessPolicy =
+pub(super) const SECURE: AccessPolicy =
     AccessPolicy { plain_http: None, needs_tokens: true, open_metrics: false, is_reachable: true };
 
 fn drop_node(name: &str) -> Value {

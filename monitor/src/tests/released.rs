@@ -1,0 +1,71 @@
+//! The databases of the three monitors of release 0.2.0.
+
+use super::access::SECURE;
+use super::harness::{TestDatabase, TestMonitor};
+use crate::store::replica::{ReplicaDatabase as _, RowContent};
+use reqwest::StatusCode;
+use serde_json::Value;
+use sqlx::Connection as _;
+
+macro_rules! released {
+    ($file:literal) => {
+        include_str!(concat!("../../../tests/released/8b7536a/", $file))
+    };
+}
+
+async fn run(database: &TestDatabase, statements: &'static str) {
+    let mut connection = sqlx::PgConnection::connect(&database.embedded.url()).await.unwrap();
+    sqlx::raw_sql(statements).execute(&mut connection).await.unwrap();
+    connection.close().await.unwrap();
+}
+
+async fn restored(dump: &'static str) -> TestDatabase {
+    let database = TestDatabase::start().await;
+    run(&database, dump).await;
+    database.store().migrate().await.unwrap();
+    database
+}
+
+#[tokio::test]
+async fn each_has_its_members_and_a_log_that_can_be_read() {
+    for dump in [
+        released!("mon1/monitor.sql"),
+        released!("mon2/monitor.sql"),
+        released!("mon3/monitor.sql"),
+    ] {
+        let database = restored(dump).await;
+        let store = database.store();
+        let replica = store.replica().await.unwrap().unwrap();
+        let voters = replica.applied.members.voters.first().unwrap();
+        assert!(voters.len() == 3 && voters.contains(&replica.identity), "{voters:?}");
+        let rows = store.open_replica().await.unwrap().read(0..1000).await.unwrap();
+        let entries = rows.iter().filter_map(|row| {
+            let RowContent::Entries(batch) = &row.content else { return None };
+            Some(batch.read().unwrap().len())
+        });
+        assert!(entries.sum::<usize>() > 20);
+    }
+}
+
+#[tokio::test]
+async fn the_group_is_served_to_the_same_tokens_by_the_same_authority() {
+    let database = restored(released!("mon1/monitor.sql")).await;
+    // Without the other two, it serves only if it has no log.
+    let alone = "TRUNCATE pgtandem.raft_meta, pgtandem.raft_applied, pgtandem.raft_log";
+    run(&database, alone).await;
+    let mut monitor = TestMonitor::with_access(database.store(), SECURE).await;
+    let parse = |text| serde_json::from_str::<Value>(text).unwrap();
+    let (before, tokens) = (parse(released!("status.json")), parse(released!("tokens.json")));
+    let authority = |token: &str| token.split('.').nth(1).map(str::to_owned);
+    let new = monitor.token.clone().unwrap();
+    for role in ["viewer", "admin"] {
+        let token = tokens[role].as_str().unwrap();
+        assert_eq!(authority(token), authority(&new));
+        monitor.token = Some(token.to_owned());
+        let (code, status) = monitor.get("/v1/formations/default/status").await;
+        assert_eq!(code, StatusCode::OK, "{status}");
+        for path in ["/epoch", "/primary", "/sync/members", "/site/terms"] {
+            assert_eq!(status.pointer(path), Some(before.pointer(path).unwrap()), "{path}");
+        }
+    }
+}
