@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test test-all soak fuzz check-deep chaos calm first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
+.PHONY: help setup build tools release demo test test-all test-on soak fuzz check-deep chaos calm first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -69,12 +69,19 @@ soak: MINUTES = 30
 soak: setup build tools check-deep ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
 	target/debug/chaos --minutes $(MINUTES)
 	target/debug/chaos --minutes $(MINUTES) --busy
+	PGTANDEM_TEST_NODE_TIMEOUT=1s target/debug/chaos --minutes $(MINUTES)
 	target/debug/chaos calm --minutes $(MINUTES)
 	target/debug/chaos calm --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_DIR=/tmp $(NEXTEST) --profile gate -E 'binary(suite)'
-	for programs in /opt/pgtandem-test/[1-9]*/bin; do \
-	  PGTANDEM_TEST_BIN_DIR=$$programs $(NEXTEST) --profile gate -E 'binary(suite) - test(/^(backups|dashboard|first_hour|https|replicas|site)/)'; \
-	done
+	for major in 16 17 18; do $(MAKE) --no-print-directory test-on POSTGRES=$$major; done
+
+# Debian's pgBackRest does not know newer versions, and the tutorial shows the packaged one.
+test-on: POSTGRES = 17
+test-on: setup build ## Run the cluster tests of the gate on another PostgreSQL: POSTGRES=17
+	@[ -x /opt/pgtandem-test/$(POSTGRES)/bin/postgres ] || \
+	  { echo 'no PostgreSQL $(POSTGRES) in /opt/pgtandem-test: install micromamba, and run make setup' >&2; exit 1; }
+	PGTANDEM_TEST_BIN_DIR=/opt/pgtandem-test/$(POSTGRES)/bin $(NEXTEST) --profile gate \
+	  -E 'binary(suite) - test(/^(archive_conflicts::|first_hour::|site_turns::)/)'
 
 # A test that does not end is stopped, and leaves its input in target/damage/.
 fuzz: MINUTES = 10

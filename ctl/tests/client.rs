@@ -105,7 +105,7 @@ async fn a_report_keeps_its_time_and_begins_elsewhere_next_time() {
             other => panic!("{other:?}"),
         }
     }
-    assert!(started.elapsed() < Duration::from_secs(2));
+    assert!(started.elapsed() < ClientOptions::default().answer_margin, "not its own limit");
     assert_eq!(answered.load(Ordering::Relaxed), 1);
 }
 

@@ -19,12 +19,18 @@ const SEEDS: u64 = 400;
 const ACTIONS: usize = 3000;
 
 /// Runs walks, and calls `look` after each action with the state and the decisions.
-pub(crate) fn walks(
+pub(crate) fn walks(nodes: u64, look: impl FnMut(&mut SimWorld, &[(GroupRecord, GroupDecision)])) {
+    so_many_walks(walk::in_this_tier(SEEDS), nodes, look);
+}
+
+/// The same in each tier, for a test that needs rare events.
+fn so_many_walks(
+    seeds: u64,
     nodes: u64,
     mut look: impl FnMut(&mut SimWorld, &[(GroupRecord, GroupDecision)]),
 ) {
     let walk = WalkPlan::new(nodes);
-    for seed in 0..SEEDS {
+    for seed in 0..seeds {
         let mut world = walk.world(seed);
         world.monitor.decisions = Some(Vec::new());
         walk::converge(&mut world).unwrap();
@@ -42,7 +48,7 @@ pub(crate) fn walks(
 #[test]
 fn decisions_are_sound() {
     let mut rules_seen = BTreeSet::new();
-    walks(3, |_, decisions| {
+    so_many_walks(SEEDS, 3, |_, decisions| {
         for (before, decision) in decisions {
             monitor::check(before, decision).unwrap();
             rules_seen.extend(decision.events.iter().map(|event| event.rule.clone()));
@@ -199,7 +205,7 @@ fn every_assignment_can_be_reached() {
     let samples = samples();
     let mut tried = BTreeSet::new();
     let mut turn = 0_usize;
-    walks(3, |world, decisions| {
+    so_many_walks(SEEDS, 3, |world, decisions| {
         if decisions.is_empty() {
             return;
         }

@@ -296,6 +296,12 @@ impl StepHarm {
     }
 }
 
+/// How many of a test's walks are made: a quarter in `make test`, otherwise all.
+pub fn in_this_tier(walks: u64) -> u64 {
+    let is_gate = std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "gate");
+    if is_gate { walks / 4 } else { walks }
+}
+
 /// One action, which may be a fault.
 pub fn act(world: &mut SimWorld, calm: u64) {
     turn(world);

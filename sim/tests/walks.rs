@@ -10,7 +10,7 @@ pub fn seeds(default: u64) -> std::ops::Range<u64> {
     let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
     match number("SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("SEEDS").unwrap_or(default),
+        None => 0..number("SEEDS").unwrap_or(sim::walk::in_this_tier(default)),
     }
 }
 
@@ -118,7 +118,8 @@ fn cascading(nodes: u64) -> WalkPlan {
 #[test]
 fn four_nodes_that_stream_from_each_other() {
     let cascaded = walk(&cascading(4), 600);
-    assert!(std::env::var_os("SEED").is_some() || cascaded > 600, "{cascaded} moves to a standby");
+    let walks = seeds(600).count();
+    assert!(walks < 100 || cascaded > walks, "{cascaded} moves to a standby in {walks} walks");
 }
 
 #[test]

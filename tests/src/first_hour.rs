@@ -93,7 +93,7 @@ fn is_reported(status: &GroupStatus) -> bool {
 /// Runs all commands and returns the page.
 pub async fn play() -> Result<String> {
     let cluster =
-        TestCluster::builder().nodes(3).starting(&[]).start().await.context("no cluster for it")?;
+        TestCluster::timed().nodes(3).starting(&[]).start().await.context("no cluster for it")?;
     let mut play = FirstHour { cluster: &cluster, text: BEGINNING.to_owned() };
     create(&mut play).await?;
     look(&mut play).await?;

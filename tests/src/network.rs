@@ -13,6 +13,7 @@ pub use filter::LinkFault;
 pub use host::NetworkHost;
 pub use proxy::{FaultyProxy, ProxyFlow};
 
+use crate::harness::marks;
 use anyhow::{Context as _, Result};
 use filter::LinkFilters;
 use space::HostSpace;
@@ -60,7 +61,7 @@ impl TestNetwork {
     /// Sets a fault for packets from `from` to `to`.
     pub fn break_link(&self, from: &NetworkHost, to: &NetworkHost, fault: LinkFault) -> Result<()> {
         self.filters().set(from.address(), to.address(), Some(fault));
-        to.filter()
+        marks::fault(|| to.filter())
     }
 
     /// Drops all packets between two hosts.
@@ -73,8 +74,7 @@ impl TestNetwork {
     pub fn heal(&self, a: &NetworkHost, b: &NetworkHost) -> Result<()> {
         self.filters().set(a.address(), b.address(), None);
         self.filters().set(b.address(), a.address(), None);
-        a.filter()?;
-        b.filter()
+        marks::fault(|| a.filter().and_then(|()| b.filter()))
     }
 
     /// Runs a future in the network of the test's clients: its connections go through the switch.

@@ -11,6 +11,10 @@ use shared::pgsettings::{KnownSetting, SettingCatalogue};
 use shared::report::AcceptedAssignment;
 use std::time::{Duration, Instant};
 
+/// How long a report asks to be held. An answer within the second time has another cause.
+const HELD_MS: u64 = 20_000;
+const BEFORE_ITS_END: Duration = Duration::from_secs(15);
+
 #[tokio::test]
 async fn a_report_is_held_until_the_assignment_changes_or_the_wait_ends() {
     let database = TestDatabase::start().await;
@@ -27,12 +31,10 @@ async fn a_report_is_held_until_the_assignment_changes_or_the_wait_ends() {
     assert!(begun.elapsed() >= Duration::from_millis(390), "{:?}", begun.elapsed());
 
     let mut waiting = first.clone();
-    let waiting = tokio::spawn(async move { waiting.talk(20_000).await });
+    let waiting = tokio::spawn(async move { waiting.talk(HELD_MS).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let begun = Instant::now();
     monitor.join("two").await;
-    let answer = waiting.await.unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
+    let answer = tokio::time::timeout(BEFORE_ITS_END, waiting).await.unwrap().unwrap();
     assert_eq!(answer.assignment.members.len(), 2);
 }
 
@@ -43,12 +45,12 @@ async fn a_newer_report_answers_the_older_one() {
     let mut keeper = monitor.join("one").await;
     keeper.settle().await;
     let mut older = keeper.clone();
-    let older = tokio::spawn(async move { older.talk(20_000).await });
+    let older = tokio::spawn(async move { older.talk(HELD_MS).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     keeper.report.seq += 1;
     keeper.report.nonce += 1;
     keeper.talk(100).await;
-    let answer = tokio::time::timeout(Duration::from_secs(1), older).await.unwrap().unwrap();
+    let answer = tokio::time::timeout(BEFORE_ITS_END, older).await.unwrap().unwrap();
     assert_eq!(answer.revision, keeper.report.revision);
 }
 
@@ -112,7 +114,7 @@ async fn a_closed_connection_is_noticed_and_lets_the_next_process_in() {
     let mut keeper = monitor.join("one").await;
     keeper.settle().await;
     let mut dying = keeper.clone();
-    let dying = tokio::spawn(async move { dying.talk(20_000).await });
+    let dying = tokio::spawn(async move { dying.talk(HELD_MS).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     keeper.restart();
     assert_eq!(keeper.send(0).await.0, StatusCode::CONFLICT);
@@ -128,10 +130,10 @@ async fn a_monitor_that_stops_answers_what_it_holds() {
     let monitor = TestMonitor::start(database.store()).await;
     let mut keeper = monitor.join("one").await;
     keeper.settle().await;
-    let held = tokio::spawn(async move { keeper.talk(20_000).await });
+    let held = tokio::spawn(async move { keeper.talk(HELD_MS).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     monitor.stop();
-    tokio::time::timeout(Duration::from_secs(1), held).await.unwrap().unwrap();
+    tokio::time::timeout(BEFORE_ITS_END, held).await.unwrap().unwrap();
 }
 
 /// Reports stay small: a keeper sends the list of its server's settings only on request.

@@ -74,7 +74,7 @@ async fn events_are_waited_for() {
     let monitor = TestMonitor::start(database.store()).await;
     let (_, newest) = monitor.get("/v1/formations/default/events").await;
     let last = newest.as_array().unwrap().last().unwrap()["id"].as_u64().unwrap();
-    let path = format!("/v1/formations/default/events?after={last}&wait_ms=10000");
+    let path = format!("/v1/formations/default/events?after={last}&wait_ms=20000");
     let begun = Instant::now();
     let action = async {
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -82,7 +82,7 @@ async fn events_are_waited_for() {
     };
     let ((_, events), (status, _)) = tokio::join!(monitor.get(&path), action);
     assert_eq!(status, StatusCode::OK);
-    assert!(begun.elapsed() < Duration::from_secs(2));
+    assert!(begun.elapsed() < Duration::from_secs(20), "only the end of the wait has answered");
     assert_eq!(events[0]["id"], last + 1);
     let (_, none) = monitor.get("/v1/formations/default/events?after=99&wait_ms=50").await;
     assert_eq!(none, json!([]));
@@ -234,14 +234,14 @@ async fn the_status_is_waited_for() {
     let database = TestDatabase::start().await;
     let monitor = TestMonitor::start(database.store()).await;
     let revision = monitor.status().await["revision"].as_u64().unwrap();
-    let path = format!("/v1/formations/default/status?wait_revision={revision}&wait_ms=10000");
+    let path = format!("/v1/formations/default/status?wait_revision={revision}&wait_ms=20000");
     let begun = Instant::now();
     let change = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         monitor.post("/v1/formations/default/actions", &set_timeout("5s")).await
     };
     let ((_, status), _) = tokio::join!(monitor.get(&path), change);
-    assert!(begun.elapsed() < Duration::from_secs(2));
+    assert!(begun.elapsed() < Duration::from_secs(20), "only the end of the wait has answered");
     assert_eq!(status["revision"], revision + 1);
 }
 

@@ -21,7 +21,8 @@ const BYTES_PER_SCALE: u64 = 15 << 20;
 const BATCH_EVERY: Duration = Duration::from_secs(3);
 /// A batch empties `staging`, so its replay waits for the end of this report, as long as PostgreSQL allows by default.
 const REPORT: &str = "begin isolation level repeatable read; select count(*) from staging; \
-    select sum(abalance) from pgbench_accounts; select pg_sleep(20); commit";
+    select sum(abalance) from pgbench_accounts";
+const REPORT_LASTS: Duration = Duration::from_secs(20);
 /// Leaves the standby some seconds to catch up.
 const REPORT_EVERY: Duration = Duration::from_secs(30);
 /// The consumer begins again after this time, so that its files do not fill the disk.
@@ -71,12 +72,13 @@ impl BusyProfile {
         let staging = "create table staging (id int, data text)";
         cluster.primary().await?.sql().await?.run(staging).await?;
         cluster.create_pgbench_tables(scale).await?;
-        let work = |nodes, role, every| RepeatedWork { nodes, role, every };
+        let work = |nodes, role, every| RepeatedWork { nodes, role, every, open_for: None };
         let (mut batches, mut reports) = (BackgroundLoad::default(), BackgroundLoad::default());
         let on_primary = work(cluster.addresses(), TargetSessionAttrs::ReadWrite, BATCH_EVERY);
         batches.start(on_primary, move || batch(scale));
         for address in cluster.addresses() {
             let on_standby = work(vec![address], TargetSessionAttrs::ReadOnly, REPORT_EVERY);
+            let on_standby = RepeatedWork { open_for: Some(REPORT_LASTS), ..on_standby };
             reports.start(on_standby, || REPORT.to_owned());
         }
         let (mut consumer, segments) = (JoinSet::new(), Arc::default());

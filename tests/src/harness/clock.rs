@@ -37,6 +37,11 @@ impl WallClock {
         fs::rename(new, &self.file).context("cannot set the clock")
     }
 
+    /// Its offset from the right time, in seconds.
+    pub fn offset(&self) -> Result<i64> {
+        Ok(fs::read_to_string(&self.file)?.trim().parse()?)
+    }
+
     /// Applies the clock to a command.
     pub fn below(&self, command: &mut Command) {
         command.env("LD_PRELOAD", &self.library);

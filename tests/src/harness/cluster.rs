@@ -5,6 +5,8 @@ mod builder;
 pub use builder::ClusterBuilder;
 
 use super::binaries;
+use super::clock::WallClock;
+use super::marks;
 use super::monitor::ClusterMonitor;
 use super::node::{ClusterNode, NodeOptions};
 use super::place::ProcessPlace;
@@ -15,6 +17,7 @@ use super::verdict::states;
 use super::wait::{DEADLINE, WaitLook, eventually};
 use super::workload::ClientWorkload;
 use anyhow::{Context as _, Result, ensure};
+use shared::Timestamp;
 use shared::api::{GroupStatus, NodeStatus};
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -36,8 +39,13 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// A new configuration.
+    /// A configuration with generous timers, so that a busy machine causes no failover.
     pub fn builder() -> ClusterBuilder {
+        ClusterBuilder::default().generous()
+    }
+
+    /// A configuration with the timers that users have: for measurements, and for tests that wait for a timer to pass.
+    pub fn timed() -> ClusterBuilder {
         ClusterBuilder::default()
     }
 
@@ -111,18 +119,43 @@ impl TestCluster {
     }
 
     /// Waits until all running nodes have settled: there is one primary that waits for all the standbys that it
-    /// should, all others stream, and no operation is running.
+    /// should, all others stream, and no operation is running. Each of them has reported since the newest fault.
     pub async fn settled(&self) -> Result<GroupStatus> {
         self.settled_within(DEADLINE).await
     }
 
     /// The same with a different time limit.
     pub async fn settled_within(&self, limit: Duration) -> Result<GroupStatus> {
+        let mark = self.newest_mark()?;
         let look = |status: &GroupStatus| {
-            let unsettled = states::unsettled(status, &self.names_up());
+            let mut unsettled = states::unsettled(status, &self.names_up());
+            unsettled.extend(states::silent_since(mark, status, &self.names_up()));
             if unsettled.is_empty() { Ok(()) } else { Err(unsettled.join("; ")) }
         };
         self.wait_within("a settled group", limit, look).await
+    }
+
+    /// The time of the newest fault, by the slowest clock of a monitor.
+    fn newest_mark(&self) -> Result<Option<Timestamp>> {
+        let clocks = self.monitors().filter_map(|monitor| monitor.clock().ok());
+        let offsets = clocks.map(WallClock::offset).collect::<Result<Vec<_>>>()?;
+        let offset = shared::Span::seconds(offsets.into_iter().min().unwrap_or(0));
+        Ok(marks::newest().map(|mark| mark + offset))
+    }
+
+    /// Runs one of several scenarios on this cluster, which is settled and accepts writes afterwards.
+    pub async fn phase(
+        &self,
+        name: &str,
+        workload: &ClientWorkload,
+        scenario: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let whole = async {
+            Box::pin(scenario).await?;
+            self.settled().await?;
+            workload.goes_on().await
+        };
+        whole.await.with_context(|| format!("in the phase '{name}'"))
     }
 
     /// Waits until the status satisfies a condition.

@@ -108,6 +108,14 @@ impl WorkloadHistory {
         self.attempts.iter().filter_map(|attempt| Some((attempt, attempt.acknowledged_by()?)))
     }
 
+    /// Only the rows that the server with this port has acknowledged since its last promotion.
+    #[must_use]
+    pub fn of_last_reign_at(&self, port: u16) -> Self {
+        let last = self.acknowledged().map(|(_, reign)| reign).filter(|it| it.port == port).last();
+        let rows = self.acknowledged().filter(|(_, reign)| Some(*reign) == last);
+        Self::new(rows.map(|(attempt, _)| attempt.clone()).collect(), self.ended)
+    }
+
     /// All acknowledged rows and operations: when each was sent, when its answer arrived, and from which server.
     pub fn answers(&self) -> impl Iterator<Item = (Instant, Instant, ServerReign)> {
         let rows = self.acknowledged().map(|(row, reign)| (row.started, row.ended, reign));

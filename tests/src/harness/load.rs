@@ -39,6 +39,9 @@ pub struct RepeatedWork {
     pub role: TargetSessionAttrs,
     /// The time from one start to the next, unless the statements take longer.
     pub every: Duration,
+    /// For how long the statements leave their transaction open. `pg_sleep` would follow the server's wall clock, which
+    /// a test may set back.
+    pub open_for: Option<Duration>,
 }
 
 /// Running clients. They stop when this is dropped.
@@ -94,6 +97,13 @@ impl RepeatedWork {
                 else {
                     return;
                 };
+                if let Some(span) = self.open_for {
+                    sleep(span).await;
+                    let Ok(Ok(())) = timeout(ANSWER_LIMIT, client.batch_execute("commit")).await
+                    else {
+                        return;
+                    };
+                }
                 completed.fetch_add(1, Ordering::Relaxed);
             }
         };

@@ -2,6 +2,7 @@
 
 use super::binaries;
 use super::cluster::TestCluster;
+use super::marks::RunningRequest;
 use super::process::command;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -53,6 +54,7 @@ impl TestCluster {
 
     /// Requests an action that must succeed.
     pub async fn perform(&self, arguments: &[&str]) -> Result<OperationResult> {
+        let _hurry = RunningRequest::begin();
         let answer = self.pgtandem(arguments).await?;
         let outcome = format!("pgtandem {arguments:?}: {answer:?}");
         ensure!(answer.code == 0, "{outcome}");

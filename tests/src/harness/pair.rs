@@ -3,8 +3,9 @@
 use super::cluster::node_of;
 use super::repository::{ArchiveDirectory, BackupRepository};
 use super::sql::SqlSession;
+use super::verdict::reigns::ReignOrder;
 use super::wait::{DEADLINE, eventually};
-use super::{ClusterNode, NodeOptions, TestCluster};
+use super::{ClientWorkload, ClusterNode, ClusterVerdict, NodeOptions, TestCluster};
 use anyhow::{Context as _, Result, bail, ensure};
 use shared::api::{GroupStatus, NodeStatus};
 use shared::site::SiteNumber;
@@ -120,6 +121,32 @@ impl SitePair {
         Ok(())
     }
 
+    /// Starts to write to the nodes of both sites, while the first one is active.
+    pub async fn workload(&self) -> Result<ClientWorkload> {
+        let nodes: Vec<_> = self.nodes().map(ClusterNode::address).collect();
+        ClientWorkload::start(self.tokyo.primary().await?.address(), &nodes).await
+    }
+
+    /// The checks of the site that is active at the end. The logs of the other one may have no sign of damage.
+    pub async fn checks<'a>(
+        &self,
+        active: &'a TestCluster,
+        workload: &ClientWorkload,
+    ) -> Result<ClusterVerdict<'a>> {
+        workload.goes_on().await?;
+        let other =
+            if std::ptr::eq(active, &raw const self.tokyo) { &self.osaka } else { &self.tokyo };
+        other.pass()?;
+        let checks = active.checks().in_order(ReignOrder::FirstAnswers);
+        Ok(checks
+            .expecting("is ahead of the WAL flush", "a node restores a segment before its leader"))
+    }
+
+    /// Runs these checks without exceptions.
+    pub async fn verdict(&self, active: &TestCluster, workload: ClientWorkload) -> Result<()> {
+        self.checks(active, &workload).await?.of(workload).await.map(drop)
+    }
+
     /// See [`TestCluster::pass`].
     pub fn pass(&self) -> Result<()> {
         self.tokyo.pass()?;
@@ -132,11 +159,11 @@ pub async fn monitor_of(
     options: impl Fn(usize) -> Result<NodeOptions>,
     nodes: usize,
 ) -> Result<TestCluster> {
-    let mut builder = TestCluster::builder();
+    let mut builder = TestCluster::timed();
     for number in 1..=nodes {
         builder = builder.node(options(number)?);
     }
-    // The model of a replay has no second cluster.
+    // A replay knows one cluster only.
     builder.untraced().starting(&[]).start().await
 }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use super::marks::fault;
 use super::wait::{DEADLINE, eventually};
 
 /// The variable that names a program's trace file.
@@ -45,7 +46,7 @@ impl TestDaemon {
         if let Some(status) = self.ended()? {
             bail!("{} was to be killed, but has ended already: {status}", self.name);
         }
-        self.child.kill()?;
+        fault(|| self.child.kill())?;
         self.child.wait()?;
         Ok(())
     }
@@ -94,7 +95,7 @@ pub fn command(program: &Path) -> Command {
 /// Sends a signal to an existing process.
 pub fn signal(pid: i32, what: Signal) -> Result<()> {
     let process = Pid::from_raw(pid).with_context(|| format!("{pid} is no process id"))?;
-    kill_process(process, what).with_context(|| format!("cannot send {what:?} to {pid}"))
+    fault(|| kill_process(process, what)).with_context(|| format!("cannot send {what:?} to {pid}"))
 }
 
 /// The processes whose working directory or arguments are in a directory. Only programs of PostgreSQL and pgtandem

@@ -24,9 +24,10 @@ use super::history::operations::{ListKey, RegisterKey};
 use super::node::ClusterNode;
 use super::sql::SqlSession;
 use super::wait::eventually;
-use super::workload::ClientWorkload;
+use super::workload::{ClientWorkload, check_batches};
 use anyhow::{Context as _, Result, bail, ensure};
 use logs::ExpectedLine;
+use reigns::ReignOrder;
 use rows::{RowCounts, WrongRows};
 use std::time::{Duration, Instant};
 use tokio_postgres::Row;
@@ -39,13 +40,15 @@ const SOON: Duration = Duration::from_secs(15);
 pub struct ClusterVerdict<'a> {
     cluster: &'a TestCluster,
     loss_accepted: bool,
+    order: ReignOrder,
     expected: Vec<ExpectedLine>,
 }
 
 impl TestCluster {
     /// The checks, to be adapted to the test.
     pub fn checks(&self) -> ClusterVerdict<'_> {
-        ClusterVerdict { cluster: self, loss_accepted: false, expected: Vec::new() }
+        let order = ReignOrder::Timelines;
+        ClusterVerdict { cluster: self, loss_accepted: false, order, expected: Vec::new() }
     }
 
     /// Runs the checks without exceptions.
@@ -55,10 +58,17 @@ impl TestCluster {
 }
 
 impl ClusterVerdict<'_> {
-    /// The operator accepted data loss: acknowledged rows may be missing.
+    /// The operator accepted data loss: rows may be missing that an earlier primary has acknowledged.
     #[must_use]
     pub fn accepting_loss(mut self) -> Self {
         self.loss_accepted = true;
+        self
+    }
+
+    /// Another order of the primaries than that of their timelines.
+    #[must_use]
+    pub fn in_order(mut self, order: ReignOrder) -> Self {
+        self.order = order;
         self
     }
 
@@ -88,15 +98,21 @@ impl ClusterVerdict<'_> {
         // Wait first, so that the writers cover the whole recovery.
         self.cluster.settled().await?;
         let history = workload.finish().await;
-        let mut wrong = reigns::check(&history);
+        let mut wrong = reigns::check(&history, self.order);
         self.cluster.settled().await?;
         let primary = self.cluster.primary().await?;
-        for found in compare(&history, &primary.sql().await?).await? {
+        let sql = primary.sql().await?;
+        for found in compare(&history, &sql).await? {
             if !self.loss_accepted {
                 wrong.extend(found.lost);
             }
             wrong.extend(found.other);
         }
+        if self.loss_accepted {
+            let last = history.of_last_reign_at(primary.port());
+            wrong.extend(rows::check(&last, &read_rows(&sql).await?).lost);
+        }
+        wrong.extend(check_batches(&sql).await.err().map(|error| format!("{error:#}")));
         wrong.extend(self.same_on_standbys(primary).await.err().map(|error| format!("{error:#}")));
         self.conclude(wrong).await.with_context(|| history.summary())?;
         Ok(history)
@@ -161,6 +177,7 @@ impl ClusterVerdict<'_> {
         const CONTENT: &str = "select count(*)::text || ' rows, ' || \
             coalesce(sum(hashtextextended(row, 0))::text, '') from (\
             select writer || ' ' || id from ledger union all \
+            select 'stock ' || id || ' ' || changes from stock union all \
             select 'register ' || key || ' ' || value from registers union all \
             select 'list ' || key || ' ' || items::text from lists) content (row)";
         let source = primary.sql().await?;

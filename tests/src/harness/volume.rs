@@ -11,6 +11,7 @@
 //! It cannot simulate a power failure: data that was written but not synced survives, since the machine keeps
 //! running.
 
+use super::marks::fault;
 use super::sandbox::give_to_postgres;
 use crate::network::NetworkHost;
 use anyhow::{Context as _, Result, bail, ensure};
@@ -181,8 +182,9 @@ impl TestVolume {
         let mut freezer = self.freezer();
         ensure!(freezer.is_none(), "{} is frozen already", self.dir.display());
         let limit = FROZEN_LIMIT.as_secs().to_string();
-        let (new, _) = VolumeHolder::start(FREEZER, &[self.dir.as_os_str(), limit.as_ref()])
-            .with_context(|| format!("cannot freeze {}", self.dir.display()))?;
+        let (new, _) =
+            fault(|| VolumeHolder::start(FREEZER, &[self.dir.as_os_str(), limit.as_ref()]))
+                .with_context(|| format!("cannot freeze {}", self.dir.display()))?;
         *freezer = Some(new);
         Ok(())
     }
@@ -193,7 +195,7 @@ impl TestVolume {
         let mut freezer =
             freezer.with_context(|| format!("{} is not frozen", self.dir.display()))?;
         let thawed = freezer.has_ended()?;
-        freezer.end()?;
+        fault(|| freezer.end())?;
         ensure!(!thawed, "{} has thawed before it was told to", self.dir.display());
         Ok(())
     }
@@ -207,7 +209,7 @@ impl TestVolume {
     /// remount to read-only is not possible while a file is open for writing.)
     pub fn read_only(&self) -> Result<()> {
         ensure!(!self.is_frozen(), "{} is frozen", self.dir.display());
-        run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.dir))
+        fault(|| run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.dir)))
     }
 
     /// Repairs the volume as an operator would: unmounts, repairs, mounts again. No process may use it and no keeper

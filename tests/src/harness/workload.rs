@@ -1,20 +1,26 @@
 //! The clients of a test. One writer is connected to each node, whatever its role, and another one finds the primary
-//! by a list of hosts, as an application would. Some tests also have callers, which share registers and lists.
+//! by a list of hosts, as an application would. A job changes batches of a larger table. Some tests also have callers,
+//! which share registers and lists.
 //!
 //! The writers on the nodes write to every server that accepts writes, so a second primary is detected. On a standby
 //! they only check its role repeatedly.
 
+mod batches;
 mod caller;
 mod session;
 mod writer;
 
+pub use batches::check_batches;
+
 use super::history::{InsertAttempt, WorkloadHistory};
+use super::marks;
 use super::sql::SqlSession;
 use super::wait::{DEADLINE, eventually};
 use crate::network::NetworkHost;
 use anyhow::{Context as _, Result};
+use batches::BatchJob;
 use caller::{OperationCaller, SharedCalls};
-use session::{ATTEMPT_LIMIT, PaceWatch, SessionWork, WorkloadPace, to_nodes};
+use session::{ATTEMPT_LIMIT, LEISURELY_PACE, PaceWatch, SessionWork, WorkloadPace, to_nodes};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -40,9 +46,9 @@ pub struct ClientWorkload {
 }
 
 impl ClientWorkload {
-    /// Creates the tables on the primary, and starts one writer for each node and one for all.
+    /// Creates the tables on the primary, and starts one writer for each node, one for all, and the job.
     pub async fn start(primary: SocketAddr, nodes: &[SocketAddr]) -> Result<Self> {
-        let tables = format!("{TABLE}; {}", caller::tables());
+        let tables = format!("{TABLE}; {}; {}", batches::TABLE, caller::tables());
         SqlSession::connect(primary).await?.run(&tables).await.context("cannot make the tables")?;
         let mut workload = Self {
             nodes: nodes.to_vec(),
@@ -55,13 +61,23 @@ impl ClientWorkload {
             let writer = RowInserter::new(workload.next_number(), Arc::clone(&workload.ledger));
             workload.clients.spawn(workload.client(&nodes, writer));
         }
+        let mut pace = workload.pace.subscribe();
+        let job = workload.client(nodes, BatchJob { pace: PaceWatch(pace.clone()), done: 0 });
+        workload.clients.spawn(async move {
+            tokio::select! {
+                () = job => {}
+                _ = pace.wait_for(|pace| *pace == WorkloadPace::Hurried) => {}
+            }
+        });
+        marks::set_lead(LEISURELY_PACE);
         workload.goes_on().await?;
         Ok(workload)
     }
 
-    /// Shortens the pauses of all clients, for measurements and for callers. Otherwise they leave the processor to the
-    /// tests beside them.
+    /// Ends the job and shortens the pauses of all clients, for measurements and for callers. Otherwise they hurry only around a fault,
+    /// and leave the processor to the tests beside them.
     pub fn hurry(&self) {
+        marks::set_lead(Duration::ZERO);
         self.pace.send_replace(WorkloadPace::Hurried);
     }
 

@@ -2,6 +2,7 @@
 
 use super::filter::LinkFilters;
 use super::space::HostSpace;
+use crate::harness::marks::fault;
 use crate::harness::process::{TestDaemon, signal};
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
@@ -72,7 +73,7 @@ impl NetworkHost {
     pub fn power_off(&self) -> Result<()> {
         let space = self.space().take();
         let space = space.with_context(|| format!("{} is off already", self.name))?;
-        self.switch.run(&["ip", "link", "del", &self.port])?;
+        fault(|| self.switch.run(&["ip", "link", "del", &self.port]))?;
         space.end()
     }
 

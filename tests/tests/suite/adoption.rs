@@ -58,8 +58,7 @@ async fn a_stopped_cluster() -> Result<()> {
 /// A standby from `pg_basebackup -R` continues without a restart, even if its keeper starts first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pair() -> Result<()> {
-    // The model does not cover existing standbys.
-    let cluster = TestCluster::builder().nodes(2).starting(&[]).untraced().start().await?;
+    let cluster = TestCluster::builder().nodes(2).starting(&[]).start().await?;
     let (primary, standby) = (cluster.node("node1")?, cluster.node("node2")?);
     existing(primary).await?;
     standby.follow_by_hand(primary)?;

@@ -16,7 +16,7 @@ async fn archived_by(repository: &BackupRepository, nodes: usize) -> Result<Test
         builder = builder.node(repository.options(number)?);
     }
     let order: Vec<_> = (1..=nodes).collect();
-    let cluster = builder.untraced().starting(&order).start().await?;
+    let cluster = builder.starting(&order).start().await?;
     backed_up(repository, cluster.primary().await?, 1).await?;
     Ok(cluster)
 }
@@ -105,6 +105,7 @@ async fn history_files_do_not_wait_for_a_backup() -> Result<()> {
     let cluster = archived_by(&repository, 2).await?;
     let new = cluster.standbys().await?.into_iter().next().context("no standby")?;
     let lock = repository.backup_lock(new.name())?;
+    let workload = cluster.workload().await?;
     cluster.perform(&["switchover"]).await?;
     cluster.settled().await?;
     warns(&cluster, new, "the backup after the promotion").await?;
@@ -113,7 +114,7 @@ async fn history_files_do_not_wait_for_a_backup() -> Result<()> {
     ensure!(repository.backups(new)?.len() == 1, "the backup was not held up");
     drop(lock);
     backed_up(&repository, new, 2).await?;
-    cluster.checks().logs_only()
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// pgBackRest itself would replace the file.
@@ -123,6 +124,7 @@ async fn no_history_file_is_replaced() -> Result<()> {
     let cluster = archived_by(&repository, 2).await?;
     let other = repository.history_file(3)?;
     fs::write(&other, "1\t0/1\tanother history\n")?;
+    let workload = cluster.workload().await?;
     cluster.perform(&["switchover"]).await?;
     cluster.settled().await?;
     let new = cluster.primary().await?;
@@ -132,7 +134,7 @@ async fn no_history_file_is_replaced() -> Result<()> {
     has_all("the next segment", || repository.files(), &fill(new, 1).await?).await?;
     let own = fs::read_to_string(new.pgdata().join("pg_wal/00000003.history"))?;
     ensure!(fs::read_to_string(&other)? == own, "not its own history");
-    cluster.checks().logs_only()
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// PostgreSQL does not archive history files from before archiving was enabled. A restore to a later time needs them.
@@ -142,8 +144,9 @@ async fn an_archive_that_begins_late_has_all_history_files() -> Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     let arguments = vec!["--config".to_owned(), file.path().display().to_string()];
     let options = NodeOptions { arguments, ..NodeOptions::default() };
-    let builder = TestCluster::builder().node(options.clone()).node(options).untraced();
+    let builder = TestCluster::builder().node(options.clone()).node(options);
     let cluster = builder.starting(&[1, 2]).start().await?;
+    let workload = cluster.workload().await?;
     cluster.perform(&["switchover"]).await?;
     cluster.settled().await?;
 
@@ -171,5 +174,5 @@ async fn an_archive_that_begins_late_has_all_history_files() -> Result<()> {
         let own = fs::read(node.pgdata().join("pg_wal/00000003.history"))?;
         ensure!(fs::read(&third)? == own, "{} has another history of timeline 3", node.name());
     }
-    cluster.checks().logs_only()
+    cluster.verdict(workload).await.map(drop)
 }

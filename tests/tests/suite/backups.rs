@@ -153,6 +153,7 @@ async fn a_segment_that_was_received_in_part_is_archived() -> Result<()> {
     let archive = ArchiveDirectory::new()?;
     let builder = TestCluster::builder().node(archive.options()).node(archive.options());
     let cluster = builder.start().await?;
+    let workload = cluster.workload().await?;
     let old = cluster.primary().await?;
     has_all("the first segments", || archive.files(), &fill(old, 2).await?).await?;
     nothing_waits(&cluster).await?;
@@ -175,7 +176,8 @@ async fn a_segment_that_was_received_in_part_is_archived() -> Result<()> {
     let more = fill(new, 1).await?;
     let files = has_all("the next segment", || archive.files(), &more).await?;
     ensure!(names.iter().all(|name| files.contains(name)), "{names:?} is not in {files:?}");
-    cluster.pass()
+    old.start_keeper()?;
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// The JSON output: what fails, since when, and how much is not archived.
@@ -214,8 +216,7 @@ async fn archive(archive: &ArchiveDirectory) -> Result<TestCluster> {
     for _ in 0..3 {
         builder = builder.node(archive.options());
     }
-    // The model does not cover operators' decisions.
-    builder.untraced().starting(&[1, 2, 3]).start().await
+    builder.starting(&[1, 2, 3]).start().await
 }
 
 /// No node's file is overwritten. The archive does not contain WAL that only a dead primary had, or WAL after a

@@ -106,7 +106,7 @@ async fn a_report_is_ended_only_if_commits_wait_for_its_standby() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_locked_catalog_is_no_hang_and_blocks_no_election() -> Result<()> {
-    let cluster = TestCluster::start(2).await?;
+    let cluster = TestCluster::timed().nodes(2).start().await?;
     let epoch = cluster.settled().await?.epoch;
     let primary = cluster.primary().await?;
     let standby = *cluster.standbys().await?.first().context("no standby")?;
@@ -184,6 +184,7 @@ async fn killed_queries_are_named_and_cause_no_new_copy() -> Result<()> {
     let reporting = NodeOptions { candidate_priority: Some(0), ..NodeOptions::default() };
     let cluster = TestCluster::builder().nodes(2).node(reporting).start().await?;
     cluster.settled().await?;
+    let workload = cluster.workload().await?;
     let standby = cluster.node("node3")?;
     let data = standby.pgdata_inode()?;
     for _ in 0..=fsm::node::crashes::RESTARTS {
@@ -206,7 +207,7 @@ async fn killed_queries_are_named_and_cause_no_new_copy() -> Result<()> {
     standby.thaw_keeper()?;
     cluster.settled().await?;
     ensure!(standby.pgdata_inode()? == data, "the data were copied again");
-    cluster.checks().without_workload().await
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// Its walsender blocks on the full socket, also while it reports its own end.
@@ -239,6 +240,8 @@ async fn a_logical_consumer_that_does_not_read_holds_up_no_switchover() -> Resul
 async fn a_standby_is_admitted_although_clients_hold_all_connections() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
+    // The job would take the last of the connections that are reserved for superusers.
+    workload.hurry();
     primary.sql().await?.run("create role app login").await?;
     let mut pool = Vec::new();
     for standby in cluster.standbys().await? {
@@ -278,7 +281,7 @@ async fn the_defaults_of_a_database_do_not_lock_out_the_keepers() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_recovery_outlasts_the_lease_without_a_monitor() -> Result<()> {
-    let cluster = TestCluster::start(2).await?;
+    let cluster = TestCluster::timed().nodes(2).start().await?;
     let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
     cluster.monitor().kill()?;
     // The recovery begins by reading this file, and waits for a writer of the pipe.
@@ -326,8 +329,10 @@ async fn a_copy_waits_for_its_checkpoint_however_long_that_takes() -> Result<()>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_with_a_long_recovery_is_replaced_also_after_the_end_of_its_lease() -> Result<()>
 {
-    let cluster = TestCluster::start(2).await?;
-    cluster.perform(&["set", "formation", "restart-budget", "2s"]).await?;
+    let cluster = TestCluster::timed().nodes(2).start().await?;
+    for timer in ["restart-budget", "max-replay-time"] {
+        cluster.perform(&["set", "formation", timer, "2s"]).await?;
+    }
     let workload = cluster.workload().await?;
     for is_killed in [false, true] {
         cluster.settled().await?;

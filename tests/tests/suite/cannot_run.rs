@@ -13,7 +13,7 @@ use std::time::Duration;
 use tests::harness::cluster::node_of;
 use tests::harness::process::signal;
 use tests::harness::wait::{DEADLINE, eventually, eventually_every};
-use tests::harness::{ClusterNode, TestCluster};
+use tests::harness::{ClientWorkload, ClusterNode, TestCluster};
 
 /// A volume for a cluster and everything that a test writes: even with a few segments of WAL, there is enough free
 /// space for an election.
@@ -77,12 +77,11 @@ fn mend_configuration(node: &ClusterNode) -> Result<()> {
 /// The primary is broken and its postmaster killed. Another node takes over, and status shows the reason. Once the
 /// cause is fixed, the node returns with its data.
 async fn comes_back_when_mended(
+    (cluster, workload): (&TestCluster, &ClientWorkload),
     spoil: impl Fn(&ClusterNode) -> Result<()>,
     mend: impl Fn(&ClusterNode) -> Result<()>,
-    words: &[&'static str],
+    words: &[&str],
 ) -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
-    let workload = cluster.workload().await?;
     let old = cluster.primary().await?;
     let directory = old.pgdata_inode()?;
     let postmaster = old.postmaster()?;
@@ -91,7 +90,7 @@ async fn comes_back_when_mended(
     cluster.wait_until("another primary", another(old)).await?;
     workload.goes_on().await?;
     cluster.wait_for_node(old.name(), "says why", warns(words)).await?;
-    is_explained(&cluster, words).await?;
+    is_explained(cluster, words).await?;
     // Longer than the time after which the node counts as broken.
     let down =
         |status: &GroupStatus| node_of(status, old.name()).is_some_and(|node| !node.pg_running);
@@ -99,42 +98,36 @@ async fn comes_back_when_mended(
     mend(old)?;
     cluster.settled().await?;
     ensure!(old.pgdata_inode()? == directory, "it was copied although nothing ailed its data");
-    let mut verdict = cluster.checks();
-    for word in words {
-        verdict = verdict.expecting_damage(word, "it is what the test has done");
-    }
-    verdict.of(workload).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_syntax_error_in_the_configuration() -> Result<()> {
-    comes_back_when_mended(
-        |node| configure(node, "work_mem = = 4MB"),
-        mend_configuration,
-        &["postgresql.conf\"", "line 1"],
-    )
-    .await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_library_that_is_missing() -> Result<()> {
-    comes_back_when_mended(
-        |node| configure(node, "shared_preload_libraries = 'no_such_library'"),
-        mend_configuration,
-        &["no_such_library"],
-    )
-    .await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_without_access_rights() -> Result<()> {
+async fn a_broken_primary_comes_back_when_it_is_mended() -> Result<()> {
+    let cluster = TestCluster::timed().nodes(3).start().await?;
+    let workload = cluster.workload().await?;
+    let both = (&cluster, &workload);
+    let library = "shared_preload_libraries = 'no_such_library'";
+    for (name, line, words) in [
+        ("a syntax error", "work_mem = = 4MB", &["postgresql.conf\"", "line 1"][..]),
+        ("a library that is missing", library, &["no_such_library"]),
+    ] {
+        let spoil = |node: &ClusterNode| configure(node, line);
+        let scenario = comes_back_when_mended(both, spoil, mend_configuration, words);
+        cluster.phase(name, &workload, scenario).await?;
+    }
     let set_mode = |mode| {
         move |node: &ClusterNode| {
             Ok(fs::set_permissions(node.pgdata(), fs::Permissions::from_mode(mode))?)
         }
     };
-    comes_back_when_mended(set_mode(0), set_mode(0o700), &["Permission denied"]).await
+    let scenario =
+        comes_back_when_mended(both, set_mode(0), set_mode(0o700), &["Permission denied"]);
+    cluster.phase("a directory without access rights", &workload, scenario).await?;
+    let why = "it is what the test has done";
+    let checks = cluster.checks().expecting("postgresql.conf\"", why);
+    let checks =
+        checks.expecting("no_such_library", why).expecting_damage("Permission denied", why);
+    checks.of(workload).await.map(drop)
 }
 
 /// A keeper of a registered node waits, and reports the reason.
@@ -160,42 +153,34 @@ async fn a_keeper_starts_without_access_rights() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_is_removed_while_it_runs() -> Result<()> {
-    // The files vanish one by one, also during a look. The model loses a disk only between two looks.
-    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+async fn the_data_of_the_primary_is_removed() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
     let workload = cluster.workload().await?;
-    let old = cluster.primary().await?;
-    let postmaster = old.postmaster()?;
-    remove(&old.pgdata())?;
-    cluster.wait_until("another primary", another(old)).await?;
-    workload.goes_on().await?;
-    cluster.settled().await?;
-    ensure!(!tests::harness::process::is_alive(postmaster), "the old server goes on");
+    for (name, runs) in [("while it is stopped", false), ("while it runs", true)] {
+        let old = cluster.primary().await?;
+        let scenario = async {
+            let postmaster = old.postmaster()?;
+            if runs {
+                remove(&old.pgdata())?;
+            } else {
+                old.kill_both()?;
+                remove(&old.pgdata())?;
+                old.start_keeper()?;
+            }
+            cluster.wait_until("another primary", another(old)).await?;
+            workload.goes_on().await?;
+            cluster.settled().await?;
+            ensure!(!tests::harness::process::is_alive(postmaster), "the old server goes on");
+            Ok(())
+        };
+        cluster.phase(name, &workload, scenario).await?;
+    }
     cluster
         .checks()
         .expecting_damage("No such file or directory", "its files are gone")
         .expecting_damage("could not open file", "its files are gone")
         .expecting("database \"postgres\" does not exist", "its files are gone")
         .expecting("is not a valid data directory", "its files are gone")
-        .of(workload)
-        .await?;
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_is_removed_while_it_is_stopped() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
-    let workload = cluster.workload().await?;
-    let old = cluster.primary().await?;
-    old.kill_both()?;
-    remove(&old.pgdata())?;
-    old.start_keeper()?;
-    cluster.wait_until("another primary", another(old)).await?;
-    workload.goes_on().await?;
-    cluster.settled().await?;
-    cluster
-        .checks()
-        .expecting_damage("No such file or directory", "its files are gone")
         .of(workload)
         .await?;
     Ok(())
@@ -289,7 +274,7 @@ async fn a_backend_of_the_only_node_is_killed_again_and_again() -> Result<()> {
     let before = cluster.settled().await?;
     let workload = cluster.workload().await?;
     let node = cluster.primary().await?;
-    for _ in 0..8 {
+    for _ in 0..fsm::node::crashes::RESTARTS + 2 {
         kill_a_backend(node).await?;
         workload.goes_on().await?;
     }
@@ -337,7 +322,7 @@ async fn write_wal(node: &ClusterNode) -> Result<()> {
 }
 
 async fn on_volumes(nodes: usize) -> Result<TestCluster> {
-    let mut builder = TestCluster::builder();
+    let mut builder = TestCluster::timed();
     for _ in 0..nodes {
         builder = builder.nodes(1).on_volume(ROOMY);
     }

@@ -70,7 +70,7 @@ fn is_untouched(node: &ClusterNode, before: (i32, u64)) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_of_a_standby() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(4).untraced().start().await?;
+    let cluster = TestCluster::start(4).await?;
     let workload = cluster.workload().await?;
     let CascadeRoles { primary, upstream, node, other } = CascadeRoles::of(&cluster).await?;
     for low in [upstream, node] {

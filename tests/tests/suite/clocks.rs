@@ -12,15 +12,13 @@ const HOUR: i64 = 3600;
 /// On the monitor, the primary and the standbys: there is no failover, and no write fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cause_no_failover() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).with_clocks().start().await?;
+    let cluster = TestCluster::timed().nodes(3).with_clocks().start().await?;
     let before = cluster.settled().await?;
     let workload = cluster.workload().await?;
     let begin = Instant::now();
     for seconds in [HOUR, -HOUR, 0] {
         cluster.monitor().clock()?.set(seconds)?;
-        workload.goes_on_for(A_WHILE).await?;
         cluster.primary().await?.clock()?.set(-seconds)?;
-        workload.goes_on_for(A_WHILE).await?;
         for node in cluster.standbys().await? {
             node.clock()?.set(seconds)?;
         }
@@ -37,7 +35,7 @@ async fn cause_no_failover() -> Result<()> {
 /// is set back meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replies_count_whatever_their_time() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).with_clocks().start().await?;
+    let cluster = TestCluster::timed().nodes(3).with_clocks().start().await?;
     let workload = cluster.workload().await?;
     let standbys = cluster.standbys().await?;
     cluster.monitor().kill()?;

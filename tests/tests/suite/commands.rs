@@ -278,8 +278,7 @@ fn options_of(node: &ClusterNode) -> Result<Vec<std::ffi::OsString>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_do_what_they_are_there_for_and_refuse_what_cannot_be() -> Result<()> {
-    // The model does not cover operators' commands.
-    let mut cluster = TestCluster::builder().plain().nodes(3).untraced().start().await?;
+    let mut cluster = TestCluster::timed().plain().nodes(3).untraced().start().await?;
     for _ in ["node4", "node5"] {
         cluster.add_node(NodeOptions::default())?;
     }

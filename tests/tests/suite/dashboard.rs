@@ -32,7 +32,8 @@ async fn confirm(browser: &TestBrowser, action: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shows_a_failover_and_switches_back() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+    let cluster = TestCluster::start(3).await?;
+    let workload = cluster.workload().await?;
     let old = cluster.primary().await?;
     let (name, card) = (old.name(), format!("#node-{} > article", old.name()));
     let browser = TestBrowser::open(cluster.sandbox(), &cluster.monitor().url()).await?;
@@ -79,7 +80,7 @@ async fn shows_a_failover_and_switches_back() -> Result<()> {
     cluster.monitor().start()?;
     browser.shows("#login", "Log in").await?;
     browser.close().await?;
-    cluster.pass()
+    cluster.verdict(workload).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

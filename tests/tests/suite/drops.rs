@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use shared::api::{GroupStatus, NodeStatus};
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{ClusterNode, TestCluster};
+use tests::harness::{ClientWorkload, ClusterNode, TestCluster};
 
 /// Checks that a dropped node's PostgreSQL is stopped, and that its keeper has ended.
 async fn is_retired(node: &ClusterNode) -> Result<()> {
@@ -26,9 +26,24 @@ fn is_forgotten(status: &GroupStatus, name: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
+async fn nodes_that_run() -> Result<()> {
+    let cluster = TestCluster::start(4).await?;
     let workload = cluster.workload().await?;
+    cluster.phase("the primary", &workload, the_primary_hands_over_first(&cluster)).await?;
+    cluster.phase("a standby", &workload, a_standby(&cluster, &workload)).await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_nodes() -> Result<()> {
+    let cluster = TestCluster::start(4).await?;
+    let workload = cluster.workload().await?;
+    cluster.phase("the primary", &workload, a_dead_primary(&cluster)).await?;
+    cluster.phase("a standby", &workload, a_dead_standby(&cluster, &workload)).await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+async fn a_standby(cluster: &TestCluster, workload: &ClientWorkload) -> Result<()> {
     let begin = std::time::Instant::now();
     for node in cluster.standbys().await?.into_iter().take(1) {
         cluster.perform(&["drop", "node", node.name()]).await?;
@@ -38,30 +53,20 @@ async fn a_standby() -> Result<()> {
     cluster.settled().await?;
     workload.goes_on().await?;
     workload.so_far().none_failed_between(begin, std::time::Instant::now())?;
-    cluster.verdict(workload).await?;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_primary_hands_over_first() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
-    let workload = cluster.workload().await?;
+async fn the_primary_hands_over_first(cluster: &TestCluster) -> Result<()> {
     let old = cluster.primary().await?;
     cluster.perform(&["drop", "node", old.name()]).await?;
     let status = cluster.monitor().status().await?;
     ensure!(is_forgotten(&status, old.name()), "{status:?}");
     is_retired(old).await?;
-    cluster.settled().await?;
-    workload.goes_on().await?;
-    cluster.verdict(workload).await?;
     Ok(())
 }
 
 /// Its name leaves the sync set at once; if the node returns, its keeper learns that it was dropped.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_node() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
-    let workload = cluster.workload().await?;
+async fn a_dead_standby(cluster: &TestCluster, workload: &ClientWorkload) -> Result<()> {
     for node in cluster.standbys().await?.into_iter().take(1) {
         node.kill_both()?;
         cluster.wait_for_node(node.name(), "dead", |node| node.health == "bad").await?;
@@ -74,22 +79,16 @@ async fn a_dead_node() -> Result<()> {
         ensure!(node.keeper_log()?.contains("dropped"), "{}", node.keeper_log()?);
         ensure!(!node.has_postgres(), "a dropped node runs Postgres");
     }
-    cluster.verdict(workload).await?;
     Ok(())
 }
 
 /// A primary that does not return is dropped after the election of its successor.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_primary() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
-    let workload = cluster.workload().await?;
+async fn a_dead_primary(cluster: &TestCluster) -> Result<()> {
     let old = cluster.primary().await?;
     old.kill_both()?;
     cluster.settled().await?;
     cluster.perform(&["drop", "node", old.name(), "--force"]).await?;
     ensure!(is_forgotten(&cluster.settled().await?, old.name()));
-    workload.goes_on().await?;
-    cluster.verdict(workload).await?;
     Ok(())
 }
 

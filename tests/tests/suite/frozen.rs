@@ -18,7 +18,7 @@ fn another(old: &ClusterNode) -> impl Fn(&GroupStatus) -> bool {
 /// the duration of each stage of the failover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_postmaster_of_the_primary() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
+    let cluster = TestCluster::timed().nodes(3).start().await?;
     let workload = cluster.workload().await?;
     let old = cluster.primary().await?;
     old.freeze_postmaster()?;
@@ -45,9 +45,9 @@ async fn the_postmaster_of_the_primary() -> Result<()> {
 /// There is no failover if the freeze is shorter than the node timeout, and one if it is longer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_of_the_primary() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
-    cluster.perform(&["set", "formation", "node-timeout", "6s"]).await?;
-    let short = Duration::from_secs(4);
+    let cluster = TestCluster::timed().nodes(3).start().await?;
+    // Four fifths of the node timeout.
+    let short = Duration::from_millis(2400);
     let before = cluster.settled().await?;
     let roles = RoleWatch::watch(&cluster).await?;
     let workload = cluster.workload().await?;
@@ -76,7 +76,7 @@ async fn all_of_the_primary() -> Result<()> {
 /// Without another node it stays the primary, status shows the problem, and it continues automatically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_node() -> Result<()> {
-    let cluster = TestCluster::start(1).await?;
+    let cluster = TestCluster::timed().nodes(1).start().await?;
     let before = cluster.settled().await?;
     let workload = cluster.workload().await?;
     let node = cluster.primary().await?;
@@ -102,7 +102,7 @@ async fn the_only_node() -> Result<()> {
 /// it stops a healthy PostgreSQL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_keeper_of_the_primary() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
+    let cluster = TestCluster::timed().nodes(3).start().await?;
     // A quarter of the lease is sufficient on any machine.
     cluster.perform(&["set", "formation", "node-timeout", "10s"]).await?;
     let before = cluster.settled().await?;
@@ -131,7 +131,7 @@ async fn the_keeper_of_the_primary() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_disk_of_the_primary() -> Result<()> {
     let add = |builder: ClusterBuilder| builder.nodes(1).on_volume(512);
-    let cluster = (0..3).fold(TestCluster::builder(), |builder, _| add(builder)).start().await?;
+    let cluster = (0..3).fold(TestCluster::timed(), |builder, _| add(builder)).start().await?;
     let why = swallows_writes(cluster).await?;
     ensure!(
         why.contains(" failed, starting an election: its storage has not finished a write"),
@@ -144,7 +144,7 @@ async fn the_disk_of_the_primary() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_wal_disk_of_the_primary() -> Result<()> {
     let add = |builder: ClusterBuilder| builder.nodes(1).wal_on_volume(512);
-    let cluster = (0..2).fold(TestCluster::builder(), |builder, _| add(builder)).start().await?;
+    let cluster = (0..2).fold(TestCluster::timed(), |builder, _| add(builder)).start().await?;
     swallows_writes(cluster).await.map(drop)
 }
 

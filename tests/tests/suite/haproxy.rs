@@ -77,8 +77,7 @@ async fn changes<'a>(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leads_clients_through_every_change() -> Result<()> {
-    // The model does not cover operators' commands.
-    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+    let cluster = TestCluster::start(3).await?;
     let haproxy = RunningHaproxy::start(&cluster, &LIMITS).await?;
     let roles = RoleWatch::watch(&cluster).await?;
     lead_to("the primary", haproxy.rw(), &[cluster.primary().await?]).await?;

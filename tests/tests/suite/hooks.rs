@@ -102,7 +102,7 @@ async fn every_event_is_delivered_and_nothing_waits() -> Result<()> {
         "pre_promote=sleep 20".to_owned(),
     ];
     let builder = TestCluster::builder().node(with(&hooks)).node(with(&hooks));
-    let cluster = builder.untraced().starting(&[1]).start().await?;
+    let cluster = builder.starting(&[1]).start().await?;
     cluster.start_keepers(&["node2"])?;
     cluster.settled().await?;
     let history = HookReceiver::default();
@@ -110,6 +110,7 @@ async fn every_event_is_delivered_and_nothing_waits() -> Result<()> {
     ensure!(cluster.monitor().stop().await?.success());
     cluster.monitor().start()?;
     cluster.settled().await?;
+    let workload = cluster.workload().await?;
     history.get().refuses = true;
     let (old, new) = (cluster.node("node1")?, cluster.node("node2")?);
     // From here on all requests are rejected.
@@ -162,7 +163,7 @@ async fn every_event_is_delivered_and_nothing_waits() -> Result<()> {
     .await?;
     has_no_gap(&history.get().taken)?;
     cluster.wait_until("no warning any more", |status| !is_warned(status)).await?;
-    cluster.checks().without_workload().await
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// Each event follows the previous one, or is a repetition.
@@ -188,8 +189,8 @@ async fn a_hook_can_prevent_a_promotion() -> Result<()> {
     let dir = tempfile::tempdir()?;
     // Longer than a lease: the standbys prove meanwhile that the old primary is still the primary.
     let hooks = [veto(dir.path()), "pre_demote=sleep 2.5".to_owned()];
-    let builder = TestCluster::builder().node(with(&hooks)).node(with(&hooks)).node(with(&hooks));
-    let cluster = builder.untraced().starting(&[1]).start().await?;
+    let builder = TestCluster::timed().node(with(&hooks)).node(with(&hooks)).node(with(&hooks));
+    let cluster = builder.starting(&[1]).start().await?;
     cluster.start_keepers(&["node2", "node3"])?;
     cluster.settled().await?;
     let workload = cluster.workload().await?;

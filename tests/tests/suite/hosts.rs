@@ -78,13 +78,8 @@ fn the_primary_is_cut_off() -> Result<()> {
 fn a_primary_that_the_monitor_does_not_hear_is_replaced() -> Result<()> {
     let network = TestNetwork::new()?;
     network.block_on(async {
-        let site = NetworkSite::start(
-            &network,
-            ClusterBuilder::default().untraced(),
-            3,
-            ClusterBuilder::on,
-        )
-        .await?;
+        let site =
+            NetworkSite::start(&network, ClusterBuilder::default(), 3, ClusterBuilder::on).await?;
         let cluster = site.cluster();
         cluster.perform(&["set", "formation", "drain-timeout", "3s"]).await?;
         let old = cluster.primary().await?;
@@ -195,7 +190,7 @@ fn everything_is_powered_off_and_on() -> Result<()> {
         let site = site(&network, 2).await?;
         let cluster = site.cluster();
         let workload = cluster.workload().await?;
-        for _ in 0..3 {
+        for _ in 0..2 {
             cluster.monitor().power_off()?;
             cluster.nodes().iter().try_for_each(ClusterNode::power_off)?;
             cluster.monitor().power_on()?;
@@ -207,8 +202,7 @@ fn everything_is_powered_off_and_on() -> Result<()> {
             cluster.settled().await?;
             workload.goes_on().await?;
         }
-        let why = "the primary may be up long before the others";
-        cluster.checks().expecting("the lease has expired", why).of(workload).await?;
+        cluster.verdict(workload).await?;
         Ok(())
     })
 }

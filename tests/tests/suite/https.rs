@@ -109,7 +109,7 @@ async fn a_running_cluster_moves_without_an_interruption() -> Result<()> {
 /// An operator on another host needs only the token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_logs_in() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(1).start().await?;
+    let cluster = TestCluster::start(1).await?;
     let home = cluster.sandbox().dir("home")?;
     let url = cluster.monitor().url();
     let created = cluster.pgtandem(&["token", "create", "--role", "viewer"]).await?;
@@ -187,7 +187,7 @@ async fn replication_is_verified(cluster: &TestCluster) -> Result<()> {
 /// Each node gets a certificate. With it, replication and copies verify the server, and clients can.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_servers_of_nodes_are_verified() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).start().await?;
+    let cluster = TestCluster::start(3).await?;
     cluster.settled().await?;
     replication_is_verified(&cluster).await?;
     let root = cluster.pgtandem(&["tls", "root"]).await?.text("certificate").to_owned();
@@ -205,6 +205,7 @@ async fn the_servers_of_nodes_are_verified() -> Result<()> {
         // A server asks for a password after the client has accepted its certificate.
         ensure!(output.status.success() || said.contains("password"), "{said}");
     }
+    let workload = cluster.workload().await?;
     // The old primary is rewound, and follows the new one.
     let old = cluster.primary().await?;
     old.kill_all()?;
@@ -217,13 +218,13 @@ async fn the_servers_of_nodes_are_verified() -> Result<()> {
     old.start_keeper()?;
     cluster.settled().await?;
     replication_is_verified(&cluster).await?;
-    cluster.checks().without_workload().await
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// The authority is replaced while clients write, and nothing is interrupted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_authority_can_be_replaced() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).start().await?;
+    let cluster = TestCluster::start(3).await?;
     cluster.settled().await?;
     replication_is_verified(&cluster).await?;
     let workload = cluster.workload().await?;
@@ -263,7 +264,7 @@ async fn the_authority_can_be_replaced() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_of_the_operator_can_be_added() -> Result<()> {
     const NAME: &str = "monitor.example.com";
-    let cluster = TestCluster::builder().nodes(2).start().await?;
+    let cluster = TestCluster::start(2).await?;
     let workload = cluster.workload().await?;
     workload.acknowledges(20).await?;
     let before = cluster.settled().await?;

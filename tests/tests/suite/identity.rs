@@ -92,7 +92,7 @@ fn is_refused(output: &Output, words: &[&str]) -> Result<()> {
 /// The primary's machine is copied for a test server, including the keeper's state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_of_the_primary_is_refused() -> Result<()> {
-    let cluster = TestCluster::start(2).await?;
+    let cluster = TestCluster::timed().nodes(2).start().await?;
     let before = cluster.settled().await?;
     let workload = cluster.workload().await?;
     let primary = cluster.primary().await?;
@@ -132,7 +132,7 @@ async fn a_copy_of_the_primary_is_refused() -> Result<()> {
 /// The old host is gone, and the node starts on another one. Then the old host is powered on again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_has_moved_is_the_node() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(2).untraced().start().await?;
+    let cluster = TestCluster::timed().nodes(2).untraced().start().await?;
     cluster.settled().await?;
     let standby = cluster.standbys().await?.remove(0);
     standby.kill_all()?;
@@ -158,7 +158,7 @@ async fn a_node_that_has_moved_is_the_node() -> Result<()> {
 /// Two hosts mount the same directory; a third one has a copy of it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shared_data_directory_has_one_server() -> Result<()> {
-    let mut cluster = TestCluster::builder().nodes(1).untraced().start().await?;
+    let mut cluster = TestCluster::timed().nodes(1).untraced().start().await?;
     cluster.settled().await?;
     let added = cluster.add_node(NodeOptions::default())?.name().to_owned();
     let (node, added) = (cluster.primary().await?, cluster.node(&added)?);

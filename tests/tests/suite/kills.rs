@@ -2,30 +2,29 @@
 
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
-use tests::harness::cluster::node_of;
-use tests::harness::{ClusterNode, ProcessPlace, TestCluster};
+use tests::harness::{ClientWorkload, ClusterNode, ProcessPlace, TestCluster};
 use tests::network::FaultyProxy;
 
 /// Several node timeouts: a missing keeper alone does not cause a failover.
 const WITHOUT_KEEPER: Duration = Duration::from_secs(8);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn postmaster_of_the_primary() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
+async fn on_the_primary() -> Result<()> {
+    let cluster = TestCluster::timed().nodes(3).start().await?;
     let workload = cluster.workload().await?;
-    // Either a restart in place or a failover is correct, whichever is faster.
-    cluster.primary().await?.crash_postgres().await?;
-    workload.goes_on().await?;
-    cluster.settled().await?;
-    cluster.verdict(workload).await?;
-    Ok(())
+    cluster.phase("the keeper", &workload, keeper_of_the_primary(&cluster, &workload)).await?;
+    cluster.phase("the postmaster", &workload, postmaster_of_the_primary(&cluster)).await?;
+    cluster.phase("both", &workload, both_of_the_primary(&cluster, &workload)).await?;
+    cluster.verdict(workload).await.map(drop)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keeper_of_the_primary() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
+/// Either a restart in place or a failover is correct, whichever is faster.
+async fn postmaster_of_the_primary(cluster: &TestCluster) -> Result<()> {
+    cluster.primary().await?.crash_postgres().await
+}
+
+async fn keeper_of_the_primary(cluster: &TestCluster, workload: &ClientWorkload) -> Result<()> {
     let before = cluster.settled().await?;
-    let workload = cluster.workload().await?;
     let primary = cluster.primary().await?;
     let postmaster = primary.postmaster()?;
     let begin = Instant::now();
@@ -37,22 +36,16 @@ async fn keeper_of_the_primary() -> Result<()> {
     workload.so_far().none_failed_between(begin, Instant::now())?;
     ensure!(after.epoch == before.epoch && after.primary == before.primary, "{after:?}");
     ensure!(primary.postmaster()? == postmaster, "Postgres was restarted");
-    cluster.verdict(workload).await?;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_of_the_primary() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
-    let workload = cluster.workload().await?;
+async fn both_of_the_primary(cluster: &TestCluster, workload: &ClientWorkload) -> Result<()> {
     let old = cluster.primary().await?;
     old.kill_both()?;
     let status = cluster.settled().await?;
     ensure!(status.primary.is_some_and(|name| name.as_str() != old.name()));
     workload.goes_on().await?;
     old.start_keeper()?;
-    cluster.settled().await?;
-    cluster.verdict(workload).await?;
     Ok(())
 }
 
@@ -60,7 +53,8 @@ async fn both_of_the_primary() -> Result<()> {
 /// although the directory is only a moment old.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replaced_primary_does_not_start_as_one() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(2).untraced().start().await?;
+    let cluster = TestCluster::start(2).await?;
+    let workload = cluster.workload().await?;
     let old = cluster.primary().await?;
     ensure!(old.pgdata().join("pgtandem.claim").exists(), "the directory is not claimed");
     cluster.perform(&["set", "formation", "node-timeout", "60s"]).await?;
@@ -78,79 +72,54 @@ async fn a_replaced_primary_does_not_start_as_one() -> Result<()> {
     old.start_keeper()?;
     cluster.settled().await?;
     ensure!(starts()? == before, "it was started as the primary again");
-    cluster.pass()
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// With two nodes, the standby alone proves that it has all commits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_of_the_primary_of_two() -> Result<()> {
+async fn on_the_primary_of_two() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
     let workload = cluster.workload().await?;
-    let old = cluster.primary().await?;
-    old.kill_both()?;
-    let status = cluster.settled().await?;
-    ensure!(status.primary.is_some_and(|name| name.as_str() != old.name()));
-    workload.goes_on().await?;
-    old.start_keeper()?;
-    cluster.settled().await?;
-    cluster.verdict(workload).await?;
-    Ok(())
+    cluster.phase("both", &workload, both_of_the_primary(&cluster, &workload)).await?;
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// Writes continue during a fault of each standby, and afterwards.
-async fn on_each_standby(
-    harm: impl AsyncFn(&TestCluster, &ClusterNode) -> Result<()>,
-) -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_each_standby() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let before = cluster.settled().await?;
     let workload = cluster.workload().await?;
     let begin = Instant::now();
     for standby in cluster.standbys().await? {
-        harm(&cluster, standby).await?;
-        cluster.settled().await?;
-        workload.goes_on().await?;
+        cluster.phase("the postmaster", &workload, standby.crash_postgres()).await?;
+        cluster.phase("the keeper", &workload, keeper_of(&cluster, standby)).await?;
+        cluster.phase("both", &workload, both_of(&cluster, standby)).await?;
     }
     workload.so_far().none_failed_between(begin, Instant::now())?;
     let after = cluster.settled().await?;
     ensure!(after.epoch == before.epoch && after.primary == before.primary, "{after:?}");
-    cluster.verdict(workload).await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+async fn keeper_of(cluster: &TestCluster, standby: &ClusterNode) -> Result<()> {
+    let postmaster = standby.postmaster()?;
+    standby.kill_keeper()?;
+    cluster.wait_for_node(standby.name(), "noticed", |node| node.health != "ok").await?;
+    standby.start_keeper()?;
+    cluster.settled().await?;
+    ensure!(standby.postmaster()? == postmaster, "Postgres was restarted");
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn postmaster_of_each_standby() -> Result<()> {
-    on_each_standby(async |_, standby| standby.crash_postgres().await).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keeper_of_each_standby() -> Result<()> {
-    on_each_standby(async |cluster, standby| {
-        let postmaster = standby.postmaster()?;
-        standby.kill_keeper()?;
-        let name = standby.name();
-        cluster.wait_for_node(name, "noticed", |node| node.health != "ok").await?;
-        standby.start_keeper()?;
-        cluster.settled().await?;
-        ensure!(standby.postmaster()? == postmaster, "Postgres was restarted");
-        Ok(())
-    })
-    .await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_of_each_standby() -> Result<()> {
-    on_each_standby(async |cluster, standby| {
-        standby.kill_both()?;
-        let name = standby.name();
-        let gone = cluster.wait_for_node(name, "seen to be dead", |node| node.health == "bad");
-        let status = gone.await?;
-        ensure!(node_of(&status, name).is_some());
-        let left = |status: &shared::api::GroupStatus| {
-            status.sync.pending.is_none()
-                && status.sync.members.iter().all(|member| member.as_str() != name)
-        };
-        cluster.wait_until("a sync set without it", left).await?;
-        standby.start_keeper()
-    })
-    .await
+async fn both_of(cluster: &TestCluster, standby: &ClusterNode) -> Result<()> {
+    standby.kill_both()?;
+    let name = standby.name();
+    cluster.wait_for_node(name, "seen to be dead", |node| node.health == "bad").await?;
+    let left = |status: &shared::api::GroupStatus| {
+        status.sync.pending.is_none()
+            && status.sync.members.iter().all(|member| member.as_str() != name)
+    };
+    cluster.wait_until("a sync set without it", left).await?;
+    standby.start_keeper()
 }

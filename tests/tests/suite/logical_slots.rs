@@ -31,11 +31,8 @@ async fn is_copied(primary: &ClusterNode, node: &ClusterNode) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn survive_a_failover() -> Result<()> {
     ensure!(Path::new(PROGRAMS).exists(), "{PROGRAMS} is missing: `make setup` installs it");
-    let arguments = vec!["--bin-dir".to_owned(), PROGRAMS.to_owned()];
-    let options = NodeOptions { arguments, ..NodeOptions::default() };
-    // These programs are built without TLS.
-    let cluster =
-        TestCluster::builder().plain().node(options.clone()).node(options).start().await?;
+    let options = NodeOptions { bin_dir: Some(PROGRAMS.into()), ..NodeOptions::default() };
+    let cluster = TestCluster::builder().node(options.clone()).node(options).start().await?;
     let given = ["wal_level=logical", "hot_standby_feedback=on", "sync_replication_slots=on"];
     cluster.perform(&[&["config", "set"], &given[..]].concat()).await?;
     let restarted = cluster.pgtandem(&["restart", "--all"]).await?;
@@ -44,12 +41,13 @@ async fn survive_a_failover() -> Result<()> {
     let standby = cluster.nodes().iter().find(|node| node.name() != old.name());
     let new = standby.expect("two nodes");
     let sql = old.sql().await?;
-    sql.run("create table t (id int); create publication p for all tables").await?;
+    sql.run("create table t (id int); create publication p for table t").await?;
     let slot =
         "select pg_create_logical_replication_slot('subscriber', 'pgoutput', failover => true)";
     sql.run(slot).await?;
     is_copied(old, new).await?;
     sql.run("insert into t select generate_series(1, 10)").await?;
+    let workload = cluster.workload().await?;
     let before = cluster.settled().await?;
     old.kill_both()?;
     let is_next = |it: &GroupStatus| it.epoch > before.epoch && it.writable;
@@ -59,5 +57,6 @@ async fn survive_a_failover() -> Result<()> {
     old.start_keeper()?;
     cluster.settled().await?;
     is_copied(new, old).await?;
-    cluster.pass()
+    let checks = cluster.checks().expecting("could not connect to the primary", "it is dead");
+    checks.of(workload).await.map(drop)
 }

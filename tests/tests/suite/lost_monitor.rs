@@ -57,7 +57,7 @@ async fn has_event(cluster: &TestCluster, rule: &str) -> Result<()> {
 }
 
 async fn cluster(nodes: usize) -> Result<TestCluster> {
-    TestCluster::builder().plain().nodes(nodes).untraced().start().await
+    TestCluster::timed().plain().nodes(nodes).untraced().start().await
 }
 
 /// The operators' settings are restored too.

@@ -1,6 +1,6 @@
 //! Tests of pgtandem's promises with real processes and a real PostgreSQL on loopback.
 //!
-//! Each test is one scenario and ends with the verdict (see `tests::harness::verdict`). Waits have time limits, and
+//! Each test is one scenario, or several phases on one cluster, and ends with the verdict (see `tests::harness::verdict`). Waits have time limits, and
 //! their errors contain the last observed state. A failed test keeps its directory and prints its path.
 
 mod adoption;

@@ -3,13 +3,19 @@
 use anyhow::{Result, ensure};
 use shared::state::NodeState;
 use std::time::Instant;
-use tests::harness::TestCluster;
 use tests::harness::cluster::node_of;
+use tests::harness::{ClientWorkload, TestCluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_a_standby() -> Result<()> {
+async fn of_each_node() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let workload = cluster.workload().await?;
+    cluster.phase("the standbys", &workload, of_a_standby(&cluster, &workload)).await?;
+    cluster.phase("the primary", &workload, of_the_primary(&cluster, &workload)).await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+async fn of_a_standby(cluster: &TestCluster, workload: &ClientWorkload) -> Result<()> {
     let begin = Instant::now();
     for node in cluster.standbys().await? {
         cluster.perform(&["maintenance", "on", node.name()]).await?;
@@ -24,7 +30,6 @@ async fn of_a_standby() -> Result<()> {
         cluster.settled().await?;
     }
     workload.so_far().none_failed_between(begin, Instant::now())?;
-    cluster.verdict(workload).await?;
     Ok(())
 }
 
@@ -44,10 +49,7 @@ async fn of_a_standby_that_is_needed() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_the_primary() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
-    let workload = cluster.workload().await?;
+async fn of_the_primary(cluster: &TestCluster, workload: &ClientWorkload) -> Result<()> {
     let old = cluster.primary().await?;
     ensure!(cluster.refused(&["maintenance", "on", old.name()]).await? == "is_primary");
     cluster.perform(&["maintenance", "on", old.name(), "--allow-failover"]).await?;
@@ -58,6 +60,5 @@ async fn of_the_primary() -> Result<()> {
     let status = cluster.settled().await?;
     let state = node_of(&status, old.name()).map(|node| node.reported_state);
     ensure!(state == Some(NodeState::Secondary), "{state:?}");
-    cluster.verdict(workload).await?;
     Ok(())
 }

@@ -93,9 +93,11 @@ fn check_names(scrapes: &[ScrapedMetrics]) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_and_wal_at_risk_are_measured() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+    let cluster = TestCluster::start(3).await?;
+    let workload = cluster.workload().await?;
     has(&cluster, "node_sync_member", "", |members| members > 1.0).await?;
-    cluster.primary().await?.kill_both()?;
+    let old = cluster.primary().await?;
+    old.kill_both()?;
     cluster.settled().await?;
     let primary = cluster.primary().await?;
     for (name, labels) in [
@@ -107,6 +109,8 @@ async fn a_failover_and_wal_at_risk_are_measured() -> Result<()> {
     ] {
         has(&cluster, name, labels, |value| value > 0.0).await?;
     }
+    old.start_keeper()?;
+    cluster.verdict(workload).await?;
     has(&cluster, "group_at_risk_bytes", "", |bytes| bytes < 1.0).await?;
     let standby = *cluster.standbys().await?.first().context("no standby")?;
 

@@ -1,6 +1,6 @@
 //! Three monitors on hosts that are powered off or cut off.
 
-use super::monitors::{PAST_THE_LEASE, depend_on_leases};
+use super::monitors::PAST_THE_LEASE;
 use anyhow::{Context as _, Result, ensure};
 use shared::api::{GroupStatus, MonitorState};
 use tests::harness::ClusterBuilder;
@@ -74,7 +74,7 @@ fn cut_links_are_not_noticed() -> Result<()> {
         let builder = ClusterBuilder::default().three_monitors_in(&network)?;
         let site = NetworkSite::start(&network, builder, 2, ClusterBuilder::on).await?;
         let cluster = site.cluster();
-        depend_on_leases(cluster).await?;
+        cluster.make_asynchronous().await?;
         let workload = cluster.workload().await?;
         let calm = cluster.calm().await?;
 

@@ -10,16 +10,8 @@ use tests::harness::monitor::ClusterMonitor;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ProcessPlace, TestCluster};
 
-/// A lease that an election on a busy machine does not outlast, and a time that is longer than it.
-const NODE_TIMEOUT: &str = "6s";
+/// Longer than the lease of a generous cluster.
 pub(super) const PAST_THE_LEASE: Duration = Duration::from_millis(4200);
-
-/// Makes the primary depend on the monitors.
-pub(super) async fn depend_on_leases(cluster: &TestCluster) -> Result<()> {
-    cluster.perform(&["set", "formation", "node-timeout", NODE_TIMEOUT]).await?;
-    cluster.perform(&["set", "formation", "report-interval", "500ms"]).await?;
-    cluster.make_asynchronous().await
-}
 
 fn client(monitor: &ClusterMonitor) -> Result<MonitorClient> {
     let urls = vec![monitor.url().parse()?];
@@ -28,8 +20,8 @@ fn client(monitor: &ClusterMonitor) -> Result<MonitorClient> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_leader_is_not_noticed() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(2).three_monitors().with_clocks().start().await?;
-    depend_on_leases(&cluster).await?;
+    let cluster = TestCluster::timed().nodes(2).three_monitors().with_clocks().start().await?;
+    cluster.make_asynchronous().await?;
     let workload = cluster.workload().await?;
     let calm = cluster.calm().await?;
     cluster.follower().await?.clock()?.set(-7200)?;
@@ -149,7 +141,7 @@ async fn the_disk_of_the_leader_stalls_or_is_full() -> Result<()> {
     let monitor = cluster.monitor_named("mon3")?;
     let volume = monitor.use_volume(200)?;
     cluster.join_further().await?;
-    depend_on_leases(&cluster).await?;
+    cluster.make_asynchronous().await?;
     let workload = cluster.workload().await?;
     let calm = cluster.calm().await?;
     let is_replaced = async || {
@@ -161,7 +153,7 @@ async fn the_disk_of_the_leader_stalls_or_is_full() -> Result<()> {
 
     cluster.make_leader(monitor).await?;
     // A request is answered only after the new leader has stored its first decision.
-    cluster.perform(&["set", "formation", "node-timeout", NODE_TIMEOUT]).await?;
+    cluster.perform(&["set", "formation", "node-timeout", "6s"]).await?;
     volume.freeze()?;
     is_replaced().await?;
     cluster.perform(&["pause"]).await?;

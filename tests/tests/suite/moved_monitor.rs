@@ -101,7 +101,7 @@ fn speaks_of(status: &GroupStatus, words: &[&str]) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_old_monitor_is_started_again_in_the_middle_of_a_move() -> Result<()> {
-    let cluster = TestCluster::builder().plain().nodes(2).untraced().start().await?;
+    let cluster = TestCluster::timed().plain().nodes(2).untraced().start().await?;
     let before = cluster.settled().await?;
     let workload = cluster.workload().await?;
     let primary = cluster.primary().await?;

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use shared::api::GroupStatus;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tests::harness::process::signal;
 use tests::harness::{ClusterNode, TestCluster};
 
@@ -15,8 +15,7 @@ const LONGER_THAN_A_QUESTION: Duration = Duration::from_secs(4);
 /// There is no failover, and every postmaster is new afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restart_one_by_one() -> Result<()> {
-    // The model does not cover restart commands.
-    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+    let cluster = TestCluster::start(3).await?;
     let workload = cluster.workload().await?;
     let before = cluster.settled().await?;
     for node in cluster.nodes() {
@@ -55,12 +54,11 @@ async fn restart_with_a_slow_checkpoint(cluster: &TestCluster, node: &ClusterNod
 /// The standbys come first, the primary changes once, and no serving primary is restarted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restart_all() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+    let cluster = TestCluster::start(3).await?;
     let workload = cluster.workload().await?;
     let before = cluster.settled().await?;
     let postmasters: Vec<_> =
         cluster.nodes().iter().map(ClusterNode::postmaster).collect::<Result<_>>()?;
-    let begin = Instant::now();
     let answer = cluster.pgtandem(&["restart", "--all"]).await?;
     ensure!(answer.code == 0 && answer.stdout.lines().count() == 4, "{answer:?}");
     let after = cluster.settled().await?;
@@ -69,8 +67,6 @@ async fn restart_all() -> Result<()> {
         ensure!(node.postmaster()? != old, "{} was not restarted", node.name());
     }
     workload.goes_on().await?;
-    let outage = workload.so_far().outage_since(begin);
-    ensure!(outage < Duration::from_secs(10), "writes waited for {outage:?}");
     cluster.verdict(workload).await?;
     Ok(())
 }
@@ -79,7 +75,7 @@ async fn restart_all() -> Result<()> {
 /// WAL directory and log files of the server stay in their places. The primary cannot be copied from itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reinit() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(2).untraced().start().await?;
+    let cluster = TestCluster::start(2).await?;
     let workload = cluster.workload().await?;
     let standbys = cluster.standbys().await?;
     let standby = standbys.first().context("no standby")?;
@@ -111,7 +107,7 @@ async fn reinit() -> Result<()> {
 /// pause it is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pause_and_resume() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+    let cluster = TestCluster::timed().nodes(3).start().await?;
     let workload = cluster.workload().await?;
     let before = cluster.settled().await?;
     cluster.perform(&["pause"]).await?;

@@ -74,8 +74,7 @@ async fn copies_of_one_machine_that_were_written_to() -> Result<()> {
 /// Data that already exists must not be copied again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_that_was_not_written_to_follows_as_it_is() -> Result<()> {
-    // The model does not cover a node that joins with a copy of the primary.
-    let cluster = TestCluster::builder().nodes(2).starting(&[]).untraced().start().await?;
+    let cluster = TestCluster::builder().nodes(2).starting(&[]).start().await?;
     let (first, second) = template(&cluster).await?;
     write_by_hand(first, "insert into t values ('node1')").await?;
     first.start_keeper()?;
@@ -91,8 +90,7 @@ async fn a_copy_that_was_not_written_to_follows_as_it_is() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_that_was_written_to_in_maintenance() -> Result<()> {
-    // The model does not cover the manual removal of `standby.signal`.
-    let cluster = TestCluster::builder().nodes(2).untraced().start().await?;
+    let cluster = TestCluster::start(2).await?;
     cluster.settled().await?;
     let primary = cluster.primary().await?;
     primary.sql().await?.run("create table t (x text)").await?;
@@ -176,8 +174,9 @@ async fn a_standby_from_a_snapshot_is_not_promoted() -> Result<()> {
 /// The standby has all commits of the primary. The monitor is slow, and the standby's replies would release any commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_from_a_snapshot_is_replaced() -> Result<()> {
-    let cluster = TestCluster::start(2).await?;
+    let cluster = TestCluster::timed().nodes(2).start().await?;
     cluster.settled().await?;
+    let workload = cluster.workload().await?;
     let primary = cluster.primary().await?;
     primary.sql().await?.run("create table t (x text)").await?;
     cluster.perform(&["pause"]).await?;
@@ -209,5 +208,5 @@ async fn a_primary_from_a_snapshot_is_replaced() -> Result<()> {
     cluster.wait_until("the standby is the primary", replaced).await?;
     cluster.settled().await?;
     all_have_the_row(&cluster).await?;
-    cluster.checks().without_workload().await
+    cluster.verdict(workload).await.map(drop)
 }

@@ -106,9 +106,10 @@ async fn switchovers_beneath_pgbouncer_cost_no_error() -> Result<()> {
         hooks.into_iter().flat_map(|hook| ["--hook".to_owned(), hook]).collect();
     let node = || NodeOptions { arguments: arguments.clone(), ..NodeOptions::default() };
     let builder = TestCluster::builder().node(node()).node(node()).node(node());
-    let cluster = builder.starting(&[1]).untraced().start().await?;
+    let cluster = builder.starting(&[1]).start().await?;
     cluster.start_keepers(&["node2", "node3"])?;
     cluster.settled().await?;
+    let workload = cluster.workload().await?;
     let first = cluster.primary().await?;
     let mut prepare = Command::from(command(&binaries::postgres("pgbench")?));
     prepare.args(["--initialize", "--quiet", "--host", "127.0.0.1", "--username", "postgres"]);
@@ -150,5 +151,5 @@ async fn switchovers_beneath_pgbouncer_cost_no_error() -> Result<()> {
     }
     let paused = bouncer.log().matches("PAUSE").count();
     ensure!(paused >= SWITCHOVERS, "it was paused {paused} times: {}", bouncer.log());
-    cluster.checks().without_workload().await
+    cluster.verdict(workload).await.map(drop)
 }

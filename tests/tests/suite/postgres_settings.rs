@@ -292,6 +292,7 @@ async fn that_take_a_promise_away_are_named_until_they_are_taken_back() -> Resul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_election_claims_only_what_commits_waited_for() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
+    let workload = cluster.workload().await?;
     let primary = cluster.primary().await?;
     let sql = primary.sql().await?;
     sql.run("alter system set synchronous_commit = off").await?;
@@ -310,5 +311,5 @@ async fn an_election_claims_only_what_commits_waited_for() -> Result<()> {
     ensure!(waiting_for.contains("synchronous_commit is off on"), "{waiting_for}");
     primary.start_keeper()?;
     cluster.settled().await?;
-    cluster.checks().without_workload().await
+    cluster.checks().accepting_loss().of(workload).await.map(drop)
 }

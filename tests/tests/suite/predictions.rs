@@ -6,18 +6,13 @@ use shared::api::{GroupExplanation, GroupStatus, PredictedOutcome, Prediction};
 use shared::ids::NodeName;
 use sim::random::RandomSource;
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tests::harness::cluster::summary;
 use tests::harness::wait::DEADLINE;
 use tests::harness::{ClusterNode, TestCluster};
 
 /// The seed of the random choices.
 const SEED: u64 = 5;
-/// The maximum number of situations; fewer if the time is over.
-const SITUATIONS: usize = 16;
-const TIME: Duration = Duration::from_mins(3);
-/// With fewer, the test would prove too little.
-const FEWEST: usize = 3;
 /// How long the test checks that nothing changes: longer than the node timeout.
 const LONG_ENOUGH: Duration = Duration::from_secs(4);
 
@@ -39,51 +34,43 @@ enum PredictedChange {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn real_groups_end_as_foreseen() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
-    let began = Instant::now();
+    let cluster = TestCluster::timed().nodes(3).start().await?;
+    // A prediction assumes that each node answers in time.
+    cluster.perform(&["set", "formation", "election-grace", "3s"]).await?;
+    let workload = cluster.workload().await?;
     let mut chance = RandomSource::new(SEED);
-    let mut seen = Vec::new();
-    while seen.len() < SITUATIONS && began.elapsed() < TIME.mul_f64(0.8) {
-        let situation = chance
-            .pick(&[
-                ClusterSituation::Healthy,
-                ClusterSituation::StandbyKilled,
-                ClusterSituation::StandbyInMaintenance,
-                ClusterSituation::Asynchronous,
-            ])
-            .context("a situation")?;
-        let change = chance.pick(&[
-            PredictedChange::PrimaryDies,
-            PredictedChange::PrimaryDies,
-            PredictedChange::Switchover,
-        ]);
-        let change = change.context("a change")?;
-        let turn = take_turn(&cluster, &mut chance, (situation, change));
-        let drawn = format!("{situation:?}, {change:?}");
-        let outcome = turn.await.with_context(|| format!("{drawn}, after {seen:?}"))?;
-        seen.push(format!("{drawn}: {outcome}"));
+    for turn in [
+        (ClusterSituation::Healthy, PredictedChange::PrimaryDies),
+        (ClusterSituation::StandbyKilled, PredictedChange::PrimaryDies),
+        (ClusterSituation::StandbyInMaintenance, PredictedChange::PrimaryDies),
+        (ClusterSituation::Asynchronous, PredictedChange::PrimaryDies),
+        (ClusterSituation::Healthy, PredictedChange::Switchover),
+        (ClusterSituation::StandbyKilled, PredictedChange::Switchover),
+        (ClusterSituation::Asynchronous, PredictedChange::Switchover),
+    ] {
+        let scenario = take_turn(&cluster, &mut chance, turn);
+        cluster.phase(&format!("{turn:?}"), &workload, scenario).await?;
     }
-    ensure!(seen.len() >= FEWEST, "only {seen:?} in {:?}", began.elapsed());
     let explanation = cluster.monitor().explain().await?;
     let outage = explanation.succession.and_then(|succession| succession.outage);
     ensure!(outage.as_ref().is_some_and(|outage| outage.changes > 0), "{outage:?}");
-    cluster.checks().without_workload().await
+    cluster.verdict(workload).await.map(drop)
 }
 
-/// Creates the situation, requests the prediction, makes the change, and restores the cluster. Returns the result.
+/// Creates the situation, requests the prediction, makes the change, and restores the cluster.
 async fn take_turn(
     cluster: &TestCluster,
     chance: &mut RandomSource,
     (situation, change): (ClusterSituation, PredictedChange),
-) -> Result<String> {
+) -> Result<()> {
     set_priorities(cluster, chance).await?;
     let standbys = cluster.standbys().await?;
     let standby = chance.pick(&standbys).context("a standby")?;
     bring_about(cluster, situation, standby).await?;
-    let outcome = match change {
+    match change {
         PredictedChange::PrimaryDies => primary_dies(cluster).await?,
         PredictedChange::Switchover => switchover(cluster).await?,
-    };
+    }
     for node in cluster.nodes().iter().filter(|node| !node.is_up()) {
         node.start_keeper()?;
     }
@@ -93,8 +80,7 @@ async fn take_turn(
         cluster.perform(&["set", "node", node.name(), "replication-quorum", "true"]).await?;
         cluster.perform(&["maintenance", "off", node.name()]).await?;
     }
-    cluster.settled().await?;
-    Ok(outcome)
+    Ok(())
 }
 
 /// Gives each node a different priority, so that the result does not depend on the last bytes of WAL.
@@ -133,7 +119,7 @@ async fn bring_about(
     Ok(())
 }
 
-async fn primary_dies(cluster: &TestCluster) -> Result<String> {
+async fn primary_dies(cluster: &TestCluster) -> Result<()> {
     let primary = cluster.primary().await?;
     let answer = cluster.pgtandem(&["explain", "--if-dies", primary.name()]).await?;
     ensure!(answer.code == 0, "{answer:?}");
@@ -149,14 +135,14 @@ async fn primary_dies(cluster: &TestCluster) -> Result<String> {
     ends_as_foreseen(cluster, &prediction).await
 }
 
-async fn switchover(cluster: &TestCluster) -> Result<String> {
+async fn switchover(cluster: &TestCluster) -> Result<()> {
     let revision = cluster.monitor().status().await?.revision;
     let answer = cluster.pgtandem(&["switchover", "--dry-run"]).await?;
     ensure!(cluster.monitor().status().await?.revision == revision, "it changed something");
     if answer.code == 3 {
         let reason = cluster.refused(&["switchover"]).await?;
         ensure!(reason == answer.text("reason"), "{reason} instead of {answer:?}");
-        return Ok(format!("refused: {reason}"));
+        return Ok(());
     }
     ensure!(answer.code == 0, "{answer:?}");
     let prediction: Prediction = serde_json::from_value(answer.json)?;
@@ -166,7 +152,7 @@ async fn switchover(cluster: &TestCluster) -> Result<String> {
 }
 
 /// Waits until the state is as predicted, and checks that it is stable.
-async fn ends_as_foreseen(cluster: &TestCluster, prediction: &Prediction) -> Result<String> {
+async fn ends_as_foreseen(cluster: &TestCluster, prediction: &Prediction) -> Result<()> {
     ensure!(prediction.alternatives.is_empty(), "nothing is left to chance: {prediction:?}");
     let look = |status: &GroupStatus| match difference(status, prediction) {
         None => Ok(()),
@@ -185,7 +171,7 @@ async fn ends_as_foreseen(cluster: &TestCluster, prediction: &Prediction) -> Res
         explanation.blocked_by,
         prediction.blocked_by
     );
-    Ok(prediction.reason.clone())
+    Ok(())
 }
 
 /// The difference from the prediction, if any.

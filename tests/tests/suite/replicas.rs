@@ -74,7 +74,7 @@ async fn commands_are_tried_in_order_and_what_they_bring_is_checked() -> Result<
         arguments.extend(["--create-replica".to_owned(), script(dir, name, text)?]);
     }
     let options = NodeOptions { arguments, ..NodeOptions::default() };
-    let builder = TestCluster::builder().nodes(2).node(options).untraced().starting(&[1, 2]);
+    let builder = TestCluster::builder().nodes(2).node(options).starting(&[1, 2]);
     let cluster = builder.start().await?;
     let primary = cluster.primary().await?;
     let sql = primary.sql().await?;
@@ -94,6 +94,34 @@ async fn commands_are_tried_in_order_and_what_they_bring_is_checked() -> Result<
     sql.run("insert into rows values (1001)").await?;
     fs::write(dir.join("go"), "")?;
     cluster.settled().await?;
+    each_was_tried_in_order(node)?;
+    for name in ["pid", "child"] {
+        let pid = fs::read_to_string(dir.join(name))?.trim().parse()?;
+        ensure!(!is_alive(pid), "{name} {pid} of the command that hung lives on");
+    }
+    eventually("all rows", DEADLINE, async || {
+        let rows: i64 = node.sql().await?.value("select count(*) from rows", &[]).await?;
+        Ok(if rows == 1001 { Ok(()) } else { Err(format!("{rows}")) })
+    })
+    .await?;
+    let auto = fs::read_to_string(node.pgdata().join("postgresql.auto.conf"))?;
+    ensure!(!auto.contains("recovery_target"), "{auto}");
+    ensure!(!node.pgdata().join("recovery.signal").exists(), "a recovery of its own");
+    ensure!(fs::read_link(node.pgdata().join("pg_wal"))? == wal, "its WAL is elsewhere");
+    let workload = cluster.workload().await?;
+    // The new standby is a full member.
+    cluster.perform(&["switchover", "--to", "node3"]).await?;
+    cluster.settled().await?;
+    what_has_diverged_is_refused(&cluster, node, &dir.join("kept")).await?;
+    let checks = cluster.checks();
+    checks
+        .expecting("is not part of the primary's history", "of a backup")
+        .of(workload)
+        .await
+        .map(drop)
+}
+
+fn each_was_tried_in_order(node: &ClusterNode) -> Result<()> {
     let log = node.keeper_log()?;
     in_order(
         &log,
@@ -108,26 +136,7 @@ async fn commands_are_tried_in_order_and_what_they_bring_is_checked() -> Result<
             "is a link to",
             "clone completed",
         ],
-    )?;
-    for name in ["pid", "child"] {
-        let pid = fs::read_to_string(dir.join(name))?.trim().parse()?;
-        ensure!(!is_alive(pid), "{name} {pid} of the command that hung lives on");
-    }
-    eventually("all rows", DEADLINE, async || {
-        let rows: i64 = node.sql().await?.value("select count(*) from rows", &[]).await?;
-        Ok(if rows == 1001 { Ok(()) } else { Err(format!("{rows}")) })
-    })
-    .await?;
-    let auto = fs::read_to_string(node.pgdata().join("postgresql.auto.conf"))?;
-    ensure!(!auto.contains("recovery_target"), "{auto}");
-    ensure!(!node.pgdata().join("recovery.signal").exists(), "a recovery of its own");
-    ensure!(fs::read_link(node.pgdata().join("pg_wal"))? == wal, "its WAL is elsewhere");
-    // The new standby is a full member.
-    cluster.perform(&["switchover", "--to", "node3"]).await?;
-    cluster.settled().await?;
-    what_has_diverged_is_refused(&cluster, node, &dir.join("kept")).await?;
-    let checks = cluster.checks();
-    checks.expecting("is not part of the primary's history", "of a backup").without_workload().await
+    )
 }
 
 /// A backup of an old primary, taken when it no longer had followers, is offered to that node.
@@ -191,7 +200,7 @@ async fn pgbackrest_makes_standbys_and_catches_them_up() -> Result<()> {
     for number in 1..=2 {
         builder = builder.node(repository.options(number)?);
     }
-    let cluster = builder.node(restored).untraced().starting(&[1, 2]).start().await?;
+    let cluster = builder.node(restored).starting(&[1, 2]).start().await?;
     let primary = cluster.primary().await?;
     let sql = primary.sql().await?;
     sql.run("create table rows (id int)").await?;
@@ -271,7 +280,7 @@ async fn a_restored_standby_finds_the_end_of_a_slow_archive() -> Result<()> {
     let archive = ArchiveDirectory::new()?;
     let options = archive.options_with_backups()?;
     let builder = TestCluster::builder().node(options.clone()).node(options);
-    let cluster = builder.untraced().starting(&[1]).start().await?;
+    let cluster = builder.starting(&[1]).start().await?;
     eventually("a backup", DEADLINE, async || {
         Ok(if archive.has_backup() { Ok(()) } else { Err("none".to_owned()) })
     })

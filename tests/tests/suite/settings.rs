@@ -18,7 +18,7 @@ async fn waits_for(cluster: &TestCluster, expected: &str) -> Result<GroupStatus>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn number_sync_standbys() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
+    let cluster = TestCluster::timed().nodes(3).start().await?;
     let workload = cluster.workload().await?;
     let (one, two) = (members(&cluster, 1).await?, members(&cluster, 2).await?);
     let begin = Instant::now();
@@ -43,7 +43,7 @@ async fn members(cluster: &TestCluster, number: usize) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replication_quorum() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).starting(&[1]).start().await?;
+    let cluster = TestCluster::timed().nodes(3).starting(&[1]).start().await?;
     cluster.start_keepers(&["node2"])?;
     cluster.settled().await?;
     cluster.start_keepers(&["node3"])?;
@@ -70,7 +70,7 @@ async fn replication_quorum() -> Result<()> {
 /// An invalid value is rejected with the name of the setting, and changes nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_values() -> Result<()> {
-    let cluster = TestCluster::start(1).await?;
+    let cluster = TestCluster::timed().nodes(1).start().await?;
     let before = cluster.settled().await?.revision;
     for arguments in [
         &["set", "node", "node1", "candidate-priority", "101"][..],
@@ -92,7 +92,7 @@ async fn bad_values() -> Result<()> {
 /// earlier or is derived from another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timers_that_do_not_work_together() -> Result<()> {
-    let cluster = TestCluster::start(1).await?;
+    let cluster = TestCluster::timed().nodes(1).start().await?;
     disagree(&cluster, "lease", "3s", &["lease (3000 ms)", "node-timeout (3000 ms)"]).await?;
     disagree(&cluster, "report-interval", "1100ms", &["(1100 ms)", "lease (2000 ms)"]).await?;
     disagree(&cluster, "drain-timeout", "2s", &["node-timeout (3000 ms)", "(2000 ms)"]).await?;

@@ -1,7 +1,7 @@
 //! Two monitors on one database.
 
 use super::monitor_members::ends_with;
-use super::monitors::{PAST_THE_LEASE, depend_on_leases};
+use super::monitors::PAST_THE_LEASE;
 use anyhow::{Result, ensure};
 use shared::api::MonitorState;
 use tests::harness::interruption::{LeaderFault, PrimaryChange};
@@ -28,7 +28,7 @@ async fn one_of_two_leads() -> Result<()> {
     cluster.interrupt(PrimaryChange::Failover, LeaderFault::Killed, 1).await?;
     cluster.interrupt(PrimaryChange::Switchover, LeaderFault::Paused, 2).await?;
 
-    depend_on_leases(&cluster).await?;
+    cluster.make_asynchronous().await?;
     cluster.make_leader(first).await?;
     let calm = cluster.calm().await?;
     ensure!(cluster.pgtandem(&["formation", "create", "reports"]).await?.code == 0);

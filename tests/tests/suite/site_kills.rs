@@ -143,7 +143,8 @@ async fn has_fired(site: &TestCluster, rule: &str, after: u64) -> Result<()> {
 
 /// One change of the site for each step, each with another victim. The first step gets the victim with this index.
 async fn changes_with_kills(first_victim: usize) -> Result<()> {
-    let sites = two_sites(SharedArchive::Directory(ArchiveDirectory::new()?), 2).await?;
+    let (sites, workload) =
+        two_sites(SharedArchive::Directory(ArchiveDirectory::new()?), 2).await?;
     let archive = sites.archive.directory()?;
     let (mut active, mut other) = (&sites.tokyo, &sites.osaka);
     let mut rows = 10;
@@ -162,7 +163,7 @@ async fn changes_with_kills(first_victim: usize) -> Result<()> {
         write(active, i32::try_from(rows)? + 11).await?;
         rows += 20;
     }
-    sites.pass()
+    sites.verdict(active, workload).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -182,7 +183,8 @@ async fn each_process_is_killed_at_each_step() -> Result<()> {
 /// A fast stop waits for the standbys. The server that is killed meanwhile has all commits, and is started as a standby.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_that_is_killed_while_it_stops_hands_over() -> Result<()> {
-    let sites = two_sites(SharedArchive::Directory(ArchiveDirectory::new()?), 2).await?;
+    let (sites, workload) =
+        two_sites(SharedArchive::Directory(ArchiveDirectory::new()?), 2).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     let primary = tokyo.primary().await?;
     primary.hold_wal_back(None).await?;
@@ -200,5 +202,5 @@ async fn a_primary_that_is_killed_while_it_stops_hands_over() -> Result<()> {
     osaka.perform(&["site", "promote"]).await?;
     have_rows(osaka, 10).await?;
     following(tokyo).await?;
-    sites.pass()
+    sites.verdict(osaka, workload).await
 }

@@ -6,18 +6,19 @@ use crate::sites::have_rows;
 use anyhow::{Result, ensure};
 use shared::api::GroupStatus;
 use std::path::Path;
+use tests::harness::ClientWorkload;
 use tests::harness::pair::{SharedArchive, SitePair, follow, following, monitor_of};
 use tests::harness::repository::ArchiveDirectory;
 use tests::harness::wait::{DEADLINE, eventually};
 
-async fn small_sites() -> Result<SitePair> {
+async fn small_sites() -> Result<(SitePair, ClientWorkload)> {
     two_sites(SharedArchive::Directory(ArchiveDirectory::new()?), 1).await
 }
 
 /// Each site has read the archive before the other one declares its turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_sites_are_promoted_at_the_same_moment() -> Result<()> {
-    let sites = small_sites().await?;
+    let (sites, workload) = small_sites().await?;
     let (tokyo, osaka, archive) = (&sites.tokyo, &sites.osaka, sites.archive.directory()?);
     tokyo.perform(&["site", "demote"]).await?;
     archive.hold(r"push pgtandem\.term")?;
@@ -41,13 +42,13 @@ async fn both_sites_are_promoted_at_the_same_moment() -> Result<()> {
     osaka.perform(&request).await?;
     have_rows(osaka, 10).await?;
     following(tokyo).await?;
-    sites.pass()
+    sites.verdict(osaka, workload).await
 }
 
 /// If it wrote beats, they would hide the loss of the second site.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_third_site_only_reads() -> Result<()> {
-    let sites = small_sites().await?;
+    let (sites, workload) = small_sites().await?;
     let (tokyo, osaka, archive) = (&sites.tokyo, &sites.osaka, sites.archive.directory()?);
     let nara = monitor_of(|_| archive.options_with_backups(), 1).await?;
     follow(&nara, tokyo.primary().await?, &["nara", "--read-only"]).await?;
@@ -58,13 +59,13 @@ async fn a_third_site_only_reads() -> Result<()> {
     have_rows(&nara, 20).await?;
     ensure!(archive.calls(&format!("{} push", leader.pgdata().display()))? == 0, "it wrote");
     nara.pass()?;
-    sites.pass()
+    sites.verdict(osaka, workload).await
 }
 
 /// A standby with a lower `max_connections` than its primary stops replaying.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settings_of_the_active_site_change() -> Result<()> {
-    let sites = small_sites().await?;
+    let (sites, workload) = small_sites().await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     let warns = |status: &GroupStatus| {
         status.site.iter().flat_map(|site| &site.warnings).any(|it| it.contains("archive_timeout"))
@@ -79,13 +80,15 @@ async fn settings_of_the_active_site_change() -> Result<()> {
     write(tokyo, 11).await?;
     fill(tokyo.primary().await?, 1).await?;
     have_rows(osaka, 20).await?;
-    sites.pass()
+    sites.verdict(tokyo, workload).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_major_upgrade_begins_a_new_archive() -> Result<()> {
-    let old = small_sites().await?;
+    let (old, workload) = small_sites().await?;
     let primary = old.tokyo.primary().await?;
+    old.verdict(&old.tokyo, workload).await?;
+    primary.sql().await?.run("drop table ledger").await?;
     for node in old.nodes() {
         node.stop_keeper().await?;
     }
@@ -94,7 +97,7 @@ async fn a_major_upgrade_begins_a_new_archive() -> Result<()> {
     let new = SitePair::monitors(archive, 1).await?;
     new.tokyo.node(primary.name())?.upgrade_by_hand(primary, bin_dir)?;
     new.start_nodes().await?;
+    let workload = new.workload().await?;
     change(&new.tokyo, &new.osaka, 10).await?;
-    old.pass()?;
-    new.pass()
+    new.verdict(&new.osaka, workload).await
 }

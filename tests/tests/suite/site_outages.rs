@@ -7,10 +7,11 @@ use anyhow::{Context as _, Result, ensure};
 use shared::api::{GroupStatus, NodeStatus};
 use shared::ids::SiteTerm;
 use shared::site::SiteNumber;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tests::harness::TestCluster;
 use tests::harness::pair::{SharedArchive, following, has_taken_over, is_standby};
 use tests::harness::repository::{ArchiveDirectory, BackupRepository};
+use tests::harness::verdict::reigns::ReignOrder;
 
 /// A site that can read the archive would take over within this time if the other one wrote nothing.
 const LONG_ENOUGH: Duration = Duration::from_secs(20);
@@ -22,7 +23,7 @@ async fn term(site: &TestCluster) -> Result<SiteTerm> {
 /// Only a site that has read the archive all the time takes over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_archive_fails_for_one_site_or_for_both() -> Result<()> {
-    let sites =
+    let (sites, workload) =
         two_sites_with_a_lease(SharedArchive::Repository(BackupRepository::new()?), 2).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     let first = term(tokyo).await?;
@@ -30,8 +31,9 @@ async fn the_archive_fails_for_one_site_or_for_both() -> Result<()> {
     sites.set_broken(SiteNumber::Second, true)?;
     let primary = tokyo.primary().await?;
     let postmaster = primary.postmaster()?;
-    tokyo.stays("active", LONG_ENOUGH, |status| !is_standby(status)).await?;
-    tokyo.wait_until("writes", |status| status.writable).await?;
+    let begin = Instant::now();
+    tokyo.stays("writable", LONG_ENOUGH, |status| status.writable).await?;
+    workload.so_far().none_failed_between(begin, Instant::now())?;
     ensure!(primary.postmaster()? == postmaster, "PostgreSQL was stopped");
     sites.set_broken(SiteNumber::First, true)?;
     let waits = |node: &NodeStatus| {
@@ -50,16 +52,17 @@ async fn the_archive_fails_for_one_site_or_for_both() -> Result<()> {
     sites.set_broken(SiteNumber::First, true)?;
     has_taken_over(osaka).await?;
     ensure!(!tokyo.monitor().status().await?.writable, "both sites accept writes");
+    workload.goes_on().await?;
     write(osaka, 21).await?;
     sites.set_broken(SiteNumber::First, false)?;
     tokyo.wait_until("a standby cluster", is_standby).await?;
-    sites.pass()
+    sites.checks(osaka, &workload).await?.accepting_loss().of(workload).await.map(drop)
 }
 
 /// The new primary continues the lease of its site, and the other site follows it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_within_the_active_site_keeps_its_turn() -> Result<()> {
-    let sites =
+    let (sites, workload) =
         two_sites_with_a_lease(SharedArchive::Repository(BackupRepository::new()?), 2).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     let first = term(tokyo).await?;
@@ -82,13 +85,13 @@ async fn a_failover_within_the_active_site_keeps_its_turn() -> Result<()> {
     primary.start_keeper()?;
     answers(primary, "primary", true).await?;
     ensure!(primary.postmaster()? == postmaster, "PostgreSQL was stopped");
-    sites.pass()
+    sites.verdict(tokyo, workload).await
 }
 
 /// Commits reach the other site over the link, and then the first one loses them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_linked_site_has_commits_that_the_other_one_gave_up() -> Result<()> {
-    let sites = two_equal_sites().await?;
+    let (sites, workload) = two_equal_sites().await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     sites.link().await?;
     let old = tokyo.primary().await?;
@@ -113,13 +116,14 @@ async fn a_linked_site_has_commits_that_the_other_one_gave_up() -> Result<()> {
     }
     following(osaka).await?;
     have_rows(osaka, 20).await?;
-    sites.pass()
+    old.start_keeper()?;
+    sites.checks(tokyo, &workload).await?.accepting_loss().of(workload).await.map(drop)
 }
 
 /// The other site was down for longer than the archive keeps WAL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wal_has_expired_that_a_site_needs() -> Result<()> {
-    let sites = two_equal_sites().await?;
+    let (sites, workload) = two_equal_sites().await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     for node in osaka.nodes() {
         node.kill_all()?;
@@ -160,15 +164,17 @@ async fn wal_has_expired_that_a_site_needs() -> Result<()> {
     following(osaka).await?;
     have_rows(osaka, 20).await?;
     osaka.wait_until("no warning", |status| !status.nodes.iter().any(says)).await?;
-    sites.pass()
+    sites.verdict(tokyo, workload).await
 }
 
 /// A declaration counts only if it is in both repositories. The other site may be unable to read one of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_site_takes_over_only_with_both_repositories() -> Result<()> {
     let archive = SharedArchive::Repository(BackupRepository::double()?);
-    let sites = two_sites(archive, 1).await?;
+    let (sites, workload) = two_sites(archive, 1).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
+    fill(tokyo.primary().await?, 1).await?;
+    have_rows(osaka, 10).await?;
     sites.set_broken(SiteNumber::Second, true)?;
     let request = ["site", "promote", "--allow-data-loss", "--fenced"];
     let mend = async {
@@ -181,14 +187,21 @@ async fn a_site_takes_over_only_with_both_repositories() -> Result<()> {
     mended?;
     promoted?;
     tokyo.wait_until("a site that stops", |status| !status.writable).await?;
-    sites.pass()
+    sites
+        .checks(osaka, &workload)
+        .await?
+        .accepting_loss()
+        .in_order(ReignOrder::Overlapping)
+        .of(workload)
+        .await
+        .map(drop)
 }
 
 /// An object store that is down lets its clients retry for a long time, so no call fails. Later the active site's host
 /// sleeps past its lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_archive_hangs_and_then_the_active_host() -> Result<()> {
-    let sites =
+    let (sites, workload) =
         two_sites_with_a_lease(SharedArchive::Directory(ArchiveDirectory::new()?), 1).await?;
     let (tokyo, osaka, archive) = (&sites.tokyo, &sites.osaka, sites.archive.directory()?);
     let (first, primary) = (term(tokyo).await?, tokyo.primary().await?);
@@ -204,5 +217,5 @@ async fn the_archive_hangs_and_then_the_active_host() -> Result<()> {
     has_taken_over(osaka).await?;
     primary.thaw()?;
     nodes_wait(tokyo).await?;
-    sites.pass()
+    sites.checks(osaka, &workload).await?.accepting_loss().of(workload).await.map(drop)
 }

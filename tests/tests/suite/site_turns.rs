@@ -12,25 +12,27 @@ use tests::harness::pair::{
     start_keepers,
 };
 use tests::harness::repository::{ArchiveDirectory, BackupRepository, holes, is_segment};
+use tests::harness::verdict::reigns::ReignOrder;
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{ClusterNode, TestCluster};
+use tests::harness::{ClientWorkload, ClusterNode, TestCluster};
 
-/// Two clusters of two nodes, of which `osaka` follows `tokyo`, and a table with ten rows.
-pub async fn two_sites(archive: SharedArchive, nodes: usize) -> Result<SitePair> {
+/// Two clusters of two nodes, of which `osaka` follows `tokyo`, with a table of ten rows, and clients of both.
+pub async fn two_sites(archive: SharedArchive, nodes: usize) -> Result<(SitePair, ClientWorkload)> {
     let sites = SitePair::start(archive, nodes).await?;
     let tokyo = &sites.tokyo;
     tokyo.primary().await?.sql().await?.run("create table t1 (id int)").await?;
     write(tokyo, 1).await?;
-    Ok(sites)
+    let workload = sites.workload().await?;
+    Ok((sites, workload))
 }
 
 /// The same with two nodes each, after the second site has got the rows.
-pub async fn two_equal_sites() -> Result<SitePair> {
+pub async fn two_equal_sites() -> Result<(SitePair, ClientWorkload)> {
     let archive = SharedArchive::Repository(BackupRepository::new()?);
-    let sites = two_sites(archive, 2).await?;
+    let (sites, workload) = two_sites(archive, 2).await?;
     fill(sites.tokyo.primary().await?, 1).await?;
     have_rows(&sites.osaka, 10).await?;
-    Ok(sites)
+    Ok((sites, workload))
 }
 
 /// Inserts ten rows. Without a full segment after them, only the end of a turn stores them.
@@ -62,7 +64,8 @@ fn copies(site: &TestCluster) -> Result<usize> {
 /// Between two turns, the leaders wait for the next timeline, and look for it every 3 seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_end_of_a_turn_is_restored_once() -> Result<()> {
-    let sites = two_sites(SharedArchive::Directory(ArchiveDirectory::new()?), 1).await?;
+    let (sites, workload) =
+        two_sites(SharedArchive::Directory(ArchiveDirectory::new()?), 1).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     tokyo.perform(&["site", "demote"]).await?;
     have_rows(osaka, 10).await?;
@@ -81,12 +84,14 @@ async fn the_end_of_a_turn_is_restored_once() -> Result<()> {
     let all = segments.len();
     segments.dedup();
     ensure!(all > 0 && segments.len() == all, "some were restored again: {restored:?}");
-    sites.pass()
+    osaka.perform(&["site", "promote"]).await?;
+    sites.verdict(osaka, workload).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sites_take_turns_without_losing_a_commit() -> Result<()> {
-    let sites = two_sites(SharedArchive::Repository(BackupRepository::new()?), 2).await?;
+    let (sites, workload) =
+        two_sites(SharedArchive::Repository(BackupRepository::new()?), 2).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     let before = (copies(tokyo)?, copies(osaka)?);
     let repository = sites.archive.repository()?;
@@ -102,13 +107,14 @@ async fn sites_take_turns_without_losing_a_commit() -> Result<()> {
     }
     let files = repository.files()?;
     ensure!(holes(&files)?.is_empty(), "the archive has gaps: {files:?}");
-    sites.pass()
+    sites.verdict(tokyo, workload).await
 }
 
 /// With a link, commits arrive before their segment is archived. Then the first site is lost together with the archive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_linked_site_loses_nothing_with_the_archive() -> Result<()> {
-    let sites = two_sites(SharedArchive::Repository(BackupRepository::new()?), 2).await?;
+    let (sites, workload) =
+        two_sites(SharedArchive::Repository(BackupRepository::new()?), 2).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     sites.link().await?;
     have_rows(osaka, 10).await?;
@@ -129,13 +135,14 @@ async fn a_linked_site_loses_nothing_with_the_archive() -> Result<()> {
     have_rows(osaka, 30).await?;
     write(osaka, 31).await?;
     sites.set_broken(SiteNumber::Second, false)?;
-    sites.pass()
+    sites.checks(osaka, &workload).await?.accepting_loss().of(workload).await.map(drop)
 }
 
 /// With a link, the second site has WAL that the first one never archived. After the promotion the archive needs it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_linked_site_completes_the_archive() -> Result<()> {
-    let sites = two_sites(SharedArchive::Repository(BackupRepository::new()?), 2).await?;
+    let (sites, workload) =
+        two_sites(SharedArchive::Repository(BackupRepository::new()?), 2).await?;
     let repository = sites.archive.repository()?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     sites.link().await?;
@@ -154,14 +161,15 @@ async fn a_linked_site_completes_the_archive() -> Result<()> {
     let files = has_all("what came over the link", || repository.files(), &names).await?;
     ensure!(holes(&files)?.is_empty(), "the archive has gaps: {files:?}");
     have_rows(osaka, 20).await?;
-    sites.pass()
+    sites.checks(osaka, &workload).await?.accepting_loss().of(workload).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sites_take_turns_over_a_bucket() -> Result<()> {
-    let sites = two_sites(SharedArchive::Repository(BackupRepository::on_s3()?), 1).await?;
+    let (sites, workload) =
+        two_sites(SharedArchive::Repository(BackupRepository::on_s3()?), 1).await?;
     change(&sites.tokyo, &sites.osaka, 10).await?;
-    sites.pass()
+    sites.verdict(&sites.osaka, workload).await
 }
 
 /// Waits until all nodes have WAL that the other site lacks, and wait for an operator.
@@ -176,7 +184,7 @@ pub async fn nodes_wait(site: &TestCluster) -> Result<()> {
 /// these commits only by command.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_site_returns_and_follows() -> Result<()> {
-    let sites = two_equal_sites().await?;
+    let (sites, workload) = two_equal_sites().await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     // Its timelines get higher numbers than that of the other site, and are not archived either.
     sites.set_broken(SiteNumber::First, true)?;
@@ -204,14 +212,14 @@ async fn a_lost_site_returns_and_follows() -> Result<()> {
     following(tokyo).await?;
     have_rows(tokyo, 20).await?;
     change(osaka, tokyo, 20).await?;
-    sites.pass()
+    sites.checks(tokyo, &workload).await?.accepting_loss().of(workload).await.map(drop)
 }
 
 /// Both sites are healthy, and an operator cuts the first one off from its clients. It stops as soon as it reads the
 /// archive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_site_stops_when_the_other_one_has_taken_over() -> Result<()> {
-    let sites = two_equal_sites().await?;
+    let (sites, workload) = two_equal_sites().await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     write(tokyo, 11).await?;
     // Without its monitor, the primary obeys the archive too.
@@ -230,25 +238,35 @@ async fn a_site_stops_when_the_other_one_has_taken_over() -> Result<()> {
     .await?;
     tokyo.monitor().start()?;
     nodes_wait(tokyo).await?;
-    sites.pass()
+    sites
+        .checks(osaka, &workload)
+        .await?
+        .accepting_loss()
+        .in_order(ReignOrder::Overlapping)
+        .of(workload)
+        .await
+        .map(drop)
 }
 
 /// Two sites of which the first one has a lease of 10 seconds, and the other one takes over by itself.
-pub async fn two_sites_with_a_lease(archive: SharedArchive, nodes: usize) -> Result<SitePair> {
-    let sites = two_sites(archive, nodes).await?;
+pub async fn two_sites_with_a_lease(
+    archive: SharedArchive,
+    nodes: usize,
+) -> Result<(SitePair, ClientWorkload)> {
+    let (sites, workload) = two_sites(archive, nodes).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     fill(tokyo.primary().await?, 1).await?;
     set_lease(tokyo, osaka, 10).await?;
     osaka.perform(&["site", "failover", "automatic"]).await?;
     have_rows(osaka, 10).await?;
-    Ok(sites)
+    Ok((sites, workload))
 }
 
 /// The site that takes over is itself down for a while, and continues. The lost site does not serve when it returns,
 /// although the other one has ended its turn by then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_site_is_replaced_automatically() -> Result<()> {
-    let sites =
+    let (sites, workload) =
         two_sites_with_a_lease(SharedArchive::Directory(ArchiveDirectory::new()?), 2).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     let uri = osaka.pgtandem(&["uri", "--all-sites"]).await?;
@@ -275,5 +293,5 @@ async fn a_lost_site_is_replaced_automatically() -> Result<()> {
     nodes_wait(tokyo).await?;
     osaka.perform(&["site", "promote"]).await?;
     have_rows(osaka, 20).await?;
-    sites.pass()
+    sites.checks(osaka, &workload).await?.accepting_loss().of(workload).await.map(drop)
 }

@@ -13,6 +13,9 @@ pub(crate) async fn have_rows(cluster: &TestCluster, count: i64) -> Result<()> {
     for node in cluster.nodes().iter().filter(|node| node.is_up()) {
         eventually(&format!("{count} rows on {}", node.name()), DEADLINE, async || {
             let Ok(sql) = node.sql().await else { return Ok(Err("no session".to_owned())) };
+            if sql.value("select to_regclass('t1') is null", &[]).await.unwrap_or(true) {
+                return Ok(Err("no table".to_owned()));
+            }
             Ok(match sql.value::<i64>("select count(*) from t1", &[]).await {
                 Ok(found) if found == count => Ok(()),
                 Ok(found) => Err(format!("{found}")),
@@ -99,6 +102,7 @@ async fn a_standby_cluster_follows_through_the_archive() -> Result<()> {
 
     // A new timeline of the other cluster, and another leader here.
     osaka.node(&first)?.kill_all()?;
+    let workload = tokyo.workload().await?;
     let before = tokyo.monitor().status().await?.epoch;
     old.kill_all()?;
     tokyo.wait_until("another primary", |status| status.epoch > before && status.writable).await?;
@@ -117,5 +121,6 @@ async fn a_standby_cluster_follows_through_the_archive() -> Result<()> {
     have_rows(&osaka, 30).await?;
     is_operated(&osaka, &following(&osaka).await?).await?;
     osaka.pass()?;
-    tokyo.pass()
+    old.start_keeper()?;
+    tokyo.verdict(workload).await.map(drop)
 }

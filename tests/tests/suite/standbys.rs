@@ -103,7 +103,7 @@ async fn one_whose_upstream_never_had_its_log_is_copied() -> Result<()> {
 /// standby is back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_standbys_of_three() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
+    let cluster = TestCluster::timed().nodes(3).start().await?;
     let workload = cluster.workload().await?;
     let standbys = cluster.standbys().await?;
     standbys.iter().try_for_each(|standby| standby.kill_both())?;
@@ -133,7 +133,7 @@ async fn both_standbys_of_three() -> Result<()> {
 /// A frozen standby delays commits only briefly, and follows again when it continues.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_standby() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
+    let cluster = TestCluster::timed().nodes(3).start().await?;
     let workload = cluster.workload().await?;
     for standby in cluster.standbys().await? {
         let begin = Instant::now();
@@ -182,6 +182,7 @@ const IS_USED: &str = "select count(*) from pg_replication_slots where slot_name
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_that_cannot_become_consistent_gets_a_copy() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
+    let workload = cluster.workload().await?;
     let standby = *cluster.standbys().await?.first().context("no standby")?;
     let (sql, there) = (cluster.primary().await?.sql().await?, standby.sql().await?);
     sql.run("select pg_switch_wal(); create table late ()").await?;
@@ -199,5 +200,5 @@ async fn one_that_cannot_become_consistent_gets_a_copy() -> Result<()> {
     standby.start_keeper()?;
     cluster.settled().await?;
     ensure!(standby.keeper_log()?.contains("ends before PostgreSQL is consistent"));
-    cluster.checks().without_workload().await
+    cluster.verdict(workload).await.map(drop)
 }

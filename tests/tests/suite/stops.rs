@@ -11,15 +11,15 @@ async fn sigterm_of_the_primarys_keeper_hands_over() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let workload = cluster.workload().await?;
     let old = cluster.primary().await?;
-    let begin = Instant::now();
+    let known = cluster.monitor().newest_event().await?;
     let status = old.stop_keeper().await?;
     ensure!(status.success(), "{status}");
     ensure!(!old.has_postgres(), "its Postgres is running");
     let status = cluster.settled().await?;
     ensure!(status.primary.is_some_and(|name| name.as_str() != old.name()));
     workload.goes_on().await?;
-    let outage = workload.so_far().outage_since(begin);
-    ensure!(outage < Duration::from_secs(5), "writes waited for {outage:?}");
+    let events = cluster.monitor().events(known).await?;
+    ensure!(events.iter().all(|it| it.rule != "primary-dead"), "it was a failover: {events:?}");
     old.start_keeper()?;
     cluster.settled().await?;
     cluster.verdict(workload).await?;
@@ -36,11 +36,10 @@ async fn sigterm_of_a_standbys_keeper() -> Result<()> {
         let status = standby.stop_keeper().await?;
         ensure!(status.success(), "{status}");
         ensure!(!standby.has_postgres(), "its Postgres is running");
+        let sync = cluster.monitor().status().await?.sync;
+        ensure!(sync.members.is_empty() && sync.pending.is_none(), "it is waited for: {sync:?}");
         workload.goes_on().await?;
-        let history = workload.so_far();
-        history.none_failed_between(begin, Instant::now())?;
-        let pause = history.outage_since(begin);
-        ensure!(pause < Duration::from_secs(1), "writes waited for {pause:?}");
+        workload.so_far().none_failed_between(begin, Instant::now())?;
         standby.start_keeper()?;
         cluster.settled().await?;
     }
@@ -73,7 +72,7 @@ async fn restarts_by_hand() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
     let workload = cluster.workload().await?;
     let before = cluster.settled().await?;
-    for _ in 0..6 {
+    for _ in 0..=fsm::node::crashes::RESTARTS {
         cluster.primary().await?.restart_postgres().await?;
         workload.goes_on().await?;
         let after = cluster.settled().await?;

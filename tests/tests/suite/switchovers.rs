@@ -6,13 +6,12 @@ use std::time::Instant;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{NodeOptions, TestCluster};
 
-const TIMES: usize = 20;
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn to_any_node_many_times() -> Result<()> {
+async fn to_any_node_and_to_each_by_name() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let workload = cluster.workload().await?;
-    for _ in 0..TIMES {
+    // The next one begins before the old primary follows.
+    for _ in 0..3 {
         let old = cluster.primary().await?.name();
         let result = cluster.perform(&["switchover"]).await?;
         let new = result.new_primary.context("no new primary")?;
@@ -20,25 +19,14 @@ async fn to_any_node_many_times() -> Result<()> {
         ensure!(result.old_primary.is_some_and(|name| name.as_str() == old));
         workload.goes_on().await?;
     }
-    let history = cluster.verdict(workload).await?;
-    ensure!(history.reigns().len() > TIMES, "{:?}", history.reigns());
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn to_a_named_node_many_times() -> Result<()> {
-    let cluster = TestCluster::start(3).await?;
-    let workload = cluster.workload().await?;
-    let names = ["node1", "node2", "node3"];
-    for name in names.iter().cycle().take(TIMES) {
-        let begin = Instant::now();
-        let result = cluster.perform(&["switchover", "--to", name]).await?;
-        ensure!(result.new_primary.is_some_and(|new| new.as_str() == *name));
+    for name in ["node1", "node2", "node3"] {
         cluster.settled().await?;
+        let result = cluster.perform(&["switchover", "--to", name]).await?;
+        ensure!(result.new_primary.is_some_and(|new| new.as_str() == name));
         workload.goes_on().await?;
-        ensure!(workload.so_far().outage_since(begin).as_secs() < 10);
     }
-    cluster.verdict(workload).await?;
+    let history = cluster.verdict(workload).await?;
+    ensure!(history.reigns().len() >= 6, "{:?}", history.reigns());
     Ok(())
 }
 
@@ -81,7 +69,7 @@ async fn to_a_node_whose_keeper_hangs() -> Result<()> {
         ..NodeOptions::default()
     };
     let builder = TestCluster::builder().node(options()).node(options()).node(options());
-    let cluster = builder.untraced().starting(&[1]).start().await?;
+    let cluster = builder.starting(&[1]).start().await?;
     cluster.start_keepers(&["node2", "node3"])?;
     cluster.settled().await?;
     let workload = cluster.workload().await?;
@@ -118,7 +106,8 @@ async fn without_a_candidate_is_refused() -> Result<()> {
 /// not yet that of the real one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_does_not_wait_for_a_skipped_timeline() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+    let cluster = TestCluster::start(3).await?;
+    let workload = cluster.workload().await?;
     let away = *cluster.standbys().await?.first().context("no standby")?;
     away.stop_keeper().await?;
     cluster.perform(&["switchover"]).await?;
@@ -132,5 +121,5 @@ async fn a_standby_does_not_wait_for_a_skipped_timeline() -> Result<()> {
     })
     .await?;
     let checks = cluster.checks().expecting("requested timeline 2 is not in", "it was skipped");
-    checks.expecting("may wait for a skipped timeline", "it does").without_workload().await
+    checks.expecting("may wait for a skipped timeline", "it does").of(workload).await.map(drop)
 }

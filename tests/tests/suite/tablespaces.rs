@@ -36,13 +36,8 @@ async fn write_elsewhere(cluster: &TestCluster) -> Result<ClientWorkload> {
 fn copied_again_and_again() -> Result<()> {
     let network = TestNetwork::new()?;
     network.block_on(async {
-        let site = NetworkSite::start(
-            &network,
-            ClusterBuilder::default().untraced(),
-            2,
-            ClusterBuilder::on,
-        )
-        .await?;
+        let site =
+            NetworkSite::start(&network, ClusterBuilder::default(), 2, ClusterBuilder::on).await?;
         let cluster = site.cluster();
         let workload = write_elsewhere(cluster).await?;
         for standby in cluster.standbys().await? {
@@ -80,8 +75,7 @@ fn restored_from_backups() -> Result<()> {
             builder
                 .node(NodeOptions { place: ProcessPlace::Host(Arc::clone(host)), ..ways.clone() })
         };
-        let site =
-            NetworkSite::start(&network, ClusterBuilder::default().untraced(), 2, add).await?;
+        let site = NetworkSite::start(&network, ClusterBuilder::default(), 2, add).await?;
         let cluster = site.cluster();
         for node in cluster.nodes() {
             on_host(node, &["install", "-d", "-o", "postgres", "-m", "700", PLACE]).await?;
@@ -131,13 +125,8 @@ fn restored_from_backups() -> Result<()> {
 fn not_mounted() -> Result<()> {
     let network = TestNetwork::new()?;
     network.block_on(async {
-        let site = NetworkSite::start(
-            &network,
-            ClusterBuilder::default().untraced(),
-            3,
-            ClusterBuilder::on,
-        )
-        .await?;
+        let site =
+            NetworkSite::start(&network, ClusterBuilder::default(), 3, ClusterBuilder::on).await?;
         let cluster = site.cluster();
         let workload = write_elsewhere(cluster).await?;
         let sql = cluster.primary().await?.sql().await?;

@@ -91,8 +91,7 @@ async fn promoted_by_hand(cluster: &TestCluster, node: &ClusterNode) -> Result<(
 /// WAL after the fork and follow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_a_manual_promotion_is_accepted() -> Result<()> {
-    // The model does not cover this decision of an operator.
-    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+    let cluster = TestCluster::start(3).await?;
     let old = cluster.primary().await?;
     let standbys = cluster.standbys().await?;
     let chosen = *standbys.first().context("no standby")?;
@@ -196,7 +195,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 /// The advice of `timelines` leads to one election, and the other node follows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_point_in_time_restore_is_accepted() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(2).untraced().start().await?;
+    let cluster = TestCluster::start(2).await?;
     let before = cluster.settled().await?;
     let (peer, standbys) = (cluster.primary().await?, cluster.standbys().await?);
     let node = *standbys.first().context("no standby")?;

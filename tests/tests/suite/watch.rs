@@ -19,7 +19,12 @@ fn nodes(screen: &str) -> Vec<&str> {
 fn start(terminal: &TestTerminal, cluster: &TestCluster) -> Result<()> {
     let program = binaries::ours("pgtandem")?;
     let url = cluster.monitor().url();
-    terminal.write(&format!("{} watch --monitor {url}; echo exit=$?", program.display()))?;
+    let token = cluster.sandbox().root().join("token");
+    std::fs::write(&token, cluster.monitor().access().admin_token().unwrap_or_default())?;
+    let (token, program) = (token.display(), program.display());
+    terminal.write(&format!(
+        "PGTANDEM_TOKEN=$(cat {token}) {program} watch --monitor {url}; echo exit=$?"
+    ))?;
     terminal.press("Enter")
 }
 
@@ -44,7 +49,7 @@ async fn is_restored(terminal: &TestTerminal) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_a_terminal() -> Result<()> {
-    let cluster = TestCluster::builder().plain().nodes(2).start().await?;
+    let cluster = TestCluster::start(2).await?;
     let status = cluster.settled().await?;
     let primary = status.primary.as_ref().context("no primary")?.as_str();
     let terminal = TestTerminal::open(cluster.sandbox().root(), 120, 30).await?;
@@ -73,6 +78,7 @@ async fn in_a_terminal() -> Result<()> {
 
     // Changes appear without a key press.
     let newest = cluster.monitor().newest_event().await?;
+    let workload = cluster.workload().await?;
     cluster.node(primary)?.kill_postmaster()?;
     let event = eventually("an event", DEADLINE, async || {
         let events = cluster.monitor().events(newest).await?;
@@ -87,7 +93,7 @@ async fn in_a_terminal() -> Result<()> {
 
     terminal.press("q")?;
     is_restored(&terminal).await?;
-    cluster.pass()
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// The part of a reason that fits into any line.
@@ -136,7 +142,7 @@ async fn resize(terminal: &TestTerminal, wide: u16, tall: u16) -> Result<()> {
 /// The terminal is restored after every signal; if the terminal is closed, the program ends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn is_ended_from_outside() -> Result<()> {
-    let cluster = TestCluster::builder().plain().nodes(1).start().await?;
+    let cluster = TestCluster::start(1).await?;
     cluster.settled().await?;
     let terminal = TestTerminal::open(cluster.sandbox().root(), 80, 24).await?;
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
@@ -160,7 +166,7 @@ async fn is_ended_from_outside() -> Result<()> {
 /// The monitor stops and returns; the program is ended by Ctrl-C.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_the_monitor() -> Result<()> {
-    let cluster = TestCluster::builder().plain().nodes(1).start().await?;
+    let cluster = TestCluster::start(1).await?;
     let terminal = TestTerminal::open(cluster.sandbox().root(), 80, 24).await?;
     start(&terminal, &cluster)?;
     terminal.shows("the node", |screen| nodes(screen).len() == 1).await?;

@@ -54,7 +54,7 @@ impl WatchdogDevices {
 
 async fn start(nodes: usize) -> Result<(TestCluster, WatchdogDevices)> {
     let devices = WatchdogDevices(TempDir::with_prefix("pgt-watchdog-")?);
-    let mut builder = TestCluster::builder();
+    let mut builder = TestCluster::timed();
     for number in 1..=nodes {
         let path = devices.path(&format!("node{number}"));
         fs::write(&path, "")?;
@@ -146,7 +146,7 @@ async fn starves_without_a_keeper() -> Result<()> {
 async fn a_device_that_does_not_work_is_a_warning() -> Result<()> {
     let missing = vec!["--watchdog".to_owned(), "/nonexistent/watchdog".to_owned()];
     let options = NodeOptions { arguments: missing, ..NodeOptions::default() };
-    let cluster = TestCluster::builder().node(options).nodes(1).start().await?;
+    let cluster = TestCluster::timed().node(options).nodes(1).start().await?;
     let workload = cluster.workload().await?;
     let warned = |text: &str, part: &str| text.starts_with("the watchdog ") && text.contains(part);
     cluster

@@ -13,12 +13,19 @@ use anyhow::Result;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// The configuration of a cluster.
+/// Twice the default timeout and lease. Reports are as frequent as by default.
+const GENEROUS: [&str; 4] = ["--node-timeout", "6s", "--report-interval", "500ms"];
+
+/// The variable with another `node-timeout` for the clusters that are not generous, such as those of chaos.
+const NODE_TIMEOUT: &str = "PGTANDEM_TEST_NODE_TIMEOUT";
+
+/// The configuration of a cluster. By default it has the timers that users have.
 #[derive(Clone, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct ClusterBuilder {
     nodes: Vec<NodeOptions>,
     order: Option<Vec<usize>>,
+    is_generous: bool,
     untraced: bool,
     own_clocks: bool,
     is_plain: bool,
@@ -29,6 +36,10 @@ pub struct ClusterBuilder {
 }
 
 impl ClusterBuilder {
+    pub(super) fn generous(self) -> Self {
+        Self { is_generous: true, ..self }
+    }
+
     /// Adds so many nodes with default options.
     #[must_use]
     pub fn nodes(mut self, count: usize) -> Self {
@@ -138,12 +149,16 @@ impl ClusterBuilder {
         let sandbox = Sandbox::new()?;
         let sandbox = if self.untraced { sandbox.untraced() } else { sandbox };
         let sandbox = if self.own_clocks { sandbox.with_clocks() } else { sandbox };
-        // The other versions of PostgreSQL that `make setup` installs are built without TLS.
-        let is_other_version =
-            binaries::bin_dir().is_some() || self.nodes.iter().any(|node| node.bin_dir.is_some());
-        let is_secure = !self.is_plain && !is_other_version;
+        let bin_dir = self.nodes.iter().find_map(|node| node.bin_dir.clone());
+        let has_tls = bin_dir.or_else(binaries::bin_dir).is_none_or(|dir| binaries::has_tls(&dir));
+        let is_secure = !self.is_plain && has_tls;
         let monitor = ClusterMonitor::new(&sandbox, self.monitor, MonitorAccess::new(is_secure))?;
         monitor.install(self.build);
+        if self.is_generous {
+            monitor.takes_only(&GENEROUS);
+        } else if let Ok(timeout) = std::env::var(NODE_TIMEOUT) {
+            monitor.takes_only(&["--node-timeout", &timeout]);
+        }
         if self.logs_everything {
             monitor.access().log_everything();
         }

@@ -16,13 +16,29 @@ struct ReignSpan {
     last_start: Instant,
 }
 
+/// Which of two reigns is the later one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReignOrder {
+    /// That with the higher timeline.
+    Timelines,
+    /// That which acknowledged its first write later. A site that takes over knows only the archived timelines.
+    FirstAnswers,
+    /// Neither: an operator has called a site fenced that was not.
+    Overlapping,
+}
+
 /// Compares every reign with all later ones.
-pub fn check(history: &WorkloadHistory) -> Vec<String> {
-    let spans = spans(history);
+pub fn check(history: &WorkloadHistory, order: ReignOrder) -> Vec<String> {
+    let mut spans: Vec<_> = spans(history).into_iter().collect();
+    match order {
+        ReignOrder::Timelines => {}
+        ReignOrder::FirstAnswers => spans.sort_by_key(|(_, span)| span.first_answer),
+        ReignOrder::Overlapping => return Vec::new(),
+    }
     let mut wrong = Vec::new();
-    for (early, early_span) in &spans {
-        for (late, late_span) in spans.iter().filter(|(late, _)| *late > early) {
-            if early.timeline == late.timeline {
+    for (place, (early, early_span)) in spans.iter().enumerate() {
+        for (late, late_span) in spans.iter().skip(place + 1) {
+            if order == ReignOrder::Timelines && early.timeline == late.timeline {
                 wrong.push(format!("two servers had the same timeline: {early:?} and {late:?}"));
             }
             if early_span.last_start > late_span.first_answer {
@@ -54,11 +70,15 @@ mod tests {
     use crate::harness::history::made_up::AttemptLog;
 
     fn reigns(acknowledged: &[((u64, u64), u32, u16)]) -> Vec<String> {
+        ordered(acknowledged, ReignOrder::Timelines)
+    }
+
+    fn ordered(acknowledged: &[((u64, u64), u32, u16)], order: ReignOrder) -> Vec<String> {
         let mut log = AttemptLog::new();
         for (id, (span, timeline, port)) in (1..).zip(acknowledged) {
             log = log.ack(id, *span, *timeline, *port);
         }
-        check(&log.until(1000))
+        check(&log.until(1000), order)
     }
 
     #[test]
@@ -78,6 +98,14 @@ mod tests {
         assert_eq!(wrong.len(), 1, "{wrong:?}");
         // Also if the old one writes only once more, much later.
         assert_eq!(reigns(&[((20, 30), 3, 2), ((40, 50), 3, 2), ((900, 901), 1, 1)]).len(), 1);
+    }
+
+    #[test]
+    fn another_site_may_have_a_lower_timeline_but_may_not_overlap() {
+        let taken_over = [((0, 1), 9, 1), ((20, 30), 3, 2)];
+        assert_eq!(ordered(&taken_over, ReignOrder::FirstAnswers), Vec::<String>::new());
+        let both = [&taken_over[..], &[((31, 35), 9, 1)]].concat();
+        assert_eq!(ordered(&both, ReignOrder::FirstAnswers).len(), 1);
     }
 
     #[test]

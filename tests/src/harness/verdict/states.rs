@@ -1,5 +1,6 @@
 //! Checks the states of the nodes.
 
+use shared::Timestamp;
 use shared::api::{GroupStatus, NodeStatus};
 use shared::ids::NodeName;
 use shared::state::NodeState;
@@ -32,6 +33,13 @@ pub fn unsettled(status: &GroupStatus, up: &[String]) -> Vec<String> {
     }
     wrong.extend(incomplete_sync(status, up));
     wrong
+}
+
+/// The running nodes whose state in the status may be that from before a fault.
+pub fn silent_since(mark: Option<Timestamp>, status: &GroupStatus, up: &[String]) -> Vec<String> {
+    let running = status.nodes.iter().filter(|node| up.iter().any(|it| it == node.name.as_str()));
+    let silent = running.filter(|node| node.last_report_at < mark);
+    silent.map(|node| format!("{} has not reported since the fault", node.name)).collect()
 }
 
 fn restless(node: &NodeStatus) -> Option<String> {
@@ -155,6 +163,22 @@ mod tests {
         ] {
             assert_ne!(unsettled(&status(&nodes), &up()), Vec::<String>::new(), "{nodes:?}");
         }
+    }
+
+    #[test]
+    fn a_state_from_before_a_fault_is_seen() {
+        let at = |second| Timestamp::from_timestamp(second, 0);
+        let mut status =
+            status(&[node(1, "primary", "primary"), node(2, "secondary", "secondary")]);
+        for (node, second) in status.nodes.iter_mut().zip([11, 9]) {
+            node.last_report_at = at(second);
+        }
+        assert_eq!(
+            silent_since(at(10), &status, &up()),
+            ["node2 has not reported since the fault"]
+        );
+        assert!(silent_since(at(10), &status, &up()[..1]).is_empty(), "node2 is down");
+        assert!(silent_since(None, &status, &up()).is_empty(), "there was no fault");
     }
 
     #[test]

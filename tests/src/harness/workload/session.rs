@@ -3,6 +3,7 @@
 //! An outcome must not claim more than the client can know. In case of doubt it is unknown.
 
 use crate::harness::history::{InsertOutcome, ServerReign};
+use crate::harness::marks;
 use crate::harness::sql::config;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,8 +26,9 @@ const LOOK_AGAIN: Duration = Duration::from_millis(10);
 /// The pause between two writes: a busy application, not a benchmark.
 const PACE: Duration = Duration::from_millis(4);
 
-/// Both are longer by this factor unless the workload hurries.
+/// Both are longer by this factor, except around a fault or if the workload hurries.
 const LEISURE: u32 = 5;
+pub(super) const LEISURELY_PACE: Duration = PACE.saturating_mul(LEISURE);
 
 /// How the clients are to work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,8 +49,13 @@ impl PaceWatch {
     }
 
     async fn pause(&self, hurried: Duration) {
-        let is_leisurely = *self.0.borrow() == WorkloadPace::Leisurely;
+        let is_leisurely = *self.0.borrow() == WorkloadPace::Leisurely && !marks::is_near();
         sleep(if is_leisurely { hurried * LEISURE } else { hurried }).await;
+    }
+
+    /// Waits for this time, or for the end of the workload.
+    pub(super) async fn rest(&mut self, span: Duration) {
+        drop(timeout(span, self.0.wait_for(|pace| *pace == WorkloadPace::Stopped)).await);
     }
 }
 

@@ -31,7 +31,7 @@ struct IdleOptions {
 #[tokio::main]
 async fn main() -> Result<()> {
     let options = IdleOptions::parse();
-    let builder = TestCluster::builder().nodes(3).untraced();
+    let builder = TestCluster::timed().nodes(3).untraced();
     run(builder.clone().start().await?, &options).await?;
     run(builder.three_monitors().start().await?, &options).await
 }

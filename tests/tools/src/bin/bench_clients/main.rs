@@ -49,7 +49,7 @@ fn rounds() -> Result<usize> {
 /// Three nodes on one host.
 #[tokio::main]
 async fn on_loopback(rounds: usize, table: &mut RecoveryTable) -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+    let cluster = TestCluster::timed().nodes(3).untraced().start().await?;
     let clients = ClientFleet::start(&cluster).await?;
     for round in 1..=rounds {
         let old = cluster.primary().await?;

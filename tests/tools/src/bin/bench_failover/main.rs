@@ -68,7 +68,7 @@ fn main() -> Result<()> {
 /// Killed processes and switchovers, with three nodes on one host.
 #[tokio::main]
 async fn on_loopback(rounds: usize) -> Result<MeasuredFigures> {
-    let cluster = TestCluster::builder().nodes(3).untraced().start().await?;
+    let cluster = TestCluster::timed().nodes(3).untraced().start().await?;
     let workload = cluster.workload().await?;
     workload.hurry();
     let mut figures = MeasuredFigures::default();

@@ -41,6 +41,7 @@ impl<'a> LoadBench<'a> {
         let mut load = BackgroundLoad::default();
         for _ in 0..if size == DatabaseSize::Empty { 0 } else { CLIENTS } {
             let work = RepeatedWork {
+                open_for: None,
                 nodes: site.cluster().addresses(),
                 role: TargetSessionAttrs::ReadWrite,
                 every: TRANSACTION_EVERY,

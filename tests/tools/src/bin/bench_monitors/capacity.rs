@@ -35,7 +35,7 @@ async fn decide_for(span: Duration, pause: Duration, client: &MonitorClient) -> 
 
 #[tokio::main]
 pub async fn single() -> Result<()> {
-    let cluster = TestCluster::builder().plain().untraced().start().await?;
+    let cluster = TestCluster::timed().plain().untraced().start().await?;
     let (client, dir) = (client(cluster.monitor())?, cluster.monitor().data_dir());
     say(&format!("one monitor with its PostgreSQL, empty: {} MB", megabytes(&dir)))?;
     say(&format!("  a decision: {}", decide_for(SPAN, Duration::ZERO, &client).await?))?;
@@ -45,7 +45,7 @@ pub async fn single() -> Result<()> {
 /// The leader reaches its followers through proxies that delay each direction by a millisecond.
 #[tokio::main]
 pub async fn commits() -> Result<()> {
-    let mut cluster = TestCluster::builder().plain().untraced().start().await?;
+    let mut cluster = TestCluster::timed().plain().untraced().start().await?;
     let mut proxies = Vec::new();
     for name in ["mon2", "mon3"] {
         cluster.add_monitor(ProcessPlace::Loopback)?;

@@ -16,7 +16,7 @@ pub async fn kills(rounds: usize) -> Result<()> {
 }
 
 async fn kills_in(group: &str, rounds: usize) -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).three_monitors().untraced().start().await?;
+    let cluster = TestCluster::timed().nodes(3).three_monitors().untraced().start().await?;
     if group == "asynchronous" {
         cluster.make_asynchronous().await?;
     }
@@ -46,7 +46,7 @@ pub fn steps() -> Result<()> {
 
 #[tokio::main]
 async fn steps_with(fault: LeaderFault) -> Result<()> {
-    let cluster = TestCluster::builder().nodes(3).three_monitors().start().await?;
+    let cluster = TestCluster::timed().nodes(3).three_monitors().start().await?;
     let workload = cluster.workload().await?;
     workload.hurry();
     for change in [PrimaryChange::Failover, PrimaryChange::Switchover] {

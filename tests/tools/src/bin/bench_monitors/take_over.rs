@@ -17,7 +17,7 @@ const CALM: Duration = Duration::from_secs(5);
 
 #[tokio::main]
 pub async fn run(options: &BenchOptions) -> Result<()> {
-    let cluster = TestCluster::builder().plain().three_monitors().untraced().start().await?;
+    let cluster = TestCluster::timed().plain().three_monitors().untraced().start().await?;
     let mut fleets = Vec::new();
     for first in (0..options.keepers).step_by(IN_ONE_PROCESS) {
         let mut command = Command::new(std::env::current_exe()?);

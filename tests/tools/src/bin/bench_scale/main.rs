@@ -73,7 +73,7 @@ fn main() -> Result<()> {
 }
 
 async fn start(tls: bool) -> Result<(TestCluster, KeeperFleet)> {
-    let builder = TestCluster::builder().untraced();
+    let builder = TestCluster::timed().untraced();
     let cluster = if tls { builder } else { builder.plain() }.start().await?;
     let fleet =
         KeeperFleet::new(&cluster.monitor().url(), cluster.monitor().access().admin_token())?;
