@@ -325,41 +325,27 @@ async fn a_copy_waits_for_its_checkpoint_however_long_that_takes() -> Result<()>
     cluster.checks().without_workload().await
 }
 
-/// A host that stalls lets the lease end. The crash recovery after that is as long as any other.
+/// The crash of a large server may stall its host until the lease has ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_with_a_long_recovery_is_replaced_also_after_the_end_of_its_lease() -> Result<()>
-{
+async fn a_crash_that_is_noticed_after_the_end_of_the_lease_is_a_crash() -> Result<()> {
     let cluster = TestCluster::timed().nodes(2).start().await?;
-    for timer in ["restart-budget", "max-replay-time"] {
-        cluster.perform(&["set", "formation", timer, "2s"]).await?;
-    }
-    let workload = cluster.workload().await?;
-    for is_killed in [false, true] {
-        cluster.settled().await?;
-        let primary = cluster.primary().await?;
-        let standby = *cluster.standbys().await?.first().context("no standby")?;
-        // The keeper expects 3 s for this. A server that ignores the messages needs less than the budget.
-        primary.sql().await?.run(&[BATCH; 8].join(";")).await?;
-        standby.catches_up_with(primary).await?;
-        cluster.monitor().freeze()?;
-        standby.freeze()?;
-        if is_killed {
-            primary.freeze_keeper()?;
-            primary.kill_postmaster()?;
-            // A frozen keeper shows nothing that could be awaited.
-            let lease = GroupSettings::default().timers().lease_ms;
-            tokio::time::sleep(Duration::from_millis(lease)).await;
-            primary.thaw_keeper()?;
-        }
-        let cause = if is_killed { "exited by itself" } else { "the lease has expired" };
-        eventually(cause, DEADLINE, async || {
-            Ok(if primary.keeper_log()?.contains(cause) { Ok(()) } else { Err(String::new()) })
-        })
-        .await?;
-        standby.thaw()?;
-        cluster.monitor().thaw()?;
-        becomes_primary(&cluster, standby).await?;
-    }
-    let checks = cluster.checks().expecting("the lease has expired", "the others were frozen");
-    checks.of(workload).await.map(drop)
+    let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
+    let standby = *cluster.standbys().await?.first().context("no standby")?;
+    // More than the keeper expects to recover within `restart-budget`.
+    primary.sql().await?.run(&[BATCH; 4].join(";")).await?;
+    standby.catches_up_with(primary).await?;
+    cluster.monitor().freeze()?;
+    primary.freeze_keeper()?;
+    primary.kill_postmaster()?;
+    // A frozen keeper shows nothing that could be awaited.
+    tokio::time::sleep(Duration::from_millis(GroupSettings::default().timers().lease_ms)).await;
+    primary.thaw_keeper()?;
+    eventually("a crash", DEADLINE, async || {
+        let is_noticed = primary.keeper_log()?.contains("exited by itself");
+        Ok(if is_noticed { Ok(()) } else { Err("none in its log".to_owned()) })
+    })
+    .await?;
+    cluster.monitor().thaw()?;
+    becomes_primary(&cluster, standby).await?;
+    cluster.verdict(workload).await.map(drop)
 }

@@ -7,7 +7,6 @@ use fsm::node::{LocalData, ManagedFile, PostmasterState};
 use postgres::session::overview::{ServerRole, StandbyOverview};
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
-use shared::settings::GroupTimers;
 
 /// An election after a crash is usually over within this time.
 const FAILOVER_MS: u64 = 1000;
@@ -97,21 +96,17 @@ impl LocalNode {
     /// Whether a primary has just crashed with more WAL than it may recover in place. Its report and its seal are urgent
     /// then, and the end of its log is not: the election has the standbys.
     pub(super) fn awaits_failover(&self) -> bool {
-        self.crashes.down_since().is_some_and(|since| clock::now().since(since) < FAILOVER_MS)
-            && self.seen.log.end().lsn().is_none()
-            && self.recovery_outlasts(|timers| timers.restart_budget_ms)
-    }
-
-    /// Whether this primary has standbys, and more WAL since its checkpoint than it can recover within this limit.
-    pub(super) fn recovery_outlasts(&self, limit: impl Fn(&GroupTimers) -> u64) -> bool {
         let (Some(persisted), Some(written), Some(redo)) =
             (self.persisted(), self.written, self.redo())
         else {
             return false;
         };
         let assignment = &persisted.assignment;
-        assignment.members.len() > 1
-            && self.speed.backlog(written.bytes_since(redo)).ms > limit(&assignment.timers)
+        self.crashes.down_since().is_some_and(|since| clock::now().since(since) < FAILOVER_MS)
+            && self.seen.log.end().lsn().is_none()
+            && assignment.members.len() > 1
+            && self.speed.backlog(written.bytes_since(redo)).ms
+                > assignment.timers.restart_budget_ms
     }
 
     /// Whether this is a primary that was stopped cleanly.

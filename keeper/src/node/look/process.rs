@@ -9,7 +9,7 @@ use postgres::postmaster::Postmaster;
 
 impl LocalNode {
     /// Finds the postmaster, and records a crash if it has ended by itself. It is no crash if the guard stopped it
-    /// because its lease ended: a short cut must cause no failover, unless the recovery outlasts `max-replay-time`.
+    /// because its lease ended: a short cut must cause no failover.
     pub(crate) async fn find_postmaster(&mut self, fenced: Option<i32>) -> Option<Postmaster> {
         if let Some(running) = self.running() {
             return Some(running);
@@ -17,18 +17,8 @@ impl LocalNode {
         let ended = self.postmaster.borrow().clone();
         if let Some(ended) = ended {
             self.postmaster.send_replace(None);
-            // A monitor of an earlier release sends 0.
-            let recovers_slowly =
-                self.recovery_outlasts(|timers| match timers.max_replay_time_ms {
-                    0 => u64::MAX,
-                    limit => limit,
-                });
             self.forget_server();
-            if fenced == Some(ended.pid()) {
-                if recovers_slowly {
-                    self.crashes.is_kept_down(clock::now());
-                }
-            } else if !self.crashes.lacks_wal {
+            if fenced != Some(ended.pid()) && !self.crashes.lacks_wal {
                 self.note_end(&ended).await;
             }
         }
