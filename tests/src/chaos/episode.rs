@@ -25,7 +25,6 @@ pub(super) const EXPECTED: &[(&str, &str)] = &[
     ("the lease has expired", "a primary that is cut off fences itself"),
     ("this node cannot serve", "a Postgres or a disk that stands still"),
     ("cannot stop PostgreSQL", "processes wait for a frozen disk"),
-    (" UTC [", "errors of PostgreSQL, except a PANIC and signs of corruption"),
 ];
 
 /// When an episode ends early.

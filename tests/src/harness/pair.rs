@@ -137,9 +137,7 @@ impl SitePair {
         let other =
             if std::ptr::eq(active, &raw const self.tokyo) { &self.osaka } else { &self.tokyo };
         other.pass()?;
-        let checks = active.checks().in_order(ReignOrder::FirstAnswers);
-        Ok(checks
-            .expecting("is ahead of the WAL flush", "a node restores a segment before its leader"))
+        Ok(active.checks().in_order(ReignOrder::FirstAnswers))
     }
 
     /// Runs these checks without exceptions.

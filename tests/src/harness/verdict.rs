@@ -72,14 +72,7 @@ impl ClusterVerdict<'_> {
         self
     }
 
-    /// This test restarts PostgreSQL with `pg_ctl` while the keeper starts it too. One of them finds the other's lock
-    /// file, possibly while it is still empty.
-    #[must_use]
-    pub fn expecting_two_starts(self) -> Self {
-        self.expecting("lock file \"postmaster.pid\" ", "pg_ctl and the keeper both start it")
-    }
-
-    /// This test causes log lines that contain this text.
+    /// This test causes errors of pgtandem's programs that contain this text.
     #[must_use]
     pub fn expecting(mut self, text: &'static str, why: &'static str) -> Self {
         self.expected.push(ExpectedLine { text, why, is_damage: false });

@@ -32,10 +32,7 @@ async fn becomes_a_group(cluster: &TestCluster) -> Result<()> {
     cluster.settled().await?;
     adopted.start_keeper()?;
     cluster.settled().await?;
-    let checks = cluster.checks();
-    let checks = checks.expecting("role \"pgtandem_keeper\" does not exist", "it is made then");
-    let checks = checks.expecting("role \"pgtandem_monitor\" does not exist", "it is made then");
-    checks.of(workload).await?;
+    cluster.verdict(workload).await?;
     Ok(())
 }
 
@@ -75,16 +72,7 @@ async fn a_pair() -> Result<()> {
     ensure!(standby.sql().await?.value::<i64>("select count(*) from legacy", &[]).await? == 5000);
     primary.start_keeper()?;
     cluster.settled().await?;
-    let mut checks = cluster.checks();
-    for login in [
-        "role \"pgtandem_keeper\" does not exist",
-        "role \"pgtandem_keeper\" is not permitted to log in",
-        "role \"pgtandem_monitor\" does not exist",
-        "role \"pgtandem_replicator\" does not exist",
-    ] {
-        checks = checks.expecting(login, "it is made then");
-    }
-    checks.of(workload).await?;
+    cluster.verdict(workload).await?;
     Ok(())
 }
 
@@ -114,10 +102,7 @@ async fn one_that_was_kept_small() -> Result<()> {
     node.sql_by_hand("app", &["create table t (id int)"])?;
     let left = std::fs::read_to_string(node.pgdata().join("postgresql.auto.conf"))?;
     ensure!(left.lines().all(|line| line.starts_with('#')), "{left}");
-    let checks = cluster.checks();
-    let checks = checks.expecting("role \"pgtandem_keeper\" does not exist", "it is made then");
-    let checks = checks.expecting("role \"pgtandem_monitor\" does not exist", "it is made then");
-    checks.of(cluster.workload().await?).await?;
+    cluster.verdict(cluster.workload().await?).await?;
     Ok(())
 }
 

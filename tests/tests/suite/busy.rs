@@ -257,8 +257,7 @@ async fn a_standby_is_admitted_although_clients_hold_all_connections() -> Result
     drop(pool);
     workload.goes_on().await?;
     primary.start_keeper()?;
-    let checks = cluster.checks().expecting("remaining connection slots", "the pool has them");
-    checks.expecting("too many clients", "the pool has them").of(workload).await.map(drop)
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// A standby refuses serializable transactions, and WAL brings the setting to all nodes.

@@ -170,7 +170,7 @@ async fn the_data_of_the_primary_is_removed() -> Result<()> {
             cluster.wait_until("another primary", another(old)).await?;
             workload.goes_on().await?;
             cluster.settled().await?;
-            ensure!(!tests::harness::process::is_alive(postmaster), "the old server goes on");
+            ensure!(!tests::harness::process::is_alive(postmaster), "the old server still runs");
             Ok(())
         };
         cluster.phase(name, &workload, scenario).await?;
@@ -179,7 +179,6 @@ async fn the_data_of_the_primary_is_removed() -> Result<()> {
         .checks()
         .expecting_damage("No such file or directory", "its files are gone")
         .expecting_damage("could not open file", "its files are gone")
-        .expecting("database \"postgres\" does not exist", "its files are gone")
         .expecting("is not a valid data directory", "its files are gone")
         .of(workload)
         .await?;

@@ -175,8 +175,7 @@ async fn a_standby_for_which_no_wal_was_kept_is_copied() -> Result<()> {
     standby.start_keeper()?;
     cluster.settled().await?;
     ensure!(standby.pgdata_inode()? != directory, "it was not copied");
-    let checks = cluster.checks();
-    checks.expecting("has already been removed", "the test made it so").of(workload).await?;
+    cluster.verdict(workload).await?;
     Ok(())
 }
 

@@ -92,12 +92,7 @@ async fn the_string_is_read_as_it_is_meant() -> Result<()> {
     let cluster = TestCluster::start(1).await?;
     names_may_be_odd(&cluster).await?;
     tls_is_as_the_string_says(&cluster).await?;
-    cluster
-        .checks()
-        .expecting("division by zero", "how pgbench tells a primary")
-        .expecting("requires a valid client certificate", "one that shows none is turned away")
-        .without_workload()
-        .await
+    cluster.checks().without_workload().await
 }
 
 /// Databases and users may have unusual names. node-postgres does not support some of them, so these are skipped.

@@ -57,6 +57,5 @@ async fn survive_a_failover() -> Result<()> {
     old.start_keeper()?;
     cluster.settled().await?;
     is_copied(new, old).await?;
-    let checks = cluster.checks().expecting("could not connect to the primary", "it is dead");
-    checks.of(workload).await.map(drop)
+    cluster.verdict(workload).await.map(drop)
 }

@@ -66,10 +66,7 @@ async fn another_server_is_not_taken_for_the_primary() -> Result<()> {
     stranger.stop_by_hand()?;
     old.start_keeper()?;
     cluster.settled().await?;
-    let checks = cluster.checks().expecting("relation \"ledger\" does not exist", "a stranger's");
-    let checks = checks.expecting("relation \"stock\" does not exist", "a stranger's");
-    let checks = checks.expecting("role \"pgtandem_", "a stranger has none of ours");
-    checks.of(workload).await?;
+    cluster.verdict(workload).await?;
     Ok(())
 }
 

@@ -84,8 +84,7 @@ async fn a_copy_that_was_not_written_to_follows_as_it_is() -> Result<()> {
     cluster.settled().await?;
     ensure!(second.pgdata_inode()? == before, "it was copied");
     ensure!(rows(second).await? == "both,node1", "{}", rows(second).await?);
-    let login = "password authentication failed for user \"pgtandem_keeper\"";
-    cluster.checks().expecting(login, "the copy has no such role yet").without_workload().await
+    cluster.checks().without_workload().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -138,7 +138,7 @@ async fn what_waits_for_a_restart_is_shown() -> Result<()> {
     becomes(node, "shared_buffers", "64MB").await?;
     cluster.wait_until("no warning", |status| !warns(status)).await?;
     cluster.settled().await?;
-    cluster.checks().expecting_two_starts().without_workload().await
+    cluster.checks().without_workload().await
 }
 
 /// Settings are raised and lowered under load, with restarts in the worst order and a failover in between.
@@ -216,7 +216,7 @@ async fn no_start_fails() -> Result<()> {
         let text = fs::read_to_string(&path)?;
         ensure!(!text.contains(TOO_LITTLE), "{}: {TOO_LITTLE}", path.display());
     }
-    cluster.checks().expecting_two_starts().of(workload).await?;
+    cluster.verdict(workload).await?;
     Ok(())
 }
 

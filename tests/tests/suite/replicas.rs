@@ -240,8 +240,7 @@ async fn pgbackrest_makes_standbys_and_catches_them_up() -> Result<()> {
     in_order(&standby.keeper_log()?, &["catch up from the archive done", "admission done"])?;
 
     is_rewound_from_the_archive(&cluster, &repository, primary).await?;
-    let checks = cluster.checks();
-    checks.expecting("has already been removed", "the test made it so").of(workload).await?;
+    cluster.verdict(workload).await?;
     Ok(())
 }
 

@@ -94,8 +94,7 @@ async fn one_whose_upstream_never_had_its_log_is_copied() -> Result<()> {
     cluster.monitor().start()?;
     cluster.settled().await?;
     workload.goes_on().await?;
-    let checks = cluster.checks();
-    checks.expecting("has already been removed", "the test made it so").of(workload).await?;
+    cluster.verdict(workload).await?;
     Ok(())
 }
 

@@ -78,7 +78,7 @@ async fn restarts_by_hand() -> Result<()> {
         let after = cluster.settled().await?;
         ensure!(after.epoch == before.epoch, "the primary was replaced");
     }
-    cluster.checks().expecting_two_starts().of(workload).await?;
+    cluster.verdict(workload).await?;
     Ok(())
 }
 

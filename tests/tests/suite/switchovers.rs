@@ -120,6 +120,10 @@ async fn a_standby_does_not_wait_for_a_skipped_timeline() -> Result<()> {
         Ok(if follow { Ok(()) } else { Err(format!("{:?}", status.nodes)) })
     })
     .await?;
-    let checks = cluster.checks().expecting("requested timeline 2 is not in", "it was skipped");
-    checks.expecting("may wait for a skipped timeline", "it does").of(workload).await.map(drop)
+    cluster
+        .checks()
+        .expecting("may wait for a skipped timeline", "it does")
+        .of(workload)
+        .await
+        .map(drop)
 }

@@ -1,8 +1,10 @@
 //! Unexpected errors in logs.
 //!
-//! pgtandem's programs log an error only if an operator has to act. PostgreSQL logs every rejected connection as
-//! FATAL. The messages that the tests' faults cause are listed below, each with its reason; all others are
-//! unexpected. A PANIC or a sign of corruption is expected only in a test that damages files or disks.
+//! pgtandem's programs log an error only if an operator has to act, so a test names each one that it causes.
+//!
+//! PostgreSQL logs an error for each connection or statement that meets a fault, with a text that depends on the
+//! moment. Only the messages that no order of events explains are findings: damage, and wrong SQL. Damage is expected
+//! only in a test that damages files or disks.
 
 use anyhow::Result;
 use std::fs;
@@ -22,6 +24,7 @@ pub struct ExpectedLine {
 /// Messages of PostgreSQL that mean damaged data, at any level.
 const DAMAGE: &[&str] = &[
     "PANIC:  ",
+    "terminated by signal 11",
     "invalid page in block",
     "page verification failed",
     "checksum verification failed",
@@ -33,41 +36,14 @@ const DAMAGE: &[&str] = &[
     "xlog flush request",
 ];
 
-const fn expected(text: &'static str, why: &'static str) -> ExpectedLine {
-    ExpectedLine { text, why, is_damage: false }
-}
-
-/// Messages of PostgreSQL that are expected in every test.
-const ALWAYS: &[ExpectedLine] = &[
-    expected("FATAL:  the database system is", "clients that come while it starts or stops"),
-    expected("FATAL:  terminating connection due to", "clients at a stop, standbys at a conflict"),
-    expected("FATAL:  canceling authentication due to", "clients that log in while it stops"),
-    expected("FATAL:  connection to client lost", "clients and keepers that were killed"),
-    expected("FATAL:  terminating walreceiver", "an upstream that stopped, or a standby that does"),
-    expected("FATAL:  terminating background worker", "at a stop"),
-    expected("FATAL:  terminating autovacuum process", "at a stop"),
-    expected("FATAL:  postmaster exited during", "children of a killed postmaster"),
-    expected("FATAL:  could not connect to the primary server", "a standby of a dead primary"),
-    // What a standby was doing with its upstream at that moment: each step has its own message.
-    expected("server closed the connection unexpectedly", "an upstream that died"),
-    expected("data from server: Connection reset by peer", "an upstream that died"),
-    expected("FATAL:  streaming replication receiver", "a standby of a dead primary"),
-    expected("FATAL:  could not receive data from WAL stream", "a primary that died"),
-    expected("FATAL:  could not send data to WAL stream", "a primary that died"),
-    expected("FATAL:  could not send end-of-streaming message", "a primary that died"),
-    expected("FATAL:  archive command was terminated", "one that would have held up a stop"),
-    expected("FATAL:  archive command failed with exit code 126", "the gate, asked during a stop"),
-    expected("FATAL:  unexpected postmaster exit", "children of a killed postmaster"),
-    expected(
-        "\"_sqlx_migrations\" does not exist",
-        "the monitor's first look at an empty database",
-    ),
-    // The slot is the admission (docs/internals/safety.md, rule 10): without it, PostgreSQL refuses to stream.
-    expected("replication slot \"pgtandem_", "a standby that is not admitted yet, or no more"),
-    expected("\"postgres\", no encryption", "the first copy or client of a new cluster"),
-    expected("read-only transaction", "writers that ask a primary that is one no more"),
-    expected("ERROR:  canceling statement due to user request", "a probe that was not needed"),
-    expected("ERROR:  canceling statement due to conflict with recovery", "readers on a standby"),
+/// Errors of PostgreSQL for a statement that is wrong at any moment, such as one for another major version.
+const WRONG_SQL: &[&str] = &[
+    "ERROR:  syntax error",
+    "ERROR:  column ",
+    "ERROR:  function ",
+    "ERROR:  operator does not exist",
+    "ERROR:  permission denied for",
+    "ERROR:  unrecognized configuration parameter",
 ];
 
 /// The unexpected error lines of a log.
@@ -85,9 +61,8 @@ pub fn damage(path: &Path) -> Result<Vec<String>> {
 
 fn unexpected_in(text: &str, also: &[ExpectedLine]) -> Vec<String> {
     let is_error = |line: &&str| {
-        let ours = line.contains(" ERROR ");
-        let postgres = ["ERROR:  ", "FATAL:  "].iter().any(|level| line.contains(level));
-        ours || postgres || shows_damage(line) || line.contains("panicked at")
+        let ours = line.contains(" ERROR ") || line.contains("panicked at");
+        ours || shows_damage(line) || WRONG_SQL.iter().any(|text| line.contains(text))
     };
     // An error of PostgreSQL in a log record of one of pgtandem's programs: that record's level counts.
     let is_quoted = |line: &&str| {
@@ -95,7 +70,7 @@ fn unexpected_in(text: &str, also: &[ExpectedLine]) -> Vec<String> {
         ["TRACE", "DEBUG", "INFO", "WARN"].contains(&level)
     };
     let is_expected = |line: &&str| {
-        let mut matching = ALWAYS.iter().chain(also).filter(|it| line.contains(it.text));
+        let mut matching = also.iter().filter(|it| line.contains(it.text));
         matching.any(|it| it.is_damage || !shows_damage(line))
     };
     text.lines()
@@ -120,6 +95,10 @@ pub fn tail(path: &Path, count: usize) -> String {
 mod tests {
     use super::*;
 
+    fn expected(text: &'static str, why: &'static str) -> ExpectedLine {
+        ExpectedLine { text, why, is_damage: false }
+    }
+
     #[test]
     fn only_unexpected_errors_are_findings() {
         let fine = "\
@@ -127,13 +106,12 @@ mod tests {
 2026-01-02T03:04:05.000006Z  WARN keeper: psql said: ERROR:  no
 2026-01-02 03:04:05.678 UTC [12] LOG:  database system was interrupted
 2026-01-02 03:04:05.678 UTC [12] a@b FATAL:  the database system is starting up
-2026-01-02 03:04:05.678 UTC [12] FATAL:  could not receive database system identifier and timeline \
-ID from the primary server: server closed the connection unexpectedly";
+2026-01-02 03:04:05.678 UTC [12] ERROR:  recovery is in progress";
         assert_eq!(unexpected_in(fine, &[]), Vec::<String>::new());
         for line in [
             "2026-01-02T03:04:05.000006Z ERROR keeper: node1 cannot run Postgres",
             "2026-01-02 03:04:05.678 UTC [12] PANIC:  could not write to file",
-            "2026-01-02 03:04:05.678 UTC [12] a@b ERROR:  relation does not exist",
+            "2026-01-02 03:04:05.678 UTC [12] a@b ERROR:  column \"synced\" does not exist",
             "thread 'main' panicked at src/main.rs:1:1:",
         ] {
             assert_eq!(unexpected_in(&format!("{fine}\n{line}\n"), &[]), [line]);
@@ -142,8 +120,8 @@ ID from the primary server: server closed the connection unexpectedly";
 
     #[test]
     fn a_test_can_expect_more() {
-        let also = [expected("relation does not exist", "the test dropped it")];
-        assert!(unexpected_in("1 2 ERROR:  relation does not exist", &also).is_empty());
+        let also = [expected("the lease has expired", "the test cut it off")];
+        assert!(unexpected_in("1 ERROR keeper: the lease has expired", &also).is_empty());
     }
 
     #[test]

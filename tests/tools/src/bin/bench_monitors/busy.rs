@@ -42,9 +42,7 @@ pub fn run(span: Duration) -> Result<()> {
         say(&format!("{changes} changes of the leader; {}", workload.so_far().summary()))?;
         calm.check(cluster, &workload).await?;
         ensure!(changes <= MOST_CHANGES, "the leader has changed too often");
-        let checks =
-            cluster.checks().expecting("canceling autovacuum task", "the table is emptied");
-        checks.of(workload).await?;
+        cluster.verdict(workload).await?;
         say("no failed write, no stop, no failover, same tables")
     })
 }
