@@ -31,3 +31,7 @@ mod rig;
 mod standby_clusters;
 mod ways_out;
 mod writes_go_on;
+
+/// Walks copy records all the time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

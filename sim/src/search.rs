@@ -19,7 +19,7 @@ pub use state::SearchState;
 
 use crate::world::Mutation;
 use shared::settings::GroupSettings;
-use stateright::{Checker as _, Expectation, Model, Property};
+use stateright::{Checker as _, Expectation, HasDiscoveries, Model, Property};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -113,7 +113,7 @@ impl BoundedSearch {
     /// states.
     pub fn run(self, threads: usize, limit: Option<usize>) -> SearchResult {
         let began = Instant::now();
-        let mut builder = self.checker().threads(threads);
+        let mut builder = self.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures);
         if let Some(limit) = limit {
             builder = builder.target_state_count(limit);
         }
@@ -136,7 +136,9 @@ impl BoundedSearch {
             states: checker.unique_state_count(),
             transitions: checker.state_count(),
             depth: checker.max_depth(),
-            complete: checker.is_done() && limit.is_none_or(|limit| checker.state_count() < limit),
+            complete: checker.is_done()
+                && checker.discoveries().is_empty()
+                && limit.is_none_or(|limit| checker.state_count() < limit),
             took: began.elapsed(),
             broken,
         }

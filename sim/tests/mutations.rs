@@ -8,6 +8,16 @@ use sim::{Mutation, WalkPlan};
 /// More seeds than any of these tests needs.
 const SEEDS: u64 = 20_000;
 
+/// The seed with which to begin if the failure is rare. It only saves time: after a change of the simulator, put in the
+/// seed that the test prints.
+const FIRST_SEEDS: [(Mutation, u64); 5] = [
+    (Mutation::OnePending, 193),
+    (Mutation::NoPositions, 211),
+    (Mutation::ForgetSeal, 619),
+    (Mutation::TrustsBackups, 624),
+    (Mutation::NoLeaseWait, 5952),
+];
+
 /// The expected failure.
 #[derive(Clone, Copy, Debug)]
 enum ExpectedHarm {
@@ -45,7 +55,8 @@ fn narrow(mutation: Mutation, nodes: u64, mix: DisturbanceMix) -> WalkPlan {
 /// it.
 fn is_found(walk: &WalkPlan, harm: ExpectedHarm) {
     let mutation = walk.mutation;
-    let found = (0..SEEDS).find_map(|seed| {
+    let first = FIRST_SEEDS.iter().find(|(it, _)| *it == mutation).map_or(0, |(_, seed)| *seed);
+    let found = (first..first + SEEDS).find_map(|seed| {
         let failure = walk.run(seed).err()?;
         is(&failure.violation, harm).then_some(failure)
     });

@@ -26,8 +26,8 @@ fn a_site_hands_over_and_gets_its_turn_back() {
 
 #[test]
 fn whatever_fails_no_commit_is_lost_by_a_change_of_the_site() {
-    let mut changes = 0;
-    for seed in 0..WALKS {
+    let (walks, mut changes) = (sim::walk::in_this_tier(WALKS), 0);
+    for seed in 0..walks {
         let mut sites = TwoSites::new(seed, 1 + seed % 3, SiteMutation::None).unwrap();
         sites.walk(STEPS);
         assert_eq!(sites.violation, None, "seed {seed}: {:#?}", sites.trace());
@@ -36,7 +36,7 @@ fn whatever_fails_no_commit_is_lost_by_a_change_of_the_site() {
         changes += sites.declarations() / 2;
     }
     println!("{changes} changes of the active site");
-    assert!(changes > WALKS, "{changes} changes");
+    assert!(changes > walks, "{changes} changes");
 }
 
 /// The first site ends its turn, then both are promoted at the same moment.
