@@ -23,7 +23,7 @@ async fn find_the_new_primary() -> Result<()> {
     let clients = ClientFleet::start(&cluster).await?;
     waits_are_cancelled(&cluster, &clients).await?;
 
-    let old = cluster.primary().await?;
+    let (old, workload) = (cluster.primary().await?, cluster.workload().await?);
     let fault = now()?;
     old.kill_both()?;
     cluster.settled().await?;
@@ -49,7 +49,7 @@ async fn find_the_new_primary() -> Result<()> {
     }
     let accounts = clients.finish().await?;
     are_true(&cluster, &accounts).await?;
-    cluster.checks().without_workload().await
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// Commits that wait for a standby are cancelled: the server answers COMMIT after a warning. sqlx does not pass the

@@ -279,6 +279,7 @@ fn options_of(node: &ClusterNode) -> Result<Vec<std::ffi::OsString>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_do_what_they_are_there_for_and_refuse_what_cannot_be() -> Result<()> {
     let mut cluster = TestCluster::timed().plain().nodes(3).untraced().start().await?;
+    let workload = cluster.workload().await?;
     for _ in ["node4", "node5"] {
         cluster.add_node(NodeOptions::default())?;
     }
@@ -290,5 +291,5 @@ async fn all_do_what_they_are_there_for_and_refuse_what_cannot_be() -> Result<()
         }
     }
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
-    cluster.checks().without_workload().await
+    cluster.verdict(workload).await.map(drop)
 }

@@ -8,7 +8,7 @@ const MISTAKES: [(&str, &str); 4] = [
     ("delete from ledger where ctid = (select ctid from ledger order by at limit 1)", "is lost"),
     ("insert into ledger select * from ledger order by at desc limit 1", "is there 2 times"),
     ("insert into ledger (writer, id) values (77, 1)", "never written"),
-    ("select 1 / 0", "division by zero"),
+    ("select no_such_column", "no_such_column\" does not exist"),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

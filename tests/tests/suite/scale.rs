@@ -58,7 +58,9 @@ async fn real_standbys_are_stretched_and_take_over() -> Result<()> {
         rests && status.warnings.iter().any(|text| text.contains("report less often"))
     };
     cluster.wait_until("a stretched standby", is_stretched).await?;
-    cluster.primary().await?.kill_both()?;
+    let (old, workload) = (cluster.primary().await?, cluster.workload().await?);
+    old.kill_both()?;
     ensure!(cluster.settled().await?.epoch.0 == 2);
-    cluster.pass()
+    old.start_keeper()?;
+    cluster.verdict(workload).await.map(drop)
 }

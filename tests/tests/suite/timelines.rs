@@ -92,9 +92,10 @@ async fn promoted_by_hand(cluster: &TestCluster, node: &ClusterNode) -> Result<(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_a_manual_promotion_is_accepted() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
-    let old = cluster.primary().await?;
+    let (old, workload) = (cluster.primary().await?, cluster.workload().await?);
     let standbys = cluster.standbys().await?;
     let chosen = *standbys.first().context("no standby")?;
+    chosen.catches_up_with(old).await?;
     promoted_by_hand(&cluster, chosen).await?;
     old.sql().await?.run("create table given_up (id int)").await?;
 
@@ -139,7 +140,7 @@ async fn one_of_a_manual_promotion_is_accepted() -> Result<()> {
     let again = cluster.refused(&["accept", "timeline", "2", "--reason", "again"]).await?;
     ensure!(again == "is_known", "{again}");
     cluster.perform(&["switchover", "--to", old.name()]).await?;
-    cluster.checks().without_workload().await
+    cluster.checks().accepting_loss().of(workload).await.map(drop)
 }
 
 /// Restores a node manually to a point before a mistake, from a copy of its own data and its peer's WAL.
@@ -196,7 +197,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_point_in_time_restore_is_accepted() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
-    let before = cluster.settled().await?;
+    let (before, workload) = (cluster.settled().await?, cluster.workload().await?);
     let (peer, standbys) = (cluster.primary().await?, cluster.standbys().await?);
     let node = *standbys.first().context("no standby")?;
     restored_to_before_a_mistake(&cluster, node, peer).await?;
@@ -215,6 +216,5 @@ async fn a_point_in_time_restore_is_accepted() -> Result<()> {
         let rows: Vec<String> = node.sql().await?.column("select x from t").await?;
         ensure!(rows == ["kept"], "{}: {rows:?}", node.name());
     }
-    cluster.all_processes_run()?;
-    cluster.pass()
+    cluster.checks().accepting_loss().of(workload).await.map(drop)
 }
