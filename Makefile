@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test test-all test-on soak fuzz check-deep chaos calm first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
+.PHONY: help setup build tools release demo test test-all clean-machine test-on soak fuzz check-deep chaos calm first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -61,8 +61,9 @@ test: setup build ## Run the fast tests, and each promise and feature on real cl
 test-all: setup build ## Run all tests, the upgrade from the last release, and the packages on a clean machine
 	.ci/released
 	$(NEXTEST) --profile all
-	$(CARGO) test $(TESTED) --doc
-	$(MAKE) --no-print-directory doc deb PROFILE=dev
+	$(MAKE) --no-print-directory --jobs 2 --output-sync doc clean-machine PROFILE=dev
+
+clean-machine: deb ## Run `make setup` on a new Debian, and a cluster from the packages
 	.ci/clean-machine
 
 soak: MINUTES = 30
@@ -73,6 +74,7 @@ soak: setup build tools check-deep ## Run for hours: deep searches, random fault
 	target/debug/chaos calm --minutes $(MINUTES)
 	target/debug/chaos calm --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_DIR=/tmp $(NEXTEST) --profile gate -E 'binary(suite)'
+	$(NEXTEST) -E 'binary(facts)'
 	for major in 16 17 18; do $(MAKE) --no-print-directory test-on POSTGRES=$$major; done
 
 # Debian's pgBackRest does not know newer versions, and the tutorial shows the packaged one.
@@ -131,6 +133,7 @@ lint: ## Check format and Clippy lints, as CI does
 
 doc: ## Check the documentation of the source
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --workspace --no-deps --document-private-items
+	$(CARGO) test $(TESTED) --doc
 
 fmt: ## Format the source
 	$(CARGO) fmt --all
