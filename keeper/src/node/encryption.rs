@@ -13,6 +13,7 @@ use fsm::Millis;
 use postgres::config::ManagedConfig;
 use postgres::layout::own_certificate;
 use postgres::session::PostgresSession;
+use shared::pgsettings::SettingValues;
 use shared::report::ServedCertificate;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -87,9 +88,9 @@ impl LocalNode {
         url.is_some_and(|url| url.starts_with("https://"))
     }
 
-    /// Adds the settings to the managed file, unless the operator has set some of them for all nodes.
+    /// Adds the settings to the managed file, unless the operator has set a certificate or turned TLS off.
     pub fn write_encryption(&self, config: &mut ManagedConfig, given: &GivenSettings) {
-        if given.values.keys().any(|name| name.starts_with("ssl")) {
+        if replaces_ours(&given.values) {
             return;
         }
         if self.config.postgres_tls == Some(PostgresTls::Off) {
@@ -159,4 +160,12 @@ impl LocalNode {
             postgres: found.map(|(_, found)| *found),
         })
     }
+}
+
+/// Whether the operator's settings take the place of the node's certificate. Other TLS settings apply beside it.
+fn replaces_ours(given: &SettingValues) -> bool {
+    let is_on = |value: &String| ["on", "true", "yes", "1"].contains(&&*value.to_lowercase());
+    given.contains_key("ssl_cert_file")
+        || given.contains_key("ssl_key_file")
+        || given.get("ssl").is_some_and(|value| !is_on(value))
 }
