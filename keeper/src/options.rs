@@ -61,7 +61,7 @@ pub(crate) struct KeeperOptions {
     /// A join token, if the monitor requires one.
     #[arg(long, env = "PGTANDEM_JOIN_TOKEN", hide_env_values = true)]
     pub(crate) join_token: Option<String>,
-    /// The directory of PostgreSQL's programs [default: PATH, then the newest installed].
+    /// The directory of PostgreSQL's programs [default: those of the data's version, else PATH, then the newest installed].
     #[arg(long, env = "PGTANDEM_BIN_DIR")]
     pub(crate) bin_dir: Option<PathBuf>,
     /// The directory of the unix socket [default: /var/run/postgresql if it is there, else the state directory].

@@ -242,8 +242,9 @@ fn monitors(
 }
 
 fn instance(config: &KeeperConfig) -> Result<ServerInstance, ApiError> {
-    let programs = ProgramDirectory::find(config.bin_dir.as_deref())
-        .map_err(|error| failure(2, "missing_programs", error.to_string()))?;
+    let programs =
+        ProgramDirectory::find_for(&DataDir::new(&config.pgdata), config.bin_dir.as_deref())
+            .map_err(|error| failure(2, "missing_programs", error.to_string()))?;
     programs
         .version()
         .and_then(postgres::programs::ServerVersion::refuse_if_too_old)

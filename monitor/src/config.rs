@@ -43,7 +43,7 @@ pub struct MonitorOptions {
         value_name = "postgres://..."
     )]
     pub database_url: Option<String>,
-    /// The directory of PostgreSQL's programs [default: PATH, then the newest installed]
+    /// The directory of PostgreSQL's programs [default: those of the data's version, else PATH, then the newest installed]
     #[arg(long, env = "PGTANDEM_BIN_DIR", value_name = "DIR")]
     pub bin_dir: Option<PathBuf>,
     /// The user that runs the monitor's own PostgreSQL if the monitor is root [default: postgres]

@@ -92,6 +92,11 @@ pub struct EmbeddedServer {
 }
 
 impl EmbeddedServer {
+    /// The data directory of the server under `dir`.
+    pub fn data_dir_in(dir: &Path) -> DataDir {
+        DataDir::new(dir.join("pgdata"))
+    }
+
     /// Creates the cluster under `dir` at the first use, adopts or starts the server, and creates the database.
     /// `run_as` is the system user of the server. The default is the owner of the existing files, or else the user of
     /// this process, or `postgres` if that is root.
@@ -101,7 +106,7 @@ impl EmbeddedServer {
         run_as: Option<SystemUser>,
     ) -> Result<Self, EmbeddedError> {
         let dir = &std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-        let data_dir = DataDir::new(dir.join("pgdata"));
+        let data_dir = Self::data_dir_in(dir);
         let owner = match run_as {
             Some(owner) => owner,
             None => SystemUser::for_data_dir(data_dir.path())?,

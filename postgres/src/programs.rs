@@ -3,6 +3,7 @@
 //! All programs come from one directory, so that they have the same version. Not here: running them (see
 //! [`crate::owner`] and [`crate::run`]).
 
+use crate::datadir::DataDir;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, io, process};
@@ -112,12 +113,24 @@ impl ProgramDirectory {
     /// Searches only `bin_dir` if it is given, else `PATH` and then the directories of Debian and Red Hat packages
     /// (newest version first).
     pub fn find(bin_dir: Option<&Path>) -> Result<Self, ProgramsError> {
-        let dirs = match bin_dir {
-            Some(dir) => vec![dir.to_owned()],
-            None => search_path(),
-        };
+        Self::first_of(&bin_dir.map_or_else(search_path, |dir| vec![dir.to_owned()]))
+    }
+
+    /// The same, but programs of the major version of an existing cluster come first: no others can run it.
+    pub fn find_for(data: &DataDir, bin_dir: Option<&Path>) -> Result<Self, ProgramsError> {
+        let major = data.major().filter(|_| bin_dir.is_none());
+        let fitting = major.and_then(|major| Self::of_major(&search_path(), major));
+        fitting.map_or_else(|| Self::find(bin_dir), Ok)
+    }
+
+    fn of_major(dirs: &[PathBuf], major: u32) -> Option<Self> {
+        let mut complete = dirs.chunks(1).filter_map(|dir| Self::first_of(dir).ok());
+        complete.find(|programs| programs.version().is_ok_and(|version| version.major == major))
+    }
+
+    fn first_of(dirs: &[PathBuf]) -> Result<Self, ProgramsError> {
         let mut incomplete = None;
-        for dir in &dirs {
+        for dir in dirs {
             let missing =
                 PostgresProgram::ALL.into_iter().find(|p| !is_program(&dir.join(p.name())));
             match missing {

@@ -158,7 +158,8 @@ pub(super) async fn embedded(
     config: &MonitorConfig,
 ) -> Result<Option<Arc<EmbeddedServer>>, MonitorRunError> {
     let DatabaseChoice::Embedded { bin_dir, .. } = &config.database else { return Ok(None) };
-    let programs = ProgramDirectory::find(bin_dir.as_deref())
+    let data = EmbeddedServer::data_dir_in(&config.data_dir);
+    let programs = ProgramDirectory::find_for(&data, bin_dir.as_deref())
         .map_err(|error| MonitorRunError::Programs(error.to_string()))?;
     let owner = owner(config)?;
     let embedded = EmbeddedServer::open(&config.data_dir, programs, Some(owner)).await?;

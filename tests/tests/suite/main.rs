@@ -30,6 +30,7 @@ mod hooks;
 mod hosts;
 mod https;
 mod identity;
+mod in_force;
 mod judgement;
 mod kills;
 mod logical_slots;
