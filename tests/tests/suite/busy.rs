@@ -114,6 +114,8 @@ async fn a_locked_catalog_is_no_hang_and_blocks_no_election() -> Result<()> {
     let holder = primary.sql().await?;
     let sessions = || process::servers_in(&primary.pgdata()).len();
     let before = sessions();
+    // A primary without a keeper and without logins is replaced, so a slow start of the keeper must not count.
+    cluster.perform(&["pause"]).await?;
     holder.run("begin; lock pg_class, pg_authid, pg_proc").await?;
     // The lock is replayed, and the keepers have to log in again.
     for node in [primary, standby] {
@@ -122,6 +124,7 @@ async fn a_locked_catalog_is_no_hang_and_blocks_no_election() -> Result<()> {
     }
     warns(&cluster, primary, "wait for a lock").await?;
     warns(&cluster, standby, "wait for a lock").await?;
+    cluster.perform(&["resume"]).await?;
     let serves = |status: &GroupStatus| status.epoch == epoch && status.phase == "serving";
     cluster.stays("without an election", Duration::from_secs(7), serves).await?;
     ensure!(primary.ask_keeper("/primary").await?.0 == 200);
