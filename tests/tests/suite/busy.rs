@@ -112,7 +112,12 @@ async fn a_locked_catalog_is_no_hang_and_blocks_no_election() -> Result<()> {
     let standby = *cluster.standbys().await?.first().context("no standby")?;
     let workload = cluster.workload().await?;
     let holder = primary.sql().await?;
-    let sessions = || process::servers_in(&primary.pgdata()).len();
+    // Only those of pgtandem's roles: the writers connect again when their attempts time out.
+    let is_ours = |pid: &i32| {
+        let title = std::fs::read_to_string(format!("/proc/{pid}/cmdline"));
+        title.is_ok_and(|title| title.contains(" pgtandem_"))
+    };
+    let sessions = || process::servers_in(&primary.pgdata()).into_iter().filter(is_ours).count();
     let before = sessions();
     // A primary without a keeper and without logins is replaced, so a slow start of the keeper must not count.
     cluster.perform(&["pause"]).await?;
@@ -128,7 +133,13 @@ async fn a_locked_catalog_is_no_hang_and_blocks_no_election() -> Result<()> {
     let serves = |status: &GroupStatus| status.epoch == epoch && status.phase == "serving";
     cluster.stays("without an election", Duration::from_secs(7), serves).await?;
     ensure!(primary.ask_keeper("/primary").await?.0 == 200);
-    ensure!(sessions() < before + 10, "{} processes, {before} before the lock", sessions());
+    ensure!(before > 0, "no session of pgtandem was found");
+    // The keeper ends waiting logins in rounds. Without that, their number would only grow.
+    eventually("few waiting logins", DEADLINE, async || {
+        let now = sessions();
+        Ok(if now < before + 10 { Ok(()) } else { Err(format!("{now}, {before} before the lock")) })
+    })
+    .await?;
     ends_with_failover_to(standby, &cluster, workload).await
 }
 
