@@ -178,7 +178,7 @@ async fn kill(play: &mut FirstHour<'_>) -> Result<()> {
     let dead = play.cluster.node("node2")?;
     dead.kill_both()?;
     play.cluster.settled().await?;
-    let gone = |node: &NodeStatus| node.health == "bad";
+    let gone = |node: &NodeStatus| node.warnings.concat().contains("refuses connections");
     play.cluster.wait_for_node("node2", "seen to be dead", gone).await?;
     play.prose("No action is needed:");
     play.ask("status", KeptDetail::Volatile).await?;
@@ -192,8 +192,8 @@ async fn kill(play: &mut FirstHour<'_>) -> Result<()> {
     play.typed("pgtandem events | grep -E ' (primary-dead|elected|promoted) '");
     for line in decisions.iter().skip(last) {
         // Which sign of the failure comes first depends on milliseconds.
-        let (line, rest) = line.split_once(" it is dead: ").unwrap_or((line, ""));
-        let cut = if rest.is_empty() { "" } else { " it is dead: ..." };
+        let (line, rest) = line.split_once(" an election: ").unwrap_or((line, ""));
+        let cut = if rest.is_empty() { "" } else { " an election: ..." };
         play.tell(&format!("{line}{cut}"), KeptDetail::Volatile);
     }
     play.ask("explain node2", KeptDetail::Volatile).await?;
