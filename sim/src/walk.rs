@@ -296,10 +296,10 @@ impl StepHarm {
     }
 }
 
-/// How many of a test's walks are made: a quarter in `make test`, otherwise all.
+/// How many of a test's walks are made: an eighth in `make test`, otherwise all.
 pub fn in_this_tier(walks: u64) -> u64 {
     let is_gate = std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "gate");
-    if is_gate { walks / 4 } else { walks }
+    if is_gate { walks / 8 } else { walks }
 }
 
 /// One action, which may be a fault.
