@@ -24,9 +24,9 @@ pub use transport::ClientOptions;
 use reqwest::Method;
 use shared::api::{
     AccessToken, AuthorityCertificate, AuthorityChange, CertificateRequest, CreateFormation,
-    CreateToken, FollowSite, FormationSettings, FormationSummary, GroupExplanation, GroupStatus,
-    GroupTimelines, HttpsRequired, IssuedCertificate, JoinAnswer, JoinRequest, MemberAddresses,
-    NodeIdentity, OperationResult, OperatorAction, Prediction, ReadyStatus,
+    CreateToken, FollowSite, FormationSettings, FormationSummary, GroupExplanation, GroupReadiness,
+    GroupStatus, GroupTimelines, HttpsRequired, IssuedCertificate, JoinAnswer, JoinRequest,
+    MemberAddresses, NodeIdentity, OperationResult, OperatorAction, Prediction, ReadyStatus,
 };
 use shared::event::GroupEvent;
 use shared::ids::{FormationId, NodeName, Revision};
@@ -192,6 +192,28 @@ impl MonitorClient {
             ClientCall::new(Method::GET, &["v1", "formations", formation.as_str(), "explain"])
                 .query("if_dies", &nodes.join(","));
         self.send(call).await?.json()
+    }
+
+    /// Whether a failover would work, and which nodes have not completed the check with this number.
+    pub async fn checks(
+        &self,
+        formation: &FormationId,
+        check: Option<u64>,
+    ) -> Result<GroupReadiness, ClientError> {
+        let path = ["v1", "formations", formation.as_str(), "checks"];
+        let check = check.map(|number| number.to_string());
+        self.send(ClientCall::new(Method::GET, &path).query_if("check", check.as_deref()))
+            .await?
+            .json()
+    }
+
+    /// Requests a new check from the keepers.
+    pub async fn begin_check(
+        &self,
+        formation: &FormationId,
+    ) -> Result<GroupReadiness, ClientError> {
+        let path = ["v1", "formations", formation.as_str(), "checks"];
+        self.send(ClientCall::new(Method::POST, &path)).await?.json()
     }
 
     /// The group's timelines.

@@ -2,6 +2,7 @@
 //! runs it. A new command needs its `mod` and its line in the list.
 
 mod accept;
+mod check;
 mod completions;
 mod config;
 mod demo;
@@ -13,6 +14,7 @@ mod formation;
 mod fsm;
 mod get;
 mod haproxy;
+mod hba;
 mod login;
 mod maintenance;
 mod man;
@@ -62,6 +64,7 @@ commands! {
     Watch(watch::WatchCommand),
     Events(events::EventsCommand),
     Explain(explain::ExplainCommand),
+    Check(check::CheckCommand),
     Uri(uri::UriCommand),
     Haproxy(haproxy::HaproxyCommand),
     Sync(sync::SyncCommand),
@@ -80,6 +83,7 @@ commands! {
     Set(set::SetCommand),
     Get(get::GetCommand),
     Config(config::ConfigCommand),
+    Hba(hba::HbaCommand),
     Drop(drop::DropCommand),
     Formation(formation::FormationCommand),
     Monitors(monitors::MonitorsCommand),

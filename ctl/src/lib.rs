@@ -12,6 +12,7 @@ pub mod client;
 mod commands;
 mod config;
 mod context;
+mod editor;
 mod exit;
 mod failure;
 mod login;

@@ -24,12 +24,33 @@ impl DryRun {
         wait: &WaitOptions,
     ) -> Result<CommandExit, CommandFailure> {
         if !self.dry_run {
+            warn(context, action).await;
             return operation::perform(context, action, wait).await;
         }
         let foreseen = context.client()?.predict(&context.formation, action).await?;
         show(context, &foreseen)?;
         Ok(exit(foreseen.outcome))
     }
+}
+
+/// Says before a planned change of the primary what will not work as before. The request itself reports any error.
+async fn warn(context: &CommandContext, action: &OperatorAction) {
+    let is_planned =
+        matches!(action, OperatorAction::Switchover { .. } | OperatorAction::Promote { .. });
+    if is_planned
+        && let Ok(client) = context.client()
+        && let Ok(foreseen) = client.predict(&context.formation, action).await
+    {
+        for warning in warnings(&foreseen) {
+            output::note(&warning);
+        }
+    }
+}
+
+/// Those of each possible primary.
+fn warnings(prediction: &Prediction) -> Vec<String> {
+    let all = std::iter::once(prediction).chain(&prediction.alternatives);
+    all.flat_map(|it| &it.warnings).map(|text| format!("warning: {text}")).collect()
 }
 
 /// The exit code that the command would have without `--dry-run`.
@@ -73,6 +94,7 @@ pub fn ends(prediction: &Prediction) -> Vec<String> {
     }
     lines.extend(prediction.describe_replays());
     lines.extend(at_risk(prediction));
+    lines.extend(warnings(prediction));
     lines
 }
 
@@ -128,6 +150,7 @@ mod tests {
             replays: Vec::new(),
             blocked_by: Vec::new(),
             bytes_at_risk,
+            warnings: Vec::new(),
         }
     }
 

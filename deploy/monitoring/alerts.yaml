@@ -60,6 +60,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Formation {{ $labels.formation }} would lose commits with its primary: see pgtandem explain."
+      - alert: PgtandemNodeNotReady
+        expr: pgtandem_node_failed_conditions > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} of {{ $labels.formation }} lacks what a failover needs: see pgtandem check."
       - alert: PgtandemStandbyLags
         expr: pgtandem_node_lag_seconds > 60 or pgtandem_node_lag_bytes > 2^30
         for: 10m

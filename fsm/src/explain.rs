@@ -3,6 +3,7 @@
 mod blockers;
 mod checks;
 mod damage;
+mod readiness;
 mod replay;
 mod set_back;
 mod sites;
@@ -11,6 +12,7 @@ pub mod timelines;
 
 pub use blockers::blockers;
 pub(crate) use blockers::why_not_replaced;
+pub use readiness::readiness;
 pub(crate) use replay::long_replay;
 pub(crate) use set_back::set_back;
 
@@ -133,6 +135,8 @@ fn explain_node(group: &GroupSnapshot<'_>, id: NodeId) -> Vec<String> {
         }
         sentences.extend(report.warnings.iter().map(|warning| format!("{name}: {warning}")));
     }
+    let failed = group.failed_conditions(id).into_iter().map(|failed| failed.text);
+    sentences.extend(failed.chain(group.further_rule(id)).map(|text| format!("{name}: {text}")));
     let limits = [priority(group, id), maintenance(group, id)];
     sentences.extend(limits.into_iter().flatten().map(|why| why.describe(name)));
     if !node.replication_quorum {

@@ -4,6 +4,7 @@
 //! text of a string setting, a missing library). So the keeper checks again before it reloads. Which node gets which
 //! value, and when, is in `group::pgsettings` and `node::pgsettings`.
 
+pub mod access_rules;
 pub mod durability;
 pub mod managed;
 pub mod value;

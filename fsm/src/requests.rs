@@ -14,6 +14,7 @@ use shared::ids::{NodeId, NodeName};
 use sites::TurnRequest;
 
 mod accept_timeline;
+mod access_rules;
 mod drops;
 mod maintenance;
 mod orders;
@@ -77,6 +78,9 @@ pub fn apply(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Result<Reque
                 if_revision: *if_revision,
                 by: by.as_deref(),
             })
+        }
+        OperatorAction::SetAccessRules { rules, if_revision, by } => {
+            request.set_access_rules(rules, *if_revision, by.as_deref())
         }
         OperatorAction::Drop { node, force, destroy } => match (force, destroy) {
             (false, destroy) => request.drop_node(node, *destroy),

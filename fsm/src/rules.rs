@@ -2,6 +2,7 @@
 //! of the rule that caused it. A rule only reads its context; its result is a complete new record.
 
 mod cascading;
+mod in_force;
 mod leases;
 pub(crate) mod operations;
 mod other_monitor;
@@ -222,6 +223,13 @@ pub const RULES: &[GroupRule] = &[
         fire: primary_change::candidate_refused,
     },
     GroupRule {
+        name: "sync-overridden",
+        phase: "serving",
+        conditions: "the primary has run with a `synchronous_standby_names` that is not pgtandem's",
+        next: "serving; an asynchronous spec is added, and the newest one again behind it",
+        fire: in_force::sync_overridden,
+    },
+    GroupRule {
         name: "primary-lost-its-data",
         phase: "serving",
         conditions: "the primary's data directory is empty, and the others could elect",
@@ -396,6 +404,20 @@ pub const RULES: &[GroupRule] = &[
         conditions: "servers of a node answer with the node's certificate, or no longer do",
         next: "serving; the members verify these servers",
         fire: upkeep::certified,
+    },
+    GroupRule {
+        name: "logins",
+        phase: "serving",
+        conditions: "a node cannot log in at another one that is up, or can again",
+        next: "serving; an election prefers nodes at which all others can log in",
+        fire: in_force::logins,
+    },
+    GroupRule {
+        name: "repaired",
+        phase: "any",
+        conditions: "a keeper has put right what another program had changed",
+        next: "the same",
+        fire: in_force::repaired,
     },
 ];
 

@@ -4,6 +4,7 @@
 //! do not answer, like a host without power, and all other nodes carry out their assignments at once. Nothing is
 //! stored. A prediction cannot include what was written since the newest reports, or further failures.
 
+mod conditions;
 mod node;
 pub mod outage;
 mod replay;
@@ -102,17 +103,26 @@ fn describe(
 ) -> Prediction {
     let group = world.snapshot();
     let primary = primary_of(&world);
-    let (outcome, reason) = outcome(&world, asked);
+    let (mut outcome, mut reason) = outcome(&world, asked);
+    let obstacle = conditions::obstacle(now, &world);
+    if let (PredictedOutcome::TakesWrites, Some(primary), Some(why)) =
+        (outcome, &primary, &obstacle)
+    {
+        outcome = PredictedOutcome::Waits;
+        reason = format!("{primary} would be elected, and writes would wait: {why}");
+    }
+    let writable_since = world.writable_since.filter(|_| obstacle.is_none());
     Prediction {
         outcome,
         reason,
         alternatives: Vec::new(),
         sync: sync_status(&world.record),
-        writable: is_writable(&group),
-        writable_after_ms: world.writable_since.map(|since| world.since_began(since)),
+        writable: is_writable(&group) && obstacle.is_none(),
+        writable_after_ms: writable_since.map(|since| world.since_began(since)),
         replays: replay::awaited(now, &world),
         blocked_by: blockers(&group),
         bytes_at_risk: bytes_at_risk(&world, primary.is_some()),
+        warnings: conditions::warnings(now, &world),
         primary,
         steps: world.steps,
     }
@@ -135,6 +145,7 @@ fn unchanged(group: &GroupSnapshot<'_>, reason: String) -> Prediction {
         replays: Vec::new(),
         blocked_by: blockers(group),
         bytes_at_risk: Some(0),
+        warnings: Vec::new(),
     }
 }
 

@@ -55,7 +55,7 @@ fn decisions_are_sound() {
         }
     });
     // These rules need events that do not happen in these walks: drops, pauses, other leases, stopping keepers, a
-    // lost record, a second monitor, an archive of another cluster.
+    // lost record, a second monitor, an archive of another cluster, changes by other programs.
     let rare = [
         "leader-appointed",
         "site-terms",
@@ -74,6 +74,9 @@ fn decisions_are_sound() {
         "withheld-is-over",
         "longer-leases-ended",
         "dropped",
+        "sync-overridden",
+        "logins",
+        "repaired",
     ];
     let unseen: Vec<_> = rules::RULES
         .iter()

@@ -65,6 +65,8 @@ pub fn node(id: NodeId) -> NodeRecord {
         cascade: CascadeState::default(),
         orders: PendingCommands::default(),
         absent: false,
+        failed_logins: [].into(),
+        last_repair: None,
         reported_state: NodeState::Secondary,
         state_changed_at: None,
     }

@@ -25,6 +25,7 @@ mod other_monitor;
 mod pgsettings;
 mod plan;
 mod predictions;
+mod readiness;
 mod replay_lag;
 mod requests;
 mod rig;

@@ -248,6 +248,7 @@ fn every_goal_is_reached_from_everywhere() {
     let mut cases = 0_u64;
     let syncs = [
         SyncProgress::Unknown,
+        SyncProgress::Overridden,
         SyncProgress::Blocked,
         SyncProgress::Set(Gen(7)),
         SyncProgress::Set(Gen(4)),
@@ -297,6 +298,7 @@ fn sync_fits(view: &LocalView) -> bool {
     let generation = view.file.spec.as_ref().map(|spec| spec.generation);
     match view.sync {
         SyncProgress::Unknown => true,
+        SyncProgress::Overridden => generation.is_some(),
         SyncProgress::Blocked => generation.is_none(),
         SyncProgress::Set(seen) | SyncProgress::InForce(seen) => generation == Some(seen),
     }

@@ -14,6 +14,7 @@ use crate::archive::ArchiveClient;
 use crate::attachment::MonitorAttachment;
 use crate::clock;
 use crate::guard::LeaseGuard;
+use crate::health::HealthFindings;
 use crate::hooks;
 use crate::link::{LinkNews, is_news};
 use crate::node::LocalNode;
@@ -76,6 +77,8 @@ pub struct KeeperAgent {
     pub lease: LeaseGuard,
     /// Free space on the disks of the node.
     pub room: watch::Receiver<Vec<FreeSpace>>,
+    /// Whether PostgreSQL accepts new sessions.
+    pub health: watch::Receiver<HealthFindings>,
     /// The stop request, from the signal handler.
     pub ending: watch::Receiver<StopMode>,
     /// The last failed step and its error.
@@ -148,6 +151,7 @@ impl KeeperAgent {
                 return ended;
             }
             let pause = self.act(&plan, &look, rebuilding).await;
+            self.keep_in_force(&look).await;
             if plan.next == NextAction::Reached && look.overview.is_some() && self.is_calm() {
                 self.rest(&look, &plan, pause).await;
             } else {

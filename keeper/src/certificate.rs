@@ -6,7 +6,7 @@ use crate::link::LinkNews;
 use crate::node::disk_in_task;
 use crate::state::{StateError, load_json, save_json};
 use ctl::client::{ClientError, MonitorClient};
-use postgres::durable;
+use postgres::durable::{self, DurableError, WriteResult};
 use postgres::owner::SystemUser;
 use postgres::session::SessionTarget;
 use rustls::{ClientConfig, ServerConfig};
@@ -99,6 +99,15 @@ impl NodeCertificate {
         self.dir.join(AUTHORITIES_FILE)
     }
 
+    /// Writes both files again if one is missing. A file with other contents may be that of the next certificate. Blocks
+    /// on the disk.
+    pub fn restore_files(&self, owner: &SystemUser) -> Result<WriteResult, DurableError> {
+        if self.server_file().exists() && self.authorities_file().exists() {
+            return Ok(WriteResult::Unchanged);
+        }
+        self.stored.save_for_postgres(&self.dir, owner).map(|()| WriteResult::Changed)
+    }
+
     /// The name in the certificate of a node.
     pub fn name_of(&self, node: NodeId) -> String {
         node_name(self.formation.as_str(), node.0)
@@ -134,6 +143,10 @@ impl StoredCertificate {
     /// Writes all files. Blocks on the disk.
     fn save(&self, dir: &Path, owner: &SystemUser) -> Result<(), StateError> {
         save_json(&dir.join(FILE), self, owner)?;
+        Ok(self.save_for_postgres(dir, owner)?)
+    }
+
+    fn save_for_postgres(&self, dir: &Path, owner: &SystemUser) -> Result<(), DurableError> {
         let server = format!("{}{}", self.private_key, self.issued.chain);
         durable::write(&dir.join(SERVER_FILE), server.as_bytes(), 0o600, owner)?;
         let authorities = self.authorities();

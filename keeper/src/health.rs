@@ -11,7 +11,7 @@
 
 use crate::clock;
 use crate::link::LinkNews;
-use crate::node::silence::end_lock_waits;
+use crate::node::silence::{end_lock_waits, ended_waits};
 use fsm::Millis;
 use fsm::node::health::LocalHealth;
 use postgres::activity::{ProcessWork, WorkWatch};
@@ -42,6 +42,8 @@ pub struct HealthFindings {
     pub silent_since: Option<Millis>,
     /// When the checkpoint or the shutdown of a primary that drains last advanced.
     pub drained_at: Option<Millis>,
+    /// A postmaster that has ended each new session with an error for longer than a failover takes, and the error.
+    pub broken: Option<(i32, String)>,
 }
 
 #[derive(Debug)]
@@ -63,7 +65,7 @@ pub struct HealthWatch {
 }
 
 /// `Err` contains what came instead of an answer.
-type HealthAnswer = Result<(), String>;
+type HealthAnswer = Result<(), SessionError>;
 
 /// The checks that are running.
 #[derive(Debug, Default)]
@@ -72,6 +74,8 @@ struct OpenChecks {
     /// The connection for the next check.
     kept: Option<KeptSession>,
     write: Option<JoinHandle<io::Result<()>>>,
+    /// The last answer, if it was an error of the server.
+    fault: Option<String>,
 }
 
 /// A connection that has answered.
@@ -126,7 +130,7 @@ impl HealthWatch {
                 // The results of the former server do not count for the new one. A running write to the disk
                 // continues.
                 local.postgres.succeed();
-                (asked.connection, asked.kept) = (None, None);
+                (asked.connection, asked.kept, asked.fault) = (None, None, None);
                 of = running;
             }
             if next.is_due(now, is_answered) {
@@ -134,7 +138,7 @@ impl HealthWatch {
                 self.look_at_stop(&mut checkpointer, of.as_ref()).await;
                 next = CheckTime::after(now, is_answered, self.timers().report_interval_ms);
             }
-            self.publish(&local, now);
+            self.publish(&local, pid(&of).zip(asked.fault.clone()), now);
             let pause = self.pause(&local, next.latest, now);
             is_answered = self.wait(&mut local, &mut asked, pause).await;
             if clock::now().since(now) > pause.saturating_add(self.timers().report_interval_ms) {
@@ -203,14 +207,16 @@ impl HealthWatch {
 
     /// Waits for a result, for a new server, or for `pause` milliseconds; `true`: the link has news instead.
     async fn wait(&mut self, local: &mut LocalHealth, asked: &mut OpenChecks, pause: u64) -> bool {
-        let OpenChecks { connection, kept, write } = asked;
+        let OpenChecks { connection, kept, write, fault } = asked;
         tokio::select! {
             answer = finished(connection) => {
                 let (answer, session) = answer.unwrap_or_default();
                 *kept = session;
+                let error = answer.as_ref().and_then(|answer| answer.as_ref().err());
+                *fault = error.filter(|error| error.is_server_fault()).map(ToString::to_string);
                 match answer {
                     Some(Ok(())) => local.postgres.succeed(),
-                    Some(Err(error)) => local.postgres.fail(error),
+                    Some(Err(error)) => local.postgres.fail(error.to_string()),
                     None => {}
                 }
             },
@@ -226,8 +232,10 @@ impl HealthWatch {
         false
     }
 
-    fn publish(&self, local: &LocalHealth, now: Millis) {
-        let failure = local.failure(now, self.timers().node_timeout_ms);
+    fn publish(&self, local: &LocalHealth, fault: Option<(i32, String)>, now: Millis) {
+        let patience_ms = self.timers().node_timeout_ms;
+        let failure = local.failure(now, patience_ms);
+        let broken = fault.filter(|_| local.failure(now, patience_ms * 2).is_some());
         self.health.send_if_modified(|health| {
             let was = health.failure.is_some();
             match (&failure, was) {
@@ -236,6 +244,7 @@ impl HealthWatch {
                 (Some(_), true) | (None, false) => {}
             }
             let news = was != failure.is_some();
+            health.broken = broken;
             (health.failure, health.silent_since) = (failure, local.silent_since());
             news
         });
@@ -278,10 +287,10 @@ async fn ask(
     ask_new_session(&target, pid, limit).await
 }
 
-/// Any answer counts, also an error that the server is starting or has too many connections: it is alive. So is one
-/// whose new session waits for a lock.
+/// An error counts as an answer if the server is starting, has too many connections, or rejects only the keeper. So does
+/// a new session that waits for a lock.
 async fn ask_new_session(target: &SessionTarget, pid: i32, limit: Duration) -> ServerWord {
-    let opened = clock::now();
+    let (opened, ended) = (clock::now(), ended_waits());
     let waits_for_lock = async {
         loop {
             tokio::time::sleep(limit / LOOKS_FOR_LOCK).await;
@@ -297,9 +306,12 @@ async fn ask_new_session(target: &SessionTarget, pid: i32, limit: Duration) -> S
     match connected {
         Ok(session) => (Some(Ok(())), Some(KeptSession { session, opened })),
         Err(SessionError::Timeout { .. }) => (None, None),
+        // The agent has found the wait first, and has ended this session with its own.
+        Err(_) if ended_waits() != ended => (Some(Ok(())), None),
         Err(error @ SessionError::Connect { .. }) if error.code().is_none() => {
-            (Some(Err(error.to_string())), None)
+            (Some(Err(error)), None)
         }
+        Err(error) if error.is_server_fault() => (Some(Err(error)), None),
         Err(_) => (Some(Ok(())), None),
     }
 }

@@ -422,9 +422,25 @@ pub(crate) fn is_about(error: &ClientError, reasons: &[&str]) -> bool {
     }
 }
 
-/// The flush positions of the members in the monitor's last answer.
-pub fn flushed(heard: &LinkNews) -> Vec<(NodeId, Lsn)> {
-    heard.answer.as_ref().map(|answer| answer.flushed.clone()).unwrap_or_default()
+/// From where replication slots have to retain WAL, by the last answer.
+#[derive(Debug, Default)]
+pub struct SlotPositions {
+    /// How far the other members have flushed it.
+    pub flushed: Vec<(NodeId, Lsn)>,
+    /// The physical slots of other programs, if they are known.
+    pub shared: Option<Vec<(String, Lsn)>>,
+}
+
+impl LinkNews {
+    pub fn slot_positions(&self) -> SlotPositions {
+        let Some(answer) = &self.answer else { return SlotPositions::default() };
+        SlotPositions { flushed: answer.flushed.clone(), shared: answer.slots.clone() }
+    }
+
+    /// The number of the newest requested check.
+    pub fn check(&self) -> Option<u64> {
+        self.answer.as_ref()?.check
+    }
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ pub(crate) mod damage;
 pub(crate) mod encryption;
 mod exiting;
 mod fetching;
+pub(crate) mod in_force;
 mod log_end;
 pub(crate) mod look;
 pub(crate) mod managed;
@@ -99,6 +100,8 @@ pub struct LocalNode {
     /// When PostgreSQL was last queried for checksum failures.
     pub checksums_at: Option<Millis>,
     pub encryption: ServerEncryption,
+    /// What has to stay in force, and the conditions of a failover.
+    pub in_force: in_force::InForceWatch,
     speed: replay::ReplaySpeed,
 }
 
@@ -110,6 +113,8 @@ pub struct SeenSigns {
     pub sync: SyncProgress,
     /// A spec has been in force since the start.
     pub settled: bool,
+    /// The server has had a sync set from outside pgtandem, and no barrier has been passed since.
+    pub is_overridden: bool,
     /// The barrier of a generation (rule 9).
     pub barrier: Option<(Gen, Lsn)>,
     /// When connections were last freed for the admission of a standby.
@@ -140,6 +145,8 @@ pub struct SeenSigns {
     pub slots_at: Option<Millis>,
     /// The oldest position that a slot had then.
     pub retained_from: Option<Lsn>,
+    /// Since when each unused slot of pgtandem has kept `VACUUM` from removing rows.
+    pub holds_rows: BTreeMap<String, Millis>,
     /// A running query to an upstream that sends no WAL.
     pub question: Option<UpstreamQuestion>,
     /// Set while WAL is restored from the archive.
@@ -163,6 +170,7 @@ impl Default for SeenSigns {
             consistency: consistency::ConsistencyCheck::default(),
             sync: SyncProgress::Unknown,
             settled: false,
+            is_overridden: false,
             barrier: None,
             freed_at: None,
             probe: None,
@@ -179,6 +187,7 @@ impl Default for SeenSigns {
             moved: BTreeMap::new(),
             slots_at: None,
             retained_from: None,
+            holds_rows: BTreeMap::new(),
             question: None,
             fetching: None,
             stands: None,
@@ -305,6 +314,7 @@ impl LocalNode {
             followed: FollowedServer::default(),
             checksums_at: None,
             encryption: ServerEncryption::default(),
+            in_force: in_force::InForceWatch::default(),
             speed: replay::ReplaySpeed::default(),
         }
     }
@@ -328,6 +338,11 @@ impl LocalNode {
     /// The part of the stored state that `fsm::node` uses.
     pub fn persisted(&self) -> Option<&PersistedState> {
         self.state.persisted.as_ref()
+    }
+
+    /// Whether this node is the promoted primary of its epoch.
+    pub fn is_primary(&self) -> bool {
+        self.persisted().is_some_and(PersistedState::is_primary)
     }
 
     pub fn running(&self) -> Option<Postmaster> {
@@ -363,6 +378,7 @@ impl LocalNode {
         self.session = None;
         self.seen = SeenSigns::default();
         self.settings.forget_server();
+        self.in_force.forget_server();
         for subject in ["lock", "paused", "raised"] {
             self.warnings.remove(subject);
         }

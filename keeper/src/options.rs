@@ -93,7 +93,7 @@ pub(crate) struct KeeperOptions {
     /// The maximum rate of copies a second, such as 100M.
     #[arg(long, env = "PGTANDEM_MAX_RATE", value_parser = values::rate)]
     pub(crate) max_rate: Option<String>,
-    /// How much WAL the slots of a lost member may keep [default: 16GB].
+    /// How much WAL any replication slot may keep [default: as in postgresql.conf, else 16GB for those of members].
     #[arg(long, env = "PGTANDEM_MAX_SLOT_WAL_KEEP_SIZE", value_parser = values::size)]
     pub(crate) max_slot_wal_keep_size: Option<String>,
     /// The superuser of the cluster [default: postgres].
@@ -305,9 +305,7 @@ impl KeeperOptions {
             postgres_tls: options.postgres_tls,
             auth: options.auth,
             max_rate: options.max_rate,
-            max_slot_wal_keep_size: options
-                .max_slot_wal_keep_size
-                .unwrap_or_else(|| "16GB".to_owned()),
+            max_slot_wal_keep_size: options.max_slot_wal_keep_size,
             superuser: options.superuser.unwrap_or_else(|| "postgres".to_owned()),
             run_as: options.run_as,
             watchdog: options.watchdog.map(absolute).transpose()?,

@@ -482,6 +482,7 @@ async fn supervise(
         looked: watch::Sender::new(crate::clock::now()),
         lease: lease.clone(),
         room: room.subscribe(),
+        health: health.subscribe(),
         ending: ending.subscribe(),
         trouble: None,
         refused: false,

@@ -57,6 +57,9 @@ pub struct KeeperState {
     pub made_by: Option<String>,
     /// The tablespaces that were empty before this node used them.
     pub tablespaces: BTreeSet<PathBuf>,
+    /// The slots of other programs that this node has had as a primary, or has copied from one.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub shared_slots: BTreeSet<String>,
     /// A keeper process has claimed its first lease (rule 13), and none has been granted since. The next process must
     /// not claim another one, however often keepers crash.
     pub claimed: bool,

@@ -1,6 +1,6 @@
 //! Carries out single steps. Each step is small, idempotent, and safe to repeat after a crash at any point.
 
-mod auto_conf;
+pub(crate) mod auto_conf;
 mod checkpoint;
 mod compare;
 mod configure;
@@ -9,6 +9,7 @@ mod process;
 mod promote;
 mod replay;
 mod room;
+mod skipped;
 mod slots;
 mod sync;
 

@@ -213,6 +213,9 @@ impl GroupTask {
                 self.show();
             }
             GroupCommand::Inspect(look) => look(&self.snapshot(clock::now())),
+            GroupCommand::Check(number) => {
+                self.answers.check = self.answers.check.max(Some(number));
+            }
             GroupCommand::Action { action, key, origin, reply } => {
                 self.answers.requests_catalogue = true;
                 self.queue(DecisionRequest::Action { action: *action, key, origin, reply });

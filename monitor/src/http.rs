@@ -47,6 +47,7 @@ pub fn router(service: Arc<MonitorService>) -> Router {
         .route("/members", get(formations::members))
         .route("/postgres-settings", get(formations::postgres_settings))
         .route("/explain", get(explanations::explain))
+        .route("/checks", get(explanations::checks).post(explanations::begin_check))
         .route("/timelines", get(explanations::timelines))
         .route("/events", get(events::list))
         .route("/stream", get(stream::stream))

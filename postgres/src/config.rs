@@ -13,6 +13,9 @@ use std::{fs, io};
 
 /// The managed file.
 pub const FILE: &str = "pgtandem.conf";
+/// The `config_file` of a server that the keeper starts. It includes `postgresql.conf` and then the managed file, which
+/// so stays in force whatever a template puts into the former.
+pub const START_FILE: &str = "pgtandem.start.conf";
 
 const HEADER: &str = "# Managed by pgtandem: changes made here are lost. Your own settings belong into postgresql.conf.\n";
 const NOTE: &str = "# pgtandem: ";
@@ -140,7 +143,13 @@ pub fn ensure_included(dir: &DataDir, owner: &SystemUser) -> Result<WriteResult,
         Ok(text) => text,
         Err(source) => return Err(ManagedFileError::Read { path, source }),
     };
-    Ok(dir.write(path, &with_include(&text), owner)?)
+    Ok(dir.replace(path, &text, &with_include(&text), owner)?)
+}
+
+/// Writes [`START_FILE`]. Blocks on the disk.
+pub fn write_start_file(dir: &DataDir, owner: &SystemUser) -> Result<WriteResult, DurableError> {
+    let text = format!("{HEADER}include = 'postgresql.conf'\ninclude = '{FILE}'\n");
+    dir.write(START_FILE, text.as_bytes(), owner)
 }
 
 /// Uses bytes, since a comment may have any encoding.

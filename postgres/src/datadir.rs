@@ -98,8 +98,24 @@ impl DataDir {
         content: &[u8],
         owner: &SystemUser,
     ) -> Result<WriteResult, DurableError> {
-        let mode = self.mode().map_or(0o600, |mode| 0o600 | mode & 0o040);
-        durable::write(&self.join(name), content, mode, owner)
+        durable::write(&self.join(name), content, self.file_mode(), owner)
+    }
+
+    /// The same for a file of the operator whose content was `before`. A change by another program meanwhile is kept.
+    pub fn replace(
+        &self,
+        name: impl AsRef<Path>,
+        before: &[u8],
+        content: &[u8],
+        owner: &SystemUser,
+    ) -> Result<WriteResult, DurableError> {
+        let path = self.join(name);
+        let is_as_before = || fs::read(&path).unwrap_or_default() == before;
+        durable::write_if(&path, content, self.file_mode(), owner, is_as_before)
+    }
+
+    fn file_mode(&self) -> u32 {
+        self.mode().map_or(0o600, |mode| 0o600 | mode & 0o040)
     }
 
     /// The mode of the directory.

@@ -37,6 +37,9 @@ pub enum DurableError {
         /// The cause.
         source: io::Error,
     },
+    /// Its new content was made from an older one.
+    #[error("another program is writing {}", .0.display())]
+    Busy(PathBuf),
     /// The owner could not be set.
     #[error(transparent)]
     Owner(#[from] OwnerError),
@@ -55,6 +58,17 @@ pub fn write(
     content: &[u8],
     mode: u32,
     owner: &SystemUser,
+) -> Result<WriteResult, DurableError> {
+    write_if(path, content, mode, owner, || true)
+}
+
+/// The same, but a new content is given up if `is_wanted` is false right before it would replace the file.
+pub fn write_if(
+    path: &Path,
+    content: &[u8],
+    mode: u32,
+    owner: &SystemUser,
+    is_wanted: impl FnOnce() -> bool,
 ) -> Result<WriteResult, DurableError> {
     let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let dir = parent(path);
@@ -84,6 +98,10 @@ pub fn write(
     file.write_all(content).map_err(DurableError::io("write", &temporary))?;
     file.sync_all().map_err(DurableError::io("sync", &temporary))?;
     drop(file);
+    if !is_wanted() {
+        remove_if_there(&temporary)?;
+        return Err(DurableError::Busy(path.clone()));
+    }
     fs::rename(&temporary, path).map_err(DurableError::io("rename to", path))?;
     let written = FileVersion::of(path);
     sync_dir(dir)?;
@@ -126,13 +144,14 @@ pub fn sync_file_system(path: &Path) -> Result<(), DurableError> {
 
 /// Changes with each write to a file, and with each rename.
 #[derive(Debug, PartialEq, Eq)]
-struct FileVersion {
+pub struct FileVersion {
     inode: u64,
     changed: (i64, i64),
 }
 
 impl FileVersion {
-    fn of(path: &Path) -> Option<Self> {
+    /// `None` if there is no such file.
+    pub fn of(path: &Path) -> Option<Self> {
         let meta = fs::metadata(path).ok()?;
         Some(Self { inode: meta.ino(), changed: (meta.ctime(), meta.ctime_nsec()) })
     }

@@ -43,7 +43,7 @@ pub fn apply(dir: &DataDir, rules: &[String], owner: &SystemUser) -> Result<Writ
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(source) => return Err(HbaError::Read { path, source }),
     };
-    Ok(dir.write(path, &with_block(&text, rules), owner)?)
+    Ok(dir.replace(path, &text, &with_block(&text, rules), owner)?)
 }
 
 /// Uses bytes, since a comment may have any encoding.

@@ -8,7 +8,11 @@
 //! Not here: the managed settings ([`crate::config`]).
 
 mod conf;
+mod own;
 
+pub use own::{OwnSettings, own_files};
+
+use crate::config::START_FILE;
 use crate::datadir::DataDir;
 use crate::durable::{self, DurableError, WriteResult};
 use crate::instance::ServerInstance;
@@ -237,6 +241,8 @@ impl StartOptions {
                 continue;
             };
             match name.replace('-', "_").as_str() {
+                // That one only adds the managed file.
+                "config_file" if value.ends_with(START_FILE) => {}
                 "config_file" => started.config = Some(PathBuf::from(value)),
                 name => started.settings.push((name.to_owned(), value.to_owned())),
             }

@@ -32,6 +32,7 @@ pub mod programs;
 pub mod replay_mark;
 pub mod rewind;
 pub mod run;
+pub mod scram;
 pub mod segment;
 pub mod session;
 pub mod storage;

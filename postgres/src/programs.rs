@@ -118,9 +118,13 @@ impl ProgramDirectory {
 
     /// The same, but programs of the major version of an existing cluster come first: no others can run it.
     pub fn find_for(data: &DataDir, bin_dir: Option<&Path>) -> Result<Self, ProgramsError> {
-        let major = data.major().filter(|_| bin_dir.is_none());
-        let fitting = major.and_then(|major| Self::of_major(&search_path(), major));
+        let fitting = data.major().filter(|_| bin_dir.is_none()).and_then(Self::find_major);
         fitting.map_or_else(|| Self::find(bin_dir), Ok)
+    }
+
+    /// The first programs of this major version in `PATH` or a package.
+    pub fn find_major(major: u32) -> Option<Self> {
+        Self::of_major(&search_path(), major)
     }
 
     fn of_major(dirs: &[PathBuf], major: u32) -> Option<Self> {

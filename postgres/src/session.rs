@@ -21,6 +21,7 @@ use tokio_postgres::types::{FromSql, ToSql};
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Row, Socket, Statement};
 use verified::VerifiedServer;
 
+pub mod conditions;
 pub mod files;
 pub mod overview;
 pub mod primary;
@@ -92,12 +93,39 @@ pub enum SessionError {
 /// limits of time, and a standby refuses serializable transactions.
 const OPTIONS: &str = "-c synchronous_commit=local -c client_min_messages=warning \
     -c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 \
+    -c default_transaction_read_only=off -c search_path=pg_catalog \
     -c default_transaction_isolation=read\\ committed";
 
 impl SessionError {
     /// Whether the server has no connection left for this role.
     pub fn is_full(&self) -> bool {
         self.code() == Some(&SqlState::TOO_MANY_CONNECTIONS)
+    }
+
+    /// Whether the server works, and does not admit this role to this database or statement.
+    pub fn is_rejection(&self) -> bool {
+        self.code().is_some_and(|code| {
+            let of_database = [SqlState::INSUFFICIENT_PRIVILEGE, SqlState::INVALID_CATALOG_NAME];
+            let is_closed = matches!(self, Self::Connect { .. })
+                && *code == SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE;
+            code.code().starts_with("28") || of_database.contains(code) || is_closed
+        })
+    }
+
+    /// Whether a system error or an internal one ends new sessions, whatever their role and database.
+    pub fn is_server_fault(&self) -> bool {
+        let class = self.code().and_then(|code| code.code().get(..2));
+        matches!(class, Some("58" | "XX")) && !self.is_missing_locale()
+    }
+
+    /// Whether the host lacks the locale of a database or a collation. PostgreSQL has no code for that.
+    pub fn is_missing_locale(&self) -> bool {
+        let (Self::Connect { source, .. } | Self::Query { source, .. }) = self else {
+            return false;
+        };
+        let routines = ["CheckMyDatabase", "get_collation_actual_version", "pg_ucol_open"];
+        let routine = source.as_db_error().and_then(DbError::routine).unwrap_or_default();
+        routines.iter().any(|it| routine.starts_with(it)) && !self.is_rejection() && !self.is_full()
     }
 
     /// The error code of PostgreSQL, if the error came from the server.
@@ -175,6 +203,13 @@ impl SessionTarget {
     #[must_use]
     pub fn verified(mut self, config: &Arc<ClientConfig>, name: String) -> Self {
         self.verified = Some(VerifiedServer::new(config, name));
+        self
+    }
+
+    /// The same target with another database.
+    #[must_use]
+    pub fn database(mut self, name: &str) -> Self {
+        name.clone_into(&mut self.dbname);
         self
     }
 

@@ -112,6 +112,41 @@ pub fn place_placeholders(
     Ok(placed)
 }
 
+/// After a promotion, makes history files of its placeholders, which an archive can hold; returns their IDs. Each says
+/// that its timeline started where the present one did.
+pub fn fill_placeholders(
+    dir: &DataDir,
+    history: &ServerHistory,
+    owner: &SystemUser,
+) -> Result<Vec<TimelineId>, TimelinesError> {
+    let Some(parent) = history.ancestors.last() else { return Ok(Vec::new()) };
+    let (own, mut filled) = (read_history(dir, history.timeline)?, Vec::new());
+    for timeline in (parent.timeline.0 + 1..history.timeline.0).map(TimelineId) {
+        let text = history_before(&own, timeline);
+        if read_history(dir, timeline).is_ok_and(|found| found.is_empty() || found == text) {
+            dir.write(history_path(dir, timeline), text.as_bytes(), owner)?;
+            filled.push(timeline);
+        }
+    }
+    Ok(filled)
+}
+
+/// The part of the present history before this timeline ID. If the ID was not skipped, the result equals its own
+/// history file: PostgreSQL copies that, and adds an empty line and the end of the timeline.
+pub fn history_before(history: &str, timeline: TimelineId) -> String {
+    let is_before = |line: &&str| {
+        let number = line.split_whitespace().next().map(str::parse);
+        number.is_none_or(|number| number.is_ok_and(|number: u32| number < timeline.0))
+    };
+    let text: String = history.split_inclusive('\n').filter(is_before).collect();
+    format!("{}\n", text.trim_end())
+}
+
+/// The name of the history file of a timeline.
+pub fn history_file(timeline: TimelineId) -> String {
+    format!("{:08X}.history", timeline.0)
+}
+
 /// Writes the history files for a standby that starts on timeline `own` and follows a server with this history; a
 /// backup contains none. Skipped IDs get a placeholder, since PostgreSQL stops its search at a missing file.
 pub fn write_histories(
@@ -193,7 +228,7 @@ impl WalFiles {
 }
 
 fn history_path(dir: &DataDir, timeline: TimelineId) -> PathBuf {
-    dir.wal_dir().join(format!("{:08X}.history", timeline.0))
+    dir.wal_dir().join(history_file(timeline))
 }
 
 /// Eight upper-case hexadecimal digits (`IsTLHistoryFileName` in PostgreSQL's `xlog_internal.h`).

@@ -18,8 +18,8 @@ pub use access::{
 };
 pub use action::{OperationOutcome, OperationResult, OperatorAction};
 pub use explanation::{
-    FailedCheck, GroupExplanation, OutageEstimate, PredictedOutcome, PredictedStep, Prediction,
-    RankedNode, Succession,
+    FailedCheck, GroupExplanation, GroupReadiness, OutageEstimate, PredictedOutcome, PredictedStep,
+    Prediction, RankedNode, Succession,
 };
 pub use formations::{
     CreateFormation, FormationSettings, FormationSummary, ReadyStatus, StorageStatus,

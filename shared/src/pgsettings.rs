@@ -38,6 +38,9 @@ pub struct PostgresSettings {
     pub nodes: BTreeMap<NodeId, SettingValues>,
     /// Members of [`REQUIRED`] that were set and then reset: lowering them has to follow the same order.
     pub released: BTreeSet<String>,
+    /// The access rules for all nodes, in order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hba: Vec<String>,
 }
 
 impl PostgresSettings {
@@ -81,6 +84,16 @@ pub struct NodeSettings {
     /// standby: the lowest value that the primary may have. `None`: unknown, so a primary does not raise the setting
     /// and a standby does not lower it.
     pub limits: BTreeMap<String, Option<u64>>,
+    /// See [`PostgresSettings::hba`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hba: Vec<String>,
+}
+
+impl NodeSettings {
+    /// Whether the operator has set the same, whatever the revision and the limits.
+    pub fn same_terms(&self, other: &Self) -> bool {
+        self.values == other.values && self.hba == other.hba
+    }
 }
 
 /// A server's values of one member of [`REQUIRED`].
@@ -156,6 +169,9 @@ pub struct PostgresConfig {
     pub revision: Revision,
     /// What is set for all nodes.
     pub values: SettingValues,
+    /// The access rules for all nodes.
+    #[serde(default)]
+    pub hba: Vec<String>,
     /// The nodes, by id.
     pub nodes: Vec<NodeConfig>,
 }

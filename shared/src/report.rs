@@ -5,12 +5,17 @@ mod backlog;
 mod call;
 mod damage;
 mod gauges;
+mod readiness;
 
 pub use answer::ReportAnswer;
 pub use backlog::ReplayBacklog;
 pub use call::{FailedReport, ReportCall, ReportOutcome, ShortAnswer, TaggedAssignment};
 pub use damage::DataDamage;
 pub use gauges::ReportGauge;
+pub use readiness::{
+    FailedCondition, FailedLogin, ForeignSlot, NodeReadiness, NodeRepair, ReadyCondition,
+    RuleDigest, ServerFeatures, SlotKind,
+};
 
 use crate::Timestamp;
 use crate::goal::{Assignment, AssignmentVersion, PendingCommands};
@@ -133,6 +138,13 @@ pub struct NodeReport {
     /// While a primary drains: how long ago its checkpoint or its shutdown last advanced. Older keepers omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_stalled_ms: Option<u64>,
+    /// The primary has run with another `synchronous_standby_names` than pgtandem's, and no barrier has been passed
+    /// since (rule 9).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sync_overridden: bool,
+    /// The conditions of a failover. Older keepers omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readiness: Option<Box<NodeReadiness>>,
 }
 
 /// The certificate with which the servers of a node answer.
@@ -268,6 +280,8 @@ impl NodeReport {
             stretched: false,
             backlog: None,
             drain_stalled_ms: None,
+            sync_overridden: false,
+            readiness: None,
         }
     }
 }

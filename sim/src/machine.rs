@@ -250,6 +250,8 @@ pub struct ServerMemory {
     pub waiting_from: usize,
     /// The barrier of a generation.
     pub barrier: Option<(Gen, Lsn)>,
+    /// Its setting was changed outside pgtandem, and no barrier has been passed since.
+    pub overridden: bool,
 }
 
 /// A process that has not loaded the newest `synchronous_standby_names` (docs/internals/postgres-facts.md, sections 1,

@@ -266,6 +266,8 @@ impl SimMonitor {
             renews_certificate: false,
             wants_catalogue: false,
             stretches: false,
+            slots: None,
+            check: None,
             archived: shared::report::ArchivedLog::default(),
         })
     }

@@ -120,11 +120,13 @@ pub enum Mutation {
     RestartsSlowReplay,
     /// A returning primary starts if the monitor does not answer in time.
     ReturnsOnTimeout,
+    /// A keeper does not report that another program has changed `synchronous_standby_names`.
+    HidesOverride,
 }
 
 impl Mutation {
     /// All mutations, and `None`.
-    pub const ALL: [Self; 57] = [
+    pub const ALL: [Self; 58] = [
         Self::None,
         Self::IgnoreCovers,
         Self::DropInherited,
@@ -182,6 +184,7 @@ impl Mutation {
         Self::OwnPositions,
         Self::RestartsSlowReplay,
         Self::ReturnsOnTimeout,
+        Self::HidesOverride,
     ];
 }
 

@@ -5,7 +5,7 @@ use crate::machine::{FrozenProcess, ReturningServer, ServerMemory, SimMachine};
 use crate::world::{Mutation, SimWorld};
 use fsm::node::returning::ReturnEvidence;
 use fsm::node::view::LogProof;
-use fsm::node::{PlanStep, PostmasterState};
+use fsm::node::{PlanStep, PostmasterState, SyncProgress};
 use shared::ids::NodeId;
 
 /// A snapshot of a machine's disk.
@@ -103,6 +103,19 @@ impl SimWorld {
         machine.refresh();
         self.say(|| format!("node {id}: written to by hand"));
         self.restart(id);
+    }
+
+    /// Another program empties `synchronous_standby_names` of a primary, and its keeper observes that.
+    pub fn override_sync(&mut self, id: NodeId) {
+        let is_reported = self.mutation != Mutation::HidesOverride;
+        let Some(machine) = self.machines.get_mut(id).filter(|it| it.is_writable()) else { return };
+        if let Some(spec) = &mut machine.server.spec {
+            spec.required = 0;
+            spec.standbys.clear();
+        }
+        (machine.server.barrier, machine.server.overridden) = (None, is_reported);
+        machine.view.sync = SyncProgress::Overridden;
+        self.say(|| format!("node {id}: synchronous_standby_names is emptied by hand"));
     }
 
     /// Compares the log with the primary's, as far as both exist.

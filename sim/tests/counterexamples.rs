@@ -455,3 +455,29 @@ fn who_has_diverged_is_a_witness() {
     assert!(script(Mutation::None));
     assert!(!script(Mutation::OnPathOnly), "the election never ends");
 }
+
+/// C37: A acknowledges a commit alone, since its setting was emptied. It is lost before the next barrier.
+#[test]
+fn an_overridden_sync_set_counts_as_asynchronous() {
+    let overridden = |mutation| {
+        let (mut stage, b, c) = SimStage::of_three(mutation);
+        let a = stage.a;
+        stage.world.override_sync(a);
+        stage.world.write(a);
+        stage.world.acknowledge(a);
+        (0..20).for_each(|_| stage.act(&[a]));
+        (stage, b, c)
+    };
+    let script = |mutation| {
+        let (stage, b, c) = overridden(mutation);
+        stage.left(&[b, c])
+    };
+    shows(script, Mutation::HidesOverride);
+
+    // After the barrier the standbys have the commit, and can replace the primary again.
+    let (mut stage, b, c) = overridden(Mutation::None);
+    stage.act_until(&[stage.a, b, c], |world| world.monitor.record.is_sync_settled());
+    stage.leave(&[b, c]);
+    assert!(serves(&stage.world, b, 2));
+    assert_eq!(stage.world.violation(), None);
+}

@@ -32,6 +32,7 @@ pub mod sandbox;
 pub mod scratch;
 pub mod site;
 pub mod sql;
+pub mod template;
 pub mod terminal;
 pub mod verdict;
 pub mod volume;

@@ -7,6 +7,8 @@
 mod edit;
 mod show;
 
+pub(super) use show::notes;
+
 use crate::context::{self, CommandContext};
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
@@ -100,11 +102,11 @@ impl ConfigCommand {
             ConfigAction::Show { node } => show::show(context, node.as_ref()).await,
             ConfigAction::Set { settings, place, wait } => {
                 let changes = once(settings.into_iter().map(|it| (it.name, Some(it.value))))?;
-                apply(context, ConfigRequest::new(place.node, changes), &wait).await
+                apply(context, &ConfigRequest::new(place.node, changes).action(), &wait).await
             }
             ConfigAction::Unset { settings, place, wait } => {
                 let changes = once(settings.into_iter().map(|name| (name, None)))?;
-                apply(context, ConfigRequest::new(place.node, changes), &wait).await
+                apply(context, &ConfigRequest::new(place.node, changes).action(), &wait).await
             }
             ConfigAction::Edit { place, wait } => edit::edit(context, place.node, &wait).await,
         }
@@ -146,15 +148,14 @@ impl ConfigRequest {
 }
 
 /// Requests the changes, waits for the nodes, and prints the result.
-async fn apply(
+pub(super) async fn apply(
     context: &CommandContext,
-    request: ConfigRequest,
+    action: &OperatorAction,
     wait: &WaitOptions,
 ) -> Result<CommandExit, CommandFailure> {
     let client = context.client()?;
     let deadline = deadline_after(wait.timeout);
-    let action = request.action();
-    let mut result = operation::submit(&client, &context.formation, &action, deadline).await?;
+    let mut result = operation::submit(&client, &context.formation, action, deadline).await?;
     if !wait.no_wait {
         result = until_applied(context, &client, result, deadline).await?;
     }
@@ -173,11 +174,12 @@ async fn until_applied(
     loop {
         match client.postgres_settings(&context.formation).await {
             Ok(config) if missing(&config).is_empty() => {
-                notes(context, &config);
+                print_next_steps(context, &config);
                 return Ok(with_refusals(done, &config));
             }
             Ok(config) if Instant::now() >= deadline => {
                 let names: Vec<_> = missing(&config).iter().map(ToString::to_string).collect();
+                print_next_steps(context, &config);
                 let why = format!("not applied yet by {}", names.join(", "));
                 return Ok(timed_out(done, &why));
             }
@@ -220,7 +222,7 @@ fn with_refusals(done: OperationResult, config: &PostgresConfig) -> OperationRes
 }
 
 /// The remaining steps for the operator.
-fn notes(context: &CommandContext, config: &PostgresConfig) {
+fn print_next_steps(context: &CommandContext, config: &PostgresConfig) {
     if context.json {
         return;
     }

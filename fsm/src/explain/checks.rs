@@ -11,7 +11,7 @@ use crate::group::sync::MAX_CLOSE_LAG_BYTES;
 use crate::recovery::contradicts;
 use shared::api::FailedCheck;
 use shared::ids::NodeId;
-use shared::report::{DataState, NodeReport};
+use shared::report::{DataState, FailedCondition, NodeReport};
 use shared::spec::SyncSpec;
 
 /// A node that has reported, with its newest report.
@@ -38,6 +38,8 @@ const GROUP: &[GroupCheck] = &[
     ("primary-can-be-replaced", irreplaceable),
 ];
 
+pub(super) const IS_READY: &str = "is-ready";
+
 const NODE: &[NodeCheck] = &[
     // This comes first, since it may be the reason why PostgreSQL does not run.
     ("has-all-files", lacks_files),
@@ -50,11 +52,14 @@ const NODE: &[NodeCheck] = &[
     }),
     // A long replay may be the reason why PostgreSQL accepts no connections, or does not stream.
     ("has-replayed", |group, node| replay::describe(group, node.id)),
+    // A rejected login of the keeper is the reason why PostgreSQL seems to be down.
+    (IS_READY, |group, node| not_ready(node, group.blocking_condition(node.id))),
     ("postgres-is-up", down),
     ("on-the-history", diverged),
     ("streams", does_not_stream),
     ("close-behind", far_behind),
     ("has-room", |group, node| describe(node, disk_full(group, node.id))),
+    (IS_READY, |group, node| not_ready(node, group.failed_conditions(node.id).first())),
     ("streams-from-its-wish", not_at_its_upstream),
     ("may-be-waited-for", no_quorum),
     ("is-waited-for", not_in_sync_set),
@@ -82,6 +87,10 @@ pub(super) fn of_node(group: &GroupSnapshot<'_>, id: NodeId) -> Option<FailedChe
 
 fn describe(checked: &CheckedNode<'_>, why: Option<Ineligible>) -> Option<String> {
     Some(why?.describe(&checked.node.name))
+}
+
+fn not_ready(checked: &CheckedNode<'_>, failed: Option<&FailedCondition>) -> Option<String> {
+    Some(format!("{}: {}", checked.node.name, failed?.text))
 }
 
 fn old_record(group: &GroupSnapshot<'_>) -> Option<String> {

@@ -292,6 +292,8 @@ fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> 
         format!("it has {replay} before it can take writes or follow a new primary")
     }));
     warnings.extend(damage(group, id));
+    warnings.extend(group.failed_conditions(id).into_iter().map(|failed| failed.text));
+    warnings.extend(group.further_rule(id));
     warnings.extend(expiry(report, group.now));
     warnings.extend(group.settings_warnings(id));
     warnings

@@ -312,6 +312,8 @@ fn new_node(record: &GroupRecord, request: &JoinRequest, secret: &str, now: Now)
         cascade: CascadeState::default(),
         certified: CertifiedServers::default(),
         orders: PendingCommands::default(),
+        failed_logins: [].into(),
+        last_repair: None,
         reported_state: NodeState::Init,
         state_changed_at: Some(now.wall),
     }

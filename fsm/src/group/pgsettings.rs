@@ -11,6 +11,7 @@ use shared::ids::NodeId;
 use shared::pgsettings::{
     NodeConfig, NodeSettings, PostgresConfig, REQUIRED, RequiredValue, SettingsReport, is_required,
 };
+use shared::report::ReadyCondition;
 
 impl GroupRecord {
     /// Removes the settings of a node that has left.
@@ -38,6 +39,7 @@ impl GroupSnapshot<'_> {
             revision: settings.revision,
             values: settings.of(id),
             limits: limits.collect(),
+            hba: settings.hba.clone(),
         }
     }
 
@@ -75,6 +77,7 @@ impl GroupSnapshot<'_> {
             formation: record.formation.clone(),
             revision: record.postgres.revision,
             values: record.postgres.formation.clone(),
+            hba: record.postgres.hba.clone(),
             nodes: nodes.collect(),
         }
     }
@@ -92,7 +95,7 @@ impl GroupSnapshot<'_> {
             in_force: reported.in_force,
             pending_restart: reported.pending_restart,
             refused,
-            waits: self.waiting_settings(id),
+            waits: self.waiting_settings(id).into_iter().chain(self.file_errors(id)).collect(),
         }
     }
 
@@ -128,6 +131,13 @@ impl GroupSnapshot<'_> {
             })
         };
         self.record.postgres.in_play().into_iter().filter_map(wait).collect()
+    }
+
+    /// Errors in the operator's own files, with which PostgreSQL may not load ours.
+    fn file_errors(&self, id: NodeId) -> impl Iterator<Item = String> {
+        let of_files = [ReadyCondition::Reload.as_str(), ReadyCondition::Start.as_str()];
+        let failed = self.failed_conditions(id).into_iter();
+        failed.filter(move |it| of_files.contains(&it.condition.as_str())).map(|it| it.text)
     }
 
     /// The standbys that do not have a value yet.

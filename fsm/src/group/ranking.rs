@@ -29,6 +29,10 @@ pub(crate) struct CandidateRank {
     pub(crate) is_sound: bool,
     /// Its disks have free space.
     pub(crate) has_room: bool,
+    /// It can be promoted and followed, as far as its conditions show.
+    pub(crate) is_usable: bool,
+    /// It meets all conditions of a failover.
+    pub(crate) is_ready: bool,
     /// The time that its replay needs if that is above `max-replay-time`, else 0.
     pub(crate) overdue_ms: Reverse<u64>,
     pub(crate) priority: u8,
@@ -53,6 +57,8 @@ pub(crate) enum RankReason {
     /// PostgreSQL has counted checksum failures on the other one.
     Sound,
     Room,
+    /// The other one fails a condition.
+    Ready,
     /// The replay of the other one takes longer than `max-replay-time`.
     Overdue,
     Priority,
@@ -74,6 +80,8 @@ impl CandidateRank {
             replaces,
             is_sound,
             has_room,
+            is_usable,
+            is_ready,
             overdue_ms,
             priority,
             replay_s,
@@ -91,6 +99,8 @@ impl CandidateRank {
             RankReason::Sound
         } else if has_room != next.has_room {
             RankReason::Room
+        } else if is_usable != next.is_usable || is_ready != next.is_ready {
+            RankReason::Ready
         } else if overdue_ms != next.overdue_ms {
             RankReason::Overdue
         } else if priority != next.priority {
@@ -115,6 +125,7 @@ impl CandidateRank {
             RankReason::Replaces => format!("{next} is the one to be replaced"),
             RankReason::Sound => format!("pages of {next} are damaged"),
             RankReason::Room => format!("a disk of {next} is full"),
+            RankReason::Ready => format!("{next} fails a condition of `pgtandem check`"),
             RankReason::Overdue => {
                 format!("{next} needs about {replay_s} s to replay, more than max-replay-time")
             }
@@ -157,6 +168,8 @@ pub(crate) fn rank(
             replaces: !is_replaced,
             is_sound: group.report(*id).is_none_or(|report| report.damage.is_sound()),
             has_room: disk_full(group, *id).is_none(),
+            is_usable: group.blocking_condition(*id).is_none() && node.failed_logins.is_empty(),
+            is_ready: group.failed_conditions(*id).is_empty(),
             overdue_ms: Reverse(if is_overdue { replay_ms } else { 0 }),
             priority: node.candidate_priority,
             replay_s: Reverse(replay_ms / 1000),

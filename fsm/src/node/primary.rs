@@ -338,10 +338,10 @@ pub fn apply(view: &LocalView, spec: &SyncSpec) -> NextAction {
         (SyncProgress::Blocked, _) => NextAction::Do(PlanStep::Set(spec.clone())),
         // PostgreSQL or the keeper has just started: first verify that the content of the file is in effect.
         (SyncProgress::Unknown, Some(present)) => NextAction::Do(PlanStep::Set(present.clone())),
-        // Every process uses the content of the file (or it blocks anyway), so the file can be rewritten.
-        (SyncProgress::InForce(_) | SyncProgress::Set(_), _) | (SyncProgress::Unknown, None) => {
-            NextAction::Do(PlanStep::Block)
-        }
+        // Every process uses the content of the file (or it blocks anyway), so the file can be rewritten. After a
+        // value from elsewhere, only the probe commit shows that commits wait again.
+        (SyncProgress::InForce(_) | SyncProgress::Set(_) | SyncProgress::Overridden, _)
+        | (SyncProgress::Unknown, None) => NextAction::Do(PlanStep::Block),
     }
 }
 

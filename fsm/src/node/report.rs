@@ -54,6 +54,7 @@ fn in_force(view: &LocalView, persisted: &PersistedState) -> Option<InForce> {
         }
         SyncProgress::InForce(_)
         | SyncProgress::Unknown
+        | SyncProgress::Overridden
         | SyncProgress::Blocked
         | SyncProgress::Set(_) => None,
     }

@@ -384,6 +384,8 @@ pub enum ConfiguredUpstream {
 pub enum SyncProgress {
     /// It is unknown whether the content of the file is in effect.
     Unknown,
+    /// The server has another value than the file, from a source outside pgtandem.
+    Overridden,
     /// The file has the blocking value, and no process uses another one: no commit is acknowledged.
     Blocked,
     /// The file has this spec, and every process uses it.

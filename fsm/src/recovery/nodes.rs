@@ -120,6 +120,8 @@ fn absent_node(member: &GroupMember) -> NodeRecord {
         cascade: CascadeState::default(),
         certified: member.certified,
         orders: PendingCommands::default(),
+        failed_logins: [].into(),
+        last_repair: None,
         reported_state: NodeState::Init,
         state_changed_at: None,
     }

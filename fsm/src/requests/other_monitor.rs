@@ -12,6 +12,7 @@ pub(super) fn refusal(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Opt
         OperatorAction::SetNode { .. }
         | OperatorAction::SetFormation { .. }
         | OperatorAction::Configure { .. }
+        | OperatorAction::SetAccessRules { .. }
         | OperatorAction::Drop { force: true, .. }
         | OperatorAction::SetSiteFailover { .. }
         | OperatorAction::SetSiteLink { .. }

@@ -28,11 +28,7 @@ impl RequestContext<'_> {
     ) -> Result<RequestReply, ApiError> {
         let place = asked_for.node.map(|name| self.named(name)).transpose()?;
         let present = &self.group.record.postgres;
-        if asked_for.if_revision.is_some_and(|known| known != present.revision) {
-            let message =
-                "the settings were changed by another request meanwhile; check them again";
-            return Err(ApiError::new(ErrorReason::ChangedMeanwhile, message));
-        }
+        self.has_settings_of(asked_for.if_revision)?;
         let before = present.place(place.map(|(id, _)| id)).cloned().unwrap_or_default();
         let after = self.checked(&before, asked_for.changes)?;
         if after == before {
@@ -42,14 +38,27 @@ impl RequestContext<'_> {
         let reason = notes.iter().map(|note| note.reason.as_str()).collect::<Vec<_>>().join("; ");
         let mut next = self.group.record.clone();
         next.postgres = changed(&self.group.record.postgres, place.map(|(id, _)| id), after);
-        // Either number may be the higher one if the monitor has lost its record.
-        next.postgres.revision =
-            self.group.record.revision.max(self.group.record.postgres.revision).next();
+        next.postgres.revision = self.next_settings_revision();
         let decision = self.group.record.decide(next, notes, self.group.now);
         Ok(RequestReply::Decided(
             Box::new(decision),
             self.result(0, OperationOutcome::Done, reason),
         ))
+    }
+
+    /// Refuses a request that is based on other settings than the present ones.
+    pub(super) fn has_settings_of(&self, revision: Option<Revision>) -> Result<(), ApiError> {
+        if revision.is_some_and(|known| known != self.group.record.postgres.revision) {
+            let message =
+                "the settings were changed by another request meanwhile; check them again";
+            return Err(ApiError::new(ErrorReason::ChangedMeanwhile, message));
+        }
+        Ok(())
+    }
+
+    /// Either number may be the higher one if the monitor has lost its record.
+    pub(super) fn next_settings_revision(&self) -> Revision {
+        self.group.record.revision.max(self.group.record.postgres.revision).next()
     }
 
     /// The values for the formation or a node after the changes, or one line for each invalid change.

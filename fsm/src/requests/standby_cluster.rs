@@ -20,6 +20,7 @@ pub(super) fn refusal(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Opt
         | OperatorAction::SetNode { .. }
         | OperatorAction::SetFormation { .. }
         | OperatorAction::Configure { .. }
+        | OperatorAction::SetAccessRules { .. }
         | OperatorAction::InitSite { .. }
         | OperatorAction::DemoteSite
         | OperatorAction::SetSiteFailover { .. }

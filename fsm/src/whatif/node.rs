@@ -32,6 +32,7 @@ impl PredictedGroup<'_> {
         let last = self.group.report(id)?;
         let mut report = NodeReport {
             seq: last.seq.saturating_add(1),
+            sync_overridden: false,
             revision: self.group.record.revision,
             accepted: Some(AcceptedAssignment { order: assignment.order, epoch: assignment.epoch }),
             step: None,

@@ -53,6 +53,7 @@ mod tests {
             replays: Vec::new(),
             blocked_by: Vec::new(),
             bytes_at_risk: Some(0),
+            warnings: Vec::new(),
         }
     }
 

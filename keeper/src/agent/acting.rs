@@ -3,7 +3,6 @@
 use super::{KeeperAgent, StopMode};
 use crate::backoff::is_heavy;
 use crate::clock;
-use crate::link::flushed;
 use crate::node::look::LocalLook;
 use crate::steps::{LONGEST_STEP, StepError};
 use fsm::node::plan::NextAction;
@@ -60,8 +59,8 @@ impl KeeperAgent {
                 self.look_after_settings(look).await;
                 if look.view.server.is_some() {
                     self.node.look_after_origin();
-                    let flushed = flushed(&self.heard.borrow());
-                    self.node.look_after_slots(&flushed).await;
+                    let positions = self.heard.borrow().slot_positions();
+                    self.node.look_after_slots(&positions, look.postgres.lsn).await;
                 }
                 self.ask_for_proof(look).await;
                 // No event reports that a standby starts or stops streaming.
@@ -74,6 +73,20 @@ impl KeeperAgent {
     /// Whether the last step or wait began a while ago. Before that, other work could prolong a change of the primary.
     pub(super) fn has_waited(&self) -> bool {
         clock::now().since(self.since.1) > SHORT_WAIT_MS
+    }
+
+    /// Restores what others have changed, also while a step cannot end because of that.
+    pub(super) async fn keep_in_force(&mut self, look: &LocalLook) {
+        if !self.has_waited() {
+            return;
+        }
+        let (check, broken) = (self.heard.borrow().check(), self.health.borrow().broken.clone());
+        self.node.keep_in_force(look, check).await;
+        if let Some((pid, why)) = broken
+            && let Err(error) = self.node.restart_if_broken(pid, &why).await
+        {
+            tracing::warn!("cannot restart PostgreSQL: {}", error.in_full());
+        }
     }
 
     /// Checks whether the operator's settings are in force, and restarts the server if they need it.

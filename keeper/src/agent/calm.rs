@@ -94,6 +94,7 @@ impl KeeperAgent {
             *answer.assignment == known.assignment
                 && answer.monitors.is_empty()
                 && !answer.wants_catalogue
+                && !self.node.in_force.is_due(answer.check)
         });
         is_known && heard.unreachable.is_none() && !heard.dropped && !self.node.state.claimed
     }

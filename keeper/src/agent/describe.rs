@@ -40,6 +40,8 @@ impl KeeperAgent {
             catalogue: self.node.settings.catalogue().filter(|_| self.wants_catalogue()),
             retained_from: self.node.seen.retained_from,
             backlog: self.node.seen.replay.backlog,
+            sync_overridden: self.node.seen.is_overridden,
+            readiness: Some(Box::new(self.node.in_force.report())),
             ..NodeReport::of_new_node("")
         };
         report(&look.view, self.node.persisted(), plan, measured)
@@ -60,6 +62,7 @@ impl KeeperAgent {
             warnings.push(format!("{}: {error}", step.name()));
         }
         warnings.extend(self.node.crashes.warning(clock::now()));
+        warnings.extend(self.node.sync_set_warning());
         warnings.extend(self.hooks.warnings());
         warnings.extend(self.node.watchdog.as_ref().and_then(HostWatchdog::warning));
         warnings.extend(archive.into_iter().flat_map(ArchiveCondition::warnings));

@@ -65,6 +65,12 @@ pub fn ask_about(dir: &DataDir, file: &str, owner: &SystemUser) -> io::Result<()
     Ok(())
 }
 
+/// Marks a waiting file as archived. Blocks on the disk.
+pub fn skip(dir: &DataDir, file: &str) -> io::Result<()> {
+    let mark = |mark| status_dir(dir).join(format!("{file}.{mark}"));
+    fs::rename(mark(READY), mark(DONE))
+}
+
 /// Marks all files of a new copy as ready to archive. The copy has marked them as done without archiving them. Marked
 /// again, they are kept until the archive is known to have them, as if they had been streamed. Blocks on the disk.
 pub fn ask_again(dir: &DataDir) -> io::Result<()> {

@@ -12,6 +12,7 @@ use super::condition::FailingWork;
 use super::gate::{ArchiveGate, GateFacts};
 use super::{direct, queue};
 use fsm::node::archive::is_confirmed_primary;
+use postgres::timelines::{history_before, history_file};
 use shared::goal::Assignment;
 use shared::history::Lineage;
 use shared::ids::{Epoch, TimelineId};
@@ -130,7 +131,8 @@ fn note_failure(gate: &ArchiveGate, text: String) {
 async fn store(gate: &ArchiveGate, own: TimelineId, timeline: TimelineId) -> Result<(), String> {
     let own = gate.instance.data_dir.wal_dir().join(history_file(own));
     let own = tokio::fs::read_to_string(own).await;
-    let text = before(&own.map_err(|error| format!("cannot prepare it: {error}"))?, timeline);
+    let text =
+        history_before(&own.map_err(|error| format!("cannot prepare it: {error}"))?, timeline);
     let name = history_file(timeline);
     match direct::fetch(gate, &name).await? {
         Some(found) if found != text.as_bytes() => Ok(()),
@@ -153,21 +155,6 @@ fn earlier(own: TimelineId, lineage: &Lineage, complete: Option<TimelineId>) -> 
     (complete.0.saturating_add(1)..own.0).map(TimelineId).collect()
 }
 
-/// The part of the present history before this timeline ID. If the ID was not skipped, the result equals its own
-/// history file: PostgreSQL copies that, and adds an empty line and the end of the timeline.
-fn before(history: &str, timeline: TimelineId) -> String {
-    let is_before = |line: &&str| {
-        let number = line.split_whitespace().next().map(str::parse);
-        number.is_none_or(|number| number.is_ok_and(|number: u32| number < timeline.0))
-    };
-    let text: String = history.split_inclusive('\n').filter(is_before).collect();
-    format!("{}\n", text.trim_end())
-}
-
-fn history_file(timeline: TimelineId) -> String {
-    format!("{:08X}.history", timeline.0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -181,9 +168,9 @@ mod tests {
         assert_eq!(earlier(TimelineId(6), &lineage, None), [2, 3, 4, 5].map(TimelineId));
         assert_eq!(earlier(TimelineId(6), &lineage, Some(TimelineId(3))), [4, 5].map(TimelineId));
         for timeline in [2, 3] {
-            assert_eq!(before(own, TimelineId(timeline)), third);
+            assert_eq!(history_before(own, TimelineId(timeline)), third);
         }
-        assert_eq!(before(own, TimelineId(5)), own);
+        assert_eq!(history_before(own, TimelineId(5)), own);
         // The timelines of an adopted cluster from before the group are not included.
         let lineage = Lineage(vec![LineageEntry::reserved(Epoch(1), TimelineId(3))]);
         assert_eq!(earlier(TimelineId(6), &lineage, None), [4, 5].map(TimelineId));

@@ -54,6 +54,8 @@ fn answer() -> Result<ReportAnswer> {
         renews_certificate: false,
         wants_catalogue: false,
         stretches: false,
+        slots: None,
+        check: None,
         archived: shared::report::ArchivedLog::default(),
     })
 }

@@ -110,6 +110,9 @@ impl LocalNode {
             self.describe_files(&mut data, process, on_disk, &mut postgres);
         }
         self.look_at_encryption(managed.as_ref(), server.is_some()).await;
+        if managed.is_some() {
+            self.know_own_settings();
+        }
         let file = self.file_in(managed.as_ref());
         self.check_consistency(&file, process).await;
         let upstream_lacks = self.upstream_lacks(&file, process, server.as_ref()).await;
@@ -219,12 +222,14 @@ impl LocalNode {
         match tokio::time::timeout(LOOK_LIMIT, self.ask(managed, postgres, walsenders)).await {
             Ok(Ok(answer)) => {
                 self.note_ready();
+                self.note_login(None);
                 self.warnings.remove("lock");
                 Some(answer)
             }
             Ok(Err(error)) => {
                 tracing::debug!("PostgreSQL does not respond: {error}");
                 self.session = None;
+                self.note_login(Some(&error));
                 if matches!(error, SessionError::NotNow { .. }) {
                     self.note_refusal().await;
                 }
@@ -256,7 +261,7 @@ impl LocalNode {
         if let ServerRole::Primary { .. } = overview.role {
             *walsenders = self.session().await?.replication().await?;
             let names = &overview.synchronous_standby_names;
-            self.check_source(managed, names).await?;
+            self.check_sync_set(managed, names).await?;
             postgres.synchronous_standby_names = Some(names.clone());
             self.seen.promoting = false;
         }
@@ -311,29 +316,6 @@ impl LocalNode {
         slot.is_some() && standby.streams_from == slot
     }
 
-    /// A value set by `ALTER SYSTEM` overrides every included file, and so the managed file. The source of a value is
-    /// queried only if it differs from the written value, since this is the slowest of the queries.
-    async fn check_source(
-        &mut self,
-        managed: Option<&ManagedConfig>,
-        names: &str,
-    ) -> Result<(), SessionError> {
-        let written = managed.and_then(|found| found.setting("synchronous_standby_names"));
-        let mut ours = written == Some(names);
-        if !ours {
-            let found = self.session().await?.setting("synchronous_standby_names").await?;
-            let source = found.and_then(|found| found.source_file);
-            ours = source.is_none_or(|file| file.ends_with(postgres::config::FILE));
-        }
-        if ours {
-            self.warnings.remove("alter system");
-        } else {
-            let text = "synchronous_standby_names is set outside pgtandem.conf, so the sync set cannot be managed; remove it with ALTER SYSTEM RESET synchronous_standby_names";
-            self.warnings.insert("alter system", text.to_owned());
-        }
-        Ok(())
-    }
-
     /// The managed configuration file.
     pub(crate) fn managed(&self) -> Option<ManagedConfig> {
         disk(|| ManagedConfig::read(&self.instance.data_dir)).ok().flatten()
@@ -355,10 +337,9 @@ impl LocalNode {
         let Some(found) = managed else { return unwritten };
         let file = managed::read(found);
         let current = self.persisted().is_some_and(|persisted| {
-            let rules = managed::hba_rules(self.config.hba, persisted, self.id);
             let given = self.settings_to_write(&persisted.assignment, &GivenSettings::read(found));
             managed::render(self, &persisted.assignment, &file, &given) == *found
-                && self.hba.as_ref() == Some(&rules)
+                && self.hba == Some(managed::hba_rules(self, persisted, &given))
         });
         ManagedFile { current, ..file }
     }

@@ -3,14 +3,21 @@
 //! The file is written from `fsm::node::ManagedFile` (upstream and sync spec) and from settings that rarely change.
 //! It is read back, so that a restarted keeper has the settings that PostgreSQL runs with.
 
+mod neighbours;
+
+pub use neighbours::STANDBY_SLOTS;
+
 use crate::certificate::NodeCertificate;
 use crate::node::LocalNode;
 use crate::node::pgsettings::GivenSettings;
+use crate::steps::StepError;
 use fsm::node::view::PersistedState;
 use fsm::node::{ConfiguredUpstream, ManagedFile};
 use postgres::config::ManagedConfig;
 use postgres::conninfo::{CopySource, VerifiedSource};
+use postgres::durable::WriteResult;
 use postgres::session::SessionTarget;
+use postgres::session::conditions::RoleNeeds;
 use postgres::session::who::NODE_SETTING;
 use postgres_protocol::password::scram_sha_256;
 use shared::api::RolePasswords;
@@ -52,10 +59,6 @@ const FIXED: &[(&str, &str)] = &[
     ("full_page_writes", "on"),
     // If it stayed off after a bulk load, a standby would confirm commits that a power failure can destroy.
     ("fsync", "on"),
-    // The delay before a standby connects to its new primary again. The default of 5 s would be most of a failover.
-    ("wal_retrieve_retry_interval", "100ms"),
-    // The lease needs replies of the standbys well within its duration; the default is 10 s.
-    ("wal_receiver_status_interval", "1s"),
     // Crash recovery first syncs the whole data directory. `syncfs` is one call per file system; one call per file
     // would take longer than the rest of the recovery.
     ("recovery_init_sync_method", "syncfs"),
@@ -69,9 +72,14 @@ const FIXED: &[(&str, &str)] = &[
     ("recovery_target_time", ""),
     ("recovery_target_timeline", "latest"),
     ("recovery_target_xid", ""),
-    // A rewind needs the log back to the checkpoint before the fork. It also copies all WAL that its source keeps, so
-    // a higher value would make it slow.
-    ("wal_keep_size", "64MB"),
+];
+
+/// On a primary these would act only on its subscriptions.
+const OF_STANDBY: &[(&str, &str)] = &[
+    // The delay before a standby connects to its new primary again. The default of 5 s would be most of a failover.
+    ("wal_retrieve_retry_interval", "100ms"),
+    // The lease needs replies of the standbys well within its duration; the default is 10 s.
+    ("wal_receiver_status_interval", "1s"),
 ];
 
 /// A standby without an upstream shows that it has none, and replays as fast as it can: writes may wait for it.
@@ -104,14 +112,18 @@ pub fn render(
     }
     config.set(NODE_SETTING, node.id.to_string());
     node.write_encryption(&mut config, given);
-    let silence = assignment.timers.node_timeout_ms.saturating_mul(2).max(5000);
+    if !is_primary(node) {
+        for (name, value) in OF_STANDBY {
+            config.set(*name, *value);
+        }
+        config.set("wal_receiver_timeout", silence(assignment));
+    }
     if matches!(assignment.goal, NodeGoal::FollowArchive { .. }) {
         config.set("wal_retrieve_retry_interval", ARCHIVE_INTERVAL);
     }
-    config.set("wal_receiver_timeout", format!("{silence}ms"));
-    config.set("wal_sender_timeout", format!("{silence}ms"));
-    // An unreachable member must not fill the disk: its slots are invalidated, and it needs a new copy later.
-    config.set("max_slot_wal_keep_size", node.config.max_slot_wal_keep_size.clone());
+    if let Some(size) = &node.config.max_slot_wal_keep_size {
+        config.set("max_slot_wal_keep_size", size);
+    }
     let names = file.spec.as_ref().map_or_else(SyncSpec::blocking_setting, SyncSpec::setting);
     config.set("synchronous_standby_names", names);
     let (conninfo, slot) = match linked_settings(node, assignment, file) {
@@ -130,6 +142,7 @@ pub fn render(
         config.set("restore_command", if file.restore { restore } else { String::new() });
     }
     given.write(&mut config);
+    neighbours::write(&mut config, node, assignment, file.spec.as_ref(), given);
     if is_sealed_standby(node, file) {
         for (name, value) in SEALED {
             config.set(*name, *value);
@@ -140,12 +153,27 @@ pub fn render(
 
 /// Whether this is the file of a standby that gets no WAL. A primary has the same while it blocks commits.
 pub fn is_sealed_standby(node: &LocalNode, file: &ManagedFile) -> bool {
-    let is_primary = node.persisted().is_some_and(|persisted| {
+    file.upstream.is_none() && file.spec.is_none() && !file.restore && !is_primary(node)
+}
+
+fn is_primary(node: &LocalNode) -> bool {
+    node.persisted().is_some_and(|persisted| {
         let is_first =
             matches!(persisted.assignment.goal, NodeGoal::Primary { timeline: None, .. });
         is_first || persisted.is_primary()
-    });
-    file.upstream.is_none() && file.spec.is_none() && !file.restore && !is_primary
+    })
+}
+
+/// For how long each end of a member's stream waits for the other.
+fn silence(assignment: &Assignment) -> String {
+    format!("{}ms", assignment.timers.node_timeout_ms.saturating_mul(2).max(5000))
+}
+
+/// Writes the password for PostgreSQL's client programs. Blocks on the disk.
+pub fn write_passfile(node: &LocalNode) -> Result<WriteResult, StepError> {
+    let Some(passwords) = &node.state.passwords else { return Ok(WriteResult::Unchanged) };
+    let users = [(REPLICATOR, passwords.replicator.as_str())];
+    Ok(postgres::conninfo::write_passfile(&node.passfile(), &users, &node.instance.owner)?)
 }
 
 /// Reads a file that [`render`] has written; the result is complete only if nothing else has changed since. An
@@ -238,7 +266,9 @@ fn upstream_settings(
     // A peer that disappears without closing the connection is detected after the node timeout, instead of the 15
     // minutes of TCP.
     let timeout = assignment.timers.node_timeout_ms.to_string();
-    let mut more = vec![("tcp_user_timeout", timeout.as_str())];
+    // Other consumers keep the server's `wal_sender_timeout`: a subscriber is silent while it applies a transaction.
+    let options = format!("-c wal_sender_timeout={}", silence(assignment));
+    let mut more = vec![("tcp_user_timeout", timeout.as_str()), ("options", options.as_str())];
     // `sync_replication_slots` copies logical slots over an ordinary connection.
     if node.instance.data_dir.major() >= Some(17) {
         more.push(("dbname", "postgres"));
@@ -258,8 +288,13 @@ pub enum HbaOptions {
     Skip,
 }
 
+/// The managed block: pgtandem's rules, and then those that the operator has set for all nodes.
+pub fn hba_rules(node: &LocalNode, known: &PersistedState, given: &GivenSettings) -> Vec<String> {
+    [own_rules(node.config.hba, known, node.id), given.hba.clone()].concat()
+}
+
 /// The rules for the members to which this node has to be open.
-pub fn hba_rules(hba: HbaOptions, known: &PersistedState, own: NodeId) -> Vec<String> {
+fn own_rules(hba: HbaOptions, known: &PersistedState, own: NodeId) -> Vec<String> {
     let members = if known.admits_others() { &known.assignment.members[..] } else { &[] };
     // A member whose keeper has a certificate verifies this server, and so encrypts its connections.
     let is_verified = members.iter().any(|member| member.id == own && member.certified.postgres);
@@ -306,32 +341,47 @@ fn address(host: &str) -> String {
     }
 }
 
+/// The roles, each with its password.
+pub fn role_list(passwords: &RolePasswords) -> [(RoleNeeds, &str); 3] {
+    let plain = RoleNeeds { name: MONITOR, attribute: "", member_of: &[], functions: &[] };
+    let replicator = RoleNeeds {
+        name: REPLICATOR,
+        attribute: "REPLICATION",
+        // For the sizes of tablespaces before a copy.
+        member_of: &["pg_read_all_stats"],
+        // Those that pg_rewind's documentation lists for a role without superuser rights.
+        functions: &[
+            "pg_ls_dir(text, boolean, boolean)",
+            "pg_stat_file(text, boolean)",
+            "pg_read_binary_file(text)",
+            "pg_read_binary_file(text, bigint, bigint, boolean)",
+        ],
+    };
+    [
+        (RoleNeeds { name: KEEPER, attribute: "SUPERUSER", ..plain }, &passwords.keeper),
+        (replicator, &passwords.replicator),
+        (RoleNeeds { member_of: &["pg_monitor"], ..plain }, &passwords.monitor),
+    ]
+}
+
 /// The statements that create the roles, one per line; they can be repeated. They do not wait for standbys, since a
 /// newly adopted primary acknowledges nothing yet. The server gets only the SCRAM verifier of each password, whatever
 /// its `password_encryption` is: an adopted cluster may log its statements.
 pub fn roles(passwords: &RolePasswords) -> String {
-    let literal = |text: &str| format!("'{}'", text.replace('\'', "''"));
-    let role = |name: &str, options: &str, password: &str| {
-        format!(
-            "DO $do$ BEGIN IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = '{name}') THEN CREATE ROLE {name}; END IF; END $do$;\nALTER ROLE {name} LOGIN {options} PASSWORD {};\n",
-            literal(&scram_sha_256(password.as_bytes()))
-        )
-    };
     let mut sql = String::from("SET synchronous_commit = local;\n");
-    sql += &role(KEEPER, "SUPERUSER", &passwords.keeper);
-    sql += &role(REPLICATOR, "REPLICATION", &passwords.replicator);
-    sql += &role(MONITOR, "", &passwords.monitor);
-    sql += &format!("GRANT pg_monitor TO {MONITOR};\n");
-    // For the sizes of tablespaces before a copy.
-    sql += &format!("GRANT pg_read_all_stats TO {REPLICATOR};\n");
-    // The functions that pg_rewind's documentation lists for a role without superuser rights.
-    for function in [
-        "pg_ls_dir(text, boolean, boolean)",
-        "pg_stat_file(text, boolean)",
-        "pg_read_binary_file(text)",
-        "pg_read_binary_file(text, bigint, bigint, boolean)",
-    ] {
-        sql += &format!("GRANT EXECUTE ON FUNCTION pg_catalog.{function} TO {REPLICATOR};\n");
+    for (RoleNeeds { name, attribute, member_of, functions }, password) in role_list(passwords) {
+        let verifier = scram_sha_256(password.as_bytes());
+        sql += &format!(
+            "DO $do$ BEGIN IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = '{name}') THEN CREATE ROLE {name}; END IF; END $do$;\n\
+             ALTER ROLE {name} LOGIN INHERIT {attribute} CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD '{verifier}';\n\
+             GRANT CONNECT ON DATABASE postgres TO {name};\n"
+        );
+        for role in member_of {
+            sql += &format!("GRANT {role} TO {name};\n");
+        }
+        for function in functions {
+            sql += &format!("GRANT EXECUTE ON FUNCTION pg_catalog.{function} TO {name};\n");
+        }
     }
     sql
 }

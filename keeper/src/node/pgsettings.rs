@@ -33,6 +33,9 @@ use std::collections::{BTreeMap, BTreeSet};
 const ASK_MS: u64 = 10_000;
 /// The note in the managed file with the revision of the operator's settings.
 const NOTE: &str = "settings";
+/// The notes with the operator's access rules, and for [`GivenSettings::syncs_slots`].
+const HBA_NOTE: &str = "hba";
+const SLOTS_NOTE: &str = "logical slots";
 /// Each other node has two replication slots here; the default limit of PostgreSQL is 10.
 const SLOTS: &str = "max_replication_slots";
 /// The lowest limit that pgtandem sets. Unused slots cost almost nothing.
@@ -44,6 +47,10 @@ pub struct GivenSettings {
     /// The revision of the values; 0 if none has ever been set.
     pub revision: Revision,
     pub values: SettingValues,
+    /// The access rules for all nodes.
+    pub hba: Vec<String>,
+    /// PostgreSQL can copy logical slots to the standbys.
+    pub syncs_slots: bool,
     /// The file sets `fsync` to on after everything else.
     keeps_fsync: bool,
     /// The limit on replication slots, unless the operator sets one.
@@ -59,6 +66,11 @@ impl GivenSettings {
         let slots = config.setting(SLOTS).filter(|_| !values.contains_key(SLOTS));
         Self {
             revision: config.setting(MARK).and_then(|mark| mark.parse().ok()).unwrap_or_default(),
+            hba: config
+                .note(HBA_NOTE)
+                .and_then(|it| serde_json::from_str(it).ok())
+                .unwrap_or_default(),
+            syncs_slots: config.note(SLOTS_NOTE).is_some(),
             keeps_fsync: config.setting("fsync").is_some(),
             slots: slots.map(str::to_owned),
             values,
@@ -69,6 +81,12 @@ impl GivenSettings {
     pub fn write(&self, config: &mut ManagedConfig) {
         if let Some(slots) = self.slots.as_ref().filter(|_| !self.values.contains_key(SLOTS)) {
             config.set(SLOTS, slots);
+        }
+        if !self.hba.is_empty() {
+            config.set_note(HBA_NOTE, serde_json::to_string(&self.hba).unwrap_or_default());
+        }
+        if self.syncs_slots {
+            config.set_note(SLOTS_NOTE, "synchronized");
         }
         // A standby cluster may need higher values than anyone has set.
         if self.revision == Revision::default() && self.values.is_empty() {
@@ -98,7 +116,7 @@ pub struct SettingsApplier {
     /// [`crate::node::SeenSigns::control`].
     demanded: Option<BTreeMap<&'static str, u64>>,
     /// The rejected values, and why.
-    refused: Option<(SettingValues, String)>,
+    refused: Option<(NodeSettings, String)>,
     catalogue: Option<Box<SettingCatalogue>>,
     /// Finds settings that break the guarantees of pgtandem.
     watch: DurabilityWatch,
@@ -120,12 +138,12 @@ impl SettingsApplier {
     }
 
     /// Sets the operator's values. After a change, rejected values are tried again.
-    fn want(&mut self, wanted: &SettingValues) {
-        self.refused = self.refused.take().filter(|(refused, _)| refused == wanted);
+    fn want(&mut self, wanted: &NodeSettings) {
+        self.refused = self.refused.take().filter(|(refused, _)| refused.same_terms(wanted));
     }
 
     pub fn report(&self, assigned: &NodeSettings) -> SettingsReport {
-        let refused = self.refused.as_ref().filter(|(values, _)| *values == assigned.values);
+        let refused = self.refused.as_ref().filter(|(refused, _)| refused.same_terms(assigned));
         let refused = refused
             .map(|(_, why)| RefusedSettings { revision: assigned.revision, why: why.clone() });
         let Some(found) = &self.found else {
@@ -163,20 +181,37 @@ impl LocalNode {
     ) -> GivenSettings {
         let assigned = &assignment.settings;
         let refused = self.settings.refused.as_ref();
-        let is_refused = refused.is_some_and(|(refused, _)| *refused == assigned.values);
+        let is_refused = refused.is_some_and(|(refused, _)| refused.same_terms(assigned));
         let mut assigned = assigned.clone();
         if is_refused {
             assigned.values.clone_from(&present.values);
+        }
+        // Only a running server checks a new access rule, and an invalid one would prevent its start.
+        let is_new = assigned.hba.iter().any(|rule| !present.hba.contains(rule));
+        if is_refused || is_new && self.session.is_none() {
+            assigned.hba.clone_from(&present.hba);
             assigned.revision = present.revision;
         }
         let local = self.required_here(present);
         let values = values(&assigned, side(assignment), &local);
         GivenSettings {
             revision: assigned.revision,
+            hba: assigned.hba,
+            syncs_slots: self.can_sync_slots(&values, present),
             values,
             keeps_fsync: true,
             slots: present.slots.clone(),
         }
+    }
+
+    /// A standby exits if it has to synchronize slots and runs without `wal_level = logical`.
+    fn can_sync_slots(&self, values: &SettingValues, present: &GivenSettings) -> bool {
+        const NAME: &str = "wal_level";
+        let own = self.in_force.own();
+        let level = own.above.get(NAME).or(values.get(NAME)).or(own.beneath.get(NAME));
+        level.is_some_and(|level| level.eq_ignore_ascii_case("logical"))
+            && self.in_force.decodes().unwrap_or(present.syncs_slots)
+            && self.instance.data_dir.major() >= Some(17)
     }
 
     /// Raises the limit on replication slots, from the next start. A higher value in the files is kept.
@@ -218,20 +253,36 @@ impl LocalNode {
         if !before.keeps_fsync && self.running().is_some() {
             self.ask_for_durability().await;
         }
-        if before.values == after.values {
+        if before.values == after.values && before.hba == after.hba {
             return true;
         }
-        let why = self.faults(before, after).await;
+        let mut why = self.rule_fault(&after.hba).await;
+        if why.is_none() && before.values != after.values {
+            why = self.faults(before, after).await;
+        }
         if let Some(why) = &why {
             tracing::warn!(
                 node.id = self.id.0,
                 "the new settings were rejected, the previous ones stay: {why}"
             );
         }
-        let refused = why.map(|why| (assignment.settings.values.clone(), why));
+        let refused = why.map(|why| (assignment.settings.clone(), why));
         let taken = refused.is_none();
         self.settings.refused = refused;
         taken
+    }
+
+    /// The server's first error about one of these rules, which are the last of the managed block.
+    async fn rule_fault(&mut self, rules: &[String]) -> Option<String> {
+        let block = self.hba.as_ref().filter(|_| !rules.is_empty())?;
+        let errors = self.session.as_ref()?.rule_errors().await.ok()?;
+        errors.iter().filter(|it| it.file.ends_with("/pg_hba.conf")).find_map(|it| {
+            // The first line of the file is the mark of the block.
+            let rule = block.get(usize::try_from(it.line).ok()?.checked_sub(2)?)?;
+            rules.contains(rule).then(|| {
+                format!("'{rule}': {}; remove that rule with `pgtandem hba remove RULE`", it.error)
+            })
+        })
     }
 
     /// The server's errors about the present files, as far as the change has caused them.
@@ -273,7 +324,7 @@ impl LocalNode {
         let Some(assigned) = self.persisted().map(|known| known.assignment.settings.clone()) else {
             return;
         };
-        self.settings.want(&assigned.values);
+        self.settings.want(&assigned);
         let now = clock::now();
         let state = (assigned.revision, overview.loaded.clone());
         let asked = self.settings.asked.as_ref();
@@ -429,14 +480,17 @@ mod tests {
 
     #[test]
     fn rejected_values_are_tried_again_after_a_change() {
-        let values = |value: &str| [("work_mem".to_owned(), value.to_owned())].into();
+        let values = |value: &str| NodeSettings {
+            values: [("work_mem".to_owned(), value.to_owned())].into(),
+            ..NodeSettings::default()
+        };
         let refused = Some((values("much"), "no".to_owned()));
         let mut desk = SettingsApplier { refused, ..SettingsApplier::default() };
-        let assigned = NodeSettings { values: values("much"), ..NodeSettings::default() };
-        desk.want(&assigned.values);
+        let assigned = values("much");
+        desk.want(&assigned);
         assert!(desk.report(&assigned).refused.is_some());
         desk.want(&values("8MB"));
-        desk.want(&assigned.values);
+        desk.want(&assigned);
         assert!(desk.report(&assigned).refused.is_none());
     }
 

@@ -7,6 +7,7 @@
 use crate::node::{LocalNode, SQL_LIMIT, managed};
 use postgres::children::ServerChild;
 use postgres::session::{PostgresSession, SessionError};
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::JoinHandle;
 
 const WARNING: &str = "the keeper's queries wait for a lock on a system catalog of the database postgres; until its holder ends, the sync set and the settings of this node cannot change. If this lasts, look for it in pg_locks and pg_prepared_xacts on the primary, from another database";
@@ -21,10 +22,19 @@ impl Drop for PendingLogin {
     }
 }
 
+/// How often this process has ended sessions that waited. Such a session gets no error that says so.
+static ENDED_WAITS: AtomicU64 = AtomicU64::new(0);
+
+/// Changes whenever [`end_lock_waits`] ends a session.
+pub(crate) fn ended_waits() -> u64 {
+    ENDED_WAITS.load(Ordering::SeqCst)
+}
+
 /// Ends the sessions of pgtandem that wait for a lock. Returns whether there was one.
 pub(crate) async fn end_lock_waits(postmaster: i32) -> bool {
     let mut children = ServerChild::all(postmaster).await;
     children.retain(|child| child.waits_for_lock(managed::KEEPER));
+    ENDED_WAITS.fetch_add(u64::from(!children.is_empty()), Ordering::SeqCst);
     children.iter().for_each(ServerChild::terminate);
     !children.is_empty()
 }

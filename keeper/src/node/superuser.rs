@@ -1,4 +1,4 @@
-//! Runs statements as the superuser in a cluster that does not have the roles of pgtandem yet. The cluster's own HBA
+//! Runs statements as the superuser in a cluster that lacks the roles of pgtandem. The cluster's own HBA
 //! rules admit the superuser over the Unix socket.
 
 use postgres::instance::ServerInstance;
@@ -9,6 +9,16 @@ use tokio::io::AsyncWriteExt as _;
 
 /// Enough for a few statements.
 pub(crate) const LIMIT: Duration = Duration::from_mins(1);
+
+/// Creates the database of the keepers if it is missing, and runs the statements that create the roles.
+pub(crate) async fn make_roles(
+    instance: &ServerInstance,
+    name: &str,
+    roles: &str,
+) -> Result<(), String> {
+    run(instance, name, "template1", super::managed::OWN_DATABASE).await?;
+    run(instance, name, "postgres", roles).await.map(drop)
+}
 
 /// Returns the standard output of psql, or the error in one line. The error omits the statement, which may contain a
 /// secret.
@@ -22,6 +32,7 @@ pub(crate) async fn run(
     command.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-d", database]);
     command.arg("-h").arg(&instance.socket_dir).arg("-p").arg(instance.port.to_string());
     command.arg("-U").arg(name).arg("--no-password");
+    command.env("PGOPTIONS", "-c default_transaction_read_only=off -c statement_timeout=0");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let failed = |error: std::io::Error| format!("psql: {error}");
     let mut child = command.kill_on_drop(true).spawn().map_err(failed)?;

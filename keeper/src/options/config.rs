@@ -51,7 +51,7 @@ pub struct KeeperConfig {
     /// The transfer limit of a copy.
     pub max_rate: Option<String>,
     /// The value of `max_slot_wal_keep_size`.
-    pub max_slot_wal_keep_size: String,
+    pub max_slot_wal_keep_size: Option<String>,
     /// The superuser of an adopted or new cluster.
     pub superuser: String,
     /// The system user that runs PostgreSQL.

@@ -54,6 +54,8 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         renews_certificate: false,
         wants_catalogue: false,
         stretches: false,
+        slots: None,
+        check: None,
         archived: ArchivedLog::default(),
     };
     let heard = LinkNews { answer: Some(answer), at: Some(NOW), ..LinkNews::default() };

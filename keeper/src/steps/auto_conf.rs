@@ -1,47 +1,54 @@
-//! Settings in `postgresql.auto.conf` that are left from a manual recovery or from the server that was copied. They
-//! override the managed file.
+//! Settings in `postgresql.auto.conf` that would override replication: from `ALTER SYSTEM`, a manual recovery, or the
+//! server that was copied.
 
 use postgres::datadir::DataDir;
 use postgres::durable::{DurableError, WriteResult};
 use postgres::owner::SystemUser;
 use std::fs;
 
-/// Written by `pg_basebackup -R` and other tools. Only pgtandem sets the upstream of a standby.
-const OF_STANDBY: [&str; 3] = ["primary_conninfo", "primary_slot_name", "promote_trigger_file"];
+pub(crate) const FILE: &str = "postgresql.auto.conf";
+
+/// Written by `pg_basebackup -R`, other tools and operators. Only pgtandem sets the upstream and the sync set.
+const OF_REPLICATION: [&str; 4] =
+    ["primary_conninfo", "primary_slot_name", "promote_trigger_file", "synchronous_standby_names"];
 /// Written by backup tools, or by an operator for a manual recovery.
 const OF_RECOVERY: [&str; 3] =
     ["restore_command", "recovery_end_command", "archive_cleanup_command"];
 
 /// Removes settings from `postgresql.auto.conf`. A running server has to reload its configuration afterwards. Blocks
 /// on the disk.
-pub(super) fn forget(
+pub(crate) fn forget(
     dir: &DataDir,
     owner: &SystemUser,
     is_past: fn(&str) -> bool,
 ) -> Result<WriteResult, DurableError> {
-    let path = dir.join("postgresql.auto.conf");
+    let path = dir.join(FILE);
     let Ok(present) = fs::read_to_string(&path) else { return Ok(WriteResult::Unchanged) };
     let kept = without(&present, is_past);
-    if kept == present {
+    if kept.lines().eq(present.lines()) {
         Ok(WriteResult::Unchanged)
     } else {
-        dir.write(&path, kept.as_bytes(), owner)
+        dir.replace(&path, present.as_bytes(), kept.as_bytes(), owner)
     }
 }
 
 /// Whether a setting belongs to a manual recovery or to the upstream of a copied server.
-pub(super) fn is_of_recovery(name: &str) -> bool {
+pub(crate) fn is_of_recovery(name: &str) -> bool {
     OF_RECOVERY.contains(&name) || is_of_standby(name)
 }
 
-/// Whether a setting names the upstream or a recovery target. Backup tools leave these behind, and a standby would
-/// stop at an old target again.
-pub(super) fn is_of_standby(name: &str) -> bool {
-    OF_STANDBY.contains(&name) || name.starts_with("recovery_target")
+/// Whether a setting names the upstream or the sync set.
+pub(crate) fn is_of_replication(name: &str) -> bool {
+    OF_REPLICATION.contains(&name)
+}
+
+/// The same, or a recovery target. Backup tools leave these behind, and a standby would stop at an old target again.
+pub(crate) fn is_of_standby(name: &str) -> bool {
+    is_of_replication(name) || name.starts_with("recovery_target")
 }
 
 /// The same, and the source of WAL that would take the place of the seal's mark.
-pub(super) fn is_against_seal(name: &str) -> bool {
+pub(crate) fn is_against_seal(name: &str) -> bool {
     is_of_standby(name) || name == "restore_command"
 }
 

@@ -88,8 +88,7 @@ impl LocalNode {
                 format!("cannot create pgtandem's roles in the running cluster as {name}: {why}");
             StepError::NotSo(text)
         };
-        superuser::run(instance, name, "template1", managed::OWN_DATABASE).await.map_err(failed)?;
-        superuser::run(instance, name, "postgres", roles).await.map(drop).map_err(failed)
+        superuser::make_roles(instance, name, roles).await.map_err(failed)
     }
 
     fn roles(&self) -> Result<String, StepError> {
@@ -115,6 +114,8 @@ impl LocalNode {
     /// that, new settings of the operator that the server rejects are removed again.
     pub(super) async fn configure(&mut self, file: &ManagedFile) -> Result<(), StepError> {
         self.bring_in().await?;
+        let is_repaired = self.keep_files();
+        self.know_own_settings();
         self.look_for_own_certificate();
         let Some(persisted) = self.persisted() else {
             return Err(StepError::NotYet("an assignment"));
@@ -138,7 +139,8 @@ impl LocalNode {
             self.session = None;
             self.await_mark();
         }
-        if changed {
+        // The files may be right again while the server still has the overriding value.
+        if changed || is_repaired || self.seen.is_overridden {
             self.reload();
         }
         Ok(())
@@ -197,17 +199,14 @@ impl LocalNode {
         given: &GivenSettings,
     ) -> Result<bool, StepError> {
         let config = managed::render(self, &known.assignment, file, given);
-        let rules = managed::hba_rules(self.config.hba, known, self.id);
+        let rules = managed::hba_rules(self, known, given);
         let (dir, owner) = (&self.instance.data_dir, &self.instance.owner);
         let is_sealed = managed::is_sealed_standby(self, file);
         let overrides =
             if is_sealed { auto_conf::is_against_seal } else { auto_conf::is_of_standby };
         let changed = disk(|| -> Result<bool, StepError> {
-            let passwords = self.state.passwords.as_ref();
-            if let Some(passwords) = passwords {
-                let users = [(managed::REPLICATOR, passwords.replicator.as_str())];
-                postgres::conninfo::write_passfile(&self.passfile(), &users, owner)?;
-            }
+            managed::write_passfile(self)?;
+            config::write_start_file(dir, owner)?;
             let written = [
                 config.write(dir, owner)?,
                 hba::apply(dir, &rules, owner)?,

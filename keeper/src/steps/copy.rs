@@ -4,6 +4,7 @@
 mod check;
 mod logs;
 mod make;
+mod own_files;
 mod unarchived;
 
 use super::StepError;
@@ -15,12 +16,15 @@ use crate::steps::auto_conf;
 use fsm::node::continuity::LastServer;
 use fsm::node::view::LogProof;
 use fsm::node::{ManagedFile, PlanStep};
+use own_files::SavedFiles;
 use postgres::backup::BackupOptions;
 use postgres::conninfo::CopySource;
 use postgres::datadir::DataDir;
 use postgres::instance::ServerInstance;
 use postgres::owner::SystemUser;
+use postgres::programs::ProgramDirectory;
 use postgres::rewind::{self, EarlyWal, RewindOptions, RewindResult};
+use postgres::session::PostgresSession;
 use postgres::transfer::TransferProgress;
 use shared::goal::CopyOrigin;
 use shared::ids::NodeId;
@@ -33,11 +37,7 @@ impl LocalNode {
         let member = self.assignment()?.member(from).cloned();
         let member =
             member.ok_or_else(|| StepError::NotSo(format!("node {from} is not a member")))?;
-        if let Some(passwords) = &self.state.passwords {
-            let users = [(managed::REPLICATOR, passwords.replicator.as_str())];
-            let owner = &self.instance.owner;
-            disk(|| postgres::conninfo::write_passfile(&self.passfile(), &users, owner))?;
-        }
+        disk(|| managed::write_passfile(self))?;
         Ok(managed::source(self, &member))
     }
 
@@ -47,6 +47,7 @@ impl LocalNode {
         let source = self.upstream_source(from)?;
         let upstream = self.confirm_upstream(from).await?;
         self.check_source_is_sound(&upstream).await?;
+        self.use_programs_of(&upstream).await?;
         let tablespaces = upstream.tablespaces().await?;
         let own = || disk(|| super::room::tree_size(&self.instance.data_dir.join("base")));
         let bytes = upstream.data_size().await?.unwrap_or_else(own);
@@ -81,10 +82,28 @@ impl LocalNode {
             primary: Some(primary),
             bytes,
             patience: self.config.create_replica_patience,
+            own_files: self.own_files(),
         };
         let (sender, progress) = watch::channel(None);
         let task = tokio::spawn(async move { plan.run(&sender).await });
         self.begin_job(PlanStep::Clone { from }, CopyOrigin::Node(from), progress, task)
+    }
+
+    /// A host may have several major versions, and without data the keeper has taken the newest.
+    async fn use_programs_of(&mut self, primary: &PostgresSession) -> Result<(), StepError> {
+        let number = primary.current_setting("server_version_num").await?;
+        let major = number.parse::<u32>().unwrap_or_default() / 10_000;
+        if self.config.bin_dir.is_none()
+            && self.version()? != major
+            && let Some(programs) = disk(|| ProgramDirectory::find_major(major))
+        {
+            tracing::info!(
+                "the primary runs PostgreSQL {major}: using {}",
+                programs.dir().display()
+            );
+            self.instance.programs = programs;
+        }
+        Ok(())
     }
 
     /// Restores the newest backup of the cluster that this one follows.
@@ -117,6 +136,7 @@ impl LocalNode {
             primary: None,
             bytes: 0,
             patience: self.config.create_replica_patience,
+            own_files: self.own_files(),
         };
         let (sender, progress) = watch::channel(None);
         let task = tokio::spawn(async move { task.run(&sender).await });
@@ -147,7 +167,7 @@ impl LocalNode {
             .map_err(|error| StepError::NotSo(format!("cannot open the WAL: {error}")))?;
         self.begin_rebuilding(None)?;
         logs::keep(&self.instance).await;
-        let instance = self.instance.clone();
+        let (instance, own_files) = (self.instance.clone(), self.own_files());
         let (sender, progress) = watch::channel(None);
         let task = tokio::spawn(async move {
             let mut child = rewind::start(&instance, &source, "postgres", options)
@@ -156,9 +176,9 @@ impl LocalNode {
             let ended = child.wait().await;
             watched.abort();
             match ended {
-                Ok(RewindResult::Changed) => {
-                    complete_rewind(&instance, early).await.map(|()| JobResult::OfThePrimary)
-                }
+                Ok(RewindResult::Changed) => complete_rewind(&instance, early, &own_files)
+                    .await
+                    .map(|()| JobResult::OfThePrimary),
                 Ok(RewindResult::NotRequired) => {
                     Err("pg_rewind sees no divergence although there is one".to_owned())
                 }
@@ -168,11 +188,23 @@ impl LocalNode {
         self.begin_job(PlanStep::Rewind { from }, CopyOrigin::Node(from), progress, task)
     }
 
+    fn own_files(&self) -> SavedFiles {
+        SavedFiles::of(&self.config.state_dir)
+    }
+
     /// Marks the data directory as incomplete, and discards everything proved about its log.
     fn begin_rebuilding(&mut self, min_position: Option<LogPosition>) -> Result<(), StepError> {
+        if !self.state.rebuilding {
+            let (files, instance) = (self.own_files(), &self.instance);
+            disk(|| files.save(&instance.data_dir, &instance.owner)).map_err(|error| {
+                StepError::NotSo(format!("cannot save the configuration of this node: {error}"))
+            })?;
+        }
         self.asked = None;
+        self.in_force.forget_data();
         self.persist(|state| {
             state.rebuilding = true;
+            state.shared_slots.clear();
             (state.last_server, state.landmark) = (LastServer::Unknown, None);
             if let Some(persisted) = &mut state.persisted {
                 persisted.proof = LogProof::Proven;
@@ -305,14 +337,23 @@ impl LocalNode {
         let name = step.name();
         self.job = None;
         self.hba = None;
+        self.in_force.forget_data();
         let took = clock::now().since(began);
         match ended {
             Ok(made) => {
                 tracing::info!(duration_ms = took, "{name} completed in {took} ms");
                 self.warnings.remove("rebuild");
                 self.backoff.succeeded(&step);
+                if let Some(dir) = disk(|| self.own_files().rejected()) {
+                    self.in_force.repaired(format!(
+                        "PostgreSQL rejected the configuration of this node, so it now has the postgresql.conf and pg_hba.conf of its source; the former files are in {}",
+                        dir.display()
+                    ));
+                }
                 if let Err(error) = self.take_up(made, from).await {
                     tracing::warn!("{name} completed, but this node cannot follow yet: {error}");
+                } else if let Err(error) = disk(|| self.own_files().discard()) {
+                    tracing::warn!("cannot remove the saved configuration: {error}");
                 }
             }
             Err(error) => {
@@ -371,13 +412,18 @@ fn follow(
     })
 }
 
-async fn complete_rewind(instance: &ServerInstance, early: EarlyWal) -> Result<(), String> {
+async fn complete_rewind(
+    instance: &ServerInstance,
+    early: EarlyWal,
+    own_files: &SavedFiles,
+) -> Result<(), String> {
+    own_files.bring_back(instance).await?;
     let (dir, owner) = (instance.data_dir.clone(), instance.owner.clone());
     let repaired = tokio::task::spawn_blocking(move || {
         early.put_back(&dir, &owner).map_err(|error| format!("cannot restore the WAL: {error}"))?;
         // The server may have been a primary, and must start as a standby.
         prepare(&dir, &owner).map_err(|error| error.to_string())?;
-        // It also has the settings of the source.
+        // It may have the settings of the source.
         auto_conf::forget(&dir, &owner, auto_conf::is_of_recovery)
             .map_err(|error| error.to_string())
     });

@@ -3,9 +3,11 @@
 use super::{StepError, auto_conf};
 use crate::node::upstream::UpstreamQuestion;
 use crate::node::{LocalNode, disk, managed};
+use postgres::config;
 use postgres::postmaster::{Postmaster, PostmasterError, ServerSignal, end_children};
 use postgres::timelines;
 use postgres::timelines::skipped::SkippedTimelines;
+use shared::goal::NodeGoal;
 use std::time::Duration;
 
 /// How long a fast shutdown may take while its checkpoint does not advance.
@@ -55,9 +57,11 @@ impl LocalNode {
         let instance = self.instance.clone();
         disk(|| -> Result<(), StepError> {
             postgres::durable::create_dir(&instance.socket_dir, 0o755, &instance.owner)?;
+            config::ensure_included(&instance.data_dir, &instance.owner)?;
+            config::write_start_file(&instance.data_dir, &instance.owner)?;
+            auto_conf::forget(&instance.data_dir, &instance.owner, auto_conf::is_of_replication)?;
             if standby {
                 auto_conf::forget(&instance.data_dir, &instance.owner, auto_conf::is_of_standby)?;
-                postgres::config::ensure_included(&instance.data_dir, &instance.owner)?;
                 instance.data_dir.set_standby(&instance.owner)?;
                 if let Some(skipped) = SkippedTimelines::find(&instance.data_dir, &control) {
                     skipped.replace(&instance.data_dir, &instance.owner)?;
@@ -87,6 +91,8 @@ impl LocalNode {
         } else {
             self.seen.log.open();
         }
+        let file = self.instance.data_dir.join(config::START_FILE);
+        settings.push(format!("config_file={}", file.display()));
         let postmaster = Postmaster::start_with(&self.instance, settings).await?;
         self.postmaster.send_replace(Some(postmaster));
         Ok(())
@@ -121,6 +127,19 @@ impl LocalNode {
             node.id = self.id.0,
             "restarting PostgreSQL: it does not stream, and may wait for a skipped timeline"
         );
+        self.stop(false).await
+    }
+
+    /// Stops a server that ends each new session with an error, if it is to run. The next plan starts it again.
+    pub(crate) async fn restart_if_broken(&mut self, pid: i32, why: &str) -> Result<(), StepError> {
+        let runs = matches!(
+            self.assignment()?.goal,
+            NodeGoal::Primary { .. } | NodeGoal::Follow { .. } | NodeGoal::FollowArchive { .. }
+        );
+        if !runs || self.running().is_none_or(|server| server.pid() != pid) {
+            return Ok(());
+        }
+        self.in_force.repaired(format!("the keeper restarts PostgreSQL: {why}"));
         self.stop(false).await
     }
 

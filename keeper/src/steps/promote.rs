@@ -80,6 +80,7 @@ impl LocalNode {
                 return Err(StepError::NotSo(format!("cannot read {}: {error}", path.display())));
             }
         };
+        self.archive_skipped(&history).await?;
         self.persist(|state| {
             if let Some(persisted) = &mut state.persisted {
                 let assignment = &persisted.assignment;

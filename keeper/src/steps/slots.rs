@@ -1,8 +1,12 @@
 //! Replication slots: the admission slot of a standby on its upstream, and the slots by which every node keeps WAL
-//! for all others. Slots that pgtandem did not create are never changed.
+//! for all others. `bounds` limits them, and `foreign` has the slots of other programs.
+
+mod bounds;
+mod foreign;
 
 use super::StepError;
 use crate::clock;
+use crate::link::SlotPositions;
 use crate::node::managed;
 use crate::node::{LocalNode, SQL_LIMIT};
 use fsm::node::view::ProvenAdmission;
@@ -184,13 +188,13 @@ impl LocalNode {
     }
 
     /// Keeps WAL for every other member from its flush position on, and drops slots that no present admission uses.
-    pub async fn look_after_slots(&mut self, flushed: &[(NodeId, Lsn)]) {
+    pub async fn look_after_slots(&mut self, positions: &SlotPositions, end: Option<Lsn>) {
         let now = clock::now();
         if self.seen.slots_at.is_some_and(|at| now.since(at) < SLOTS_INTERVAL_MS) {
             return;
         }
         self.seen.slots_at = Some(now);
-        let Err(error) = self.try_slots(flushed).await else { return };
+        let Err(error) = self.try_slots(positions, end).await else { return };
         if self.session.as_ref().is_none_or(PostgresSession::is_closed) {
             // The next look says why the server is gone.
             tracing::debug!("cannot maintain the replication slots: {error}");
@@ -199,22 +203,22 @@ impl LocalNode {
         }
     }
 
-    async fn try_slots(&mut self, flushed: &[(NodeId, Lsn)]) -> Result<(), StepError> {
+    async fn try_slots(
+        &mut self,
+        positions: &SlotPositions,
+        end: Option<Lsn>,
+    ) -> Result<(), StepError> {
         let own = self.id;
         let assignment = self.assignment()?.clone();
         let others = || assignment.members.iter().filter(|member| member.id != own);
         let mut wanted: BTreeSet<String> =
             others().map(|member| member.id.retention_slot()).collect();
         let lets_in = matches!(assignment.goal, NodeGoal::Primary { .. } | NodeGoal::Follow { .. });
+        let mut slots = self.session().await?.slots().await?;
+        if let Some(end) = end {
+            self.bound_slots(&mut slots, end).await?;
+        }
         let session = self.session().await?;
-        let mut slots = session.slots().await?;
-        let forgotten = slots.iter().find(|slot| !is_ours(&slot.name) && slot.is_forgotten());
-        let warning = forgotten.map(|slot| {
-            format!(
-                "replication slot {0} retains WAL and is not in use: if it is no longer needed, drop it with `select pg_drop_replication_slot('{0}')`",
-                slot.name
-            )
-        });
         for slot in slots.extract_if(.., |slot| {
             // A slot with a newer ticket belongs to a member that received its assignment first. An
             // invalidated slot is kept, so that its standby detects the loss.
@@ -232,7 +236,7 @@ impl LocalNode {
         for name in &wanted {
             session.create_slot(name, true).await?;
         }
-        for (node, lsn) in flushed.iter().filter(|(node, _)| *node != own) {
+        for (node, lsn) in positions.flushed.iter().filter(|(node, _)| *node != own) {
             let name = node.retention_slot();
             let behind = slots.iter().find(|slot| slot.name == name && slot.active_pid.is_none());
             let at = behind.and_then(|slot| slot.restart_lsn);
@@ -250,11 +254,7 @@ impl LocalNode {
             }
         }
         self.seen.retained_from = slots.iter().filter_map(|slot| slot.restart_lsn).min();
-        match warning {
-            Some(text) => self.warnings.insert("slots", text),
-            None => self.warnings.remove("slots"),
-        };
-        Ok(())
+        self.look_after_foreign_slots(&slots, positions.shared.as_deref()).await
     }
 }
 

@@ -95,7 +95,11 @@ impl LocalNode {
             });
             if passed.count() >= spec.required {
                 self.seen.sync = SyncProgress::InForce(spec.generation);
-                self.seen.settled = true;
+                (self.seen.settled, self.seen.is_overridden) = (true, false);
+                // Some minor versions reject this setting until its slots exist, which they do now.
+                if self.managed().is_some_and(|it| it.setting(managed::STANDBY_SLOTS).is_some()) {
+                    self.reload();
+                }
                 return Ok(());
             }
             if Instant::now() > deadline {

@@ -2,8 +2,8 @@
 
 use super::picture::GroupPicture;
 use super::{GroupCondition, GroupHistory, duration, fact, monitors, warnings};
-use fsm::explain::explain;
 use fsm::explain::status::status;
+use fsm::explain::{explain, readiness};
 use fsm::group::GroupSnapshot;
 use fsm::whatif;
 use maud::{Markup, html};
@@ -21,6 +21,8 @@ pub(crate) struct GroupPage {
     pub what_if: Option<(String, Prediction)>,
     blocked_by: Vec<Blocker>,
     at_risk: Option<u64>,
+    /// The number of checks of `pgtandem check` that fail.
+    failed_checks: usize,
 }
 
 impl GroupPage {
@@ -35,6 +37,7 @@ impl GroupPage {
             what_if: victim.map(predict),
             blocked_by: explain(group, None).blocked_by,
             at_risk: whatif::wal_at_risk(group),
+            failed_checks: readiness(group, None).failed.len(),
         }
     }
 
@@ -62,6 +65,10 @@ impl GroupPage {
             0 => "no standby".to_owned(),
             required => format!("{required} of {}", members.join(", ")),
         };
+        let checks = match self.failed_checks {
+            0 => "all pass".to_owned(),
+            failed => format!("{failed} failed"),
+        };
         html! {
             dl.facts {
                 @if let Some(cluster) = &status.standby_cluster {
@@ -71,6 +78,7 @@ impl GroupPage {
                     (fact("Commits wait for", sync))
                 }
                 @if let Some(bytes) = self.at_risk { (fact("At risk", format_bytes(bytes))) }
+                (fact("Failover checks", checks))
                 (fact("Phase", &status.phase))
                 (fact("Epoch", status.epoch.0))
                 @if let Some(operation) = &status.operation { (fact("Running", &operation.kind)) }
@@ -100,6 +108,7 @@ impl GroupPage {
                     }
                 }
                 @if let Some(replays) = prediction.describe_replays() { p { (replays) "." } }
+                (warnings(&prediction.warnings))
                 details {
                     summary { "Decisions: " (prediction.steps.len()) }
                     ol {

@@ -12,6 +12,7 @@ use super::command::{IncomingReport, ReportHold, ReportRefused, ReportReply};
 use crate::leadership::ConfirmedLead;
 use crate::secret;
 use fsm::Millis;
+use fsm::group::foreign_slots::shared_slots;
 use fsm::group::{GroupPhase, GroupRecord, GroupSnapshot, GroupView, goals, join};
 use fsm::recovery::unknown_assignment;
 use shared::goal::Assignment;
@@ -56,6 +57,8 @@ pub(super) struct HeldAnswers {
     complained: Option<Millis>,
     /// The keepers are asked for missing catalogues.
     pub(super) requests_catalogue: bool,
+    /// The number of the newest requested check.
+    pub(super) check: Option<u64>,
 }
 
 impl HeldAnswers {
@@ -246,6 +249,8 @@ impl HeldAnswers {
             stretches: contents.assignment.goal.follows().is_some()
                 && record.phase == GroupPhase::Serving
                 && record.operation.is_none(),
+            slots: shared_slots(record, view),
+            check: self.check,
         }))
     }
 }

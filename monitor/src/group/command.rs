@@ -30,6 +30,8 @@ pub enum GroupCommand {
     Found(ProbeFinding),
     /// Reads the group's state.
     Inspect(GroupLook),
+    /// Requests a check with this number from the keepers.
+    Check(u64),
     /// An operator's request.
     Action {
         /// The requested action.
@@ -66,6 +68,7 @@ impl fmt::Debug for GroupCommand {
             Self::Closed(_) => "Closed",
             Self::Found(_) => "Found",
             Self::Inspect(_) => "Inspect",
+            Self::Check(_) => "Check",
             Self::Action { .. } => "Action",
             Self::Join { .. } => "Join",
             Self::Stored { .. } => "Stored",

@@ -145,6 +145,13 @@ impl GroupHandle {
         decided(answer).await?
     }
 
+    /// Requests a check of the conditions of a failover from the keepers, and returns its number.
+    pub async fn check(&self) -> Result<u64, ApiError> {
+        let number = clock::now().wall.timestamp_millis().unsigned_abs();
+        self.send(GroupCommand::Check(number)).await?;
+        Ok(number)
+    }
+
     /// Registers a node.
     pub async fn join(&self, request: JoinRequest) -> JoinReply {
         let (reply, answer) = oneshot::channel();

@@ -10,7 +10,8 @@ use fsm::requests::unknown_node;
 use fsm::{explain as why, whatif};
 use serde::Deserialize;
 use shared::api::{
-    ApiError, Blocker, ErrorReason, GroupExplanation, GroupTimelines, OperatorAction, Prediction,
+    ApiError, Blocker, ErrorReason, FailedCheck, GroupExplanation, GroupReadiness, GroupTimelines,
+    OperatorAction, Prediction,
 };
 use shared::ids::{FormationId, InvalidName, NodeId, NodeName};
 use std::collections::BTreeSet;
@@ -56,6 +57,39 @@ pub(super) async fn explain(
         explanation.blocked_by.insert(0, Blocker { code, nodes: Vec::new(), text });
     }
     Ok(Json(explanation))
+}
+
+/// `?check=NUMBER`.
+#[derive(Deserialize)]
+pub(super) struct CheckParameters {
+    check: Option<u64>,
+}
+
+/// `GET .../checks`.
+pub(super) async fn checks(
+    service: HttpState,
+    path: PathPart,
+    UrlParameters(CheckParameters { check }): UrlParameters<CheckParameters>,
+) -> HttpResult<Json<GroupReadiness>> {
+    let group = service.group(&path.parse("formation")?)?;
+    let mut found = on_a_copy(&group, move |group| Ok(why::readiness(group, check))).await?;
+    if service.leadership().period().is_none() {
+        // No keeper gets the request, and nothing would be decided.
+        let text = service.monitor_list().warnings.join("; ");
+        found.failed.insert(0, FailedCheck { node: None, rule: "has-leader".to_owned(), text });
+        found.ready = false;
+        found.waiting_for.clear();
+    }
+    Ok(Json(found))
+}
+
+/// `POST .../checks`: the keepers check everything now. Nothing is stored.
+pub(super) async fn begin_check(
+    service: HttpState,
+    path: PathPart,
+) -> HttpResult<Json<GroupReadiness>> {
+    let check = Some(service.group(&path.parse("formation")?)?.check().await?);
+    checks(service, path, UrlParameters(CheckParameters { check })).await
 }
 
 /// `POST .../predictions`: the expected result of an action. Nothing is stored.

@@ -105,6 +105,8 @@ fn of_node(text: &mut GaugeText, group: &GroupSnapshot<'_>, node: &NodeStatus) {
             u8::from(node.health == "ok"),
         );
     }
+    let help = "Conditions of a failover that the node does not meet.";
+    text.add("failed_conditions", help, group.failed_conditions(node.id).len());
     let help = "How far a standby is behind the primary.";
     text.add_known("lag_bytes", help, node.lag_bytes);
     text.add_known("lag_seconds", help, node.lag_ms.map(seconds));

@@ -3,6 +3,7 @@
 
 use super::LayoutError;
 use crate::config::{FILE, quote};
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -20,7 +21,7 @@ pub(super) struct EffectiveConfig {
     pub(super) data_directory: Option<PathBuf>,
     pub(super) hba_file: Option<PathBuf>,
     pub(super) ident_file: Option<PathBuf>,
-    files: Vec<PathBuf>,
+    pub(super) files: Vec<PathBuf>,
     /// Some settings do not come from files.
     has_more: bool,
 }
@@ -42,6 +43,11 @@ impl EffectiveConfig {
     pub(super) fn value(&self, name: &str) -> Option<String> {
         let text = String::from_utf8_lossy(&self.text);
         text.lines().rev().filter_map(setting).find(|(found, _)| found == name).map(|it| it.1)
+    }
+
+    /// The values of all settings.
+    pub(super) fn values(&self) -> BTreeMap<String, String> {
+        String::from_utf8_lossy(&self.text).lines().filter_map(setting).collect()
     }
 
     fn append(&mut self, path: &Path, depth: usize) -> Result<(), LayoutError> {
@@ -149,7 +155,7 @@ fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> LayoutError {
 }
 
 /// The files that `include_dir` reads.
-fn conf_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn conf_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;

@@ -137,11 +137,12 @@ impl PostgresSession {
 }
 
 /// PostgreSQL reports a changed setting that needs a restart and any rejected value with the same text
-/// (`ProcessConfigFileInternal` in guc.c), so the query excludes the former by the kind of setting.
+/// (`ProcessConfigFileInternal` in guc.c), so the query excludes the former by the kind of setting. Some minor
+/// versions reject `synchronized_standby_slots` at a reload until its slots exist.
 const FILE_ERRORS: &str = "\
     SELECT f.name, f.sourcefile, f.sourceline, f.error \
       FROM pg_file_settings f LEFT JOIN pg_settings s ON lower(s.name) = lower(f.name) \
-     WHERE f.error IS NOT NULL \
+     WHERE f.error IS NOT NULL AND f.name IS DISTINCT FROM 'synchronized_standby_slots' \
        AND NOT (coalesce(s.context, '') = 'postmaster' AND f.error = 'setting could not be applied') \
      ORDER BY f.seqno";
 

@@ -1,8 +1,9 @@
-//! Physical replication slots. A command whose result already exists is no error.
+//! Replication slots. A command whose result already exists is no error.
 
 use super::standby::lsn;
 use super::{PostgresSession, SessionError, column};
 use shared::lsn::Lsn;
+use shared::report::SlotKind;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
@@ -11,32 +12,48 @@ use tokio_postgres::types::PgLsn;
 /// The delay before a slot is tried again whose walsender is ending.
 const TRY_AGAIN: Duration = Duration::from_millis(10);
 
-/// A physical slot.
+/// A persistent slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PhysicalSlot {
+pub struct ReplicationSlot {
     /// Its name.
     pub name: String,
+    /// Physical or logical.
+    pub kind: SlotKind,
     /// The process ID of the walsender that uses it.
     pub active_pid: Option<i32>,
     /// The position from which it keeps WAL; `None` if it keeps none.
     pub restart_lsn: Option<Lsn>,
     /// Such as `reserved`, `extended`, `lost`.
     pub wal_status: Option<String>,
+    /// It keeps `VACUUM` from removing rows.
+    pub has_xmin: bool,
+    /// PostgreSQL copies it from the primary to this standby.
+    pub is_synced: bool,
 }
 
-impl PhysicalSlot {
+impl ReplicationSlot {
     /// Whether the slot was invalidated by `max_slot_wal_keep_size`, so that no standby can stream from it.
     pub fn is_lost(&self) -> bool {
         self.wal_status.as_deref() == Some("lost")
     }
 
-    /// Whether the slot is unused and keeps more WAL than the server would keep without it.
-    pub fn is_forgotten(&self) -> bool {
-        let keeps = ["extended", "unreserved"];
-        self.active_pid.is_none()
-            && self.wal_status.as_deref().is_some_and(|it| keeps.contains(&it))
+    /// Whether a consumer uses it.
+    pub fn is_active(&self) -> bool {
+        self.active_pid.is_some()
+    }
+
+    /// Whether it keeps more WAL than the server would keep without it.
+    pub fn is_beyond_max_wal_size(&self) -> bool {
+        matches!(self.wal_status.as_deref(), Some("extended" | "unreserved"))
     }
 }
+
+/// Before version 17 there are no columns `failover` and `synced`. The latter stays after a promotion.
+const SLOTS: &str = "\
+    SELECT slot_name::text, active_pid, restart_lsn, wal_status, coalesce(xmin, catalog_xmin) IS NOT NULL, \
+           CASE WHEN slot_type = 'logical' THEN to_jsonb(s) @> '{\"failover\": true}' END, \
+           slot_type = 'logical' AND pg_is_in_recovery() AND to_jsonb(s) @> '{\"synced\": true}' \
+      FROM pg_replication_slots s WHERE NOT temporary ORDER BY slot_name";
 
 /// Whether a slot was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,18 +65,22 @@ pub enum SlotCreation {
 }
 
 impl PostgresSession {
-    /// All persistent physical slots, including those of other users.
-    pub async fn slots(&self) -> Result<Vec<PhysicalSlot>, SessionError> {
-        let sql = "SELECT slot_name::text, active_pid, restart_lsn, wal_status \
-                     FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary \
-                    ORDER BY slot_name";
-        let rows = self.rows("ask for the slots", sql, &[]).await?;
+    /// All persistent slots, including those of other users.
+    pub async fn slots(&self) -> Result<Vec<ReplicationSlot>, SessionError> {
+        let rows = self.rows("ask for the slots", SLOTS, &[]).await?;
         let slot = |row| {
-            Ok(PhysicalSlot {
+            Ok(ReplicationSlot {
                 name: column(row, 0, "slot_name")?,
                 active_pid: column(row, 1, "active_pid")?,
                 restart_lsn: lsn(row, 2, "restart_lsn")?,
                 wal_status: column(row, 3, "wal_status")?,
+                has_xmin: column(row, 4, "xmin")?,
+                kind: match column(row, 5, "failover")? {
+                    None => SlotKind::Physical,
+                    Some(false) => SlotKind::Logical,
+                    Some(true) => SlotKind::Failover,
+                },
+                is_synced: column(row, 6, "synced")?,
             })
         };
         rows.iter().map(slot).collect()

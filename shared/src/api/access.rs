@@ -49,6 +49,7 @@ impl OperatorAction {
             | Self::SetNode { .. }
             | Self::SetFormation { .. }
             | Self::Configure { .. }
+            | Self::SetAccessRules { .. }
             | Self::Restart { .. }
             | Self::Reinit { .. }
             | Self::Pause

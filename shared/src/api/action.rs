@@ -66,6 +66,17 @@ pub enum OperatorAction {
         #[serde(default)]
         by: Option<String>,
     },
+    /// Replaces the access rules that all nodes have in `pg_hba.conf`.
+    SetAccessRules {
+        /// The lines, in order.
+        rules: Vec<String>,
+        /// Only if neither they nor the settings of PostgreSQL have been changed since this revision.
+        #[serde(default)]
+        if_revision: Option<Revision>,
+        /// The operator's name, for the events.
+        #[serde(default)]
+        by: Option<String>,
+    },
     /// Restarts a node's PostgreSQL; the restart does not count as a failure.
     Restart {
         /// The node.

@@ -1,7 +1,7 @@
 //! Explanations of the group's state, and predictions of what would happen.
 
 use super::{Blocker, PredictedReplay, ReplayStatus, SyncStatus};
-use crate::ids::NodeName;
+use crate::ids::{FormationId, NodeName};
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/formations/{f}/explain`.
@@ -31,6 +31,23 @@ pub struct FailedCheck {
     pub rule: String,
     /// A sentence for the operator.
     pub text: String,
+}
+
+/// `GET` and `POST /v1/formations/{f}/checks`: whether a failover would work.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupReadiness {
+    /// The formation.
+    pub formation: FormationId,
+    /// Nothing has failed, and no node is still checking.
+    pub ready: bool,
+    /// The checks and conditions that fail.
+    pub failed: Vec<FailedCheck>,
+    /// What needs attention, but does not stand in the way of a failover.
+    pub warnings: Vec<String>,
+    /// The number of the requested check; `None`: the results are those of the regular checks.
+    pub check: Option<u64>,
+    /// The nodes that have not completed it.
+    pub waiting_for: Vec<NodeName>,
 }
 
 /// Which node would replace the primary if it failed now.
@@ -101,6 +118,9 @@ pub struct Prediction {
     /// How much WAL that may have been acknowledged the new primary would lack, at least; if no node would be
     /// promoted, the lowest such figure of the remaining nodes. `None`: no node could be promoted.
     pub bytes_at_risk: Option<u64>,
+    /// What would not work as before with the new primary, one sentence each.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// A predicted decision.

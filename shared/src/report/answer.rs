@@ -43,6 +43,12 @@ pub struct ReportAnswer<A = Arc<Assignment>> {
     /// While the node streams, it should report at the stretched interval.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stretches: bool,
+    /// The physical slots of other programs that every node should have, with their positions; `None`: unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slots: Option<Vec<(String, Lsn)>>,
+    /// The number of the newest request to check the conditions of a failover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<u64>,
 }
 
 impl ReportAnswer {
@@ -70,6 +76,8 @@ impl<A> ReportAnswer<A> {
             wants_catalogue: self.wants_catalogue,
             archived: self.archived,
             stretches: self.stretches,
+            slots: self.slots,
+            check: self.check,
         }
     }
 }

@@ -88,6 +88,7 @@ impl SimMachine {
             certificate: Some(self.certificate()),
             archive: (self.view.archive != ArchiveState::None).then(ArchiveView::default),
             backlog: self.backlog(),
+            sync_overridden: self.server.overridden,
             site: self.site.clone().map(Box::new),
             ..NodeReport::of_new_node(&keeper.name)
         };

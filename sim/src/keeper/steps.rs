@@ -145,6 +145,7 @@ impl SimWorld {
         let counted = mutation == Mutation::CountConnected;
         let passed = spec.standbys.iter().filter_map(|id| rows.get(id));
         if passed.filter(|row| counted || row.flushed >= barrier).count() >= required {
+            machine.server.overridden = false;
             self.simple(id, &PlanStep::Barrier(spec.clone()));
         }
     }

@@ -4,9 +4,10 @@ use super::busy::BusyProfile;
 use super::fault::{ChaosFault, FaultOnNode};
 use super::tally::ChaosTally;
 use crate::harness::site::NetworkSite;
+use crate::harness::template::ConfigTemplate;
 use crate::harness::{ClientWorkload, ClusterBuilder};
 use crate::network::TestNetwork;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use std::time::{Duration, Instant};
@@ -36,7 +37,8 @@ pub enum EpisodeEnd {
     After(usize),
 }
 
-/// Runs an episode with this seed, and with three monitors if it is odd.
+/// Runs an episode with this seed, and with three monitors if it is odd. If four divides it, templates replace the
+/// configuration files every few seconds.
 pub fn episode(
     seed: u64,
     end: EpisodeEnd,
@@ -62,6 +64,10 @@ pub fn episode(
         };
         let before = site.cluster().settled().await?;
         let workload = site.workload().await?;
+        let managed = site.cluster().nodes().iter().filter(|_| seed.is_multiple_of(4));
+        let templates: Result<Vec<_>> =
+            managed.map(|it| Ok(ConfigTemplate::of(it)?.repeat())).collect();
+        let templates = templates?;
         for done in 1..=DISTURBANCES {
             let faults = draw(&mut random, nodes);
             let span = SPANS.get(random.random_range(0..SPANS.len())).copied().unwrap_or(1000);
@@ -73,6 +79,9 @@ pub fn episode(
                 EpisodeEnd::After(number) if done >= number => break,
                 EpisodeEnd::At(_) | EpisodeEnd::After(_) => {}
             }
+        }
+        for template in templates {
+            ensure!(template.finish() > 0, "a template was never applied");
         }
         if let Some(clients) = clients {
             clients.finish(site.cluster()).await?;

@@ -129,11 +129,13 @@ pub fn init_cluster(dir: &Path) -> Result<()> {
     run(command)
 }
 
-fn as_postgres(program: &str) -> Result<Command> {
+/// A command for a program of PostgreSQL, as its user.
+pub fn as_postgres(program: &str) -> Result<Command> {
     program_as_postgres(&binaries::postgres(program)?)
 }
 
-fn program_as_postgres(program: &Path) -> Result<Command> {
+/// The same for any program.
+pub fn program_as_postgres(program: &Path) -> Result<Command> {
     let mut command = super::process::command(program);
     // A directory that the user postgres can access.
     command.current_dir("/");
@@ -145,7 +147,7 @@ fn program_as_postgres(program: &Path) -> Result<Command> {
 }
 
 /// Runs a command to its end. It keeps no pipe open that a started server could inherit.
-fn run(mut command: Command) -> Result<()> {
+pub fn run(mut command: Command) -> Result<()> {
     let printed = tempfile::tempfile()?;
     command
         .stdin(std::process::Stdio::null())

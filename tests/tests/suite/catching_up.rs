@@ -16,7 +16,7 @@ const EXTRA: &str =
     "set synchronous_commit = local; insert into extra select generate_series(1, 1000)";
 
 /// Writes rows that only this primary has, and kills it.
-async fn die_with_extra_rows(primary: &ClusterNode) -> Result<()> {
+pub(super) async fn die_with_extra_rows(primary: &ClusterNode) -> Result<()> {
     let sql = primary.sql().await?;
     sql.run("create table extra (id int)").await?;
     primary.hold_wal_back(None).await?;

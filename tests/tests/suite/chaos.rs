@@ -19,3 +19,8 @@ fn with_three_monitors() -> Result<()> {
 fn with_one_monitor() -> Result<()> {
     episode(2)
 }
+
+#[test]
+fn beside_templates() -> Result<()> {
+    episode(4)
+}

@@ -1,9 +1,11 @@
 //! Logical replication slots over a failover: PostgreSQL 17 and later copy them to the standbys.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
+use rustix::process::Signal;
 use shared::api::GroupStatus;
 use std::path::Path;
 use tests::harness::node::NodeOptions;
+use tests::harness::process::signal;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, TestCluster};
 
@@ -27,14 +29,30 @@ async fn is_copied(primary: &ClusterNode, node: &ClusterNode) -> Result<()> {
     .await
 }
 
+/// A consumer gets no commit that the standby lacks.
+async fn waits_for_the_standby(primary: &ClusterNode) -> Result<()> {
+    let (sql, consumer) = (primary.sql().await?, primary.sql().await?);
+    let walsender: i32 = sql.value("select pid from pg_stat_replication", &[]).await?;
+    signal(walsender, Signal::STOP)?;
+    sql.run("set synchronous_commit = local; insert into t values (0)").await?;
+    let waits = "select exists (select from pg_stat_activity \
+                 where wait_event = 'WaitForStandbyConfirmation')";
+    let peek = CHANGES.replace("_get_", "_peek_");
+    tokio::select! {
+        read = consumer.run(&peek) => bail!("it did not wait: {read:?}"),
+        waited = sql.wait_until(waits) => waited?,
+    }
+    signal(walsender, Signal::CONT)?;
+    consumer.run("select").await
+}
+
 /// The subscriber continues where it was, and the old primary gets copies of the slots.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn survive_a_failover() -> Result<()> {
     ensure!(Path::new(PROGRAMS).exists(), "{PROGRAMS} is missing: `make setup` installs it");
     let options = NodeOptions { bin_dir: Some(PROGRAMS.into()), ..NodeOptions::default() };
     let cluster = TestCluster::builder().node(options.clone()).node(options).start().await?;
-    let given = ["wal_level=logical", "hot_standby_feedback=on", "sync_replication_slots=on"];
-    cluster.perform(&[&["config", "set"], &given[..]].concat()).await?;
+    cluster.perform(&["config", "set", "wal_level=logical"]).await?;
     let restarted = cluster.pgtandem(&["restart", "--all"]).await?;
     ensure!(restarted.code == 0, "{restarted:?}");
     let old = cluster.primary().await?;
@@ -47,6 +65,7 @@ async fn survive_a_failover() -> Result<()> {
     sql.run(slot).await?;
     is_copied(old, new).await?;
     sql.run("insert into t select generate_series(1, 10)").await?;
+    waits_for_the_standby(old).await?;
     let workload = cluster.workload().await?;
     let before = cluster.settled().await?;
     old.kill_both()?;

@@ -58,7 +58,9 @@ fn ours_are_refused(node: &ClusterNode) -> Result<()> {
         names.filter_map(|line| line.split_once(" = ")).map(|(name, _)| name).collect();
     ensure!(names.len() > 10, "{text}");
     // Operators may set those that the keeper only raises, and a certificate of their own.
-    let is_open = |name: &str| name == "max_replication_slots" || name.starts_with("ssl");
+    let is_open = |name: &str| {
+        ["max_replication_slots", "wal_keep_size"].contains(&name) || name.starts_with("ssl")
+    };
     for name in names.into_iter().filter(|name| !is_open(name)) {
         ensure!(why_refused(name).is_some(), "{name} may be set by operators");
     }

@@ -4,6 +4,7 @@
 
 use super::{ConfigRequest, SettingChanges, apply};
 use crate::context::CommandContext;
+use crate::editor::{self, open, read, remove, write};
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::WaitOptions;
@@ -12,12 +13,7 @@ use serde_json::json;
 use shared::api::ApiError;
 use shared::ids::NodeName;
 use shared::pgsettings::{PostgresConfig, SettingValues};
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
-use tokio::process::Command;
-
-/// The default editor.
-const EDITOR: &str = "vi";
+use std::path::Path;
 
 /// Opens the settings in an editor, and applies what was changed.
 pub(super) async fn edit(
@@ -45,7 +41,8 @@ pub(super) async fn edit(
         return Ok(CommandExit::Done);
     }
     let request = ConfigRequest { node, changes, if_revision: Some(config.revision) };
-    let exit = apply(context, request, wait).await.map_err(|failure| kept(failure, &lines))?;
+    let exit =
+        apply(context, &request.action(), wait).await.map_err(|failure| kept(failure, &lines))?;
     if exit == CommandExit::Done {
         remove(&path);
     } else {
@@ -82,49 +79,6 @@ fn render(config: &PostgresConfig, node: Option<&NodeName>, values: &SettingValu
     text
 }
 
-/// Creates a file that only this user can read.
-fn write(text: &str) -> Result<PathBuf, CommandFailure> {
-    let written = || -> std::io::Result<PathBuf> {
-        let mut file =
-            tempfile::Builder::new().prefix("pgtandem-config-").suffix(".conf").tempfile()?;
-        file.write_all(text.as_bytes())?;
-        let (_, path) = file.keep().map_err(|error| error.error)?;
-        Ok(path)
-    };
-    written().map_err(|error| {
-        let message = format!("cannot write a file for the editor: {error}; is TMPDIR full?");
-        CommandFailure::new(CommandExit::Configuration, "edit", message)
-    })
-}
-
-fn read(path: &Path) -> Result<String, CommandFailure> {
-    let bytes = std::fs::read(path)
-        .map_err(|error| CommandFailure::new(CommandExit::Internal, "edit", error.to_string()))?;
-    String::from_utf8(bytes).map_err(|_| {
-        let message = "the text is not UTF-8: save it in that encoding";
-        CommandFailure::new(CommandExit::BadArguments, "bad_value", message)
-    })
-}
-
-/// An error is ignored: a remaining copy does no harm.
-fn remove(path: &Path) {
-    drop(std::fs::remove_file(path));
-}
-
-async fn open(path: &Path) -> Result<(), CommandFailure> {
-    let set = |name| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
-    let editor = set("VISUAL").or_else(|| set("EDITOR")).unwrap_or_else(|| EDITOR.to_owned());
-    let failed = |why: String| {
-        let message = format!("the editor '{editor}' {why}; set EDITOR to another one");
-        CommandFailure::new(CommandExit::Configuration, "editor", message)
-    };
-    // The variable may contain arguments, as in `code --wait`.
-    let mut command = Command::new("sh");
-    command.arg("-c").arg(format!("{editor} \"$1\"")).arg("sh").arg(path);
-    let status = command.status().await.map_err(|error| failed(format!("cannot run: {error}")))?;
-    if status.success() { Ok(()) } else { Err(failed(format!("has failed ({status})"))) }
-}
-
 /// A line with a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct SettingLine {
@@ -138,13 +92,7 @@ struct SettingLine {
 fn parse(text: &str) -> Result<Vec<SettingLine>, String> {
     let mut lines: Vec<SettingLine> = Vec::new();
     let mut faults = Vec::new();
-    // Some editors write a byte-order mark.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    for (number, line) in (1..).zip(text.lines()) {
-        let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
+    for (number, line) in editor::lines(text) {
         match pair(line) {
             Some((name, _)) if lines.iter().any(|known| known.name.eq_ignore_ascii_case(&name)) => {
                 faults.push(format!("line {number}: {name} is set twice"));
@@ -276,6 +224,7 @@ mod tests {
             formation: "default".parse().unwrap(),
             revision: shared::ids::Revision(1),
             values: values.clone(),
+            hba: Vec::new(),
             nodes: Vec::new(),
         };
         let lines = parse(&render(&config, None, &values)).unwrap();

@@ -67,7 +67,8 @@ fn cell(node: &NodeConfig, name: &str) -> String {
     text
 }
 
-fn notes(node: &NodeConfig) -> Vec<String> {
+/// Why a node does not have what is set.
+pub fn notes(node: &NodeConfig) -> Vec<String> {
     let mut notes = Vec::new();
     if !node.reachable {
         notes.push("cannot be reached; the settings are applied when it is back".to_owned());

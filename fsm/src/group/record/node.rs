@@ -4,8 +4,9 @@ use serde::{Deserialize, Serialize};
 use shared::Timestamp;
 use shared::api::KeeperProcess;
 use shared::goal::{CascadeState, CertifiedServers, PendingCommands};
-use shared::ids::{NodeName, Revision, Ticket};
+use shared::ids::{NodeId, NodeName, Revision, Ticket};
 use shared::state::NodeState;
+use std::collections::BTreeMap;
 
 /// A data node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -56,6 +57,12 @@ pub struct NodeRecord {
     /// One-shot commands to its keeper, as long as their operation is active.
     #[serde(default)]
     pub orders: PendingCommands,
+    /// The nodes that cannot log in at its PostgreSQL, with their errors.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failed_logins: BTreeMap<NodeId, String>,
+    /// The newest repair of its keeper that has an event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_repair: Option<u32>,
     /// The state that its keeper last reported.
     pub reported_state: NodeState,
     /// When that last changed.

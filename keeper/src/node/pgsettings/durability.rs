@@ -138,7 +138,7 @@ impl LocalNode {
             return;
         }
         let text = format!(
-            "{more} more databases or roles have such settings: `SELECT * FROM pg_db_role_setting` lists them"
+            "{more} more databases, roles or subscriptions have such settings: pg_db_role_setting and pg_subscription list them"
         );
         self.warnings.insert(MORE_SESSIONS, text);
     }
@@ -194,8 +194,13 @@ fn of_server(found: &ServerValue, side: ReplicationSide, node: &str) -> Option<S
 
 /// The warning about a value for a database, a role or both. It may be intended.
 fn of_session(found: &SessionValue) -> Option<String> {
-    let SessionValue { name, value, database, role } = found;
+    let SessionValue { name, value, database, role, subscription } = found;
     let harm = harm(name, value)?;
+    if let Some((subscription, database)) = subscription.as_ref().zip(database.as_ref()) {
+        return Some(format!(
+            "{name} is {value} for subscription {subscription} in database {database}: it confirms rows to its publisher before a standby has them, so a failover can lose them; run `ALTER SUBSCRIPTION {subscription} SET ({name} = on)`"
+        ));
+    }
     let (whose, statement) = match (role, database) {
         (Some(role), Some(database)) => (
             format!("role {role} in database {database}"),
@@ -252,7 +257,7 @@ mod tests {
         let warning = |database: Option<&str>, role: Option<&str>| {
             let (name, value) = ("synchronous_commit".to_owned(), "off".to_owned());
             let (database, role) = (database.map(str::to_owned), role.map(str::to_owned));
-            of_session(&SessionValue { name, value, database, role }).unwrap()
+            of_session(&SessionValue { name, value, database, role, subscription: None }).unwrap()
         };
         for (text, expected) in [
             (warning(None, Some("\"Load\"")), "`ALTER ROLE \"Load\" RESET synchronous_commit`"),

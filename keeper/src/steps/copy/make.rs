@@ -4,6 +4,7 @@
 //! not used. The old data directory stays until the new one has been checked.
 
 use super::check::{self, ExpectedCopy};
+use super::own_files::SavedFiles;
 use super::{beside, logs, prepare, sync, unarchived};
 use crate::archive::queue::{ask_about_unmarked, ask_again};
 use crate::node::{JobResult, SQL_LIMIT};
@@ -43,6 +44,7 @@ pub(super) struct CopyTask {
     pub(super) bytes: u64,
     /// How long a method may make no progress.
     pub(super) patience: Duration,
+    pub(super) own_files: SavedFiles,
 }
 
 type ShownProgress = watch::Sender<Option<(u64, u64)>>;
@@ -152,6 +154,7 @@ impl CopyTask {
     async fn finish(&self, way: &CopyMethod) -> Result<(), String> {
         let copy = &self.request.copy;
         check::check(copy, &self.expected, way.is_of_the_primary()).await?;
+        self.own_files.bring_back(copy).await?;
         if !way.is_of_the_primary() {
             let copy = copy.clone();
             let BackupOptions { wal_dir, tablespaces, .. } = self.request.options.clone();

@@ -42,6 +42,8 @@ impl SearchState {
             renews_certificate: false,
             wants_catalogue: false,
             stretches: false,
+            slots: None,
+            check: None,
             archived: shared::report::ArchivedLog::default(),
         };
         let mut lease = keeper.lease.clone();

@@ -1,0 +1,63 @@
+//! The result of `pgtandem check`: everything that stands in the way of a failover.
+
+use super::checks;
+use crate::group::GroupSnapshot;
+use crate::group::record::GroupPhase;
+use shared::api::{FailedCheck, GroupReadiness};
+use shared::ids::NodeId;
+
+/// Checks of `explain` that show a choice of the operator, or are listed in full here.
+const NO_FAULTS: [&str; 5] = [
+    "not-in-maintenance",
+    "streams-from-its-wish",
+    "may-be-waited-for",
+    "may-be-promoted",
+    checks::IS_READY,
+];
+
+/// The findings so far. `check` is the number of a requested check, for which some keepers may still be working.
+pub fn readiness(group: &GroupSnapshot<'_>, check: Option<u64>) -> GroupReadiness {
+    let record = group.record;
+    let mut failed: Vec<_> = checks::of_group(group).into_iter().collect();
+    if record.paused.is_some() {
+        let text = "automation is paused: `pgtandem resume` ends the pause".to_owned();
+        failed.push(FailedCheck { node: None, rule: "not-paused".to_owned(), text });
+    }
+    let (mut warnings, mut waiting_for) = (Vec::new(), Vec::new());
+    for (id, node) in record.nodes.iter().filter(|(_, node)| !node.maintenance) {
+        let name = &node.name;
+        failed.extend(checks::of_node(group, *id).filter(|it| !NO_FAULTS.contains(&&*it.rule)));
+        failed.extend(group.failed_conditions(*id).into_iter().map(|it| FailedCheck {
+            node: Some(name.clone()),
+            rule: it.condition,
+            text: format!("{name}: {}", it.text),
+        }));
+        let reported = group.report(*id).into_iter().flat_map(|it| it.warnings.iter().cloned());
+        let is_older = group.report(*id).is_some_and(|report| report.readiness.is_none());
+        let older = is_older.then(|| "its keeper checks nothing; upgrade it".to_owned());
+        let own = reported.chain(group.further_rule(*id)).chain(older);
+        warnings.extend(own.map(|text| format!("{name}: {text}")));
+        if record.primary != Some(*id) {
+            warnings.extend(group.slots_left_behind(*id));
+        }
+        if is_checking(group, *id, check) {
+            waiting_for.push(name.clone());
+        }
+    }
+    GroupReadiness {
+        formation: record.formation.clone(),
+        ready: failed.is_empty() && waiting_for.is_empty(),
+        failed,
+        warnings,
+        check,
+        waiting_for,
+    }
+}
+
+/// A node that cannot check anything has failed a check already.
+fn is_checking(group: &GroupSnapshot<'_>, id: NodeId, check: Option<u64>) -> bool {
+    let runs = group.is_reporting(id) && group.report(id).is_some_and(|it| it.postgres.running);
+    let is_late = group.readiness(id).is_some_and(|it| it.checked < check);
+    let is_recording = group.record.phase == GroupPhase::Serving && group.logins_have_changed(id);
+    runs && is_late || is_recording
+}

@@ -1,0 +1,58 @@
+//! Changes of the access rules for all nodes. They share the revision of the PostgreSQL settings.
+
+use super::{RequestContext, RequestReply};
+use crate::group::record::EventNote;
+use crate::pgsettings::access_rules::{MOST_RULES, check_rule};
+use serde_json::json;
+use shared::api::{ApiError, ErrorReason};
+use shared::event::EventKind;
+use shared::ids::Revision;
+
+impl RequestContext<'_> {
+    pub(super) fn set_access_rules(
+        &self,
+        rules: &[String],
+        if_revision: Option<Revision>,
+        by: Option<&str>,
+    ) -> Result<RequestReply, ApiError> {
+        self.has_settings_of(if_revision)?;
+        let (before, after) = (&self.group.record.postgres.hba, checked(rules)?);
+        if after == *before {
+            return Ok(self.already("the access rules are so already"));
+        }
+        let is_older = |id: &_| self.group.report(*id).is_some_and(|it| it.readiness.is_none());
+        if let Some(id) = self.group.ids().find(is_older) {
+            let name = self.group.record.name_of(id);
+            let message = format!("the keeper of {name} does not support access rules; upgrade it");
+            return Err(ApiError::new(ErrorReason::ManagedSetting, message));
+        }
+        let only_in = |word: &str, one: &[String], other: &[String]| -> Vec<_> {
+            let rules = one.iter().filter(|rule| !other.contains(rule));
+            rules.map(|rule| format!("{word} '{rule}'")).collect()
+        };
+        let changes =
+            [only_in("added", &after, before), only_in("removed", before, &after)].concat();
+        let changes = if changes.is_empty() { "reordered".to_owned() } else { changes.join(", ") };
+        let who = by.map(|by| format!(", by {by}")).unwrap_or_default();
+        let reason = format!("access rules of all nodes: {changes}{who}");
+        let note = EventNote::new(EventKind::PostgresSetting, "operator", reason)
+            .evidence(json!({ "name": "hba", "by": by, "before": before, "after": after }));
+        let mut next = self.group.record.clone();
+        next.postgres.hba = after;
+        next.postgres.revision = self.next_settings_revision();
+        Ok(self.done(next, note))
+    }
+}
+
+fn checked(rules: &[String]) -> Result<Vec<String>, ApiError> {
+    let bad = |message| ApiError::new(ErrorReason::BadValue, message);
+    if rules.len() > MOST_RULES {
+        return Err(bad(format!(
+            "at most {MOST_RULES} rules are possible: use networks and groups"
+        )));
+    }
+    let check = |(number, rule): (usize, &String)| {
+        check_rule(rule).map_err(|why| bad(format!("rule {number}: {why}")))
+    };
+    (1..).zip(rules).map(check).collect()
+}

@@ -1,0 +1,34 @@
+//! What the failed conditions of nodes change in a predicted change of the primary.
+
+use super::world::PredictedWorld;
+use crate::group::GroupSnapshot;
+use shared::ids::NodeId;
+
+/// The predicted primary, if it is not the present one.
+fn successor(now: &GroupSnapshot<'_>, world: &PredictedWorld) -> Option<NodeId> {
+    world.record.primary.filter(|id| now.record.primary != Some(*id))
+}
+
+/// What would not work as before with the next primary.
+pub(super) fn warnings(now: &GroupSnapshot<'_>, world: &PredictedWorld) -> Vec<String> {
+    let Some(id) = successor(now, world) else { return Vec::new() };
+    let name = now.record.name_of(id);
+    let failed = now.failed_conditions(id).into_iter().map(|it| format!("{name}: {}", it.text));
+    failed.chain(now.slots_left_behind(id)).collect()
+}
+
+/// Why the next primary would take no writes, although the rules would elect it.
+pub(super) fn obstacle(now: &GroupSnapshot<'_>, world: &PredictedWorld) -> Option<String> {
+    let primary = successor(now, world)?;
+    let blocked = |id: NodeId| {
+        Some(format!("{}: {}", now.record.name_of(id), now.blocking_condition(id)?.text))
+    };
+    let locked_out = |id: NodeId| {
+        let error = now.node(primary)?.failed_logins.get(&id)?;
+        Some(format!("{} cannot log in there: {error}", now.record.name_of(id)))
+    };
+    let standbys = &world.record.newest_spec()?.standbys;
+    let whys: Vec<_> = standbys.iter().filter_map(|id| blocked(*id).or(locked_out(*id))).collect();
+    let are_enough = standbys.len() - whys.len() >= world.record.number_sync_standbys();
+    blocked(primary).or(whys.into_iter().next().filter(|_| !are_enough))
+}

@@ -1,0 +1,109 @@
+//! The conditions of a failover: what counts, and what it changes.
+
+use crate::group::{healthy, name, primary, standbys};
+use fsm::group::foreign_slots::shared_slots;
+use fsm::{rules, whatif};
+use shared::api::{PredictedOutcome, Prediction};
+use shared::ids::NodeId;
+use shared::lsn::Lsn;
+use shared::report::{
+    FailedLogin, ForeignSlot, NodeReadiness, NodeRepair, ReadyCondition, RuleDigest,
+    ServerFeatures, SlotKind,
+};
+use sim::SimWorld;
+
+fn reported(world: &mut SimWorld, id: NodeId) -> &mut NodeReadiness {
+    let report = world.monitor.view.change().nodes.get_mut(&id).unwrap().report.as_mut().unwrap();
+    report.readiness.get_or_insert_default()
+}
+
+/// Applies the decisions that are due, and returns their reasons.
+fn decide(world: &mut SimWorld) -> Vec<String> {
+    let mut reasons = Vec::new();
+    while let Some(decision) = rules::step(&world.monitor.snapshot(world.now), 0) {
+        reasons.extend(decision.events.iter().map(|event| event.reason.clone()));
+        world.monitor.commit(decision, world.now);
+    }
+    reasons
+}
+
+fn without_primary(world: &SimWorld) -> Prediction {
+    whatif::if_dies(&world.monitor.snapshot(world.now), &[primary(world)].into())
+}
+
+#[test]
+fn a_node_that_lacks_something_is_elected_only_if_no_other_can_be() {
+    let mut world = healthy(3);
+    let (b, c) = (standbys(&world)[0], standbys(&world)[1]);
+    world.monitor.record.change().nodes.get_mut(&b).unwrap().candidate_priority = 90;
+    reported(&mut world, b).failed.push(ReadyCondition::Libraries.fails("no postgis"));
+    assert_eq!(without_primary(&world).primary, Some(name(&world, c)));
+    // The other one could not even follow, and commits need it.
+    reported(&mut world, c).failed.push(ReadyCondition::Reload.fails("line 7"));
+    let foreseen = without_primary(&world);
+    assert_eq!(foreseen.primary, Some(name(&world, b)));
+    assert!(foreseen.warnings[0].ends_with("no postgis"), "{foreseen:?}");
+    assert_eq!((foreseen.outcome, foreseen.writable), (PredictedOutcome::Waits, false));
+}
+
+#[test]
+fn a_login_fails_only_at_a_node_that_was_up() {
+    let mut world = healthy(3);
+    let (b, c) = (standbys(&world)[0], standbys(&world)[1]);
+    let login = |age_ms| vec![FailedLogin { at: b, error: "refused".to_owned(), age_ms }];
+    reported(&mut world, c).logins = login(u64::MAX);
+    assert_eq!(decide(&mut world), [""; 0]);
+    world.monitor.view.change().nodes.get_mut(&b).unwrap().streaming_since = Some(fsm::Millis(0));
+    reported(&mut world, c).logins = login(0);
+    assert!(decide(&mut world)[0].ends_with(": refused"));
+    assert_eq!(without_primary(&world).primary, Some(name(&world, c)));
+    reported(&mut world, c).logins.clear();
+    assert!(decide(&mut world)[0].starts_with("no login at"));
+}
+
+#[test]
+fn each_repair_has_one_event() {
+    let mut world = healthy(2);
+    let a = primary(&world);
+    let mut events = |ids: &[u32]| {
+        let repairs = ids.iter().map(|id| NodeRepair { id: *id, text: String::new() });
+        reported(&mut world, a).repairs = repairs.collect();
+        decide(&mut world).len()
+    };
+    assert_eq!([&[7, 3][..], &[7, 3], &[3, 9], &[], &[1, 2]].map(&mut events), [2, 0, 1, 0, 2]);
+}
+
+#[test]
+fn a_standby_needs_the_access_rules_of_the_primary_in_their_order() {
+    let mut world = healthy(2);
+    let (a, b) = (primary(&world), standbys(&world)[0]);
+    let features = |hashes: &[u32]| {
+        let rules = (1..).zip(hashes).map(|(line, hash)| RuleDigest(line, *hash)).collect();
+        Some(ServerFeatures { rules, ..ServerFeatures::default() })
+    };
+    reported(&mut world, a).features = features(&[10, 20, 10]);
+    for (own, failed) in [(&[10, 20][..], 0), (&[5, 10, 6, 20], 0), (&[20, 10], 1), (&[10], 1)] {
+        reported(&mut world, b).features = features(own);
+        assert_eq!(world.monitor.snapshot(world.now).failed_conditions(b).len(), failed, "{own:?}");
+    }
+}
+
+#[test]
+fn a_slot_advances_with_its_consumer_on_any_node() {
+    let mut world = healthy(2);
+    let (a, b) = (primary(&world), standbys(&world)[0]);
+    let slot = |from, active, shared| {
+        let (name, kind) = ("barman".to_owned(), SlotKind::Physical);
+        Some(vec![ForeignSlot { name, kind, from: Lsn(from), active, shared }])
+    };
+    let position = |world: &SimWorld| {
+        shared_slots(&world.monitor.record, &world.monitor.view).map(|slots| slots[0].1.0)
+    };
+    assert_eq!(position(&world), None);
+    reported(&mut world, a).slots = slot(10, false, true);
+    assert!(without_primary(&world).warnings[0].contains("barman would not follow"));
+    for (active, shared, expected) in [(false, true, 10), (true, true, 30), (true, false, 10)] {
+        reported(&mut world, b).slots = slot(30, active, shared);
+        assert_eq!(position(&world), Some(expected));
+    }
+}

@@ -1,0 +1,99 @@
+//! The slots of other programs. Every standby has a copy of each physical slot of the primary, so that Barman or
+//! `pg_receivewal` continue on the next one.
+//!
+//! What must hold: a slot that was created on a standby belongs to its consumer, and is never changed. So the keeper
+//! stores which slots are shared: its copies, and those that it has had as a primary.
+
+use super::is_ours;
+use crate::node::LocalNode;
+use crate::steps::StepError;
+use postgres::session::slots::ReplicationSlot;
+use shared::goal::NodeGoal;
+use shared::lsn::Lsn;
+use shared::report::{ForeignSlot, SlotKind};
+use std::collections::BTreeSet;
+
+const WARNING: &str = "slots";
+
+impl LocalNode {
+    pub(super) fn is_shared(&self, slot: &ReplicationSlot) -> bool {
+        !slot.is_synced && self.state.shared_slots.contains(&slot.name)
+    }
+
+    /// `wanted` are the physical slots of the primary and the positions of their consumers, if they are known.
+    pub(super) async fn look_after_foreign_slots(
+        &mut self,
+        slots: &[ReplicationSlot],
+        wanted: Option<&[(String, Lsn)]>,
+    ) -> Result<(), StepError> {
+        let foreign: Vec<_> = slots.iter().filter(|slot| !is_ours(&slot.name)).collect();
+        let is_primary = self.is_primary();
+        let follows = matches!(self.assignment()?.goal, NodeGoal::Follow { .. });
+        let mut missing = BTreeSet::new();
+        if let Some(wanted) = wanted.filter(|_| follows) {
+            missing.extend(wanted.iter().map(|(name, _)| name.clone()));
+            missing.retain(|name| !foreign.iter().any(|slot| slot.name == *name));
+        }
+        let shared = foreign.iter().filter(|slot| is_primary || self.is_shared(slot));
+        let shared = shared.map(|slot| slot.name.clone()).chain(missing.iter().cloned()).collect();
+        self.persist(|state| state.shared_slots = shared)?;
+        self.describe_slots(&foreign, is_primary);
+        let Some(wanted) = wanted else { return Ok(()) };
+        for slot in foreign.iter().filter(|it| it.kind == SlotKind::Physical && !it.is_active()) {
+            let position = wanted.iter().find(|(name, _)| *name == slot.name).map(|it| it.1);
+            if !self.is_shared(slot) {
+                continue;
+            }
+            match (position, slot.restart_lsn) {
+                (Some(to), Some(at)) if at < to => {
+                    self.session().await?.advance_slot(&slot.name, to).await?;
+                }
+                // The primary no longer has it, or the copy was invalidated and is made again.
+                (None, _) | (_, None) if follows => {
+                    self.session().await?.drop_slot(&slot.name).await?;
+                    tracing::info!("dropped the copy of replication slot {}", slot.name);
+                }
+                (Some(_) | None, _) => {}
+            }
+        }
+        for name in missing {
+            self.session().await?.create_slot(&name, true).await?;
+            tracing::info!("created a copy of replication slot {name}");
+        }
+        Ok(())
+    }
+
+    /// Updates the report and the warning.
+    fn describe_slots(&mut self, foreign: &[&ReplicationSlot], is_primary: bool) {
+        let describe = |slot: &&ReplicationSlot| {
+            let (name, from) = (slot.name.clone(), slot.restart_lsn.filter(|_| !slot.is_lost())?);
+            let (active, shared) = (slot.is_active(), self.is_shared(slot));
+            Some(ForeignSlot { name, kind: slot.kind, from, active, shared })
+        };
+        self.in_force.slots = Some(foreign.iter().filter_map(describe).collect());
+        let warning = |slot: &&ReplicationSlot| {
+            let is_copy = !is_primary && (self.is_shared(slot) || slot.is_synced);
+            let what = match slot.kind {
+                _ if slot.is_active() => return None,
+                SlotKind::Logical if is_copy => {
+                    "stayed here when this node was the primary, and holds back WAL and catalog rows"
+                }
+                _ if !is_copy && slot.is_beyond_max_wal_size() => "retains WAL and is not in use",
+                SlotKind::Logical | SlotKind::Physical | SlotKind::Failover => return None,
+            };
+            Some(format!(
+                "replication slot {0} {what}: if it is no longer needed, drop it with `select pg_drop_replication_slot('{0}')`",
+                slot.name
+            ))
+        };
+        let warnings: Vec<_> = foreign.iter().filter_map(warning).collect();
+        let more = match warnings.len() {
+            0 | 1 => String::new(),
+            all => format!("; pg_replication_slots lists {} more", all - 1),
+        };
+        match warnings.first() {
+            Some(first) => self.warnings.insert(WARNING, format!("{first}{more}")),
+            None => self.warnings.remove(WARNING),
+        };
+    }
+}

@@ -1,0 +1,140 @@
+//! What a keeper has found out about the conditions of a failover, and what it has restored.
+
+use crate::ids::NodeId;
+use crate::lsn::Lsn;
+use crate::named::named;
+use serde::{Deserialize, Serialize};
+
+named! {
+    /// What a node needs to take over, or to follow the next primary.
+    ReadyCondition {
+        /// PostgreSQL can reload its configuration.
+        Reload => "reload",
+        /// PostgreSQL would start with its configuration.
+        Start => "start",
+        /// The keeper can log in, and pgtandem's roles are intact.
+        Roles => "roles",
+        /// The other nodes can log in at its registered address.
+        Logins => "logins",
+        /// The programs of PostgreSQL are installed.
+        Programs => "programs",
+        /// The libraries and extensions that the databases use are installed.
+        Libraries => "libraries",
+        /// Its collations have the versions that sorted the indexes.
+        Collations => "collations",
+        /// It has the primary's settings for archiving, logical replication and preloading.
+        Settings => "settings",
+        /// It has the access rules of the primary.
+        AccessRules => "access-rules",
+    }
+}
+
+/// A condition that a node does not meet.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FailedCondition {
+    /// A [`ReadyCondition`], or one of a newer release.
+    pub condition: String,
+    /// The cause and the remedy, in a sentence.
+    pub text: String,
+}
+
+impl ReadyCondition {
+    /// This condition fails for this reason.
+    pub fn fails(self, text: impl Into<String>) -> FailedCondition {
+        FailedCondition { condition: self.as_str().to_owned(), text: text.into() }
+    }
+}
+
+/// The findings of a keeper. Empty parts are not sent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeReadiness {
+    /// What it can determine alone.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed: Vec<FailedCondition>,
+    /// The members at which it cannot log in.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub logins: Vec<FailedLogin>,
+    /// What the monitor compares with the primary; `None` until the server has answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub features: Option<ServerFeatures>,
+    /// The replication slots of other programs; `None` until the server has answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slots: Option<Vec<ForeignSlot>>,
+    /// What it has restored lately, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub repairs: Vec<NodeRepair>,
+    /// The number of the newest requested check that it has completed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checked: Option<u64>,
+}
+
+/// A login of the replication role that has failed twice.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FailedLogin {
+    /// The member.
+    pub at: NodeId,
+    /// The last error.
+    pub error: String,
+    /// The time since the first of the two attempts began.
+    pub age_ms: u64,
+}
+
+/// What applications and tools get from a server if it is the primary.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServerFeatures {
+    /// It runs with `wal_level = logical`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub decodes: bool,
+    /// It runs with `archive_mode`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub archives: bool,
+    /// Its `shared_preload_libraries`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub preloads: Vec<String>,
+    /// Its `max_logical_replication_workers`.
+    pub workers: u32,
+    /// The access rules for roles other than pgtandem's, in order, without those for physical replication.
+    pub rules: Vec<RuleDigest>,
+}
+
+/// The line of an access rule, and a hash of its meaning. Its options are left out, since they may contain passwords.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RuleDigest(pub u32, pub u32);
+
+/// A replication slot that pgtandem does not use itself.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ForeignSlot {
+    /// Its name.
+    pub name: String,
+    /// How it can follow the primary.
+    pub kind: SlotKind,
+    /// From where it retains WAL.
+    pub from: Lsn,
+    /// A consumer is connected.
+    pub active: bool,
+    /// It was created on a primary, or is a copy of such a slot.
+    pub shared: bool,
+}
+
+/// The kinds of replication slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SlotKind {
+    /// The keepers copy it.
+    Physical,
+    /// It stays on its node.
+    Logical,
+    /// A logical slot that PostgreSQL copies, from version 17 on.
+    Failover,
+}
+
+/// Something that another program had changed, and that the keeper has put right.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NodeRepair {
+    /// A random number.
+    pub id: u32,
+    /// What was done and why, for an event.
+    pub text: String,
+}

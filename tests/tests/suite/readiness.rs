@@ -1,0 +1,154 @@
+//! `pgtandem check`, the conditions of a failover, and access rules for all nodes.
+
+use anyhow::{Context as _, Result, ensure};
+use shared::api::GroupReadiness;
+use std::fs;
+use tests::harness::process::command;
+use tests::harness::wait::{DEADLINE, eventually};
+use tests::harness::{ClusterNode, NodeOptions, TestCluster, binaries};
+
+/// Repeats the command until exactly these conditions fail, and returns their texts.
+async fn fails(cluster: &TestCluster, expected: &[(&str, &str)]) -> Result<String> {
+    eventually(&format!("the failed checks {expected:?}"), DEADLINE, async || {
+        let answer = cluster.pgtandem(&["check"]).await?;
+        let found: GroupReadiness = serde_json::from_value(answer.json)?;
+        ensure!(answer.code == if found.ready { 0 } else { 3 }, "{}: {found:?}", answer.code);
+        let failed = found.failed.iter();
+        let failed =
+            failed.map(|it| (it.node.as_ref().map_or("", |name| name.as_str()), &*it.rule));
+        let is_expected = failed.eq(expected.iter().copied());
+        Ok(if is_expected { Ok(format!("{found:?}")) } else { Err(format!("{found:?}")) })
+    })
+    .await
+}
+
+/// Adds text to the start of a file of a node; the result restores the file.
+async fn prepend(
+    node: &ClusterNode,
+    name: &str,
+    text: &str,
+) -> Result<impl AsyncFnOnce() -> Result<()>> {
+    let path = node.pgdata().join(name);
+    let before = fs::read_to_string(&path)?;
+    let write = async move |text: String| {
+        fs::write(&path, text)?;
+        node.sql().await?.run("select pg_reload_conf()").await
+    };
+    write(format!("{text}\n{before}")).await?;
+    Ok(async move || write(before).await)
+}
+
+async fn first_candidate(cluster: &TestCluster) -> Result<String> {
+    let succession = cluster.monitor().explain().await?.succession.context("no succession")?;
+    Ok(succession.prediction.primary.context("no primary")?.to_string())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_condition_is_named_and_changes_the_election() -> Result<()> {
+    let best = NodeOptions { candidate_priority: Some(90), ..NodeOptions::default() };
+    let mut cluster = TestCluster::builder().nodes(2).start().await?;
+    cluster.add_node(best)?.start_keeper()?;
+    cluster.settled().await?;
+    let (primary, best) = (cluster.primary().await?, cluster.node("node3")?);
+    let workload = cluster.workload().await?;
+    fails(&cluster, &[]).await?;
+    ensure!(first_candidate(&cluster).await? == "node3");
+
+    let restore = prepend(best, "postgresql.conf", "shared_preload_libraries = 'absent'").await?;
+    ensure!(fails(&cluster, &[("node3", "start")]).await?.contains("library absent"));
+    restore().await?;
+
+    let rule = ["host", "all", "app", "192.0.2.0/24", "scram-sha-256"];
+    drop(prepend(primary, "pg_hba.conf", &rule.join(" ")).await?);
+    let standbys = cluster.standbys().await?;
+    let lacking: Vec<_> = standbys.iter().map(|node| (node.name(), "access-rules")).collect();
+    ensure!(fails(&cluster, &lacking).await?.contains("pgtandem hba add"));
+    cluster.perform(&[&["hba", "add"], &rule[..]].concat()).await?;
+    fails(&cluster, &[]).await?;
+
+    let mut edit = command(&binaries::ours("pgtandem")?);
+    cluster.monitor().access().of_operator(&mut edit);
+    edit.args(["--monitor", &cluster.monitor().url(), "hba", "edit"]);
+    let edited = edit.env("VISUAL", "sed -i 's/sha-256$/& # orders/'").output()?;
+    let shown = cluster.pgtandem(&["hba", "show"]).await?.stdout;
+    ensure!(edited.status.success() && shown.contains("256 # orders"), "{edited:?} {shown}");
+
+    // The option is missing, which only PostgreSQL knows.
+    let refused = cluster.pgtandem(&["hba", "add", "host all x all ldap"]).await?;
+    ensure!(refused.code == 3 && refused.text("reason").contains("ldap"), "{refused:?}");
+    cluster.perform(&["hba", "remove", "2"]).await?;
+    let rules = "select count(*) from pg_hba_file_rules where type is null or user_name = '{app}'";
+    ensure!(best.sql().await?.value::<i64>(rules, &[]).await? == 1);
+
+    drop(prepend(best, "postgresql.conf", "work_mem = = 1").await?);
+    ensure!(fails(&cluster, &[("node3", "reload")]).await?.contains("postgresql.conf, line 1"));
+    let metrics = cluster.monitor().metrics().await?;
+    ensure!(metrics.sum("node_failed_conditions", "node3") == Some(1.0));
+    let other = first_candidate(&cluster).await?;
+    ensure!(other != "node3", "the node with the broken file is still the first candidate");
+    let path = best.pgdata().join("postgresql.conf");
+    fs::write(&path, fs::read_to_string(&path)?.replace("work_mem = = 1", ""))?;
+    fails(&cluster, &[]).await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn collations_and_libraries_of_each_database_are_checked() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    let primary = cluster.primary().await?;
+    let both = |rule| [("node1", rule), ("node2", rule)];
+    let create = "create database app template template0 encoding utf8 \
+                  locale_provider icu icu_locale 'en'";
+    primary.sql_by_hand("postgres", &[create])?;
+    primary.sql_by_hand("app", &["create table t (a text collate \"de-x-icu\" primary key)"])?;
+    fails(&cluster, &[]).await?;
+    for (change, remedy) in [
+        (
+            "update pg_database set datcollversion = '1.1' where datname = 'app'",
+            "ALTER DATABASE app REFRESH COLLATION VERSION",
+        ),
+        (
+            "update pg_collation set collversion = '1.1' where collname = 'de-x-icu'",
+            "ALTER COLLATION \"de-x-icu\" REFRESH VERSION",
+        ),
+    ] {
+        primary.sql_by_hand("app", &[change])?;
+        let found = fails(&cluster, &both("collations")).await?;
+        ensure!(found.replace('\\', "").contains(remedy), "{found}");
+        primary.sql_by_hand("app", &[remedy])?;
+        fails(&cluster, &[]).await?;
+    }
+    let lost = [
+        "create extension citext",
+        "update pg_extension set extname = 'absent' where extname = 'citext'",
+        "update pg_proc set probin = '$libdir/absent' where probin = '$libdir/citext'",
+    ];
+    primary.sql_by_hand("app", &lost)?;
+    let found = fails(&cluster, &both("libraries")).await?;
+    ensure!(found.contains("the extension absent, the library $libdir/absent"), "{found}");
+    cluster.checks().without_workload().await
+}
+
+/// The rules of the third node, which its operator writes, admit no replication.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_others_cannot_follow_is_not_elected() -> Result<()> {
+    let mut cluster = TestCluster::start(2).await?;
+    let arguments = ["--hba", "skip"].map(str::to_owned).into();
+    let closed = NodeOptions { candidate_priority: Some(90), arguments, ..NodeOptions::default() };
+    cluster.add_node(closed)?.start_keeper()?;
+    cluster.settled().await?;
+    let (old, closed) = (cluster.primary().await?, cluster.node("node3")?);
+    let workload = cluster.workload().await?;
+    let restore = prepend(closed, "pg_hba.conf", "host replication all all reject").await?;
+    let found = fails(&cluster, &[("node3", "logins"), ("node3", "logins")]).await?;
+    ensure!(found.contains("pg_hba.conf rejects replication"), "{found}");
+    let dry_run = cluster.pgtandem(&["switchover", "node3", "--dry-run"]).await?;
+    ensure!(dry_run.text("outcome") == "would_wait", "{dry_run:?}");
+    old.kill_both()?;
+    cluster.settled().await?;
+    ensure!(cluster.primary().await?.name() != "node3", "it was elected");
+    restore().await?;
+    old.start_keeper()?;
+    fails(&cluster, &[]).await?;
+    cluster.verdict(workload).await.map(drop)
+}
