@@ -6,6 +6,7 @@ use crate::failure::CommandFailure;
 use crate::operation::WaitOptions;
 use crate::{operation, output, text};
 use shared::api::{OperatorAction, PredictedOutcome, PredictedStep, Prediction};
+use std::collections::BTreeSet;
 
 /// Whether to do it, or only to say what would come of it.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -50,7 +51,8 @@ async fn warn(context: &CommandContext, action: &OperatorAction) {
 /// Those of each possible primary.
 fn warnings(prediction: &Prediction) -> Vec<String> {
     let all = std::iter::once(prediction).chain(&prediction.alternatives);
-    all.flat_map(|it| &it.warnings).map(|text| format!("warning: {text}")).collect()
+    let texts: BTreeSet<_> = all.flat_map(|it| &it.warnings).collect();
+    texts.into_iter().map(|text| format!("warning: {text}")).collect()
 }
 
 /// The exit code that the command would have without `--dry-run`.

@@ -107,3 +107,21 @@ fn a_slot_advances_with_its_consumer_on_any_node() {
         assert_eq!(position(&world), Some(expected));
     }
 }
+
+#[test]
+fn an_election_prefers_a_node_with_a_copy_of_a_logical_slot() {
+    let mut world = healthy(3);
+    let slot = |shared| {
+        let (name, kind) = ("cdc".to_owned(), SlotKind::Failover);
+        Some(vec![ForeignSlot { name, kind, from: Lsn(1), active: false, shared }])
+    };
+    let (a, b, c) = (primary(&world), standbys(&world)[0], standbys(&world)[1]);
+    for (copy, former_primary) in [(b, c), (c, b)] {
+        reported(&mut world, a).slots = slot(true);
+        reported(&mut world, copy).slots = slot(false);
+        reported(&mut world, former_primary).slots = slot(true);
+        let foreseen = without_primary(&world);
+        assert_eq!(foreseen.primary, Some(name(&world, copy)));
+        assert!(foreseen.alternatives.is_empty() && foreseen.warnings.is_empty(), "{foreseen:?}");
+    }
+}

@@ -78,7 +78,9 @@ fn request(config: &PostgresConfig, rules: Vec<String>) -> OperatorAction {
 fn with(present: &[String], rule: &str, at: Option<u16>) -> Result<Vec<String>, String> {
     let (rule, mut rules) = (check_rule(rule)?, present.to_vec());
     let known = rules.iter().position(|known| is_same_rule(known, &rule));
-    rules.retain(|known| !is_same_rule(known, &rule));
+    let before = known.map(|index| rules.remove(index));
+    // Its comment stays unless there is a new one.
+    let rule = before.filter(|before| before.starts_with(&rule)).unwrap_or(rule);
     let index = at.map(|number| usize::from(number) - 1).or(known).unwrap_or(rules.len());
     if index > rules.len() {
         return Err(format!("--at is at most {}: see `pgtandem hba show`", rules.len() + 1));
@@ -95,6 +97,9 @@ fn without(present: &[String], rule: &str) -> Result<Vec<String>, String> {
         }
         Err(_) => check_rule(rule)?,
     };
+    if !present.iter().any(|known| is_same_rule(known, &rule)) {
+        output::note(&format!("there is no rule '{rule}': see `pgtandem hba show`"));
+    }
     Ok(present.iter().filter(|known| !is_same_rule(known, &rule)).cloned().collect())
 }
 
@@ -179,6 +184,8 @@ mod tests {
         let both = [A, B].map(str::to_owned);
         assert_eq!(with(&both[..1], "local  b b  peer", None).unwrap(), both);
         assert_eq!(with(&both, A, None).unwrap(), both);
+        let commented = [format!("{A} # why")];
+        assert_eq!(with(&commented, A, None).unwrap(), commented);
         assert_eq!(with(&both, B, Some(1)).unwrap(), [B, A]);
         assert!(with(&both, B, Some(3)).unwrap_err().contains("at most 2"));
         assert_eq!(without(&both, "1").unwrap(), [B]);

@@ -23,7 +23,8 @@ pub fn readiness(group: &GroupSnapshot<'_>, check: Option<u64>) -> GroupReadines
         let text = "automation is paused: `pgtandem resume` ends the pause".to_owned();
         failed.push(FailedCheck { node: None, rule: "not-paused".to_owned(), text });
     }
-    let (mut warnings, mut waiting_for) = (Vec::new(), Vec::new());
+    let (mut warnings, mut waiting_for) =
+        (Vec::from_iter(group.stream_without_histories()), Vec::new());
     for (id, node) in record.nodes.iter().filter(|(_, node)| !node.maintenance) {
         let name = &node.name;
         failed.extend(checks::of_node(group, *id).filter(|it| !NO_FAULTS.contains(&&*it.rule)));
@@ -35,7 +36,10 @@ pub fn readiness(group: &GroupSnapshot<'_>, check: Option<u64>) -> GroupReadines
         let reported = group.report(*id).into_iter().flat_map(|it| it.warnings.iter().cloned());
         let is_older = group.report(*id).is_some_and(|report| report.readiness.is_none());
         let older = is_older.then(|| "its keeper checks nothing; upgrade it".to_owned());
-        let own = reported.chain(group.further_rule(*id)).chain(older);
+        let own = reported
+            .chain(group.settings_warnings(*id))
+            .chain(group.further_rule(*id))
+            .chain(older);
         warnings.extend(own.map(|text| format!("{name}: {text}")));
         if record.primary != Some(*id) {
             warnings.extend(group.slots_left_behind(*id));

@@ -29,6 +29,19 @@ pub fn shared_slots(record: &GroupRecord, view: &GroupView) -> Option<Vec<(Strin
 }
 
 impl GroupSnapshot<'_> {
+    /// A warning if a program streams WAL, and no archive gets the history files of skipped timelines (rule 8).
+    pub(crate) fn stream_without_histories(&self) -> Option<String> {
+        let primary = self.readiness(self.record.primary?)?;
+        let mut slots = primary.slots.iter().flatten();
+        let slot = slots.find(|slot| slot.kind == SlotKind::Physical && slot.active)?;
+        (!primary.features.as_ref()?.archives).then(|| {
+            format!(
+                "if the WAL streamed through slot {} is a backup, a restore beyond a change of the primary needs the number of the newest timeline as recovery_target_timeline",
+                slot.name
+            )
+        })
+    }
+
     /// The slots of the primary whose consumers could not continue on this node, one sentence each.
     pub(crate) fn slots_left_behind(&self, successor: NodeId) -> Vec<String> {
         let Some(primary) = self.record.primary else { return Vec::new() };
@@ -38,6 +51,8 @@ impl GroupSnapshot<'_> {
         let can_follow = version.is_some_and(|version| version >= "17");
         let why = |slot: &ForeignSlot| {
             let copy = copies.iter().find(|it| it.name == slot.name && it.kind == slot.kind);
+            // A former primary has to give up its own logical slot before PostgreSQL copies the present one.
+            let copy = copy.filter(|it| it.kind == SlotKind::Physical || !it.shared);
             let segment = |slot: &ForeignSlot| slot.from.0 / SEGMENT_BYTES;
             match (slot.kind, copy) {
                 (SlotKind::Logical, _) if can_follow => Some(
@@ -47,7 +62,7 @@ impl GroupSnapshot<'_> {
                     "logical slots follow only from PostgreSQL 17 on; its consumer needs a new slot and a new copy of the data",
                 ),
                 (SlotKind::Failover, None) => Some(
-                    "PostgreSQL has not copied it yet; that needs its consumer to advance, sync_replication_slots and hot_standby_feedback",
+                    "PostgreSQL has not copied it yet; that needs its consumer to advance, sync_replication_slots and hot_standby_feedback; the log of that server has other causes",
                 ),
                 (SlotKind::Physical, None) => Some("it has no copy there yet"),
                 (SlotKind::Physical, Some(copy))

@@ -36,6 +36,8 @@ pub(crate) struct CandidateRank {
     /// The time that its replay needs if that is above `max-replay-time`, else 0.
     pub(crate) overdue_ms: Reverse<u64>,
     pub(crate) priority: u8,
+    /// How many replication slots of other programs would be lost.
+    pub(crate) lost_slots: Reverse<usize>,
     /// The time that its replay needs, in whole seconds: the estimates are no more exact.
     pub(crate) replay_s: Reverse<u64>,
     pub(crate) position: LogPosition,
@@ -62,6 +64,8 @@ pub(crate) enum RankReason {
     /// The replay of the other one takes longer than `max-replay-time`.
     Overdue,
     Priority,
+    /// It has copies of more replication slots.
+    Slots,
     /// It has less to replay.
     Replay,
     Position,
@@ -84,6 +88,7 @@ impl CandidateRank {
             is_ready,
             overdue_ms,
             priority,
+            lost_slots,
             replay_s,
             position,
             begun,
@@ -105,6 +110,8 @@ impl CandidateRank {
             RankReason::Overdue
         } else if priority != next.priority {
             RankReason::Priority
+        } else if lost_slots != next.lost_slots {
+            RankReason::Slots
         } else if replay_s != next.replay_s {
             RankReason::Replay
         } else if position != next.position {
@@ -130,6 +137,7 @@ impl CandidateRank {
                 format!("{next} needs about {replay_s} s to replay, more than max-replay-time")
             }
             RankReason::Priority => format!("its candidate priority, {priority}, is the highest"),
+            RankReason::Slots => format!("{next} lacks copies of replication slots"),
             RankReason::Replay => format!("{next} needs longer to replay, about {replay_s} s"),
             RankReason::Position => {
                 format!("its log goes furthest among those with candidate priority {priority}")
@@ -172,6 +180,7 @@ pub(crate) fn rank(
             is_ready: group.failed_conditions(*id).is_empty(),
             overdue_ms: Reverse(if is_overdue { replay_ms } else { 0 }),
             priority: node.candidate_priority,
+            lost_slots: Reverse(group.slots_left_behind(*id).len()),
             replay_s: Reverse(replay_ms / 1000),
             position: *position,
             begun: is_fetching(&record.phase, *id),

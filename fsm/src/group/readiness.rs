@@ -102,6 +102,9 @@ fn lacking_settings(
     if theirs.archives && !own.archives {
         lacking.push("archive_mode".to_owned());
     }
+    if own.read_only && !theirs.read_only {
+        lacking.push("default_transaction_read_only = off".to_owned());
+    }
     if own.workers < theirs.workers {
         lacking.push(format!("max_logical_replication_workers = {}", theirs.workers));
     }
@@ -109,7 +112,7 @@ fn lacking_settings(
     lacking.extend(libraries.map(|library| format!("{library} in shared_preload_libraries")));
     (!lacking.is_empty()).then(|| {
         ReadyCondition::Settings.fails(format!(
-            "it runs without what {primary} has: {}; set that for all nodes with `pgtandem config`, and restart this one",
+            "it runs without what {primary} has: {}; set that for all nodes with `pgtandem config`, and restart this one if that needs it",
             lacking.join(", ")
         ))
     })

@@ -14,7 +14,7 @@ pub(super) fn warnings(now: &GroupSnapshot<'_>, world: &PredictedWorld) -> Vec<S
     let Some(id) = successor(now, world) else { return Vec::new() };
     let name = now.record.name_of(id);
     let failed = now.failed_conditions(id).into_iter().map(|it| format!("{name}: {}", it.text));
-    failed.chain(now.slots_left_behind(id)).collect()
+    failed.chain(now.slots_left_behind(id)).chain(now.stream_without_histories()).collect()
 }
 
 /// Why the next primary would take no writes, although the rules would elect it.

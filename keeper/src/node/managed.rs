@@ -267,7 +267,7 @@ fn upstream_settings(
     // minutes of TCP.
     let timeout = assignment.timers.node_timeout_ms.to_string();
     // Other consumers keep the server's `wal_sender_timeout`: a subscriber is silent while it applies a transaction.
-    let options = format!("-c wal_sender_timeout={}", silence(assignment));
+    let options = format!("-c wal_sender_timeout={} -c statement_timeout=0", silence(assignment));
     let mut more = vec![("tcp_user_timeout", timeout.as_str()), ("options", options.as_str())];
     // `sync_replication_slots` copies logical slots over an ordinary connection.
     if node.instance.data_dir.major() >= Some(17) {

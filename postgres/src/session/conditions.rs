@@ -118,6 +118,7 @@ impl PostgresSession {
             archives: column(&row, 1, "archive_mode")?,
             preloads: libraries(column(&row, 2, "shared_preload_libraries")?),
             workers: number(&row, 3, "max_logical_replication_workers")?,
+            read_only: column(&row, 4, "default_transaction_read_only")?,
             rules: rules.iter().map(digest).collect::<Result<_, SessionError>>()?,
         })
     }
@@ -217,7 +218,10 @@ const RULES: &str = "\
 const FEATURES: &str = "\
     SELECT current_setting('wal_level') = 'logical', current_setting('archive_mode') <> 'off', \
            current_setting('shared_preload_libraries'), \
-           current_setting('max_logical_replication_workers')::int";
+           current_setting('max_logical_replication_workers')::int, \
+           coalesce((SELECT setting ~* '^(on|t|y|1)' FROM pg_file_settings \
+                      WHERE lower(name) = 'default_transaction_read_only' \
+                      ORDER BY seqno DESC LIMIT 1), false)";
 
 const LIBRARY_PLACES: &str = "\
     SELECT (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'), \

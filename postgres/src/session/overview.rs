@@ -108,11 +108,12 @@ fn primary(row: &Row) -> Result<ServerRole, SessionError> {
 }
 
 /// Functions for a primary fail on a standby. If the server is promoted while the statement runs, the first column
-/// still says standby, and the columns for a primary are ignored.
+/// still says standby, and the columns for a primary are ignored. `current_user` fails if the role was dropped: its
+/// session would stay, and see no standbys.
 const OVERVIEW: &str = "\
     SELECT pg_is_in_recovery(), current_setting('synchronous_standby_names'), \
            pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn(), r.slot_name, r.latest_end_lsn, \
            CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END, \
            CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END, \
-           extract(epoch FROM pg_conf_load_time())::text, r.pid \
+           extract(epoch FROM pg_conf_load_time())::text, r.pid, current_user \
       FROM (SELECT 1) one LEFT JOIN pg_stat_wal_receiver r ON r.status = 'streaming'";

@@ -60,7 +60,9 @@ impl PostgresSession {
 
     /// The names of all settings that need a restart.
     pub async fn pending_restart(&self) -> Result<BTreeSet<String>, SessionError> {
-        let sql = "SELECT name FROM pg_settings WHERE pending_restart ORDER BY name";
+        // A look at the files marks a setting in this session, and its removal from them does not undo that.
+        let sql = "SELECT name FROM pg_settings WHERE pending_restart AND (source = 'configuration file' \
+                       OR lower(name) IN (SELECT lower(name) FROM pg_file_settings)) ORDER BY name";
         let rows = self.rows("ask for settings that wait for a restart", sql, &[]).await?;
         rows.iter().map(|row| column(row, 0, "name")).collect()
     }
@@ -143,6 +145,7 @@ const FILE_ERRORS: &str = "\
     SELECT f.name, f.sourcefile, f.sourceline, f.error \
       FROM pg_file_settings f LEFT JOIN pg_settings s ON lower(s.name) = lower(f.name) \
      WHERE f.error IS NOT NULL AND f.name IS DISTINCT FROM 'synchronized_standby_slots' \
+       AND f.error NOT LIKE 'parameter % cannot be changed without restarting%' \
        AND NOT (coalesce(s.context, '') = 'postmaster' AND f.error = 'setting could not be applied') \
      ORDER BY f.seqno";
 

@@ -90,6 +90,9 @@ pub struct ServerFeatures {
     /// It runs with `archive_mode`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub archives: bool,
+    /// Its files set `default_transaction_read_only`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
     /// Its `shared_preload_libraries`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub preloads: Vec<String>,

@@ -71,6 +71,14 @@ async fn templates_and_hardening_scripts_are_undone() -> Result<()> {
         sql.wait_until("select rolcanlogin from pg_roles where rolname = 'pgtandem_keeper'").await
     };
     cluster.phase("a hardening script", &workload, hardening).await?;
+    let dropped = async {
+        sql.run("drop owned by pgtandem_keeper; drop role pgtandem_keeper").await?;
+        // The sessions of the dropped role have no name.
+        let are_new = "select bool_and(usename is not null) and bool_or(usename = 'pgtandem_keeper') \
+                       from pg_stat_activity where backend_type = 'client backend'";
+        sql.wait_until(are_new).await
+    };
+    cluster.phase("DROP ROLE", &workload, dropped).await?;
     cluster.perform(&["switchover"]).await?;
     cluster.verdict(workload).await.map(drop)
 }

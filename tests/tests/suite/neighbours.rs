@@ -175,6 +175,7 @@ async fn a_plain_restore_by_barman_has_all_rows() -> Result<()> {
         anyhow::Ok(command)
     };
     run(barman(&["receive-wal", "--create-slot", "main"])?)?;
+    follows(&cluster, "barman").await?;
     let incoming = format!("{dir}/main/incoming");
     let command = format!("archive_command=cp %p {dir}/next.%f && mv {dir}/next.%f {incoming}/%f");
     configure(&cluster, &["archive_mode=on", &command]).await?;

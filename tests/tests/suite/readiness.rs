@@ -1,7 +1,7 @@
 //! `pgtandem check`, the conditions of a failover, and access rules for all nodes.
 
 use anyhow::{Context as _, Result, ensure};
-use shared::api::GroupReadiness;
+use shared::api::{GroupReadiness, NodeStatus};
 use std::fs;
 use tests::harness::process::command;
 use tests::harness::wait::{DEADLINE, eventually};
@@ -16,7 +16,11 @@ async fn fails(cluster: &TestCluster, expected: &[(&str, &str)]) -> Result<Strin
         let failed = found.failed.iter();
         let failed =
             failed.map(|it| (it.node.as_ref().map_or("", |name| name.as_str()), &*it.rule));
-        let is_expected = failed.eq(expected.iter().copied());
+        let sorted = |mut list: Vec<_>| {
+            list.sort_unstable();
+            list
+        };
+        let is_expected = sorted(failed.collect()) == sorted(expected.to_vec());
         Ok(if is_expected { Ok(format!("{found:?}")) } else { Err(format!("{found:?}")) })
     })
     .await
@@ -93,7 +97,7 @@ async fn a_failed_condition_is_named_and_changes_the_election() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn collations_and_libraries_of_each_database_are_checked() -> Result<()> {
+async fn collations_settings_and_libraries_are_checked() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
     let primary = cluster.primary().await?;
     let both = |rule| [("node1", rule), ("node2", rule)];
@@ -118,6 +122,19 @@ async fn collations_and_libraries_of_each_database_are_checked() -> Result<()> {
         primary.sql_by_hand("app", &[remedy])?;
         fails(&cluster, &[]).await?;
     }
+    // These need a restart, and are no faults.
+    let (standby, path) =
+        (cluster.node("node2")?, cluster.node("node2")?.pgdata().join("postgresql.conf"));
+    fs::write(&path, fs::read_to_string(&path)?.replace("\nshared_buffers", "\n#shared_buffers"))?;
+    let restore = prepend(standby, "postgresql.conf", "huge_pages = off").await?;
+    fails(&cluster, &[]).await?;
+    restore().await?;
+    let is_current =
+        |node: &NodeStatus| node.warnings == ["settings that wait for a restart: shared_buffers"];
+    cluster.wait_for_node("node2", "one waiting setting", is_current).await?;
+    let restore = prepend(standby, "postgresql.conf", "default_transaction_read_only = on").await?;
+    fails(&cluster, &[("node2", "settings")]).await?;
+    restore().await?;
     let lost = [
         "create extension citext",
         "update pg_extension set extname = 'absent' where extname = 'citext'",

@@ -14,6 +14,8 @@ use shared::report::{ForeignSlot, SlotKind};
 use std::collections::BTreeSet;
 
 const WARNING: &str = "slots";
+/// The position of a slot that no consumer has used yet, and that retains no WAL.
+const UNUSED: Lsn = Lsn(0);
 
 impl LocalNode {
     pub(super) fn is_shared(&self, slot: &ReplicationSlot) -> bool {
@@ -45,10 +47,11 @@ impl LocalNode {
                 continue;
             }
             match (position, slot.restart_lsn) {
+                (Some(UNUSED), _) => {}
                 (Some(to), Some(at)) if at < to => {
                     self.session().await?.advance_slot(&slot.name, to).await?;
                 }
-                // The primary no longer has it, or the copy was invalidated and is made again.
+                // The primary no longer has it, or the copy retains no WAL and is made again.
                 (None, _) | (_, None) if follows => {
                     self.session().await?.drop_slot(&slot.name).await?;
                     tracing::info!("dropped the copy of replication slot {}", slot.name);
@@ -57,7 +60,8 @@ impl LocalNode {
             }
         }
         for name in missing {
-            self.session().await?.create_slot(&name, true).await?;
+            let reserves = !wanted.contains(&(name.clone(), UNUSED));
+            self.session().await?.create_slot(&name, reserves).await?;
             tracing::info!("created a copy of replication slot {name}");
         }
         Ok(())
@@ -66,7 +70,10 @@ impl LocalNode {
     /// Updates the report and the warning.
     fn describe_slots(&mut self, foreign: &[&ReplicationSlot], is_primary: bool) {
         let describe = |slot: &&ReplicationSlot| {
-            let (name, from) = (slot.name.clone(), slot.restart_lsn.filter(|_| !slot.is_lost())?);
+            if slot.is_lost() {
+                return None;
+            }
+            let (name, from) = (slot.name.clone(), slot.restart_lsn.unwrap_or(UNUSED));
             let (active, shared) = (slot.is_active(), self.is_shared(slot));
             Some(ForeignSlot { name, kind: slot.kind, from, active, shared })
         };
