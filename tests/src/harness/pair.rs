@@ -47,7 +47,8 @@ impl SharedArchive {
 
     /// Waits for the first backup. Until then, the archive of a new cluster may not exist, and a site needs it.
     pub async fn has_backup(&self, primary: &ClusterNode) -> Result<()> {
-        eventually("a backup", DEADLINE, async || {
+        // The S3 server needs most of a minute for the files of a new cluster if it shares the cores.
+        eventually("a backup", DEADLINE * 3, async || {
             let has_backup = match self {
                 Self::Repository(repository) => !repository.backups(primary)?.is_empty(),
                 Self::Directory(directory) => directory.has_backup(),

@@ -158,6 +158,7 @@ async fn a_plain_restore_by_barman_has_all_rows() -> Result<()> {
     cluster.add_node(NodeOptions::default())?;
     let (home, hosts) = (cluster.sandbox().dir("barman")?, conninfo(&cluster));
     let programs = tests::harness::binaries::postgres("postgres")?.with_file_name("");
+    let incoming = cluster.sandbox().dir("incoming")?.display().to_string();
     let (config, dir) = (home.join("barman.conf"), home.display());
     fs::write(
         &config,
@@ -165,7 +166,7 @@ async fn a_plain_restore_by_barman_has_all_rows() -> Result<()> {
             "[barman]\nbarman_home = {dir}\nbarman_user = postgres\nlog_file = {dir}/log\n[main]\n\
              conninfo = {hosts} dbname=postgres\nstreaming_conninfo = {hosts}\nbackup_method = postgres\n\
              immediate_checkpoint = true\narchiver = on\nstreaming_archiver = on\nslot_name = barman\n\
-             path_prefix = {}\n",
+             incoming_wals_directory = {incoming}\npath_prefix = {}\n",
             programs.display()
         ),
     )?;
@@ -176,7 +177,6 @@ async fn a_plain_restore_by_barman_has_all_rows() -> Result<()> {
     };
     run(barman(&["receive-wal", "--create-slot", "main"])?)?;
     follows(&cluster, "barman").await?;
-    let incoming = format!("{dir}/main/incoming");
     let command = format!("archive_command=cp %p {dir}/next.%f && mv {dir}/next.%f {incoming}/%f");
     configure(&cluster, &["archive_mode=on", &command]).await?;
     let is_stored = async |segment: &str| {

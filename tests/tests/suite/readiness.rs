@@ -123,17 +123,17 @@ async fn collations_settings_and_libraries_are_checked() -> Result<()> {
         fails(&cluster, &[]).await?;
     }
     // These need a restart, and are no faults.
-    let (standby, path) =
-        (cluster.node("node2")?, cluster.node("node2")?.pgdata().join("postgresql.conf"));
+    let standby = *cluster.standbys().await?.first().context("no standby")?;
+    let path = standby.pgdata().join("postgresql.conf");
     fs::write(&path, fs::read_to_string(&path)?.replace("\nshared_buffers", "\n#shared_buffers"))?;
     let restore = prepend(standby, "postgresql.conf", "huge_pages = off").await?;
     fails(&cluster, &[]).await?;
     restore().await?;
     let is_current =
         |node: &NodeStatus| node.warnings == ["settings that wait for a restart: shared_buffers"];
-    cluster.wait_for_node("node2", "one waiting setting", is_current).await?;
+    cluster.wait_for_node(standby.name(), "one waiting setting", is_current).await?;
     let restore = prepend(standby, "postgresql.conf", "default_transaction_read_only = on").await?;
-    fails(&cluster, &[("node2", "settings")]).await?;
+    fails(&cluster, &[(standby.name(), "settings")]).await?;
     restore().await?;
     let lost = [
         "create extension citext",
