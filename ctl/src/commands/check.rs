@@ -63,7 +63,7 @@ fn render(found: &GroupReadiness) -> String {
         0 => {}
         1 => lines.push(format!("formation {formation} is not ready: 1 check has failed")),
         count => {
-            lines.push(format!("formation {formation} is not ready: {count} checks have failed"))
+            lines.push(format!("formation {formation} is not ready: {count} checks have failed"));
         }
     }
     lines.join("\n")

@@ -75,7 +75,7 @@ impl LocalNode {
         match self.restore_roles(&passwords).await {
             Ok(()) => self.in_force.found(REPAIR, None),
             Err(error) if error.code().is_some() => {
-                self.begin_repair(error.to_string(), &passwords)
+                self.begin_repair(error.to_string(), &passwords);
             }
             Err(error) => tracing::debug!("cannot check the roles: {error}"),
         }
