@@ -123,7 +123,7 @@ fn prediction(outcome: &str) -> Value {
         "steps": [{ "after_ms": 0, "rule": "operator", "node": null, "reason": "as asked" }],
         "outcome": outcome, "reason": "node2 would be the primary", "primary": "node2",
         "alternatives": [], "writable": true, "writable_after_ms": 0, "replays": [],
-        "blocked_by": [],
+        "blocked_by": [], "warnings": [],
         "bytes_at_risk": 0, "sync": { "in_force": "ANY 1 (pgtandem_3)", "members": ["node3"],
             "required": 1, "pending": null, "generation": 4 }
     })

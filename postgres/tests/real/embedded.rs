@@ -46,7 +46,7 @@ async fn it_is_restarted_after_any_failure() {
     let embedded = Arc::new(open().await);
     assert!(embedded.url().starts_with("postgres://pgtandem@localhost:5432/pgtandem?host=/tmp/"));
     let session = PostgresSession::connect(&embedded.target(), LIMIT).await.unwrap();
-    session.execute("CREATE TABLE t AS SELECT 1").await.unwrap();
+    session.execute("CREATE TABLE public.t AS SELECT 1").await.unwrap();
 
     let supervised = Arc::clone(&embedded);
     let task = tokio::spawn(async move { supervised.supervise().await });
@@ -61,7 +61,7 @@ async fn it_is_restarted_after_any_failure() {
             }
             let session = PostgresSession::connect(&embedded.target(), LIMIT).await;
             let session = session.map_err(|error| error.to_string())?;
-            session.execute("SELECT * FROM t").await.map_err(|error| error.to_string())
+            session.execute("SELECT * FROM public.t").await.map_err(|error| error.to_string())
         })
         .await;
     }
@@ -79,7 +79,7 @@ async fn it_is_restarted_after_any_failure() {
     PostgresSession::connect(&third.target(), LIMIT)
         .await
         .unwrap()
-        .execute("TABLE t")
+        .execute("TABLE public.t")
         .await
         .unwrap();
     third.stop(LIMIT).await.unwrap();

@@ -200,7 +200,7 @@ async fn a_killed_postmaster_is_detected_and_can_be_restarted() {
     let instance = place.cluster("a").await;
     let server = start(&instance).await;
     let session = connect(&instance).await;
-    session.execute("CREATE TABLE t AS SELECT 1").await.unwrap();
+    session.execute("CREATE TABLE public.t AS SELECT 1").await.unwrap();
     // A backend that cannot detect the death of the postmaster.
     let backend = ProcessHandle::open(session.backend_pid()).unwrap().unwrap();
     backend.signal(rustix::process::Signal::STOP).unwrap();
@@ -218,7 +218,7 @@ async fn a_killed_postmaster_is_detected_and_can_be_restarted() {
     end_children(&instance).await.unwrap();
     assert_eq!(process::postgres_in(&instance.data_dir.canonical()), Vec::<i32>::new());
     let again = start(&instance).await;
-    connect(&instance).await.execute("SELECT * FROM t").await.unwrap();
+    connect(&instance).await.execute("SELECT * FROM public.t").await.unwrap();
 
     // A stop by SIGKILL also ends the children.
     let session = connect(&instance).await;

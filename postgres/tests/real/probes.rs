@@ -16,7 +16,7 @@ async fn a_probe_waits_is_cancelled_and_is_released() {
     let server = start(&instance).await;
     let watcher = connect(&instance).await;
     // Other commands of pgtandem do not wait for standbys.
-    watcher.execute("CREATE TABLE t (a int)").await.unwrap();
+    watcher.execute("CREATE TABLE public.t (a int)").await.unwrap();
     watcher.write_record().await.unwrap();
 
     let waits = async |pid| {

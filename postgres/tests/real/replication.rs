@@ -187,7 +187,7 @@ async fn a_diverged_old_primary_is_rewound() {
     clone(&a, &b, "pgtandem_2", "").await;
     let new = start(&b).await;
     wait_streaming(&a, "pgtandem_2").await;
-    connect(&a).await.execute("CREATE TABLE t AS SELECT 1 AS a").await.unwrap();
+    connect(&a).await.execute("CREATE TABLE public.t AS SELECT 1 AS a").await.unwrap();
     wait_streaming(&a, "pgtandem_2").await;
     let fork = seal(&b, &new).await;
 
@@ -209,8 +209,8 @@ async fn a_diverged_old_primary_is_rewound() {
     let history = timelines::own_history(&b.data_dir, &control).unwrap();
     assert_eq!((history.timeline, history.start()), (reserved, fork));
     assert!(!b.data_dir.is_standby());
-    on_b.execute("INSERT INTO t VALUES (2)").await.unwrap();
-    connect(&a).await.execute("INSERT INTO t VALUES (3)").await.unwrap();
+    on_b.execute("INSERT INTO public.t VALUES (2)").await.unwrap();
+    connect(&a).await.execute("INSERT INTO public.t VALUES (3)").await.unwrap();
     stop(&old, ServerSignal::ImmediateStop).await;
 
     // Otherwise pg_rewind might read the old timeline from the source.
@@ -228,7 +228,7 @@ async fn a_diverged_old_primary_is_rewound() {
     follow(&b, &a, "pgtandem_1", "");
     let again = start(&a).await;
     wait_streaming(&b, "pgtandem_1").await;
-    let sql = "SELECT 1 / (count(*) = 2 AND max(a) = 2)::int FROM t";
+    let sql = "SELECT 1 / (count(*) = 2 AND max(a) = 2)::int FROM public.t";
     eventually("the rows of the new primary", async || {
         connect(&a).await.execute(sql).await.map_err(|error| error.to_string())
     })

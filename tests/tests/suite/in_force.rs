@@ -80,7 +80,8 @@ async fn templates_and_hardening_scripts_are_undone() -> Result<()> {
     };
     cluster.phase("DROP ROLE", &workload, dropped).await?;
     cluster.perform(&["switchover"]).await?;
-    cluster.verdict(workload).await.map(drop)
+    let checks = cluster.checks().expecting("permission denied", "a session of the dropped role");
+    checks.of(workload).await.map(drop)
 }
 
 /// The keeper has not started this server, so it reads only `postgresql.conf`.
