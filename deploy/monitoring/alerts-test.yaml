@@ -23,6 +23,7 @@ tests:
       - {series: 'pgtandem_group_epoch{formation="a"}', values: 1x70 2+1x70}
       - {series: 'pgtandem_group_paused{formation="a"}', values: 0x70 1x70}
       - {series: 'pgtandem_group_at_risk_bytes{formation="a"}', values: 0x70 100000000x70}
+      - {series: 'pgtandem_node_failed_conditions{formation="a",node="n"}', values: 0x70 1x70}
       - {series: 'pgtandem_node_lag_seconds{formation="a",node="n"}', values: 0x70 90x70}
       - {series: 'pgtandem_node_replay_backlog_seconds{formation="a",node="n"}', values: 2x70 90x70}
       - {series: 'pgtandem_node_replay_backlog_bytes{formation="a",node="n"}', values: 100000000x70 9000000000x70}
@@ -38,4 +39,4 @@ tests:
       - {expr: ALERTS, eval_time: 70m, exp_samples: []}
       - expr: count(count by (alertname) (ALERTS{alertstate="firing"}) == 1)
         eval_time: 140m
-        exp_samples: [{labels: '{}', value: 16}]
+        exp_samples: [{labels: '{}', value: 17}]

@@ -14,6 +14,7 @@ pub mod returning;
 pub mod seal;
 pub mod sites;
 pub mod standby;
+mod strays;
 pub mod table;
 pub mod view;
 

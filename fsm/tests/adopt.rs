@@ -58,17 +58,10 @@ fn lineage() -> Lineage {
     let start =
         |parent: Option<u64>, lsn| Some(EpochStart { parent: parent.map(Epoch), lsn: Lsn(lsn) });
     Lineage(vec![
+        LineageEntry { start: start(None, 0), ..LineageEntry::reserved(Epoch(1), TimelineId(1)) },
         LineageEntry {
-            epoch: Epoch(1),
-            timeline: TimelineId(1),
-            start: start(None, 0),
-            accepted: None,
-        },
-        LineageEntry {
-            epoch: Epoch(2),
-            timeline: TimelineId(3),
             start: start(Some(1), 100),
-            accepted: None,
+            ..LineageEntry::reserved(Epoch(2), TimelineId(3))
         },
     ])
 }
@@ -455,8 +448,7 @@ fn a_member_in_maintenance_must_be_sealed_too() {
 #[test]
 fn a_later_epoch_wins() {
     let mut reported = saved_assignments();
-    let next =
-        LineageEntry { epoch: Epoch(3), timeline: TimelineId(5), start: None, accepted: None };
+    let next = LineageEntry::reserved(Epoch(3), TimelineId(5));
     let spec = SyncSpec {
         generation: Gen(8),
         epoch: Epoch(3),

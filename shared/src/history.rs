@@ -90,12 +90,16 @@ pub struct LineageEntry {
     /// file distinguishes the two. Assignments to this node have `None`, since its own WAL needs no proof.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted: Option<NodeId>,
+    /// The elected node, if no number was left out before this one (rule 8). A manual promotion of any other node may
+    /// take the same number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consecutive: Option<NodeId>,
 }
 
 impl LineageEntry {
     /// An epoch that has been decided, on the timeline reserved for it.
     pub fn reserved(epoch: Epoch, timeline: TimelineId) -> Self {
-        Self { epoch, timeline, start: None, accepted: None }
+        Self { epoch, timeline, start: None, accepted: None, consecutive: None }
     }
 }
 
@@ -133,18 +137,20 @@ impl Lineage {
         }
         let epoch = self.epoch_of(history.timeline_at(lsn))?;
         // The number alone does not identify a timeline: if both sides have its start, the starts must be equal.
-        let known = self.entry(epoch)?.start.map(|start| start.lsn);
+        let entry = self.entry(epoch)?;
         let own =
             history.ancestors.iter().position(|s| Some(s.timeline) == self.timeline_of(epoch));
-        let own_start = match own {
+        let before = match own {
             Some(0) => None,
-            Some(index) => history.ancestors.get(index - 1).map(|segment| segment.end),
-            None => history.ancestors.last().map(|segment| segment.end),
+            Some(index) => history.ancestors.get(index - 1),
+            None => history.ancestors.last(),
         };
-        match (known, own_start) {
-            (Some(known), Some(own)) if known != own => None,
-            _ => Some(LogPosition { epoch, lsn }),
-        }
+        let begins_elsewhere = entry.start.zip(before).is_some_and(|(start, before)| {
+            let parent = start.parent.filter(|_| entry.consecutive.is_some());
+            start.lsn != before.end
+                || parent.is_some_and(|parent| self.timeline_of(parent) != Some(before.timeline))
+        });
+        (!begins_elsewhere).then_some(LogPosition { epoch, lsn })
     }
 
     /// Whether the log up to `lsn` contains a timeline that belongs to no epoch, begun since the group exists: a

@@ -4,7 +4,7 @@ mod mixes;
 
 pub use mixes::{
     CASCADES, CHANGES, DisturbanceMix, EVERYTHING, LOSSES, LOST_RECORDS, MIXES, MONITORS,
-    OTHER_DATA, SLOW_STORE, SYNC_CHANGES,
+    OTHER_DATA, PROMOTIONS, SLOW_STORE, SYNC_CHANGES,
 };
 
 use crate::machine::FrozenProcess;

@@ -39,6 +39,13 @@ impl SimWorld {
         let machine = self.machines.get_mut(id)?;
         machine.view.upstream_lacks = lacks;
         machine.look(now);
+        if let Some(persisted) = &mut machine.persisted
+            && persisted.has_stray_timeline(&machine.view)
+            && !trusts_strays(mutation)
+            && mutation != Mutation::TrustsNumbers
+        {
+            persisted.doubt_log();
+        }
         if mutation == Mutation::RestartsSlowReplay {
             machine.judge_replay_by_time(now);
         }

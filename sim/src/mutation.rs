@@ -122,11 +122,13 @@ pub enum Mutation {
     ReturnsOnTimeout,
     /// A keeper does not report that another program has changed `synchronous_standby_names`.
     HidesOverride,
+    /// A timeline counts as that of an epoch because it has the same number and start.
+    TrustsNumbers,
 }
 
 impl Mutation {
     /// All mutations, and `None`.
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 59] = [
         Self::None,
         Self::IgnoreCovers,
         Self::DropInherited,
@@ -185,6 +187,7 @@ impl Mutation {
         Self::RestartsSlowReplay,
         Self::ReturnsOnTimeout,
         Self::HidesOverride,
+        Self::TrustsNumbers,
     ];
 }
 

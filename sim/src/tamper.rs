@@ -123,9 +123,13 @@ impl SimWorld {
         let Some(upstream) = self.confirm_upstream(id, with) else { return };
         let (log, from) = (upstream.log.clone(), upstream.wal_from);
         let Some(machine) = self.machines.get_mut(id) else { return };
-        let shared = machine.log.shared_records(&log).filter(|shared| *shared > from);
-        let is_same = shared.is_some_and(|shared| machine.log.agrees(&log, shared));
-        if is_same {
+        // The part that the primary should have according to the numbers.
+        let end = machine.persisted.as_ref().and_then(|persisted| {
+            let position = persisted.claimed_position(&machine.view)?;
+            Some(persisted.assignment.lineage.shared_part(position).lsn)
+        });
+        let shared = end.filter(|end| *end <= log.end()).map(|end| log.records_to(end).count());
+        if shared.is_some_and(|shared| shared > from && machine.log.agrees(&log, shared)) {
             self.simple(id, &PlanStep::CompareLogs { with });
         } else if let Some(persisted) = machine.persisted.as_mut() {
             persisted.proof = LogProof::Refuted;

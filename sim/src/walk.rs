@@ -41,6 +41,8 @@ pub struct WalkPlan {
     pub loses_messages: bool,
     /// Standbys stream from standbys before the first fault.
     pub cascades: bool,
+    /// Another program streams the WAL, so timeline numbers are consecutive.
+    pub is_streamed: bool,
     /// Whether the groups have to converge at the end.
     pub heals: bool,
     /// The rule that is switched off.
@@ -113,6 +115,7 @@ impl WalkPlan {
             hooks: true,
             loses_messages: true,
             cascades: false,
+            is_streamed: false,
             heals: true,
             mutation: Mutation::None,
             settings,
@@ -196,6 +199,7 @@ impl WalkPlan {
             world.set_clocks();
             world.lags = self.lags;
             world.hooks = self.hooks;
+            world.is_streamed = self.is_streamed;
             world.archives = true;
             if self.mix.iter().any(|(_, it)| *it == Disturbance::Monitors(MonitorFault::Takeover)) {
                 world.add_followers();

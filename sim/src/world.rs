@@ -81,6 +81,8 @@ pub struct SimWorld {
     pub lags: bool,
     /// Hooks before changes of the role take time, and may refuse promotions.
     pub hooks: bool,
+    /// Another program streams the WAL, so timeline numbers are consecutive.
+    pub is_streamed: bool,
     /// WAL archiving is configured.
     pub archives: bool,
     /// The contents of the archive. They may include WAL of a primary that was already replaced, since not every
@@ -129,6 +131,7 @@ impl SimWorld {
             disk_lost: false,
             lags: false,
             hooks: false,
+            is_streamed: false,
             archives: false,
             archive: None,
             clock: HostClock::default(),

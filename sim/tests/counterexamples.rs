@@ -481,3 +481,25 @@ fn an_overridden_sync_set_counts_as_asynchronous() {
     assert!(serves(&stage.world, b, 2));
     assert_eq!(stage.world.violation(), None);
 }
+
+/// C38: C is promoted by hand at the place where B is, and takes the same number. It returns as the only witness of B's
+/// commits, with a longer log.
+#[test]
+fn a_timeline_with_the_number_of_an_epoch_is_not_that_epoch() {
+    let script = |mutation| {
+        let (mut stage, b, c) = SimStage::of_three(mutation);
+        let a = stage.a;
+        stage.world.is_streamed = true;
+        stage.act_until(&[a, b, c], |world| world.now % 1000 == 0);
+        stage.world.crash_host(a);
+        stage.act_until(&[b, c], |world| epoch(world) == 2);
+        assert_eq!(stage.world.monitor.record.highest_timeline.0, 2);
+        stage.world.promote_by_hand(c);
+        (0..20).for_each(|_| stage.world.write(c));
+        stage.world.restart(a);
+        stage.act_until(&[a, b], |world| world.monitor.record.is_sync_settled());
+        stage.write(b, a);
+        stage.left(&[a, c])
+    };
+    shows(script, Mutation::TrustsNumbers);
+}

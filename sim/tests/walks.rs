@@ -3,7 +3,7 @@
 
 use shared::settings::GroupSettings;
 use sim::WalkPlan;
-use sim::disturb::{CASCADES, LOST_RECORDS, MONITORS, SLOW_STORE};
+use sim::disturb::{CASCADES, LOST_RECORDS, MONITORS, PROMOTIONS, SLOW_STORE};
 
 /// The range of seeds, with the default number of walks.
 pub fn seeds(default: u64) -> std::ops::Range<u64> {
@@ -107,6 +107,16 @@ fn three_monitors_change_their_leader() {
     for nodes in [2, 3] {
         walk(&WalkPlan { mix: MONITORS, ..short(nodes) }, 500);
     }
+}
+
+/// Rule 8: a promotion by hand may take the number of an epoch.
+#[test]
+fn timeline_numbers_are_consecutive() {
+    for nodes in [3, 4] {
+        walk(&WalkPlan { is_streamed: true, ..short(nodes) }, 400);
+        walk(&WalkPlan { is_streamed: true, mix: PROMOTIONS, ..short(nodes) }, 400);
+    }
+    walk(&WalkPlan { is_streamed: true, mix: PROMOTIONS, ..cascading(4) }, 200);
 }
 
 /// A node moves to a standby only after that has been streaming for a while.

@@ -29,17 +29,31 @@ pub fn shared_slots(record: &GroupRecord, view: &GroupView) -> Option<Vec<(Strin
 }
 
 impl GroupSnapshot<'_> {
-    /// A warning if a program streams WAL, and no archive gets the history files of skipped timelines (rule 8).
-    pub(crate) fn stream_without_histories(&self) -> Option<String> {
-        let primary = self.readiness(self.record.primary?)?;
-        let mut slots = primary.slots.iter().flatten();
-        let slot = slots.find(|slot| slot.kind == SlotKind::Physical && slot.active)?;
-        (!primary.features.as_ref()?.archives).then(|| {
-            format!(
-                "if the WAL streamed through slot {} is a backup, a restore beyond a change of the primary needs the number of the newest timeline as recovery_target_timeline",
-                slot.name
-            )
+    /// Whether another program streams the WAL, or has a slot for that. `pg_receivewal` fetches no history file of a
+    /// timeline number that is left out, and a restore from its directory would end there (rule 8).
+    pub(crate) fn is_streamed(&self) -> bool {
+        self.record.nodes.keys().filter_map(|id| self.readiness(*id)).any(|node| {
+            node.is_streamed || node.slots.iter().flatten().any(|it| it.kind == SlotKind::Physical)
         })
+    }
+
+    /// Why a change of the primary must leave a timeline number out in any case.
+    pub(crate) fn why_skips(&self) -> Option<String> {
+        if self.record.site.is_some() {
+            return Some("sites use different numbers".to_owned());
+        }
+        // The keepers that report their readiness also recognise a promotion by hand.
+        let is_older = |id: &&NodeId| self.report(**id).is_some_and(|it| it.readiness.is_none());
+        let older = self.record.nodes.keys().find(is_older)?;
+        Some(format!("the keeper of {} is of an earlier release", self.record.name_of(*older)))
+    }
+
+    /// A warning if the next change of the primary would end a plain restore from streamed WAL.
+    pub(crate) fn stream_without_histories(&self) -> Option<String> {
+        let why = self.why_skips().filter(|_| self.is_streamed())?;
+        Some(format!(
+            "a change of the primary leaves a timeline number out, since {why}: a restore from the WAL that pg_receivewal or Barman stream needs the number of the newest timeline as recovery_target_timeline"
+        ))
     }
 
     /// The slots of the primary whose consumers could not continue on this node, one sentence each.

@@ -76,14 +76,14 @@ pub(super) fn be_primary(
         Some(_) if is_set_back(view, persisted) => {
             NodePlan::wait(NodeState::Demoted, "another primary: this one was set back")
         }
-        Some(timeline) if !promoted => promote(view, &assignment.lineage, timeline),
+        Some(timeline) if !promoted => promote(view, persisted, timeline),
         Some(_) | None => serve(view, persisted, promoted, spec),
     }
 }
 
 /// Rule 7: from the elected, sealed standby to a verified new timeline.
-fn promote(view: &LocalView, lineage: &Lineage, reserved: TimelineId) -> NodePlan {
-    let state = NodeState::PreparePromotion;
+fn promote(view: &LocalView, persisted: &PersistedState, reserved: TimelineId) -> NodePlan {
+    let (state, lineage) = (NodeState::PreparePromotion, &persisted.assignment.lineage);
     match &view.server {
         Some(server) if !server.in_recovery => {
             // A server on another timeline is either a primary of an older epoch that was elected again, which needs
@@ -97,7 +97,11 @@ fn promote(view: &LocalView, lineage: &Lineage, reserved: TimelineId) -> NodePla
             Some(history) if history.timeline == reserved => {
                 NodePlan::wait(state, "another timeline number: the promotion was interrupted")
             }
-            Some(history) if !is_ours(lineage, history) => NodePlan::wait(state, PROMOTED_OUTSIDE),
+            Some(history)
+                if !is_ours(lineage, history) || persisted.has_strayed_since_election(view) =>
+            {
+                NodePlan::wait(state, PROMOTED_OUTSIDE)
+            }
             Some(_) | None => sealed_standby(view, state).unwrap_or_else(|| begin(view, reserved)),
         },
     }
@@ -163,7 +167,9 @@ pub fn cannot_serve(view: &LocalView, persisted: &PersistedState) -> Option<&'st
             view.process == PostmasterState::Stopped && is_elsewhere(view, persisted)
         }
         NodeGoal::Primary { timeline: Some(reserved), .. } => sealed.is_some_and(|history| {
-            history.timeline == *reserved || !is_ours(&assignment.lineage, history)
+            history.timeline == *reserved
+                || !is_ours(&assignment.lineage, history)
+                || persisted.has_strayed_since_election(view)
         }),
         NodeGoal::FastForward { .. } if view.upstream_lacks == Some(UpstreamMissing::Wal) => {
             return Some("the source no longer has the WAL that this node lacks");

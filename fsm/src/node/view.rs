@@ -120,7 +120,10 @@ impl PersistedState {
             NodeGoal::Wait | NodeGoal::Maintenance | NodeGoal::Dropped => held,
         };
         let before = before.cloned().unwrap_or_else(|| Self::of(assignment.clone()));
-        Ok(Some(Self { assignment: assignment.clone(), sealed, ..before }))
+        // The WAL that it fetches does not come through its admission.
+        let fetches = matches!(assignment.goal, NodeGoal::FastForward { .. });
+        let admitted = before.admitted.filter(|_| !fetches);
+        Ok(Some(Self { assignment: assignment.clone(), sealed, admitted, ..before }))
     }
 
     /// The spec whose barrier has been passed, to which the standbys' replies refer as a proof (rule 12). The goal of
@@ -145,7 +148,11 @@ impl PersistedState {
     pub fn position(&self, view: &LocalView) -> Option<LogPosition> {
         let position = self.claimed_position(view)?;
         let owes = self.min_position.is_some_and(|owed| position < owed);
-        (self.proof == LogProof::Proven && !owes).then_some(position)
+        (self.is_proven(view) && !owes).then_some(position)
+    }
+
+    fn is_proven(&self, view: &LocalView) -> bool {
+        self.proof == LogProof::Proven && !self.may_have_restored_stray(view)
     }
 
     /// The end of the log according to its numbers, without a proof.
@@ -183,7 +190,7 @@ impl PersistedState {
             let server = view.server.as_ref()?;
             self.assignment.lineage.position(&server.history, server.end?)
         };
-        self.proof != LogProof::Proven
+        !self.is_proven(view)
             || self.min_position.is_some_and(|owed| reached().is_some_and(|at| at < owed))
     }
 }

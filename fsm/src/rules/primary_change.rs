@@ -208,8 +208,7 @@ fn with_new_epoch(
             next.finish(OperationOutcome::Failed, NEEDED, group.now);
         }
     }
-    let timeline = reserve_timeline(&mut next, group);
-    next.lineage.0.push(LineageEntry::reserved(next.epoch, timeline));
+    reserve_timeline(&mut next, group);
     for node in next.nodes.values_mut() {
         node.admission = next.ticket;
         // At the start of an epoch all nodes stream from the primary. A node moves to a standby after its log was
@@ -259,16 +258,18 @@ fn follows_at_once(
     own <= new && record.lineage.is_prefix(*own, new.epoch)
 }
 
-/// Rule 8: the only place that assigns timeline numbers. The number is above all that were reserved or seen, and one
-/// is skipped each time: `pg_promote` run by hand takes the number after the node's own, so that number is never
+/// Rule 8: the only place that assigns timeline numbers. The number is above all that were reserved or seen. One is left
+/// out if that harms nobody: `pg_promote` run by hand takes the number after the node's own, which is then never
 /// assigned here. Two sites use different numbers.
-fn reserve_timeline(next: &mut GroupRecord, group: &GroupSnapshot<'_>) -> TimelineId {
+fn reserve_timeline(next: &mut GroupRecord, group: &GroupSnapshot<'_>) {
     let reports = group.view.nodes.values().filter_map(|evidence| evidence.report.as_ref());
     let seen = reports.filter_map(|report| report.postgres.timeline).max().unwrap_or_default();
     let highest = next.highest_timeline.max(seen);
-    let free = TimelineId(highest.0.saturating_add(2));
+    let consecutive = next.primary.filter(|_| group.is_streamed() && group.why_skips().is_none());
+    let free = TimelineId(highest.0.saturating_add(if consecutive.is_some() { 1 } else { 2 }));
     next.highest_timeline = next.site.as_ref().map_or(free, |site| site.own_timeline(free));
-    next.highest_timeline
+    let entry = LineageEntry::reserved(next.epoch, next.highest_timeline);
+    next.lineage.0.push(LineageEntry { consecutive, ..entry });
 }
 
 /// The nodes whose logs are given up by an election with accepted data loss. A node that was elected only by the

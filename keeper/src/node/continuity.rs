@@ -55,6 +55,9 @@ impl LocalNode {
     /// before it counts.
     pub(crate) fn check_continuity(&mut self, view: &LocalView) {
         let LocalData::Present { history, .. } = &view.data else { return };
+        if self.persisted().is_some_and(|persisted| persisted.has_stray_timeline(view)) {
+            self.distrust_log("this node or its upstream was promoted outside pgtandem");
+        }
         let known =
             |server: &ServerProcess| self.running().is_some_and(|it| it.pid() == server.pid);
         if matches!(&self.followed, FollowedServer::Server(server) if known(server)) {

@@ -21,12 +21,15 @@ use crate::node::look::LocalLook;
 use fsm::Millis;
 use fsm::node::LocalData;
 use postgres::layout::OwnSettings;
+use postgres::session::primary::WalsenderRow;
 use shared::goal::NodeGoal;
 use shared::report::{FailedCondition, ForeignSlot, NodeReadiness, NodeRepair};
 use std::collections::{BTreeMap, VecDeque};
 
 /// For how long a repair is reported, and how many. The monitor stores its event after the first report.
 const REPAIR_MS: u64 = 600_000;
+/// How long a stream without a slot counts after its end. Its program connects again after a change of the primary.
+const STREAMED_MS: u64 = 3_600_000;
 const MOST_REPAIRS: usize = 8;
 
 /// What the checks have found.
@@ -41,6 +44,8 @@ pub struct InForceWatch {
     repairs: VecDeque<(Millis, NodeRepair)>,
     /// The slots of other programs, when they were last maintained.
     pub slots: Option<Vec<ForeignSlot>>,
+    /// When another program last streamed WAL without a slot.
+    streamed_at: Option<Millis>,
 }
 
 impl InForceWatch {
@@ -98,10 +103,18 @@ impl InForceWatch {
             logins: self.survey.failed_logins(now),
             features: self.server.features.clone(),
             slots: self.slots.clone(),
+            is_streamed: self.streamed_at.is_some_and(|at| now.since(at) < STREAMED_MS),
             repairs: recent.map(|(_, repair)| repair.clone()).collect(),
             checked: self.survey.checked,
         }
     }
+}
+
+/// A stream of WAL without a slot, other than that of a base backup or of pgtandem.
+fn is_foreign_stream(sender: &WalsenderRow) -> bool {
+    let name = &sender.application_name;
+    let streams = matches!(&*sender.state, "streaming" | "catchup") && sender.slot_name.is_none();
+    streams && name != "pg_basebackup" && !name.starts_with("pgtandem")
 }
 
 impl LocalNode {
@@ -116,6 +129,9 @@ impl LocalNode {
         }
         if !self.are_files_busy() && self.keep_files() {
             self.reload();
+        }
+        if look.walsenders.iter().any(is_foreign_stream) {
+            self.in_force.streamed_at = Some(clock::now());
         }
         let is_requested = self.in_force.survey.is_to_begin(check);
         self.keep_roles(look.overview.is_some(), is_requested).await;

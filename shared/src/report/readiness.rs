@@ -61,6 +61,9 @@ pub struct NodeReadiness {
     /// The replication slots of other programs; `None` until the server has answered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slots: Option<Vec<ForeignSlot>>,
+    /// Another program streams WAL from it without a slot.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_streamed: bool,
     /// What it has restored lately, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub repairs: Vec<NodeRepair>,

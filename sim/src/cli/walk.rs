@@ -68,12 +68,15 @@ struct WalkShape {
     /// Mutation: the rule to switch off
     #[arg(long, default_value = "none")]
     without: Mutation,
-    /// Events that may happen: everything, lost-records, sync-changes, losses, changes, cascades or other-data
+    /// Events that may happen: everything, lost-records, sync-changes, losses, changes, cascades, promotions or other-data
     #[arg(long, default_value = "everything", value_parser = mix)]
     mix: DisturbanceMix,
     /// Let standbys stream from standbys before the first fault
     #[arg(long)]
     cascading: bool,
+    /// Another program streams the WAL, so timeline numbers are consecutive
+    #[arg(long)]
+    streamed: bool,
     /// Do not require that the groups converge at the end
     #[arg(long)]
     unhealed: bool,
@@ -92,6 +95,7 @@ impl WalkShape {
             mix: self.mix,
             heals: !self.unhealed,
             cascades: self.cascading,
+            is_streamed: self.streamed,
             settings,
             ..walk
         }

@@ -84,6 +84,23 @@ pub const CHANGES: DisturbanceMix = &[
     (1, Disturbance::Switchover),
 ];
 
+/// Standbys are promoted outside pgtandem while primaries change.
+pub const PROMOTIONS: DisturbanceMix = &[
+    (4, Disturbance::PromoteByHand),
+    (4, Disturbance::CrashHost),
+    (2, Disturbance::CrashKeeper),
+    (1, Disturbance::CrashPostgres),
+    (2, Disturbance::FreezeKeeper),
+    (2, Disturbance::Thaw),
+    (4, Disturbance::Restart),
+    (4, Disturbance::Cut),
+    (3, Disturbance::Mend),
+    (2, Disturbance::Recover),
+    (2, Disturbance::Switchover),
+    (2, Disturbance::Failover),
+    (1, Disturbance::SetUpstream),
+];
+
 /// The monitor's record is lost often, at any time.
 pub const LOST_RECORDS: DisturbanceMix = &[
     (6, Disturbance::LoseRecord),
@@ -209,7 +226,8 @@ pub const MONITORS: DisturbanceMix = &[
 ];
 
 /// The names of the mixes.
-pub const MIXES: [(&str, DisturbanceMix); 9] = [
+pub const MIXES: [(&str, DisturbanceMix); 10] = [
+    ("promotions", PROMOTIONS),
     ("other-data", OTHER_DATA),
     ("lost-records", LOST_RECORDS),
     ("everything", EVERYTHING),

@@ -48,6 +48,10 @@ impl SimWorld {
             return AdmissionEnd::Same;
         };
         match own.log.shared_records(&upstream.log) {
+            // A primary in use gets as far as the timeline in an archive that a promotion by hand has begun.
+            None if self.is_streamed && own.persisted.as_ref().is_some_and(|it| it.restored) => {
+                AdmissionEnd::Different
+            }
             None if upstream.is_writable() => AdmissionEnd::Ahead,
             None | Some(0) => AdmissionEnd::Same,
             Some(shared) if shared > upstream.wal_from && own.log.agrees(&upstream.log, shared) => {

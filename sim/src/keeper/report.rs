@@ -11,7 +11,9 @@ use fsm::node::{ArchiveState, LocalData, NodePlan, PostmasterState, report};
 use shared::Timestamp;
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
-use shared::report::{ArchiveView, NodeReport, PostgresView, ReplicaRow, ServedCertificate};
+use shared::report::{
+    ArchiveView, NodeReadiness, NodeReport, PostgresView, ReplicaRow, ServedCertificate,
+};
 
 /// The maximum number of pending calls.
 const CALLS: usize = 2;
@@ -22,6 +24,10 @@ impl SimWorld {
         let Some(machine) = self.machines.get_mut(id) else { return };
         let now = machine.time(self.now);
         let Some(mut report) = machine.describe(plan, now) else { return };
+        if self.is_streamed {
+            let readiness = NodeReadiness { is_streamed: true, ..NodeReadiness::default() };
+            report.readiness = Some(Box::new(readiness));
+        }
         let numbered = machine.numbered_position();
         let strays = trusts_strays(mutation) && promotes_anyway(machine).is_some();
         let persisted = machine.persisted.as_ref();

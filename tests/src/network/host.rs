@@ -130,12 +130,20 @@ impl NetworkHost {
 
     /// Mounts a file system that was created after the host was powered on.
     pub fn mount(&self, device: &Path, dir: &Path) -> Result<()> {
+        self.mount_by(&["-t", "ext4", &device.display().to_string(), &dir.display().to_string()])
+    }
+
+    /// Makes this file its `/etc/hosts`.
+    pub fn resolve_by(&self, file: &Path) -> Result<()> {
+        self.mount_by(&["--bind", &file.display().to_string(), "/etc/hosts"])
+    }
+
+    fn mount_by(&self, arguments: &[&str]) -> Result<()> {
         let guard = self.space();
         let space = guard.as_ref().with_context(|| format!("{} is off", self.name))?;
-        let (holder, device, dir) = (space.holder().to_string(), device.display(), dir.display());
-        let enter = ["nsenter", "--target", &holder, "--mount", "--pid", "--"];
-        let mount = ["mount", "-t", "ext4", &device.to_string(), &dir.to_string()];
-        space.run(&[&enter[..], &mount].concat())
+        let holder = space.holder().to_string();
+        let mount = ["nsenter", "--target", &holder, "--mount", "--pid", "--", "mount"];
+        space.run(&[&mount, arguments].concat())
     }
 
     /// The process id outside the host, from the one inside.

@@ -1,5 +1,6 @@
 //! The dashboard in Chromium, used with the keyboard. The screenshots are in `target/tmp`.
 
+use super::readiness::prepend;
 use anyhow::{Context as _, Result, ensure};
 use std::path::{Path, PathBuf};
 use tests::harness::browser::{ENTER, TestBrowser};
@@ -64,7 +65,16 @@ async fn shows_a_failover_and_switches_back() -> Result<()> {
     browser.shows("h1", "healthy").await?;
     browser.inspect(DESK, "light", &file("group")).await?;
 
-    let standby = cluster.standbys().await?.first().context("no standby")?.name();
+    let standby = *cluster.standbys().await?.first().context("no standby")?;
+    let restore = prepend(standby, "postgresql.conf", "work_mem = = 1").await?;
+    browser
+        .shows(&format!("#node-{} > article", standby.name()), "postgresql.conf, line 1")
+        .await?;
+    browser.shows("h1", "degraded").await?;
+    restore().await?;
+    browser.shows("h1", "healthy").await?;
+
+    let standby = standby.name();
     browser.choose(&format!("[href$='if_dies={standby}']")).await?;
     browser.shows("#prediction", &format!("{name} would be the primary")).await?;
     browser.choose("#events summary").await?;

@@ -1,7 +1,7 @@
 //! pgtandem beside archives, backup tools and subscribers that it does not manage.
 
 use super::in_force::has_event;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use std::fs;
 use std::path::Path;
 use tests::harness::process::TestDaemon;
@@ -15,17 +15,21 @@ async fn configured(nodes: usize, settings: &[&str]) -> Result<TestCluster> {
     Ok(cluster)
 }
 
-async fn configure(cluster: &TestCluster, settings: &[&str]) -> Result<()> {
+pub async fn configure(cluster: &TestCluster, settings: &[&str]) -> Result<()> {
     cluster.perform(&[&["config", "set"], settings].concat()).await?;
     let restarted = cluster.pgtandem(&["restart", "--all"]).await?;
     ensure!(restarted.code == 0, "{restarted:?}");
     cluster.settled().await.map(drop)
 }
 
-/// The primary among the three members.
-fn conninfo(cluster: &TestCluster) -> String {
-    let ports: Vec<_> =
-        cluster.nodes().iter().take(3).map(|node| node.port().to_string()).collect();
+/// The primary among the nodes that run now.
+pub fn conninfo(cluster: &TestCluster) -> String {
+    let ports: Vec<_> = cluster
+        .nodes()
+        .iter()
+        .filter(|node| node.is_up())
+        .map(|node| node.port().to_string())
+        .collect();
     let hosts = vec!["127.0.0.1"; ports.len()].join(",");
     format!("host={hosts} port={} user=postgres target_session_attrs=primary", ports.join(","))
 }
@@ -114,9 +118,8 @@ async fn follows(cluster: &TestCluster, slot: &str) -> Result<()> {
     Ok(())
 }
 
-/// `pg_receivewal` fetches no history file of a skipped timeline, so the restore names its timeline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pg_receivewal_continues_with_its_slot() -> Result<()> {
+async fn a_plain_restore_from_pg_receivewal_has_all_rows() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let workload = cluster.workload().await?;
     cluster.add_node(NodeOptions::default())?;
@@ -134,10 +137,7 @@ async fn pg_receivewal_continues_with_its_slot() -> Result<()> {
     change_twice(&cluster, is_stored).await?;
     receiver.kill()?;
     let sql = cluster.primary().await?.sql().await?;
-    let timeline = "select ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int";
-    let timeline: i32 = sql.value(timeline, &[]).await?;
-    let command = format!("restore_command = 'cp {}/%f %p'", archive.display());
-    restores(spare, &format!("{command}\nrecovery_target_timeline = {timeline}")).await?;
+    restores(spare, &format!("restore_command = 'cp {}/%f %p'", archive.display())).await?;
 
     let standby = cluster.standbys().await?.into_iter().next();
     let standby = standby.context("no standby")?.sql().await?;
@@ -150,7 +150,50 @@ async fn pg_receivewal_continues_with_its_slot() -> Result<()> {
     cluster.verdict(workload).await.map(drop)
 }
 
-/// Barman streams through a slot, and gets the history files from `archive_command`.
+/// With a stream, even one without a slot, no timeline number is left out. So the next primary takes the same number as
+/// a standby that was promoted by hand.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_promotion_by_hand_with_the_number_of_the_primary_is_undone() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let (old, workload) = (cluster.primary().await?, cluster.workload().await?);
+    let [next, stray] = cluster.standbys().await?[..] else { bail!("not two standbys") };
+    let archive = cluster.sandbox().dir("archive")?;
+    let mut receiver = as_postgres("pg_receivewal")?;
+    receiver.args(["-d", &conninfo(&cluster), "-D"]).arg(&archive);
+    let mut receiver = TestDaemon::start("receiver", receiver, &archive.with_extension("out"))?;
+    let streams = "select count(*) = 3 from pg_stat_replication where state = 'streaming'";
+    old.sql().await?.wait_until(streams).await?;
+    // Its answer needs a new report.
+    cluster.pgtandem(&["check"]).await?;
+    stray.freeze_keeper()?;
+    let sql = stray.sql().await?;
+    sql.run("select pg_promote()").await?;
+    sql.run("set synchronous_commit = local; create table made_by_hand (id int)").await?;
+    let done = cluster.pgtandem(&["switchover", next.name()]).await?;
+    ensure!(done.code == 0, "{done:?}");
+    exists(&archive.join("00000002.history")).await?;
+    receiver.kill()?;
+    stray.thaw_keeper()?;
+    cluster.settled().await?;
+    stray.sql().await?.wait_until("select to_regclass('made_by_hand') is null").await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+/// The archive has a history file of the number that the switchover leaves out, and the command replaces no file.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rejected_history_file_does_not_hold_up_the_archive() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    let (workload, archive) = (cluster.workload().await?, cluster.sandbox().dir("archive")?);
+    fs::write(archive.join("00000002.history"), "1\t0/1000000\tby hand\n")?;
+    let command = format!("archive_command=test ! -f {0}/%f && cp %p {0}/%f", archive.display());
+    configure(&cluster, &["archive_mode=on", &command]).await?;
+    cluster.perform(&["switchover"]).await?;
+    has_event(&cluster, "archive_command rejects 00000002.history").await?;
+    exists(&archive.join(write(&cluster).await?)).await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+/// Barman streams through a slot, and has no other source of WAL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plain_restore_by_barman_has_all_rows() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
@@ -158,15 +201,14 @@ async fn a_plain_restore_by_barman_has_all_rows() -> Result<()> {
     cluster.add_node(NodeOptions::default())?;
     let (home, hosts) = (cluster.sandbox().dir("barman")?, conninfo(&cluster));
     let programs = tests::harness::binaries::postgres("postgres")?.with_file_name("");
-    let incoming = cluster.sandbox().dir("incoming")?.display().to_string();
     let (config, dir) = (home.join("barman.conf"), home.display());
     fs::write(
         &config,
         format!(
             "[barman]\nbarman_home = {dir}\nbarman_user = postgres\nlog_file = {dir}/log\n[main]\n\
              conninfo = {hosts} dbname=postgres\nstreaming_conninfo = {hosts}\nbackup_method = postgres\n\
-             immediate_checkpoint = true\narchiver = on\nstreaming_archiver = on\nslot_name = barman\n\
-             incoming_wals_directory = {incoming}\npath_prefix = {}\n",
+             immediate_checkpoint = true\nstreaming_archiver = on\nslot_name = barman\n\
+             path_prefix = {}\n",
             programs.display()
         ),
     )?;
@@ -177,8 +219,6 @@ async fn a_plain_restore_by_barman_has_all_rows() -> Result<()> {
     };
     run(barman(&["receive-wal", "--create-slot", "main"])?)?;
     follows(&cluster, "barman").await?;
-    let command = format!("archive_command=cp %p {dir}/next.%f && mv {dir}/next.%f {incoming}/%f");
-    configure(&cluster, &["archive_mode=on", &command]).await?;
     let is_stored = async |segment: &str| {
         let path = home.join("main/wals").join(segment.get(..16).unwrap_or_default()).join(segment);
         let streams = "select active from pg_replication_slots where slot_name = 'barman'";
@@ -190,7 +230,9 @@ async fn a_plain_restore_by_barman_has_all_rows() -> Result<()> {
         .await?;
         follows(&cluster, "barman").await
     };
+    run(barman(&["cron"])?)?;
     let sql = cluster.primary().await?.sql().await?;
+    sql.wait_until("select active from pg_replication_slots where slot_name = 'barman'").await?;
     is_stored(&sql.value::<String>("select pg_walfile_name(pg_switch_wal())", &[]).await?).await?;
     run(barman(&["backup", "main"])?)?;
     change_twice(&cluster, is_stored).await?;

@@ -4,8 +4,10 @@ use anyhow::{Context as _, Result, ensure};
 use shared::api::{GroupReadiness, NodeStatus};
 use std::fs;
 use tests::harness::process::command;
+use tests::harness::site::{NetworkSite, host_of};
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{ClusterNode, NodeOptions, TestCluster, binaries};
+use tests::harness::{ClusterBuilder, ClusterNode, NodeOptions, TestCluster, binaries};
+use tests::network::TestNetwork;
 
 /// Repeats the command until exactly these conditions fail, and returns their texts.
 async fn fails(cluster: &TestCluster, expected: &[(&str, &str)]) -> Result<String> {
@@ -27,7 +29,7 @@ async fn fails(cluster: &TestCluster, expected: &[(&str, &str)]) -> Result<Strin
 }
 
 /// Adds text to the start of a file of a node; the result restores the file.
-async fn prepend(
+pub async fn prepend(
     node: &ClusterNode,
     name: &str,
     text: &str,
@@ -168,4 +170,30 @@ async fn a_node_that_others_cannot_follow_is_not_elected() -> Result<()> {
     old.start_keeper()?;
     fails(&cluster, &[]).await?;
     cluster.verdict(workload).await.map(drop)
+}
+
+#[test]
+fn a_host_name_that_leads_elsewhere_is_found() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let builder = ClusterBuilder::default().untraced();
+        let site = NetworkSite::start(&network, builder, 2, ClusterBuilder::on).await?;
+        let (cluster, monitor) = (site.cluster(), site.monitor_host());
+        let standby = *cluster.standbys().await?.first().context("no standby")?;
+        let names = cluster.sandbox().dir("names")?.join("hosts");
+        let point_at = |address| fs::write(&names, format!("127.0.0.1 localhost\n{address} db\n"));
+        point_at(host_of(standby)?.address())?;
+        for host in cluster.nodes().iter().filter_map(ClusterNode::host).chain([monitor]) {
+            host.resolve_by(&names)?;
+        }
+        cluster.perform(&["set", "node", standby.name(), "host", "db"]).await?;
+        fails(cluster, &[]).await?;
+        let workload = cluster.workload().await?;
+        point_at(monitor.address())?;
+        let found = fails(cluster, &[(standby.name(), "logins")]).await?;
+        ensure!(found.contains("cannot log in at db:"), "{found}");
+        point_at(host_of(standby)?.address())?;
+        fails(cluster, &[]).await?;
+        cluster.verdict(workload).await.map(drop)
+    })
 }

@@ -1,0 +1,56 @@
+//! Recognises a timeline that a promotion outside pgtandem has begun. Its number may be one that the group uses too
+//! (docs/internals/safety.md, rule 8), and then no file tells the two apart.
+
+use super::view::{LocalData, LocalView, LogProof, PersistedState};
+use shared::goal::NodeGoal;
+
+impl PersistedState {
+    /// Whether a log that counts as proved has come onto its timeline in another way than by this keeper's steps. It
+    /// must be doubted before the next step, which may remove the signs.
+    pub fn has_stray_timeline(&self, view: &LocalView) -> bool {
+        let LocalData::Present { history, standby_signal, .. } = &view.data else { return false };
+        let (timeline, lineage) = (history.timeline, &self.assignment.lineage.0);
+        let is_own = self.promoted.as_ref().is_some_and(|promoted| promoted.timeline == timeline);
+        // The timeline of the first epoch is unknown until its primary has reported.
+        let is_later =
+            lineage.first().is_some_and(|it| it.start.is_some() && it.timeline < timeline);
+        if self.proof != LogProof::Proven || is_own || !is_later {
+            return false;
+        }
+        let fetched = match self.assignment.goal {
+            NodeGoal::FastForward { target, .. } => Some(target.epoch),
+            NodeGoal::Wait
+            | NodeGoal::Follow { .. }
+            | NodeGoal::FollowArchive { .. }
+            | NodeGoal::Primary { .. }
+            | NodeGoal::Seal { .. }
+            | NodeGoal::Maintenance
+            | NodeGoal::Dropped => None,
+        };
+        match lineage.iter().find(|entry| entry.timeline == timeline) {
+            None => !standby_signal || fetched.is_some(),
+            Some(entry) if entry.consecutive.is_some_and(|elected| Some(elected) != self.own) => {
+                // Its upstream may be the one that was promoted.
+                let expected = fetched.or(self.admitted.map(|admitted| admitted.epoch));
+                !standby_signal || expected.is_some_and(|epoch| epoch < entry.epoch)
+            }
+            Some(_) => false,
+        }
+    }
+
+    /// Whether the log may have got such a timeline from an archive or a backup. The next admission compares it.
+    pub(super) fn may_have_restored_stray(&self, view: &LocalView) -> bool {
+        let timeline = view.history().filter(|_| self.restored).map(|history| history.timeline);
+        let mut lineage = self.assignment.lineage.0.iter();
+        lineage.any(|entry| Some(entry.timeline) == timeline && entry.consecutive.is_some())
+    }
+
+    /// Whether the log of an elected standby has gone on to such a timeline since the election.
+    pub(super) fn has_strayed_since_election(&self, view: &LocalView) -> bool {
+        let assignment = &self.assignment;
+        let both = self.claimed_position(view).zip(assignment.elected_at);
+        let later = both.and_then(|(now, then)| (now.epoch > then.epoch).then_some(now.epoch));
+        let entry = later.and_then(|epoch| assignment.lineage.entry(epoch));
+        entry.is_some_and(|entry| entry.consecutive.is_some())
+    }
+}
