@@ -184,11 +184,13 @@ async fn a_promotion_by_hand_with_the_number_of_the_primary_is_undone() -> Resul
 async fn a_rejected_history_file_does_not_hold_up_the_archive() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
     let (workload, archive) = (cluster.workload().await?, cluster.sandbox().dir("archive")?);
-    fs::write(archive.join("00000002.history"), "1\t0/1000000\tby hand\n")?;
     let command = format!("archive_command=test ! -f {0}/%f && cp %p {0}/%f", archive.display());
     configure(&cluster, &["archive_mode=on", &command]).await?;
+    let timeline = write(&cluster).await?.get(..8).map(|hex| u32::from_str_radix(hex, 16));
+    let file = format!("{:08X}.history", timeline.context("no segment")?? + 1);
+    fs::write(archive.join(&file), "1\t0/1000000\tby hand\n")?;
     cluster.perform(&["switchover"]).await?;
-    has_event(&cluster, "archive_command rejects 00000002.history").await?;
+    has_event(&cluster, &format!("archive_command rejects {file}")).await?;
     exists(&archive.join(write(&cluster).await?)).await?;
     cluster.verdict(workload).await.map(drop)
 }
