@@ -91,7 +91,10 @@ pub fn render(status: &GroupStatus) -> String {
 
 /// `synchronous_standby_names` with the nodes' names in place of their application names.
 pub fn in_force_by_name(status: &GroupStatus) -> String {
-    status.sync.in_force.as_ref().map_or_else(|| "-".to_owned(), |setting| by_name(status, setting))
+    // Until a new primary has confirmed its sync set, this is that of the former one.
+    let is_former = status.primary.as_ref().is_some_and(|it| status.sync.members.contains(it));
+    let setting = status.sync.in_force.as_ref().filter(|_| !is_former);
+    setting.map_or_else(|| "-".to_owned(), |setting| by_name(status, setting))
 }
 
 /// The same for a pending change.

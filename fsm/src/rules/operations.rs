@@ -208,11 +208,11 @@ fn end_of_primary_change(
 ) -> Option<OperationEnd> {
     let group = &context.group;
     let record = group.record;
-    let is_settled = is_settled(context) && all_followers_stream(group);
+    let (is_settled, all_stream) = (is_settled(context), all_followers_stream(group));
     // Writes that wait for a missing standby are a separate problem: the change of the primary is complete.
     let is_late =
         record.phase == GroupPhase::Serving && context.phase_ms() >= group.timers.stall_timeout_ms;
-    if record.epoch == operation.old_epoch || !(is_settled || is_late) {
+    if record.epoch == operation.old_epoch || !(is_settled && all_stream || is_late) {
         return None;
     }
     let primary = record.primary?;
@@ -225,7 +225,11 @@ fn end_of_primary_change(
         let why = operation.refused.as_deref().unwrap_or("it was the best available candidate");
         return Some((OperationOutcome::Failed, format!("{name} was elected: {why}")));
     }
-    let rest = if is_settled { "" } else { "; writes wait for its standbys" };
+    let rest = match (is_settled, all_stream) {
+        (true, true) => "",
+        (true, false) => "; not all standbys follow it yet",
+        (false, _) => "; writes wait for its standbys",
+    };
     Some((OperationOutcome::Done, format!("{name} is the primary{rest}")))
 }
 

@@ -56,7 +56,10 @@ impl LocalNode {
     pub(crate) fn check_continuity(&mut self, view: &LocalView) {
         let LocalData::Present { history, .. } = &view.data else { return };
         if self.persisted().is_some_and(|persisted| persisted.has_stray_timeline(view)) {
-            self.distrust_log("this node or its upstream was promoted outside pgtandem");
+            self.distrust_log("a timeline was begun outside pgtandem");
+            self.in_force.repaired(
+                "it or its upstream was promoted outside pgtandem, so what was written there does not count: a program that has streamed or archived WAL from it needs an empty directory and a new base backup",
+            );
         }
         let known =
             |server: &ServerProcess| self.running().is_some_and(|it| it.pid() == server.pid);

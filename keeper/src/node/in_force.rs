@@ -73,7 +73,22 @@ impl InForceWatch {
 
     /// Nothing that was found in the former data directory holds for a copy.
     pub(crate) fn forget_data(&mut self) {
-        *self = Self { repairs: std::mem::take(&mut self.repairs), ..Self::default() };
+        let (repairs, streamed_at) = (std::mem::take(&mut self.repairs), self.streamed_at);
+        *self = Self { repairs, streamed_at, ..Self::default() };
+    }
+
+    /// Notes a stream of WAL without a slot, other than that of a base backup or of pgtandem.
+    fn note_streams(&mut self, senders: &[WalsenderRow]) {
+        let is_foreign = |sender: &WalsenderRow| {
+            let name = &sender.application_name;
+            matches!(&*sender.state, "streaming" | "catchup")
+                && sender.slot_name.is_none()
+                && name != "pg_basebackup"
+                && !name.starts_with("pgtandem")
+        };
+        if senders.iter().any(is_foreign) {
+            self.streamed_at = Some(clock::now());
+        }
     }
 
     /// Replaces the findings of one check.
@@ -110,13 +125,6 @@ impl InForceWatch {
     }
 }
 
-/// A stream of WAL without a slot, other than that of a base backup or of pgtandem.
-fn is_foreign_stream(sender: &WalsenderRow) -> bool {
-    let name = &sender.application_name;
-    let streams = matches!(&*sender.state, "streaming" | "catchup") && sender.slot_name.is_none();
-    streams && name != "pg_basebackup" && !name.starts_with("pgtandem")
-}
-
 impl LocalNode {
     /// Runs the checks that are due. `check` is the number of the newest requested one.
     pub async fn keep_in_force(&mut self, look: &LocalLook, check: Option<u64>) {
@@ -130,9 +138,7 @@ impl LocalNode {
         if !self.are_files_busy() && self.keep_files() {
             self.reload();
         }
-        if look.walsenders.iter().any(is_foreign_stream) {
-            self.in_force.streamed_at = Some(clock::now());
-        }
+        self.in_force.note_streams(&look.walsenders);
         let is_requested = self.in_force.survey.is_to_begin(check);
         self.keep_roles(look.overview.is_some(), is_requested).await;
         if let Some(overview) = &look.overview {

@@ -150,19 +150,20 @@ async fn a_plain_restore_from_pg_receivewal_has_all_rows() -> Result<()> {
     cluster.verdict(workload).await.map(drop)
 }
 
-/// With a stream, even one without a slot, no timeline number is left out. So the next primary takes the same number as
+/// With a stream, even one from a standby without a slot, no timeline number is left out. So the next primary takes the same number as
 /// a standby that was promoted by hand.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_promotion_by_hand_with_the_number_of_the_primary_is_undone() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
-    let (old, workload) = (cluster.primary().await?, cluster.workload().await?);
+    let workload = cluster.workload().await?;
     let [next, stray] = cluster.standbys().await?[..] else { bail!("not two standbys") };
     let archive = cluster.sandbox().dir("archive")?;
     let mut receiver = as_postgres("pg_receivewal")?;
-    receiver.args(["-d", &conninfo(&cluster), "-D"]).arg(&archive);
+    receiver.args(["-h", "127.0.0.1", "-U", "postgres", "-p", &next.port().to_string()]);
+    receiver.arg("-D").arg(&archive);
     let mut receiver = TestDaemon::start("receiver", receiver, &archive.with_extension("out"))?;
-    let streams = "select count(*) = 3 from pg_stat_replication where state = 'streaming'";
-    old.sql().await?.wait_until(streams).await?;
+    let streams = "select count(*) = 1 from pg_stat_replication where state = 'streaming'";
+    next.sql().await?.wait_until(streams).await?;
     // Its answer needs a new report.
     cluster.pgtandem(&["check"]).await?;
     stray.freeze_keeper()?;
@@ -170,10 +171,11 @@ async fn a_promotion_by_hand_with_the_number_of_the_primary_is_undone() -> Resul
     sql.run("select pg_promote()").await?;
     sql.run("set synchronous_commit = local; create table made_by_hand (id int)").await?;
     let done = cluster.pgtandem(&["switchover", next.name()]).await?;
-    ensure!(done.code == 0, "{done:?}");
+    ensure!(done.code == 0 && !done.stdout.contains("writes wait"), "{done:?}");
     exists(&archive.join("00000002.history")).await?;
     receiver.kill()?;
     stray.thaw_keeper()?;
+    has_event(&cluster, "promoted outside pgtandem, so what was written").await?;
     cluster.settled().await?;
     stray.sql().await?.wait_until("select to_regclass('made_by_hand') is null").await?;
     cluster.verdict(workload).await.map(drop)

@@ -6,7 +6,7 @@ use fsm::Millis;
 use postgres::programs::PostgresProgram;
 use postgres::session::SessionError;
 use postgres::session::conditions::ChangedCollation;
-use postgres::session::overview::ServerOverview;
+use postgres::session::overview::{ServerOverview, ServerRole};
 use postgres::session::settings::FileError;
 use shared::report::{FailedCondition, ReadyCondition, ServerFeatures};
 
@@ -50,6 +50,12 @@ impl LocalNode {
             self.in_force.server.catalog_at = Some(now);
             self.check_default_collations().await;
             self.look_after_skipped_timelines().await;
+            // A look has the walsenders only of a primary.
+            if matches!(overview.role, ServerRole::Standby(_))
+                && let Ok(senders) = async { self.session().await?.replication().await }.await
+            {
+                self.in_force.note_streams(&senders);
+            }
         }
     }
 
