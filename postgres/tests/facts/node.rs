@@ -49,7 +49,10 @@ impl FactNode {
 
     /// A new connection.
     pub async fn connect(&self) -> PostgresSession {
-        connect(&self.instance).await
+        let session = connect(&self.instance).await;
+        // The keeper's sessions see only the catalog, and the facts create tables.
+        session.execute("SET search_path = public").await.unwrap();
+        session
     }
 
     /// Changes only the file.

@@ -5,7 +5,9 @@ use super::repository::{ArchiveDirectory, BackupRepository};
 use super::sql::SqlSession;
 use super::verdict::reigns::ReignOrder;
 use super::wait::{DEADLINE, eventually};
-use super::{ClientWorkload, ClusterNode, ClusterVerdict, NodeOptions, TestCluster};
+use super::{
+    ClientWorkload, ClusterBuilder, ClusterNode, ClusterVerdict, NodeOptions, TestCluster,
+};
 use anyhow::{Context as _, Result, bail, ensure};
 use shared::api::{GroupStatus, NodeStatus};
 use shared::site::SiteNumber;
@@ -73,15 +75,32 @@ pub struct SitePair {
 impl SitePair {
     /// Starts both sites with this many nodes each.
     pub async fn start(archive: SharedArchive, nodes: usize) -> Result<Self> {
-        let sites = Self::monitors(archive, nodes).await?;
+        Self::start_as(TestCluster::builder, archive, nodes).await
+    }
+
+    /// The same with the timers that users have, for measurements.
+    pub async fn timed(archive: SharedArchive, nodes: usize) -> Result<Self> {
+        Self::start_as(TestCluster::timed, archive, nodes).await
+    }
+
+    async fn start_as(
+        builder: fn() -> ClusterBuilder,
+        archive: SharedArchive,
+        nodes: usize,
+    ) -> Result<Self> {
+        let sites = Self::monitors(builder, archive, nodes).await?;
         sites.start_nodes().await?;
         Ok(sites)
     }
 
     /// Starts only the monitors of both sites.
-    pub async fn monitors(archive: SharedArchive, nodes: usize) -> Result<Self> {
-        let tokyo = monitor_of(|number| archive.options(number), nodes).await?;
-        let osaka = monitor_of(|number| archive.options(SECOND + number), nodes).await?;
+    pub async fn monitors(
+        builder: fn() -> ClusterBuilder,
+        archive: SharedArchive,
+        nodes: usize,
+    ) -> Result<Self> {
+        let tokyo = monitor_of(builder(), |number| archive.options(number), nodes).await?;
+        let osaka = monitor_of(builder(), |number| archive.options(SECOND + number), nodes).await?;
         Ok(Self { archive, tokyo, osaka })
     }
 
@@ -155,10 +174,10 @@ impl SitePair {
 
 /// Starts the monitor of a site with this many nodes.
 pub async fn monitor_of(
+    mut builder: ClusterBuilder,
     options: impl Fn(usize) -> Result<NodeOptions>,
     nodes: usize,
 ) -> Result<TestCluster> {
-    let mut builder = TestCluster::timed();
     for number in 1..=nodes {
         builder = builder.node(options(number)?);
     }

@@ -6,10 +6,10 @@ use crate::sites::have_rows;
 use anyhow::{Result, ensure};
 use shared::api::GroupStatus;
 use std::path::Path;
-use tests::harness::ClientWorkload;
 use tests::harness::pair::{SharedArchive, SitePair, follow, following, monitor_of};
 use tests::harness::repository::ArchiveDirectory;
 use tests::harness::wait::{DEADLINE, eventually};
+use tests::harness::{ClientWorkload, TestCluster};
 
 async fn small_sites() -> Result<(SitePair, ClientWorkload)> {
     two_sites(SharedArchive::Directory(ArchiveDirectory::new()?), 1).await
@@ -50,7 +50,7 @@ async fn both_sites_are_promoted_at_the_same_moment() -> Result<()> {
 async fn a_third_site_only_reads() -> Result<()> {
     let (sites, workload) = small_sites().await?;
     let (tokyo, osaka, archive) = (&sites.tokyo, &sites.osaka, sites.archive.directory()?);
-    let nara = monitor_of(|_| archive.options_with_backups(), 1).await?;
+    let nara = monitor_of(TestCluster::builder(), |_| archive.options_with_backups(), 1).await?;
     follow(&nara, tokyo.primary().await?, &["nara", "--read-only"]).await?;
     let leader = nara.node(&following(&nara).await?)?;
     let refused = nara.refused(&["site", "promote", "--allow-data-loss", "--fenced"]).await?;
@@ -94,7 +94,7 @@ async fn a_major_upgrade_begins_a_new_archive() -> Result<()> {
     }
     let bin_dir = Path::new("/opt/pgtandem-test/18/bin");
     let archive = SharedArchive::Directory(ArchiveDirectory::of_version(bin_dir)?);
-    let new = SitePair::monitors(archive, 1).await?;
+    let new = SitePair::monitors(TestCluster::builder, archive, 1).await?;
     new.tokyo.node(primary.name())?.upgrade_by_hand(primary, bin_dir)?;
     new.start_nodes().await?;
     let workload = new.workload().await?;

@@ -89,7 +89,7 @@ fn say(text: &str) -> Result<()> {
 async fn measure(rounds: u64, only: &str) -> Result<()> {
     let mut table = Vec::new();
     for (name, case) in CASES.into_iter().filter(|(name, _)| name.contains(only)) {
-        let sites = SitePair::start(SharedArchive::Repository(BackupRepository::new()?), 3).await?;
+        let sites = SitePair::timed(SharedArchive::Repository(BackupRepository::new()?), 3).await?;
         let times = match case {
             SiteCase::Handover => hand_over(&sites, rounds).await?,
             SiteCase::Archive => fill_archive(&sites, rounds).await?,
@@ -256,7 +256,7 @@ async fn return_all(site: &TestCluster, timeline: TimelineId) -> Result<()> {
 /// seconds, and the other one would take over by itself.
 async fn stay_calm(span: Duration) -> Result<()> {
     let directory = ArchiveDirectory::new()?;
-    let sites = SitePair::start(SharedArchive::Directory(directory), 2).await?;
+    let sites = SitePair::timed(SharedArchive::Directory(directory), 2).await?;
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     tokyo.perform(&["site", "promote", "--lease", "20s"]).await?;
     osaka.perform(&["site", "failover", "automatic"]).await?;

@@ -143,7 +143,7 @@ impl SiteSession<'_> {
 
 /// Runs all commands and returns the page.
 pub async fn play(archive: SharedArchive) -> Result<String> {
-    let sites = SitePair::monitors(archive, 3).await?;
+    let sites = SitePair::monitors(TestCluster::timed, archive, 3).await?;
     let mut play = SiteSession { sites: &sites, text: BEGINNING.to_owned() };
     create(&mut play).await?;
     look(&mut play).await?;
