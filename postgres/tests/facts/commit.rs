@@ -1,7 +1,7 @@
 //! The observed commit, called W in docs/internals/postgres-facts.md.
 
 use crate::harness::{LIMIT, eventually};
-use crate::node::FactNode;
+use crate::node::{FactNode, with_tables};
 use crate::stage::{FACT_LIMIT, LOOK};
 use postgres::session::primary::{ProbeCommit, SYNC_WAIT};
 use postgres::session::{PostgresSession, SessionError};
@@ -90,7 +90,7 @@ impl SentCommit {
 
 /// A session whose statements may take as long as the whole test.
 async fn connect(on: &FactNode) -> PostgresSession {
-    PostgresSession::connect(&on.target(), FACT_LIMIT).await.unwrap()
+    with_tables(PostgresSession::connect(&on.target(), FACT_LIMIT).await.unwrap()).await
 }
 
 async fn run(session: PostgresSession, sql: &str) -> Result<ProbeCommit, SessionError> {

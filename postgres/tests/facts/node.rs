@@ -49,10 +49,7 @@ impl FactNode {
 
     /// A new connection.
     pub async fn connect(&self) -> PostgresSession {
-        let session = connect(&self.instance).await;
-        // The keeper's sessions see only the catalog, and the facts create tables.
-        session.execute("SET search_path = public").await.unwrap();
-        session
+        with_tables(connect(&self.instance).await).await
     }
 
     /// Changes only the file.
@@ -188,4 +185,10 @@ fn write(instance: &ServerInstance, settings: &BTreeMap<String, String>) {
     // No fact depends on a power failure, and other tests use the same disk.
     pairs.push(("fsync", "off"));
     configure(instance, &pairs);
+}
+
+/// The keeper's sessions see only the catalog, and the facts create tables.
+pub async fn with_tables(session: PostgresSession) -> PostgresSession {
+    session.execute("SET search_path = public").await.unwrap();
+    session
 }

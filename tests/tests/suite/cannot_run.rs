@@ -321,7 +321,7 @@ async fn write_wal(node: &ClusterNode) -> Result<()> {
 }
 
 async fn on_volumes(nodes: usize) -> Result<TestCluster> {
-    let mut builder = TestCluster::builder();
+    let mut builder = TestCluster::timed();
     for _ in 0..nodes {
         builder = builder.nodes(1).on_volume(ROOMY);
     }
