@@ -30,14 +30,23 @@ impl KeeperAgent {
         self.lease.update(|lease| lease.claim(&persisted, self.claimed_at));
     }
 
-    /// After a crash, the standbys can confirm a primary only when it has recovered. Until then it accepts no session,
-    /// so its claim is not used up.
+    /// After a crash, the standbys can confirm a primary only when it has started and recovered. Until then it accepts
+    /// no session, so its claim is not used up.
     pub(super) fn claim_for_recovery(&mut self, look: &LocalLook, has_crashed: bool) {
-        let recovers =
-            look.view.process == PostmasterState::Starting && self.node.seen.replay.has_process();
-        let prolongs = recovers && self.lease.lasts() && self.needs_proof();
-        if (has_crashed || prolongs) && self.needs_standbys() {
-            self.claim_lease(self.node.state.claimed && !prolongs);
+        if !self.needs_standbys() {
+            return;
+        }
+        let is_closed =
+            look.view.process != PostmasterState::Running && self.node.crashes.was_starting();
+        let prolongs = is_closed && self.lease.lasts();
+        if !self.node.state.claimed {
+            if has_crashed || (prolongs && self.needs_proof()) {
+                self.claim_lease(false);
+            }
+        } else if prolongs
+            && let Some(persisted) = self.node.persisted().filter(|it| it.is_primary())
+        {
+            self.lease.update(|lease| lease.claim(persisted, clock::now()));
         }
     }
 

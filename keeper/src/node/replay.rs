@@ -112,11 +112,6 @@ impl ReplayWatch {
         self.stall().ms >= LAG_MS
     }
 
-    /// Whether the startup process existed at the last look. A primary has accepted no session then.
-    pub fn has_process(&self) -> bool {
-        self.startup.pid().is_some()
-    }
-
     /// Bytes done and bytes in total.
     pub fn progress(&self) -> Option<(u64, u64)> {
         self.backlog.map(|backlog| (self.total.saturating_sub(backlog.bytes), self.total))

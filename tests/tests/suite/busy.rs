@@ -294,11 +294,20 @@ async fn the_defaults_of_a_database_do_not_lock_out_the_keepers() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_recovery_outlasts_the_lease_without_a_monitor() -> Result<()> {
+    restart_outlasts_the_lease("pg_logical/replorigin_checkpoint").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_start_outlasts_the_lease_before_its_recovery_begins() -> Result<()> {
+    restart_outlasts_the_lease("pg_ident.conf").await
+}
+
+/// Holds the restart of a crashed primary where it reads `file`, by making that a pipe without a writer.
+async fn restart_outlasts_the_lease(file: &str) -> Result<()> {
     let cluster = TestCluster::timed().nodes(2).start().await?;
     let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
     cluster.monitor().kill()?;
-    // The recovery begins by reading this file, and waits for a writer of the pipe.
-    let path = primary.pgdata().join("pg_logical/replorigin_checkpoint");
+    let path = primary.pgdata().join(file);
     let saved = primary.dir().join("saved");
     std::fs::rename(&path, &saved)?;
     ensure!(process::command("mkfifo".as_ref()).arg("--mode=666").arg(&path).status()?.success());
