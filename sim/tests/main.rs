@@ -10,6 +10,7 @@
 mod counterexamples;
 mod monitors;
 mod mutations;
+mod patience;
 mod replay;
 mod searches;
 mod second;

@@ -15,7 +15,7 @@ use sim::{Mutation, SimWorld, WalkPlan, walk};
 const ROUNDS: usize = 1200;
 
 /// A group that has formed, with its primary and its standbys.
-fn formed(
+pub(crate) fn formed(
     nodes: u64,
     settings: GroupSettings,
     mutation: Mutation,
@@ -48,7 +48,7 @@ fn accept_loss(world: &mut SimWorld, new: NodeId) {
 }
 
 /// Every process gets turns until the condition holds, or a limit is reached.
-fn turns_until(world: &mut SimWorld, so: impl Fn(&SimWorld) -> bool) {
+pub(crate) fn turns_until(world: &mut SimWorld, so: impl Fn(&SimWorld) -> bool) {
     for _ in 0..ROUNDS {
         if so(world) {
             return;
@@ -61,7 +61,7 @@ fn record_of(world: &SimWorld) -> GroupRecord {
     GroupRecord::clone(&world.monitor.record)
 }
 
-fn serves(world: &SimWorld, id: NodeId) -> bool {
+pub(crate) fn serves(world: &SimWorld, id: NodeId) -> bool {
     world.machines.get(id).is_some_and(sim::machine::SimMachine::is_writable)
 }
 
