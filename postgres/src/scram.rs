@@ -1,32 +1,38 @@
-//! Compares a password with the SCRAM verifier of a role, without a login.
+//! The SCRAM verifiers of roles (RFC 5802, section 3), for ASCII passwords.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ring::{hmac, pbkdf2};
+use ring::{digest, hmac, pbkdf2};
 use std::num::NonZeroU32;
 
 /// PostgreSQL uses 4096 by default. A verifier with far more is not pgtandem's, and would take long.
 const MOST_ITERATIONS: u32 = 1 << 20;
 
-/// Whether `SCRAM-SHA-256$ITERATIONS:SALT$STORED_KEY:SERVER_KEY` belongs to an ASCII password (RFC 5802, section 3).
+/// The verifier of a password of 256 random bits. Iterations only slow down the guessing of weak passwords, and each
+/// login pays for them, so it has one.
+pub fn verifier(random_password: &str, salt: &[u8]) -> String {
+    derive(random_password, NonZeroU32::MIN, salt)
+}
+
+/// Whether a verifier belongs to a password.
 pub fn matches(verifier: &str, password: &str) -> bool {
-    let compare = || {
-        let (parameters, keys) = verifier.strip_prefix("SCRAM-SHA-256$")?.split_once('$')?;
+    let derive_again = || {
+        let (parameters, _) = verifier.strip_prefix("SCRAM-SHA-256$")?.split_once('$')?;
         let (iterations, salt) = parameters.split_once(':')?;
         let iterations = iterations.parse().ok().filter(|it| *it <= MOST_ITERATIONS)?;
-        let (iterations, salt) = (NonZeroU32::new(iterations)?, STANDARD.decode(salt).ok()?);
-        let mut salted = [0; 32];
-        pbkdf2::derive(
-            pbkdf2::PBKDF2_HMAC_SHA256,
-            iterations,
-            &salt,
-            password.as_bytes(),
-            &mut salted,
-        );
-        let server_key = STANDARD.decode(keys.split_once(':')?.1).ok()?;
-        hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, &salted), b"Server Key", &server_key).ok()
+        Some(derive(password, NonZeroU32::new(iterations)?, &STANDARD.decode(salt).ok()?))
     };
-    compare().is_some()
+    derive_again().is_some_and(|derived| derived == verifier)
+}
+
+fn derive(password: &str, iterations: NonZeroU32, salt: &[u8]) -> String {
+    let mut salted = [0; 32];
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, salt, password.as_bytes(), &mut salted);
+    let key = hmac::Key::new(hmac::HMAC_SHA256, &salted);
+    let stored_key = digest::digest(&digest::SHA256, hmac::sign(&key, b"Client Key").as_ref());
+    let (stored_key, server_key) =
+        (STANDARD.encode(stored_key), STANDARD.encode(hmac::sign(&key, b"Server Key")));
+    format!("SCRAM-SHA-256${iterations}:{}${stored_key}:{server_key}", STANDARD.encode(salt))
 }
 
 #[cfg(test)]
@@ -41,6 +47,7 @@ mod tests {
     fn only_the_password_of_a_verifier_matches() {
         assert!(matches(PENCIL, "pencil"));
         assert!(!matches(PENCIL, "pen"));
+        assert!(matches(&verifier("pencil", b"salt"), "pencil"));
         assert!(!matches(&PENCIL.replace("4096", "0"), "pencil"));
         assert!(!matches("md5a3556571e93b0d20722ba62be61e8c2d", "pencil"));
     }

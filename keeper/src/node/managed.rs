@@ -16,10 +16,10 @@ use fsm::node::{ConfiguredUpstream, ManagedFile};
 use postgres::config::ManagedConfig;
 use postgres::conninfo::{CopySource, VerifiedSource};
 use postgres::durable::WriteResult;
+use postgres::scram;
 use postgres::session::SessionTarget;
 use postgres::session::conditions::RoleNeeds;
 use postgres::session::who::NODE_SETTING;
-use postgres_protocol::password::scram_sha_256;
 use shared::api::RolePasswords;
 use shared::goal::{Assignment, GroupMember, NodeGoal};
 use shared::host::HostAddress;
@@ -370,7 +370,7 @@ pub fn role_list(passwords: &RolePasswords) -> [(RoleNeeds, &str); 3] {
 pub fn roles(passwords: &RolePasswords) -> String {
     let mut sql = String::from("SET synchronous_commit = local;\n");
     for (RoleNeeds { name, attribute, member_of, functions }, password) in role_list(passwords) {
-        let verifier = scram_sha_256(password.as_bytes());
+        let verifier = scram::verifier(password, &rand::random::<[u8; 16]>());
         sql += &format!(
             "DO $do$ BEGIN IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = '{name}') THEN CREATE ROLE {name}; END IF; END $do$;\n\
              ALTER ROLE {name} LOGIN INHERIT {attribute} CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD '{verifier}';\n\
