@@ -323,6 +323,7 @@ async fn restart_outlasts_the_lease(file: &str) -> Result<()> {
     let mut pipe = std::fs::OpenOptions::new().write(true).open(&path)?;
     std::fs::rename(&saved, &path)?;
     pipe.write_all(&std::fs::read(&path)?)?;
+    drop(pipe);
     workload.goes_on().await?;
     cluster.monitor().start()?;
     cluster.verdict(workload).await.map(drop)
