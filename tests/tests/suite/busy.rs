@@ -326,7 +326,8 @@ async fn restart_outlasts_the_lease(file: &str) -> Result<()> {
     drop(pipe);
     workload.goes_on().await?;
     cluster.monitor().start()?;
-    cluster.verdict(workload).await.map(drop)
+    let checks = cluster.checks().expecting("has not accepted a new connection", "it was held");
+    checks.of(workload).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -129,7 +129,14 @@ async fn wal_has_expired_that_a_site_needs() -> Result<()> {
         node.kill_all()?;
     }
     write(tokyo, 11).await?;
-    fill(tokyo.primary().await?, 2).await?;
+    let old = tokyo.primary().await?;
+    fill(old, 2).await?;
+    // A switchover is refused while the standby lacks more than a segment.
+    let end: String =
+        old.sql().await?.value("select pg_current_wal_flush_lsn()::text", &[]).await?;
+    let end = Some(end.parse()?);
+    let is_close = |node: &NodeStatus| node.lsn >= end && node.lag_bytes < Some(1 << 20);
+    tokyo.wait_until("a standby with that WAL", |status| status.nodes.iter().all(is_close)).await?;
     tokyo.perform(&["switchover"]).await?;
     let new = tokyo.primary().await?;
     let repository = sites.archive.repository()?;
