@@ -294,16 +294,20 @@ async fn the_defaults_of_a_database_do_not_lock_out_the_keepers() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_recovery_outlasts_the_lease_without_a_monitor() -> Result<()> {
-    restart_outlasts_the_lease("pg_logical/replorigin_checkpoint").await
+    let (cluster, workload) =
+        restart_outlasts_the_lease("pg_logical/replorigin_checkpoint").await?;
+    cluster.verdict(workload).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_outlasts_the_lease_before_its_recovery_begins() -> Result<()> {
-    restart_outlasts_the_lease("pg_ident.conf").await
+    let (cluster, workload) = restart_outlasts_the_lease("pg_ident.conf").await?;
+    let checks = cluster.checks().expecting("has not accepted a new connection", "it was held");
+    checks.of(workload).await.map(drop)
 }
 
 /// Holds the restart of a crashed primary where it reads `file`, by making that a pipe without a writer.
-async fn restart_outlasts_the_lease(file: &str) -> Result<()> {
+async fn restart_outlasts_the_lease(file: &str) -> Result<(TestCluster, ClientWorkload)> {
     let cluster = TestCluster::timed().nodes(2).start().await?;
     let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
     cluster.monitor().kill()?;
@@ -326,8 +330,7 @@ async fn restart_outlasts_the_lease(file: &str) -> Result<()> {
     drop(pipe);
     workload.goes_on().await?;
     cluster.monitor().start()?;
-    let checks = cluster.checks().expecting("has not accepted a new connection", "it was held");
-    checks.of(workload).await.map(drop)
+    Ok((cluster, workload))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
