@@ -75,8 +75,8 @@ pub struct Requester {
     pub by: Option<String>,
     /// How the monitor knows the operator: a token, the socket on its host, or only an address.
     pub via: Option<String>,
-    /// The node whose keeper sent it.
-    pub node: Option<NodeName>,
+    /// The node whose secret is its only credential.
+    pub node: Option<(FormationId, NodeName)>,
 }
 
 impl Requester {

@@ -8,4 +8,5 @@ pub(crate) mod harness;
 mod interface;
 mod operator;
 mod released;
+mod routes;
 pub(crate) mod store;

@@ -26,6 +26,46 @@ pub fn is_required(name: &str) -> bool {
     REQUIRED.contains(&name)
 }
 
+/// Settings with which a server runs a program or a library, writes to a chosen file, or admits or empowers a client.
+/// `*` stands for any text.
+const PRIVILEGED: [&str; 21] = [
+    "*_command",
+    "*_directory",
+    "*_file",
+    "*_libraries",
+    "*_library",
+    "*_path",
+    "allow_*",
+    "db_user_namespace",
+    "event_triggers",
+    "gss_*",
+    "jit_provider",
+    "krb_*",
+    "lo_compat_privileges",
+    "log_file_mode",
+    "log_filename",
+    "password_encryption",
+    "role",
+    "session_authorization",
+    "session_replication_role",
+    "ssl*",
+    "unix_socket_*",
+];
+/// The settings of all other extensions count as privileged: `plperl.on_init` is a program, for example.
+const HARMLESS_EXTENSIONS: [&str; 3] = ["auto_explain", "pg_prewarm", "pg_stat_statements"];
+
+/// Whether a change of the setting needs the role admin.
+pub fn is_privileged(name: &str) -> bool {
+    let name = name.trim().to_ascii_lowercase();
+    if let Some((extension, _)) = name.split_once('.') {
+        return !HARMLESS_EXTENSIONS.contains(&extension);
+    }
+    PRIVILEGED.iter().any(|pattern| match pattern.split_once('*') {
+        Some((start, end)) => name.starts_with(start) && name.ends_with(end),
+        None => name == *pattern,
+    })
+}
+
 /// What operators have set: part of the durable record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
@@ -195,4 +235,23 @@ pub struct NodeConfig {
     pub refused: Option<String>,
     /// What the node waits for before it applies the values.
     pub waits: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_that_run_code_or_grant_access_are_privileged() {
+        let privileged = "Archive_Command archive_library shared_preload_libraries search_path ssl \
+            ssl_passphrase_command log_directory log_filename plperl.on_init unix_socket_permissions";
+        for name in privileged.split_whitespace() {
+            assert!(is_privileged(name), "{name}");
+        }
+        let harmless = "work_mem max_connections log_temp_files temp_file_limit archive_timeout \
+            track_commit_timestamp auto_explain.log_min_duration";
+        for name in harmless.split_whitespace() {
+            assert!(!is_privileged(name), "{name}");
+        }
+    }
 }

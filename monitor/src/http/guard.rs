@@ -2,10 +2,11 @@
 
 use super::HttpState;
 use super::error::HttpFailure;
+use super::routes::RouteAccess;
 use crate::access::{RequestOrigin, Requester};
 use crate::secret;
 use crate::service::MonitorService;
-use axum::extract::{Request, State};
+use axum::extract::{RawPathParams, Request, State};
 use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::Next;
@@ -17,8 +18,8 @@ use tls::server::{ClientConnection, ConnectedClient};
 /// The longest name that an operator can give.
 const LONGEST_NAME: usize = 64;
 
-/// A service, and the role that a part of its paths needs.
-pub(super) type GuardedService = (Arc<MonitorService>, TokenRole);
+/// A service, and who may call one of its routes.
+pub(super) type GuardedService = (Arc<MonitorService>, RouteAccess);
 
 /// The secret or token of a request.
 pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {
@@ -66,20 +67,38 @@ pub(super) async fn delay_login(service: &MonitorService, connection: ClientConn
     }
 }
 
-/// Rejects requests whose sender does not have the role.
-pub(super) async fn check_role(
-    State((service, needed)): State<GuardedService>,
+/// Rejects requests whose sender may not call the route.
+pub(super) async fn check_access(
+    State((service, access)): State<GuardedService>,
+    path: RawPathParams,
     mut request: Request,
     next: Next,
 ) -> Response {
     let requester = identify(&service, request.headers(), request.extensions().get().copied());
-    match requester.await.and_then(|requester| permit(requester, needed)) {
+    let formation = path.iter().find(|(key, _)| *key == "formation").map(|(_, name)| name);
+    let permitted = requester.await.and_then(|requester| match access {
+        RouteAccess::Role(needed) => permit(within(requester, formation)?, needed),
+        RouteAccess::Listing | RouteAccess::Unguarded => Ok(requester),
+    });
+    match permitted {
         Ok(requester) => {
             request.extensions_mut().insert(requester);
             next.run(request).await
         }
         Err(error) => HttpFailure::from(error).into_response(),
     }
+}
+
+/// Names of nodes are unique only within a formation, so a node's secret counts nowhere else.
+fn within(requester: Requester, formation: Option<&str>) -> Result<Requester, ApiError> {
+    let Some((own, node)) = &requester.node else { return Ok(requester) };
+    if formation == Some(own.as_str()) {
+        return Ok(requester);
+    }
+    let message = format!(
+        "the secret of {node} is only for its formation {own}: use a token, with 'pgtandem login URL' or PGTANDEM_TOKEN"
+    );
+    Err(ApiError::new(ErrorReason::Forbidden, message))
 }
 
 async fn identify(
@@ -97,9 +116,9 @@ async fn identify(
     service.access().requester(RequestOrigin { connection, token, by })
 }
 
-/// A keeper may read, and drop its own node; while the API is open, it may do what everyone may do.
+/// A keeper may read its formation, and drop its own node; while the API is open, it may do what everyone may do.
 async fn keeper(service: &MonitorService, identity: NodeIdentity) -> Result<Requester, ApiError> {
-    let group = service.group(&identity.formation)?;
+    let (group, formation) = (service.group(&identity.formation)?, identity.formation.clone());
     let own = group.inspect(move |group| {
         let node = group.node(identity.node_id)?;
         secret::equal(&identity.secret, &node.secret).then(|| node.name.clone())
@@ -109,8 +128,10 @@ async fn keeper(service: &MonitorService, identity: NodeIdentity) -> Result<Requ
         return Err(ApiError::new(ErrorReason::BadSecret, message));
     };
     let via = Some(format!("the keeper of {node}"));
-    let role = if service.access().is_open() { TokenRole::Admin } else { TokenRole::Viewer };
-    Ok(Requester { role, by: None, via, node: Some(node) })
+    if service.access().is_open() {
+        return Ok(Requester { role: TokenRole::Admin, by: None, via, node: None });
+    }
+    Ok(Requester { role: TokenRole::Viewer, by: None, via, node: Some((formation, node)) })
 }
 
 fn permit(requester: Requester, needed: TokenRole) -> Result<Requester, ApiError> {
@@ -130,9 +151,14 @@ pub(super) fn permit_action(
     action: &OperatorAction,
 ) -> Result<Requester, ApiError> {
     if let OperatorAction::Drop { node, .. } = action
-        && requester.node.as_ref() == Some(node)
+        && requester.node.as_ref().is_some_and(|(_, own)| own == node)
     {
         return Ok(requester);
     }
-    permit(requester, action.needed_role())
+    permit(requester, action.needed_role()).map_err(|mut error| {
+        if let Some(name) = action.privileged_setting() {
+            error.message = format!("{name} can run code or grant access; {}", error.message);
+        }
+        error
+    })
 }

@@ -4,6 +4,7 @@ use super::OperatorAction;
 use crate::Timestamp;
 use crate::ids::NodeName;
 use crate::named::named;
+use crate::pgsettings::is_privileged;
 use serde::{Deserialize, Serialize};
 
 named! {
@@ -17,7 +18,7 @@ named! {
         Viewer => "viewer",
         /// May also change settings and the primary, and restart nodes.
         Operator => "operator",
-        /// May also drop nodes and formations, accept data loss, and manage tokens.
+        /// May also drop nodes and formations, accept data loss, and change who has access.
         Admin => "admin",
     }
 }
@@ -30,10 +31,13 @@ impl TokenRole {
 }
 
 impl OperatorAction {
-    /// The role that a request needs. What cannot be undone needs an admin.
+    /// The role that a request needs. What cannot be undone, or gives access to the data, needs an admin.
     pub fn needed_role(&self) -> TokenRole {
         match self {
+            Self::Configure { .. } if self.privileged_setting().is_some() => TokenRole::Admin,
             Self::Drop { .. }
+            | Self::SetAccessRules { .. }
+            | Self::SetSiteLink { .. }
             | Self::AcceptTimeline { .. }
             | Self::Failover { allow_data_loss: true, .. }
             | Self::PromoteSite { allow_data_loss: true, .. } => TokenRole::Admin,
@@ -42,19 +46,23 @@ impl OperatorAction {
             | Self::InitSite { .. }
             | Self::DemoteSite
             | Self::SetSiteFailover { .. }
-            | Self::SetSiteLink { .. }
             | Self::PromoteSite { allow_data_loss: false, .. }
             | Self::Promote { .. }
             | Self::Maintenance { .. }
             | Self::SetNode { .. }
             | Self::SetFormation { .. }
             | Self::Configure { .. }
-            | Self::SetAccessRules { .. }
             | Self::Restart { .. }
             | Self::Reinit { .. }
             | Self::Pause
             | Self::Resume => TokenRole::Operator,
         }
+    }
+
+    /// The first setting in the request that only an admin may change.
+    pub fn privileged_setting(&self) -> Option<&str> {
+        let Self::Configure { changes, .. } = self else { return None };
+        changes.keys().map(String::as_str).find(|name| is_privileged(name))
     }
 }
 
