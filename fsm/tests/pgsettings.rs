@@ -86,6 +86,22 @@ fn decided(world: &mut SimWorld, action: &OperatorAction) -> Vec<shared::event::
 }
 
 #[test]
+fn the_size_of_all_settings_is_limited() {
+    let (mut world, half) = (world(), "x".repeat(40_000));
+    decided(&mut world, &settings_change(None, &[("app.one", Some(&half))]));
+    let error = ask(&world, &settings_change(None, &[("app.two", Some(&half))])).unwrap_err();
+    assert!(error.reason == "bad_value" && error.message.contains("at most 64 kB"), "{error}");
+}
+
+#[test]
+fn an_event_is_one_line() {
+    let changes = BTreeMap::from([("work_mem".to_owned(), Some("8MB".to_owned()))]);
+    let by = Some("ann\nforged".to_owned());
+    let action = OperatorAction::Configure { node: None, changes, if_revision: None, by };
+    assert!(decided(&mut world(), &action)[0].reason.ends_with(r"by ann\nforged"));
+}
+
+#[test]
 fn refused_settings_and_their_errors() {
     let world = world();
     for (name, value, code, reason, text) in [

@@ -1,5 +1,6 @@
 //! Logging: one line per record on standard error, in UTC with microseconds.
 
+use std::io::{self, Write};
 use tracing_subscriber::EnvFilter;
 
 /// How log records are written.
@@ -28,7 +29,7 @@ pub fn start(format: LogFormat, levels: &str) {
         .fold(filter, EnvFilter::add_directive);
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(|| RecordWriter(io::stderr()))
         .with_ansi(false);
     let started = match format {
         LogFormat::Text => lines.with_target(false).try_init(),
@@ -36,4 +37,31 @@ pub fn start(format: LogFormat, levels: &str) {
     };
     // Further calls, as in tests, have no effect.
     drop(started);
+}
+
+/// Gets each record in one call, and escapes the line breaks within it: a part could pass for another record.
+struct RecordWriter<W>(W);
+
+impl<W: Write> Write for RecordWriter<W> {
+    fn write(&mut self, record: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(record);
+        let line = text.trim_end_matches('\n').replace('\n', "\\n").replace('\r', "\\r") + "\n";
+        self.0.write_all(line.as_bytes()).map(|()| record.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_is_one_line() {
+        let mut writer = RecordWriter(Vec::new());
+        writer.write_all(b"INFO zone a\r\nERROR forged\n").unwrap();
+        assert_eq!(writer.0, b"INFO zone a\\r\\nERROR forged\n");
+    }
 }

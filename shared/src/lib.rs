@@ -10,6 +10,7 @@ pub mod goal;
 pub mod history;
 pub mod host;
 pub mod ids;
+pub mod line;
 pub mod lsn;
 pub mod named;
 pub mod pgsettings;

@@ -47,6 +47,11 @@ pub fn join(
         );
         return Err(ApiError::new(ErrorReason::BadValue, message));
     }
+    if let Some(zone) = &request.zone
+        && (request.identity.is_none() || !request.unchanged)
+    {
+        check_zone(zone)?;
+    }
     match &request.identity {
         Some(identity) if identity.secret.is_empty() => {
             Err(refused(ErrorReason::BadSecret, "a secret is needed".to_owned(), &request.name))
@@ -71,6 +76,11 @@ fn check_founding(record: &GroupRecord, request: &JoinRequest) -> Result<(), Api
         request.name, record.formation
     );
     Err(refused(ErrorReason::OtherCluster, message, &request.name))
+}
+
+pub(crate) fn check_zone(zone: &str) -> Result<(), ApiError> {
+    shared::line::check_label("a zone", zone)
+        .map_err(|why| ApiError::new(ErrorReason::BadValue, why))
 }
 
 fn refused(reason: ErrorReason, message: String, node: &NodeName) -> ApiError {

@@ -10,6 +10,9 @@ use shared::ids::{NodeId, NodeName, Revision};
 use shared::pgsettings::{PostgresSettings, SettingCatalogue, SettingValues, is_required};
 use std::collections::BTreeMap;
 
+/// The most bytes of the names and values for the formation, or for one node. Each decision stores them all.
+const MOST_BYTES: usize = 64 << 10;
+
 /// The settings that an operator requests.
 pub(super) struct SettingsRequest<'a> {
     pub(super) node: Option<&'a NodeName>,
@@ -34,6 +37,7 @@ impl RequestContext<'_> {
         if after == before {
             return Ok(self.already("the settings are so already"));
         }
+        check_size(&before, &after)?;
         let notes = notes(&before, &after, place, asked_for.by);
         let reason = notes.iter().map(|note| note.reason.as_str()).collect::<Vec<_>>().join("; ");
         let mut next = self.group.record.clone();
@@ -91,6 +95,22 @@ impl RequestContext<'_> {
         let lines: Vec<_> = refusals.iter().map(|refusal| refusal.text.as_str()).collect();
         Err(ApiError::new(first.reason, lines.join("\n")))
     }
+}
+
+/// Settings that are beyond the limit already can still be reduced.
+fn check_size(before: &SettingValues, after: &SettingValues) -> Result<(), ApiError> {
+    let size = |values: &SettingValues| -> usize {
+        values.iter().map(|(name, value)| name.len() + value.len()).sum()
+    };
+    if size(after) <= MOST_BYTES.max(size(before)) {
+        return Ok(());
+    }
+    let message = format!(
+        "the settings would have {} kB, and at most {} kB are possible: put long values into postgresql.conf",
+        size(after).div_ceil(1024),
+        MOST_BYTES >> 10
+    );
+    Err(ApiError::new(ErrorReason::BadValue, message))
 }
 
 /// Nodes may run different versions, and the value must be valid for each.

@@ -1,7 +1,7 @@
 //! Settings of nodes and formations. All changes of a request are parsed and checked before any is stored.
 
 use super::{RequestContext, RequestReply};
-use crate::group::join::rest_at;
+use crate::group::join::{check_zone, rest_at};
 use crate::group::record::{EventNote, GroupRecord, NodeRecord};
 use shared::api::{ApiError, ErrorReason};
 use shared::event::EventKind;
@@ -83,7 +83,10 @@ impl RequestContext<'_> {
                     changed.cascade.failed_attempts = 0;
                 }
             }
-            NodeKey::Zone => changed.zone = (!value.is_empty()).then(|| value.to_owned()),
+            NodeKey::Zone => {
+                check_zone(value)?;
+                changed.zone = (!value.is_empty()).then(|| value.to_owned());
+            }
             NodeKey::Name => {
                 let name: NodeName = value.parse().map_err(|error: shared::ids::InvalidName| {
                     ApiError::new(ErrorReason::BadValue, error.to_string())

@@ -11,6 +11,11 @@ use sqlx::{FromRow, PgConnection};
 /// enough to read at any time.
 const EVENTS_LOOKED_AT: i64 = 5000;
 
+/// How many events of a formation are kept: those of some thousand failovers.
+const EVENTS_KEPT: u64 = 100_000;
+/// After so many new events, up to twice as many old ones are deleted. So no decision waits for a large backlog.
+const DELETION_STEP: u64 = 1000;
+
 /// A row of `event`.
 #[derive(FromRow)]
 struct EventRow {
@@ -44,7 +49,18 @@ pub(super) async fn insert(
                node_id bigint, epoch bigint, kind text, rule text, "from" text, "to" text, timeline bigint, lsn text,
                reason text, evidence jsonb)"#,
     );
-    query.bind(sqlx::types::Json(events)).execute(sql).await?;
+    query.bind(sqlx::types::Json(events)).execute(&mut *sql).await?;
+    for event in events.iter().filter(|it| it.id > EVENTS_KEPT && it.id % DELETION_STEP == 0) {
+        sqlx::query(
+            "DELETE FROM event WHERE formation = $1
+             AND id <= least($2, (SELECT min(id) + $3 FROM event WHERE formation = $1))",
+        )
+        .bind(event.formation.as_str())
+        .bind(bigint(event.id - EVENTS_KEPT)?)
+        .bind(bigint(DELETION_STEP * 2 - 1)?)
+        .execute(&mut *sql)
+        .await?;
+    }
     Ok(())
 }
 

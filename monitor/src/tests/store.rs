@@ -104,6 +104,22 @@ async fn a_decision_is_stored_once_and_whole() {
     assert_eq!(store.load().await.unwrap().len(), 1);
 }
 
+#[tokio::test]
+async fn old_events_are_deleted_in_steps() {
+    let database = TestDatabase::start().await;
+    let store = database.store();
+    let mut record = with_record(&store).await;
+    let mut oldest = Vec::new();
+    for id in [1, 2000, 2001, 100_000, 103_000, 104_000] {
+        record.next_event = id;
+        let decision = record.monitor_started(clock::now());
+        store.commit(record.revision, &decision, None).await.unwrap();
+        record = decision.record;
+        oldest.push(store.events_after(&formation(), 0, 1).await.unwrap()[0].id);
+    }
+    assert_eq!(oldest, [1, 1, 1, 1, 2001, 100_000]);
+}
+
 /// Each attempt is cancelled one step later.
 #[tokio::test]
 async fn a_cancelled_begin_leaves_no_transaction_in_the_pool() {

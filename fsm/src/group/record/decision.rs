@@ -5,6 +5,7 @@ use crate::Now;
 use serde::{Deserialize, Serialize};
 use shared::event::{EventKind, GroupEvent};
 use shared::ids::{NodeId, TimelineId};
+use shared::line::one_line;
 use shared::lsn::Lsn;
 
 /// A new record and its events, stored in one transaction.
@@ -116,11 +117,11 @@ impl GroupRecord {
                 epoch: next.epoch,
                 kind: note.kind.as_str().to_owned(),
                 rule: note.rule,
-                from: note.from,
-                to: note.to,
+                from: note.from.map(one_line),
+                to: note.to.map(one_line),
                 timeline: note.timeline,
                 lsn: note.lsn,
-                reason: note.reason,
+                reason: one_line(note.reason),
                 evidence: note.evidence,
             });
             next.next_event += 1;
