@@ -110,7 +110,10 @@ impl CertificateAuthority {
         if let Some(former) = former {
             let signer = KeyPair::from_pem(&former.private_key)?;
             let signer = Issuer::from_ca_cert_pem(&former.certificate, signer)?;
-            certificates += &authority(&key)?.signed_by(&key, &signer)?.pem();
+            let mut link = authority(&key)?;
+            // RFC 5280 requires it of each certificate that is not self-signed.
+            link.use_authority_key_identifier_extension = true;
+            certificates += &link.signed_by(&key, &signer)?.pem();
             certificates += &former.certificate;
         }
         certificates += &stored.certificate;

@@ -7,7 +7,7 @@ use crate::authority::{CertificateAuthority, leaf, new_key};
 use crate::fingerprint::certificates;
 use crate::trust::{ServerKind, TrustedAuthorities};
 use crate::{TlsError, provider};
-use rcgen::{CertificateParams, CertificateSigningRequestParams};
+use rcgen::{CertificateParams, CertificateSigningRequestParams, SanType};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::server::ResolvesServerCert;
@@ -15,6 +15,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 use sha2::{Digest as _, Sha256};
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::net::TcpStream;
@@ -39,6 +40,12 @@ pub fn node_name(formation: &str, node: u64) -> String {
     // Names in certificates ignore case, and formations do not.
     let hash = short_hash(formation.as_bytes(), 32);
     format!("node-{node}.{hash}.named.{NODES}")
+}
+
+/// Whether a certificate for this host could pass for that of a monitor or of another node.
+pub fn is_reserved(host: &str) -> bool {
+    let host = host.trim_end_matches('.').to_ascii_lowercase();
+    host.contains('*') || host.ends_with(".pgtandem.internal")
 }
 
 /// The first digits of the SHA-256 hash.
@@ -90,8 +97,14 @@ impl CertificateAuthority {
         let mut request = CertificateSigningRequestParams::from_pem(request)?;
         // The zone of a link-local address is valid on one host only.
         let host = host.split('%').next().unwrap_or(host);
-        let names = [name, host, "localhost", "127.0.0.1", "::1"];
-        request.params = leaf(name, NODE_AGE, &names.map(ToOwned::to_owned))?;
+        let mut names = vec![name.to_owned()];
+        names.extend((!is_reserved(host)).then(|| host.to_owned()));
+        names.extend(["localhost", "127.0.0.1", "::1"].map(ToOwned::to_owned));
+        request.params = leaf(name, NODE_AGE, &names)?;
+        // Before version 15, libpq compares an address only with the DNS names.
+        if host.parse::<Ipv4Addr>().is_ok() {
+            request.params.subject_alt_names.push(SanType::DnsName(host.try_into()?));
+        }
         let ends_at = request.params.not_after.into();
         let certificate = request.signed_by(self.issuer())?.pem();
         Ok(NodeCertificate { chain: certificate + self.certificates(), ends_at })
@@ -156,6 +169,32 @@ mod tests {
         for name in names {
             assert!(rustls::pki_types::DnsName::try_from(name.as_str()).is_ok(), "{name}");
         }
+    }
+
+    fn names_for(host: &str) -> String {
+        let authority =
+            CertificateAuthority::open(&StoredAuthority::create().unwrap(), None).unwrap();
+        let request = NodeKey::create().unwrap().request;
+        let chain = authority.certify_node(&request, &node_name("a", 1), host).unwrap().chain;
+        let leaf = certificates(&chain).unwrap().remove(0);
+        let (_, leaf) = x509_parser::parse_x509_certificate(&leaf).unwrap();
+        format!("{:?}", leaf.subject_alternative_name().unwrap().unwrap().value.general_names)
+    }
+
+    #[test]
+    fn a_host_is_not_certified_as_a_monitor_or_another_node() {
+        assert!(names_for("db1.example.org").contains("db1.example.org"));
+        let other = node_name("a", 2);
+        for host in
+            ["monitor.pgtandem.internal", "Monitor.PGTANDEM.internal.", "*.internal", &other]
+        {
+            assert!(!names_for(host).contains(host), "{host}");
+        }
+    }
+
+    #[test]
+    fn an_address_is_also_a_name() {
+        assert!(names_for("10.0.0.11").contains(r#"DNSName("10.0.0.11")"#));
     }
 
     #[test]

@@ -22,6 +22,11 @@ fn check_host(host: &str, other: Option<IpAddr>) -> Result<(), String> {
             "host '{host}' is neither a host name nor an address; an address is written in full, such as 10.0.0.11"
         ));
     }
+    if tls::node::is_reserved(host) {
+        return Err(format!(
+            "host {host} is reserved for the certificates of pgtandem: give the name or the address of the machine"
+        ));
+    }
     let address = match host {
         "localhost" => Some(IpAddr::from([127, 0, 0, 1])),
         _ => host.parse::<IpAddr>().ok().map(|address| address.to_canonical()),
@@ -61,7 +66,7 @@ mod tests {
         for host in ["node1", "db1.example.org", "10.0.0.11", "fd00::1", "fe80::1%eth0"] {
             assert_eq!(check_host(host, OTHER), Ok(()));
         }
-        for host in ["0.0.0.0", "::", "10.1", "a b", ""] {
+        for host in ["0.0.0.0", "::", "10.1", "a b", "", "monitor.pgtandem.internal"] {
             assert!(check_host(host, None).is_err(), "{host}");
         }
     }

@@ -72,6 +72,8 @@ async fn admit(
     check_protocol(service.protocol(), request.protocol)?;
     if request.identity.is_none() {
         address::check(&request.host, other_host)?;
+    } else if !request.unchanged && tls::node::is_reserved(&request.host) {
+        address::check(&request.host, None)?;
     }
     let group = match &request.identity {
         Some(_) => service.group_or_lost(&request).await?,
