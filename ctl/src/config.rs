@@ -46,8 +46,13 @@ pub struct StoredNode {
 impl StoredNode {
     /// Adds the other monitors. A token for HTTPS is never sent without it.
     pub fn add_monitors(&self, given: &mut Vec<MonitorUrl>) {
+        let listed: Vec<MonitorUrl> =
+            self.monitors.iter().filter_map(|url| url.parse().ok()).collect();
+        if !listed.is_empty() && listed.iter().all(MonitorUrl::is_https) {
+            *given = given.iter().map(MonitorUrl::as_https).collect();
+        }
         let is_secure = given.iter().any(MonitorUrl::is_https);
-        for url in self.monitors.iter().filter_map(|url| url.parse::<MonitorUrl>().ok()) {
+        for url in listed {
             let url = if is_secure { url.as_https() } else { url };
             if !given.contains(&url) {
                 given.push(url);
@@ -79,14 +84,14 @@ impl CommandFile {
         unusable.map_or_else(|| Ok(Self::default()), Err)
     }
 
-    /// Adds the directory of the monitor on this host to a keeper's file, unless that monitor is of another cluster.
+    /// Adds the directory of the monitor on this host to another file, unless that monitor is of another cluster.
     fn beside(mut self, monitor: Self) -> Self {
         let mut known = self.monitors().to_vec();
         if let Some(node) = self.node() {
             node.add_monitors(&mut known);
         }
         let is_known = |url: &MonitorUrl| known.iter().any(|it| it.as_https() == url.as_https());
-        if self.pgdata.is_some() && monitor.advertise.iter().any(is_known) {
+        if self.data_dir.is_none() && monitor.advertise.iter().any(is_known) {
             self.data_dir = monitor.data_dir;
         }
         self
@@ -177,6 +182,8 @@ mod tests {
             |url| file(&text).beside(file(&format!("data-dir = '/m'\nadvertise = '{url}'")));
         assert_eq!(beside("https://m2").data_dir, Some("/m".into()));
         assert_eq!(beside("https://of-another-cluster").data_dir, None);
+        let monitor = file("data-dir = '/m'\nadvertise = 'https://m1'");
+        assert_eq!(file("monitor = 'm1'").beside(monitor).data_dir, Some("/m".into()));
     }
 
     #[test]

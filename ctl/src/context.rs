@@ -132,6 +132,9 @@ impl CommandContext {
         let mut credentials =
             ClientCredentials { user: user(), socket: self.socket.clone(), ..Default::default() };
         let token = set_variable("PGTANDEM_TOKEN").or_else(|| self.token.clone());
+        if self.socket.is_none() {
+            monitors = monitors.iter().map(|url| url.for_token(token.as_deref())).collect();
+        }
         if let Some(token) = token {
             credentials = credentials.with_token(&token)?;
         } else if let Some(node) = &self.node {

@@ -53,7 +53,7 @@ impl StoredLogins {
 
     /// The login for one of these URLs; without URLs, the newest. A token is never sent to another monitor.
     pub fn of(&self, monitors: &[MonitorUrl]) -> Option<&StoredLogin> {
-        let wanted: Vec<_> = monitors.iter().map(ToString::to_string).collect();
+        let wanted: Vec<_> = monitors.iter().flat_map(MonitorUrl::meanings).collect();
         let is_for = |login: &&StoredLogin| login.monitor.iter().any(|url| wanted.contains(url));
         if wanted.is_empty() { self.logins.first() } else { self.logins.iter().find(is_for) }
     }

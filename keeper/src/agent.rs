@@ -181,7 +181,7 @@ impl KeeperAgent {
             state.take_up(&attachment, &given);
             if let Some(urls) = listed.of(&attachment) {
                 state.monitors = urls.to_vec();
-                state.authority = listed.authority.clone().or(state.authority.take());
+                state.take_authority(listed.authority.clone());
             }
         });
         if let Err(error) = stored {

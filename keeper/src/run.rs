@@ -172,7 +172,9 @@ fn credentials(
     let credentials = ClientCredentials::default();
     credentials.trust_certificates(state.authority.as_deref());
     for token in attachment.token.iter().chain(&config.join_token) {
-        credentials.trust_token(token)?;
+        if !state.has_replaced_authority_of(token) {
+            credentials.trust_token(token)?;
+        }
     }
     Ok(credentials)
 }
@@ -233,9 +235,11 @@ fn monitors(
     let given: Vec<_> = config.monitors.iter().map(ToString::to_string).collect();
     let named = attachment.in_place_of(&given, state.attached.as_ref());
     state.take_up(attachment, &given);
-    let named = match named {
+    // Later, the monitor's own list shows whether it offers HTTPS.
+    let token = config.join_token.as_deref().filter(|_| state.monitors.is_empty());
+    let named: Vec<_> = match named {
         Some(named) => named.iter().filter_map(|url| url.parse().ok()).collect(),
-        None => config.monitors.clone(),
+        None => config.monitors.iter().map(|url| url.for_token(token)).collect(),
     };
     let listed: Vec<_> = state.monitors.iter().filter_map(|url| url.parse().ok()).collect();
     in_order(&named, &listed)
@@ -377,7 +381,7 @@ async fn join(
             state.identity = Some(answer.identity);
             state.passwords = Some(answer.passwords);
             state.monitors = answer.monitors;
-            state.authority = answer.authority.or(state.authority.take());
+            state.take_authority(answer.authority);
             client.credentials().trust_certificates(state.authority.as_deref());
             state.announced = Some(AnnouncedNode {
                 name: request.name.clone(),

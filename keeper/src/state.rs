@@ -18,6 +18,8 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use tls::fingerprint::fingerprints;
+use tls::token::TokenText;
 
 /// In the state directory.
 const FILE: &str = "keeper.json";
@@ -43,6 +45,9 @@ pub struct KeeperState {
     pub monitors: Vec<String>,
     /// The certificate (PEM) of the authority by which the monitor is recognized.
     pub authority: Option<String>,
+    /// The fingerprints of authorities that were replaced. A token that names one may still be in the configuration.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub former_authorities: BTreeSet<String>,
     /// The part that `fsm::node` uses.
     pub persisted: Option<PersistedState>,
     /// The last server that a keeper has observed in the data directory.
@@ -98,6 +103,28 @@ impl KeeperState {
             self.attached = Some(AttachedMonitor { to, instead_of });
             self.monitors.clear();
         }
+    }
+
+    /// Stores the certificates (PEM) of the authorities, if the monitor has sent them.
+    pub fn take_authority(&mut self, sent: Option<String>) {
+        if sent.is_none() || sent == self.authority {
+            return;
+        }
+        let names = |certificates: &Option<String>| -> Vec<String> {
+            let all = certificates.as_deref().and_then(|pem| fingerprints(pem).ok());
+            all.iter().flatten().map(ToString::to_string).collect()
+        };
+        self.former_authorities.extend(names(&self.authority));
+        for present in names(&sent) {
+            self.former_authorities.remove(&present);
+        }
+        self.authority = sent;
+    }
+
+    /// Whether a token names an authority that must not be trusted again.
+    pub fn has_replaced_authority_of(&self, token: &str) -> bool {
+        let named = TokenText::authority_in(token).ok().flatten();
+        named.is_some_and(|named| self.former_authorities.contains(&named.to_string()))
     }
 }
 
@@ -214,6 +241,21 @@ mod tests {
     #[test]
     fn damaged_states_are_rejected_or_round_trip() {
         damage::check_json::<KeeperState>(FILE);
+    }
+
+    #[test]
+    fn a_token_does_not_bring_back_a_replaced_authority() {
+        let [old, new] =
+            [(); 2].map(|()| tls::authority::StoredAuthority::create().unwrap().certificate);
+        let token = |pem: &str| format!("pgt1.{}.id.secret", fingerprints(pem).unwrap()[0]);
+        let mut state = KeeperState::default();
+        for sent in [Some(old.clone()), Some(format!("{new}{old}")), None] {
+            state.take_authority(sent);
+            assert!(!state.has_replaced_authority_of(&token(&old)));
+        }
+        state.take_authority(Some(new.clone()));
+        assert!(state.has_replaced_authority_of(&token(&old)));
+        assert!(!state.has_replaced_authority_of(&token(&new)));
     }
 
     /// The log of a node from the first release was verified by its position, and needs no new proof.

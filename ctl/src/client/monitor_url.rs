@@ -2,14 +2,25 @@
 
 use std::fmt;
 use std::str::FromStr;
+use tls::token::TokenText;
 use url::Url;
 
 /// The default port of a monitor.
 pub const DEFAULT_PORT: u16 = 7432;
 
 /// The base URL of a monitor's API.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct MonitorUrl(Url);
+#[derive(Clone, Debug, Eq)]
+pub struct MonitorUrl {
+    url: Url,
+    /// Otherwise the scheme is `http` by default only.
+    has_scheme: bool,
+}
+
+impl PartialEq for MonitorUrl {
+    fn eq(&self, other: &Self) -> bool {
+        self.url == other.url
+    }
+}
 
 /// Text that is not a monitor's URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -24,7 +35,7 @@ pub fn parse_monitor_urls(text: &str) -> Result<Vec<MonitorUrl>, InvalidMonitorU
 impl MonitorUrl {
     /// The URL of a request to this monitor.
     pub(super) fn request(&self, path: &[&str], query: &[(&'static str, String)]) -> Url {
-        let mut url = self.0.clone();
+        let mut url = self.url.clone();
         if let Ok(mut segments) = url.path_segments_mut() {
             segments.clear().extend(path);
         }
@@ -38,18 +49,32 @@ impl MonitorUrl {
 impl MonitorUrl {
     /// Whether connections are encrypted.
     pub fn is_https(&self) -> bool {
-        self.0.scheme() == "https"
+        self.url.scheme() == "https"
     }
 
     /// Whether host and port are the same.
     pub(super) fn has_address_of(&self, other: &Self) -> bool {
-        self.0.authority() == other.0.authority()
+        self.url.authority() == other.url.authority()
     }
 
     /// The same address with `https://`. The monitor's port has both protocols.
     #[must_use]
     pub fn as_https(&self) -> Self {
         self.to_string().replacen("http://", "https://", 1).parse().unwrap_or_else(|_| self.clone())
+    }
+
+    /// The URL for the holder of this token. Without a scheme it is `https://` if the token names an authority, so that
+    /// the token is sent in clear text only on request.
+    #[must_use]
+    pub fn for_token(&self, token: Option<&str>) -> Self {
+        let is_verifiable = matches!(token.map(TokenText::authority_in), Some(Ok(Some(_))));
+        if is_verifiable && !self.has_scheme { self.as_https() } else { self.clone() }
+    }
+
+    /// The URLs that the user may mean, as text.
+    pub fn meanings(&self) -> Vec<String> {
+        let secure = (!self.has_scheme).then(|| self.as_https().to_string());
+        secure.into_iter().chain([self.to_string()]).collect()
     }
 }
 
@@ -58,7 +83,7 @@ impl FromStr for MonitorUrl {
 
     fn from_str(text: &str) -> Result<Self, InvalidMonitorUrl> {
         let invalid = |why: &str| InvalidMonitorUrl(why.to_owned());
-        let (scheme, authority) = parts(text.trim())?;
+        let ((scheme, authority), has_scheme) = (parts(text.trim())?, text.contains("://"));
         let after_host = authority.rsplit(']').next().unwrap_or_default();
         if after_host.matches(':').count() > 1 {
             return Err(invalid("an IPv6 address must be in brackets, as in [::1]:7432"));
@@ -72,7 +97,8 @@ impl FromStr for MonitorUrl {
                 return Err(InvalidMonitorUrl(format!("'{port}' is not a port number")));
             }
         };
-        Url::parse(&text).map(Self).map_err(|error| InvalidMonitorUrl(error.to_string()))
+        let url = Url::parse(&text).map_err(|error| InvalidMonitorUrl(error.to_string()))?;
+        Ok(Self { url, has_scheme })
     }
 }
 
@@ -105,9 +131,9 @@ fn parts(text: &str) -> Result<(&str, &str), InvalidMonitorUrl> {
 impl fmt::Display for MonitorUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The port is always written, since its default is not that of the scheme.
-        let host = self.0.host_str().unwrap_or_default();
-        let port = self.0.port_or_known_default().unwrap_or(DEFAULT_PORT);
-        write!(f, "{}://{host}:{port}", self.0.scheme())
+        let host = self.url.host_str().unwrap_or_default();
+        let port = self.url.port_or_known_default().unwrap_or(DEFAULT_PORT);
+        write!(f, "{}://{host}:{port}", self.url.scheme())
     }
 }
 
@@ -125,7 +151,7 @@ mod tests {
             match text.parse::<MonitorUrl>() {
                 Ok(url) => {
                     prop_assert_eq!(url.to_string().parse(), Ok(url.clone()));
-                    prop_assert_eq!(url.0.path(), "/");
+                    prop_assert_eq!(url.url.path(), "/");
                 }
                 Err(error) => prop_assert!(!error.to_string().contains(['\n', '\r']), "{error:?}"),
             }
@@ -150,6 +176,20 @@ mod tests {
             assert_eq!(text.parse::<MonitorUrl>().unwrap().to_string(), expected, "{text}");
         }
         assert_eq!(parse_monitor_urls("a:1, b:2").unwrap().len(), 2);
+    }
+
+    #[test]
+    fn a_token_with_an_authority_is_not_sent_in_clear_text_by_default() {
+        let stored = tls::authority::StoredAuthority::create().unwrap();
+        let authority = tls::fingerprint::Fingerprint::of_pem(&stored.certificate).unwrap();
+        let token = format!("pgt1.{authority}.id.secret");
+        let url = |text: &str, token: Option<&str>| {
+            text.parse::<MonitorUrl>().unwrap().for_token(token).to_string()
+        };
+        assert_eq!(url("m1", Some(&token)), "https://m1:7432");
+        assert_eq!(url("http://m1", Some(&token)), "http://m1:7432");
+        assert_eq!(url("m1", Some("of-the-first-release")), "http://m1:7432");
+        assert_eq!(url("m1", None), "http://m1:7432");
     }
 
     #[test]

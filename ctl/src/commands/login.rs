@@ -36,10 +36,11 @@ impl LoginCommand {
         };
         let credentials = ClientCredentials { user: context::user(), ..Default::default() };
         let credentials = credentials.with_token(&token)?;
-        let client = MonitorClient::new(self.url.clone(), ClientOptions::default(), credentials)?;
+        let urls: Vec<_> = self.url.iter().map(|url| url.for_token(Some(&token))).collect();
+        let client = MonitorClient::new(urls.clone(), ClientOptions::default(), credentials)?;
         // Nothing is stored unless the monitor accepts the token.
         client.formations().await?;
-        let monitor: Vec<_> = self.url.iter().map(ToString::to_string).collect();
+        let monitor: Vec<_> = urls.iter().map(ToString::to_string).collect();
         let mut logins = StoredLogins::load().unwrap_or_default();
         logins.add(StoredLogin { monitor: monitor.clone(), token: token.trim().to_owned() });
         let path = logins.save().map_err(|error| unsaved(&error))?;
@@ -55,7 +56,7 @@ impl LoginCommand {
 impl LogoutCommand {
     #[expect(clippy::unused_async, reason = "all commands are run alike")]
     pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
-        let urls: Vec<_> = self.url.iter().map(ToString::to_string).collect();
+        let urls: Vec<_> = self.url.iter().flat_map(MonitorUrl::meanings).collect();
         let mut logins = StoredLogins::load().unwrap_or_default();
         let removed = logins.remove(&urls);
         logins.save().map_err(|error| unsaved(&error))?;

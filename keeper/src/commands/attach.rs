@@ -27,7 +27,8 @@ pub(crate) fn attach(
 ) -> Result<ExitCode, ApiError> {
     let urls =
         parse_monitor_urls(monitor).map_err(|error| failure(1, "bad_value", error.to_string()))?;
-    let monitors: Vec<_> = urls.iter().map(ToString::to_string).collect();
+    let monitors: Vec<_> =
+        urls.iter().map(|it| it.for_token(token.as_deref()).to_string()).collect();
     let shown = monitors.join(", ");
     write(
         local,
