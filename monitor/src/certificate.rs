@@ -11,7 +11,7 @@ use shared::Timestamp;
 use shared::api::{ApiError, ErrorReason, IssuedCertificate};
 use shared::ids::{FormationId, NodeId};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 use tls::TlsError;
 use tls::authority::{CertificateAuthority, RENEWAL_AGE, SERVER_AGE};
@@ -21,10 +21,13 @@ use tls::node::node_name;
 use tls::server::ServerCertificate;
 use tls::trust::TrustedAuthorities;
 use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, interval_at, sleep};
 
 /// How often the files of an operator's certificate are read again. Programs that renew certificates replace them
 /// days before their end.
 const FILES_INTERVAL: Duration = Duration::from_hours(1);
+/// How often the age of the certificate is checked. The clock may be set after the start, as by NTP after a boot.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 /// The time before the end of a certificate from which `status` warns.
 const SOON: chrono::TimeDelta = chrono::TimeDelta::days(7);
 
@@ -38,9 +41,16 @@ pub struct MonitorCertificate {
     present: RwLock<Option<Arc<PresentAuthority>>>,
     nodes: TrustedAuthorities,
     peers: PeerClient,
-    /// When the certificate of the server ends.
-    ends_at: RwLock<Option<Timestamp>>,
+    served: Mutex<ServedCertificates>,
     reload: Notify,
+}
+
+#[derive(Debug)]
+struct ServedCertificates {
+    /// As it was last read. Only a change of its files depends on them.
+    of_operator: Option<OperatorCertificate>,
+    /// When the certificate from the monitor's authority was made.
+    issued_at: Option<SystemTime>,
 }
 
 /// The authority of this monitor, which certifies the monitor and all nodes.
@@ -57,21 +67,21 @@ impl MonitorCertificate {
     pub fn new(own: Option<OwnCertificate>, names: Vec<String>) -> Result<Self, TlsError> {
         let (config, present) = (watch::Sender::new(None), RwLock::default());
         let nodes = TrustedAuthorities::default();
-        let (ends_at, reload) = (RwLock::default(), Notify::new());
+        let of_operator = own.as_ref().map(|own| own.files().load()).transpose()?;
+        let served = Mutex::new(ServedCertificates { of_operator, issued_at: None });
         let peers = PeerClient::new(&nodes)?;
-        let certificate = Self { own, names, config, present, nodes, peers, ends_at, reload };
-        certificate.of_operator()?;
-        Ok(certificate)
+        Ok(Self { own, names, config, present, nodes, peers, served, reload: Notify::new() })
     }
 
-    /// Reads the operator's certificate, if there is one.
-    fn of_operator(&self) -> Result<Option<OperatorCertificate>, TlsError> {
-        self.own.as_ref().map(|own| own.files().load()).transpose()
+    fn served(&self) -> MutexGuard<'_, ServedCertificates> {
+        self.served.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// When the certificate of the server ends.
     pub fn ends_at(&self) -> Option<Timestamp> {
-        *self.ends_at.read().unwrap_or_else(PoisonError::into_inner)
+        let served = self.served();
+        let own = served.issued_at? + SERVER_AGE;
+        Some(served.of_operator.as_ref().map_or(own, |found| found.ends_at).into())
     }
 
     /// A warning for `status` if the certificate ends soon. The monitor renews its own long before.
@@ -172,14 +182,33 @@ impl MonitorCertificate {
         trusted.extend(former.map(|former| former.certificate));
         let fingerprints = fingerprints(&trusted)?;
         self.nodes.replace(&trusted)?;
-        let of_operator = self.of_operator()?;
-        let config = authority.monitor_server(&self.names, of_operator.as_ref())?;
-        self.config.send_replace(Some(config));
-        let ends_at = of_operator.map_or(SystemTime::now() + SERVER_AGE, |found| found.ends_at);
-        *self.ends_at.write().unwrap_or_else(PoisonError::into_inner) = Some(ends_at.into());
         let present = PresentAuthority { authority, trusted, fingerprints };
         *self.present.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(present));
+        Ok(self.issue()?)
+    }
+
+    /// Gives the server a new certificate of the present authority.
+    fn issue(&self) -> Result<(), TlsError> {
+        // Under the lock, so that a certificate of the former authority cannot replace a newer one.
+        let mut served = self.served();
+        let (Some(present), now) = (self.present(), SystemTime::now()) else { return Ok(()) };
+        let config = present.authority.monitor_server(&self.names, served.of_operator.as_ref())?;
+        self.config.send_replace(Some(config));
+        served.issued_at = Some(now);
         Ok(())
+    }
+
+    fn read_files(&self) -> Result<(), TlsError> {
+        let Some(own) = &self.own else { return Ok(()) };
+        let found = own.files().load()?;
+        self.served().of_operator = Some(found);
+        self.issue()
+    }
+
+    /// The clock of the host counts, also while it is suspended.
+    fn renew_if_old(&self) -> Result<(), TlsError> {
+        let age = self.served().issued_at.and_then(|at| at.elapsed().ok());
+        if age.is_some_and(|age| age >= RENEWAL_AGE) { self.issue() } else { Ok(()) }
     }
 
     /// Opens the stored authority if it has changed.
@@ -190,22 +219,16 @@ impl MonitorCertificate {
     }
 
     /// Replaces the certificate in time, for as long as it is polled.
-    pub async fn keep_valid(&self, store: &RecordStore) {
-        let mut renewed_at = SystemTime::now();
+    pub async fn keep_valid(&self) {
+        let mut files = interval_at(Instant::now() + FILES_INTERVAL, FILES_INTERVAL);
         loop {
-            tokio::select! {
-                () = tokio::time::sleep(FILES_INTERVAL) => {}
-                () = self.reload.notified() => {}
-            }
-            // The clock of the host counts, also while it is suspended.
-            if self.own.is_none() && renewed_at.elapsed().unwrap_or_default() < RENEWAL_AGE {
-                continue;
-            }
-            match self.open(store).await {
-                Ok(()) => renewed_at = SystemTime::now(),
-                Err(why) => {
-                    tracing::error!("cannot replace the certificate of this monitor: {why}");
-                }
+            let replaced = tokio::select! {
+                () = sleep(CLOCK_INTERVAL) => self.renew_if_old(),
+                _ = files.tick() => self.read_files(),
+                () = self.reload.notified() => self.read_files(),
+            };
+            if let Err(why) = replaced {
+                tracing::error!("cannot replace the certificate of this monitor: {why}");
             }
         }
     }

@@ -104,6 +104,8 @@ pub struct MonitorConfig {
     pub access: AccessPolicy,
     /// The operator's own certificate.
     pub certificate: Option<OwnCertificate>,
+    /// Further names for the certificate from the monitor's authority.
+    pub tls_names: Vec<String>,
     /// The newest protocol version for keepers: [`shared::PROTOCOL`], except in builds for tests.
     pub protocol: u32,
     /// The record is lost: formations are rebuilt from what their keepers have stored.
@@ -185,6 +187,7 @@ impl MonitorOptions {
             hooks,
             access,
             certificate,
+            tls_names: self.access.tls_name,
             protocol,
             adopt: false,
         })

@@ -62,7 +62,8 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
     for warning in config.hooks.iter().filter_map(HookAudience::warning) {
         tracing::warn!("{warning}");
     }
-    let names = certificate::names(&config.monitors, &config.listen);
+    let mut names = certificate::names(&config.monitors, &config.listen);
+    names.extend(config.tls_names.iter().cloned());
     let certificate = MonitorCertificate::new(config.certificate.clone(), names)?;
     let (stop, stopping) = watch::channel(false);
     let service = Arc::new(MonitorService::new(identity(&config, &stopping), certificate));

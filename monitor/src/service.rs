@@ -165,7 +165,7 @@ impl MonitorService {
     /// Replaces the certificate in time, and stores the uses of tokens, for as long as it is polled.
     pub async fn keep_access(&self) {
         if let Some(store) = self.store.get() {
-            tokio::join!(self.certificate.keep_valid(store), self.access.keep_uses(store));
+            tokio::join!(self.certificate.keep_valid(), self.access.keep_uses(store));
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::MonitorConfigError;
 use crate::access::{AccessPolicy, PlainHttp};
+use shared::host::HostAddress;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use tls::monitor::CertificateFiles;
@@ -24,6 +25,20 @@ pub struct AccessOptions {
     /// The certificate of the authority of --tls-cert, for `pgtandem tls root`
     #[arg(long, env = "PGTANDEM_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
+    /// Further names or addresses for the monitor's certificate, such as that of a load balancer
+    #[arg(
+        long,
+        env = "PGTANDEM_TLS_NAME",
+        value_name = "NAME[,NAME]",
+        value_delimiter = ',',
+        value_parser = host
+    )]
+    pub tls_name: Vec<String>,
+}
+
+fn host(text: &str) -> Result<String, &'static str> {
+    let is_host = HostAddress::parse(text.trim()).is_some() && !text.contains('%');
+    is_host.then(|| text.trim().to_owned()).ok_or("give a host name or an address, without a port")
 }
 
 /// The files of an operator's own certificate.
@@ -57,6 +72,7 @@ impl AccessOptions {
             tls_cert: self.tls_cert.or(file.tls_cert),
             tls_key: self.tls_key.or(file.tls_key),
             tls_ca: self.tls_ca.or(file.tls_ca),
+            tls_name: if self.tls_name.is_empty() { file.tls_name } else { self.tls_name },
         }
     }
 

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 use tests::harness::TestCluster;
+use tests::harness::wait::{DEADLINE, eventually};
 
 /// Longer than a lease, and than the node timeout.
 const A_WHILE: Duration = Duration::from_secs(5);
@@ -50,4 +51,22 @@ async fn replies_count_whatever_their_time() -> Result<()> {
     cluster.settled().await?;
     cluster.verdict(workload).await?;
     Ok(())
+}
+
+/// The certificate that the monitor makes at its start has then expired.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_monitor_starts_before_its_clock_is_set() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(2).with_clocks().start().await?;
+    let (monitor, workload) = (cluster.monitor(), cluster.workload().await?);
+    monitor.stop().await?;
+    monitor.clock()?.set(-60 * 24 * HOUR)?;
+    monitor.start()?;
+    eventually("an expired certificate", DEADLINE, async || {
+        let said = cluster.pgtandem(&["status"]).await?;
+        Ok(said.text("message").contains("expired").then_some(()).ok_or(format!("{said:?}")))
+    })
+    .await?;
+    monitor.clock()?.set(0)?;
+    monitor.ready().await?;
+    cluster.verdict(workload).await.map(drop)
 }

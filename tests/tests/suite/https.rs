@@ -124,10 +124,13 @@ async fn an_operator_logs_in() -> Result<()> {
     };
     let (code, said) = pgtandem(&["login", &url, "--token", &token[..token.len() - 1]]).await?;
     ensure!(code == Some(3) && said.contains("token"), "{said}");
-    let (code, said) = pgtandem(&["login", &url, "--token", &token]).await?;
+    let address = url.trim_start_matches("https://");
+    let (code, said) = pgtandem(&["login", address, "--token", &token]).await?;
     ensure!(code == Some(0) && said.contains(&url), "{said}");
-    let (code, said) = pgtandem(&["status"]).await?;
-    ensure!(code == Some(0) && said.contains("node1"), "{said}");
+    for arguments in [&["status"][..], &["--monitor", address, "status"]] {
+        let (code, said) = pgtandem(arguments).await?;
+        ensure!(code == Some(0) && said.contains("node1"), "{said}");
+    }
     let (code, said) = pgtandem(&["pause"]).await?;
     ensure!(code == Some(3) && said.contains("needs operator"), "{said}");
     let (code, said) = pgtandem(&["logout"]).await?;
@@ -221,6 +224,32 @@ async fn the_servers_of_nodes_are_verified() -> Result<()> {
     cluster.verdict(workload).await.map(drop)
 }
 
+/// Verifies the monitor by all rules of RFC 5280, as Python does.
+async fn verifies_strictly(cluster: &TestCluster, root: &str, name: &str) -> Result<()> {
+    let file = cluster.sandbox().dir("strict")?.join("root.crt");
+    fs::write(&file, root)?;
+    let mut client = tokio::process::Command::new("openssl");
+    client.args(["s_client", "-x509_strict", "-verify_return_error", "-verify_hostname", name]);
+    client.arg("-connect").arg(cluster.monitor().address().to_string()).arg("-CAfile").arg(file);
+    let output = client.stdin(std::process::Stdio::null()).output().await?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_monitor_is_certified_for_the_name_of_a_balancer() -> Result<()> {
+    const NAME: &str = "monitors.example.com";
+    let cluster = TestCluster::start(1).await?;
+    let root = cluster.pgtandem(&["tls", "root"]).await?.text("certificate").to_owned();
+    ensure!(verifies_strictly(&cluster, &root, NAME).await.is_err());
+    cluster.monitor().takes_only(&["--tls-name", &format!("10.0.0.9,{NAME}")]);
+    cluster.monitor().stop().await?;
+    cluster.monitor().start()?;
+    cluster.monitor().ready().await?;
+    verifies_strictly(&cluster, &root, NAME).await?;
+    cluster.pass()
+}
+
 /// The authority is replaced while clients write, and nothing is interrupted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_authority_can_be_replaced() -> Result<()> {
@@ -245,6 +274,7 @@ async fn the_authority_can_be_replaced() -> Result<()> {
     let replaced = cluster.pgtandem(&["tls", "rotate-authority"]).await?;
     ensure!(replaced.code == 0 && replaced.json.get("done") == Some(&true.into()), "{replaced:?}");
     ensure!(root().await?.ends_with(&former) && root().await? != former, "both are trusted");
+    verifies_strictly(&cluster, &former, "localhost").await?;
     let ended = cluster.pgtandem(&["tls", "rotate-authority", "--finish"]).await?;
     ensure!(ended.code == 0 && ended.json.get("done") == Some(&true.into()), "{ended:?}");
     ensure!(!root().await?.contains(&former), "the former authority is still trusted");
@@ -287,6 +317,10 @@ async fn a_certificate_of_the_operator_can_be_added() -> Result<()> {
     let address = url.strip_prefix("https://").context("no HTTPS")?;
     let client = node::client(&authority.certificate)?;
     node::connect(TcpStream::connect(address).await?, client, NAME.to_owned()).await?;
+    // The monitor has read the files, and a new authority does not depend on them.
+    fs::remove_dir_all(&dir)?;
+    let replaced = cluster.pgtandem(&["tls", "rotate-authority"]).await?;
+    ensure!(replaced.code == 0, "{replaced:?}");
     workload.acknowledges(20).await?;
     let after = cluster.settled().await?;
     ensure!(after.epoch == before.epoch, "the primary was replaced");
