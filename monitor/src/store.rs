@@ -133,20 +133,11 @@ impl RecordStore {
     }
 
     fn named(options: PgConnectOptions, application: &str) -> Self {
-        let options = options.application_name(application).options([
-            ("search_path", "pgtandem"),
-            // PGOPTIONS is sent as well, before these.
-            ("default_transaction_read_only", "off"),
-            ("statement_timeout", "5s"),
-            ("lock_timeout", "4s"),
-            ("idle_in_transaction_session_timeout", "10s"),
-            // A decision that was sent to a keeper must not be lost.
-            ("synchronous_commit", "on"),
-        ]);
         let pool = PgPoolOptions::new()
             .max_connections(CONNECTIONS)
             .acquire_timeout(ACQUIRE_LIMIT)
-            .connect_lazy_with(options);
+            .after_connect(|sql, _| Box::pin(prepare_session(sql)))
+            .connect_lazy_with(options.application_name(application).extra_float_digits(None));
         Self { pool, door: Arc::default(), direct: Arc::default() }
     }
 
@@ -213,6 +204,20 @@ impl RecordStore {
         })
         .await
     }
+}
+
+/// By statements, since a pooler rejects or drops the options of a connection.
+///
+/// - `synchronous_commit`: a decision that was sent to a keeper must not be lost.
+/// - `tcp_*`: the sessions of a host that lost power end within half a minute, and release their locks.
+async fn prepare_session(sql: &mut PgConnection) -> Result<(), sqlx::Error> {
+    let settings = "\
+        SET search_path = pgtandem; SET default_transaction_read_only = off; \
+        SET statement_timeout = '5s'; SET lock_timeout = '4s'; \
+        SET idle_in_transaction_session_timeout = '10s'; SET synchronous_commit = on; \
+        SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 5; \
+        SET tcp_keepalives_count = 3; SET tcp_user_timeout = '25s'";
+    sqlx::Executor::execute(sql, settings).await.map(drop)
 }
 
 async fn limited<T>(call: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {

@@ -153,3 +153,25 @@ async fn switchovers_beneath_pgbouncer_cost_no_error() -> Result<()> {
     ensure!(paused >= SWITCHOVERS, "it was paused {paused} times: {}", bouncer.log());
     cluster.verdict(workload).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_database_of_a_monitor_can_be_behind_it() -> Result<()> {
+    let cluster = TestCluster::start(1).await?;
+    let (server, bouncer) = (cluster.primary().await?, RunningBouncer::start()?);
+    let port = bouncer.port.number();
+    eventually("PgBouncer", DEADLINE, async || {
+        Ok(std::net::TcpStream::connect(("127.0.0.1", port)).map_err(|error| error.to_string()))
+    })
+    .await?;
+    let entry = format!("postgres = host=127.0.0.1 port={} pool_mode=session", server.port());
+    fs::write(bouncer.dir.path().join("primary.ini"), format!("[databases]\n{entry}\n"))?;
+    bouncer.daemon.signal(Signal::HUP)?;
+    let mut init = Command::from(command(&binaries::ours("pgtandem-monitor")?));
+    init.arg("init").arg("--data-dir").arg(cluster.sandbox().dir("pooled")?);
+    init.arg("--database-url").arg(format!("postgres://postgres@127.0.0.1:{port}/postgres"));
+    let output = init.output().await?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let formations = "select count(*) from pgtandem.group_record";
+    ensure!(server.sql().await?.value::<i64>(formations, &[]).await? == 1);
+    cluster.pass()
+}
