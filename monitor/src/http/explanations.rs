@@ -3,6 +3,7 @@
 
 use super::extract::{JsonBody, PathPart, UrlParameters};
 use super::{HttpResult, HttpState, internal};
+use crate::certificate::host_of;
 use crate::group::GroupHandle;
 use axum::Json;
 use fsm::group::{GroupRecord, GroupSnapshot};
@@ -11,7 +12,7 @@ use fsm::{explain as why, whatif};
 use serde::Deserialize;
 use shared::api::{
     ApiError, Blocker, ErrorReason, FailedCheck, GroupExplanation, GroupReadiness, GroupTimelines,
-    OperatorAction, Prediction,
+    MonitorList, MonitorRole, MonitorState, OperatorAction, Prediction,
 };
 use shared::ids::{FormationId, InvalidName, NodeId, NodeName};
 use std::collections::BTreeSet;
@@ -37,6 +38,7 @@ pub(super) async fn explain(
     let formation: FormationId = path.parse("formation")?;
     let group = service.group(&formation)?;
     let past = service.store()?.newest_stages(&formation, CHANGES).await?;
+    let monitors = service.monitor_list();
     let explanation = on_a_copy(&group, move |group| {
         let record = group.record;
         let node = parameters.node.as_ref().map(|name| id_of(record, name)).transpose()?;
@@ -45,7 +47,15 @@ pub(super) async fn explain(
         if node.is_none() {
             explanation.succession = whatif::succession(group, &past);
         }
-        explanation.prediction = gone.map(|gone| whatif::if_dies(group, &gone));
+        if let Some(succession) = &mut explanation.succession {
+            let primary = record.primary.into_iter().collect();
+            succession.prediction.warnings.extend(lost_with_hosts(record, &primary, &monitors));
+        }
+        explanation.prediction = gone.map(|gone| {
+            let mut prediction = whatif::if_dies(group, &gone);
+            prediction.warnings.extend(lost_with_hosts(record, &gone, &monitors));
+            prediction
+        });
         Ok(explanation)
     });
     let mut explanation = explanation.await?;
@@ -57,6 +67,30 @@ pub(super) async fn explain(
         explanation.blocked_by.insert(0, Blocker { code, nodes: Vec::new(), text });
     }
     Ok(Json(explanation))
+}
+
+/// A warning if too few monitors would outlast the hosts of these nodes, and another node would.
+fn lost_with_hosts(
+    record: &GroupRecord,
+    gone: &BTreeSet<NodeId>,
+    monitors: &MonitorList,
+) -> Option<String> {
+    let gone = gone.iter().filter_map(|id| record.nodes.get(id));
+    let hosts: Vec<_> = gone.map(|node| node.host.as_str()).collect();
+    let is_gone = |host: &str| hosts.iter().any(|gone| gone.eq_ignore_ascii_case(host));
+    let voters = monitors.monitors.iter().filter(|it| it.role != MonitorRole::Learner);
+    let lost: Vec<_> = voters
+        .filter(|it| it.state == MonitorState::Ok)
+        .filter(|it| it.url.as_deref().and_then(host_of).is_some_and(|host| is_gone(&host)))
+        .map(|it| it.name.as_str())
+        .collect();
+    if lost.len() <= monitors.tolerates || record.nodes.values().all(|node| is_gone(&node.host)) {
+        return None;
+    }
+    Some(format!(
+        "if the whole host fails, there is no failover: no monitor can lead without {}; see 'pgtandem monitors'",
+        lost.join(" and ")
+    ))
 }
 
 /// `?check=NUMBER`.

@@ -290,3 +290,32 @@ async fn the_status_names_rejected_keepers() {
     let warnings = monitor.status().await["warnings"].to_string();
     assert!(!warnings.contains("rejected"), "{warnings}");
 }
+
+#[tokio::test]
+async fn a_prediction_names_the_monitor_on_the_same_host() {
+    let database = TestDatabase::start().await;
+    let monitor = TestMonitor::start(database.store()).await;
+    monitor.join("one").await;
+    let mut beside = join_request("two", None);
+    beside["host"] = json!("monitor");
+    assert_eq!(monitor.post("/v1/join", &beside).await.0, StatusCode::OK);
+    for (node, is_named) in [("one", false), ("two", true)] {
+        let (_, answer) =
+            monitor.get(&format!("/v1/formations/default/explain?if_dies={node}")).await;
+        let warnings = answer["prediction"]["warnings"].to_string();
+        assert_eq!(warnings.contains("no monitor can lead without mon1"), is_named, "{answer}");
+    }
+}
+
+#[tokio::test]
+async fn texts_of_users_do_not_forge_lines() {
+    let database = TestDatabase::start().await;
+    let monitor = TestMonitor::start(database.store()).await;
+    let mut request = join_request("one", None);
+    request["zone"] = json!("a\nERROR forged");
+    assert_eq!(monitor.post("/v1/join", &request).await.1["reason"], "bad_value");
+    monitor.join("one").await;
+    let path = "/v1/formations/default/actions";
+    let set = json!({ "action": "set_node", "node": "one", "key": "zone", "value": "a\nb" });
+    assert_eq!(monitor.post(path, &set).await.1["reason"], "bad_value");
+}
