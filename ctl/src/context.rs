@@ -137,7 +137,9 @@ impl CommandContext {
         }
         if let Some(token) = token {
             credentials = credentials.with_token(&token)?;
-        } else if let Some(node) = &self.node {
+        } else if let Some(node) = &self.node
+            && self.socket.is_none()
+        {
             credentials.trust_certificates(node.authority.as_deref());
             credentials.token = node.identity.as_ref().map(NodeIdentity::as_token);
         }

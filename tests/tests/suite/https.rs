@@ -137,9 +137,13 @@ async fn an_operator_logs_in() -> Result<()> {
     ensure!(code == Some(0), "{said}");
     let (code, said) = pgtandem(&["--monitor", &url, "status"]).await?;
     ensure!(code == Some(4) && said.contains("authority"), "{said}");
-    // Root on the monitor's host needs no token.
+    // Root on the monitor's host needs no token, also beside a keeper.
+    let state_dir = cluster.node("node1")?.state_dir();
     let (file, data_dir) = (home.join("monitor.toml"), cluster.monitor().data_dir());
-    fs::write(&file, format!("data-dir = {data_dir:?}\nadvertise = {url:?}\n"))?;
+    fs::write(
+        &file,
+        format!("data-dir = {data_dir:?}\nadvertise = {url:?}\nstate-dir = {state_dir:?}\n"),
+    )?;
     let (code, said) =
         pgtandem(&["--config", &file.display().to_string(), "token", "create"]).await?;
     ensure!(code == Some(0) && said.starts_with("pgt1."), "{said}");
