@@ -150,6 +150,28 @@ async fn a_plain_restore_from_pg_receivewal_has_all_rows() -> Result<()> {
     cluster.verdict(workload).await.map(drop)
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_that_does_not_return_after_a_change_of_the_primary_is_named() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    let workload = cluster.workload().await?;
+    let sql = cluster.primary().await?.sql().await?;
+    sql.run("select pg_create_physical_replication_slot('wal', true)").await?;
+    follows(&cluster, "wal").await?;
+    cluster.perform(&["switchover"]).await?;
+    let is_named = |status: &shared::api::GroupStatus| {
+        let mut warnings = status.nodes.iter().flat_map(|node| &node.warnings);
+        warnings.any(|text| text.contains("slot wal has streamed nothing"))
+    };
+    cluster.wait_until("a warning", is_named).await?;
+    let archive = cluster.sandbox().dir("archive")?;
+    let mut receiver = as_postgres("pg_receivewal")?;
+    receiver.args(["-S", "wal", "-d", &conninfo(&cluster), "-D"]).arg(&archive);
+    let mut receiver = TestDaemon::start("receiver", receiver, &archive.with_extension("out"))?;
+    cluster.wait_until("no warning", |status| !is_named(status)).await?;
+    receiver.kill()?;
+    cluster.verdict(workload).await.map(drop)
+}
+
 /// With a stream, even one from a standby without a slot, no timeline number is left out. So the next primary takes the same number as
 /// a standby that was promoted by hand.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -126,8 +126,9 @@ impl LocalNode {
             Ok(()) if self.in_force.roles.rejection.is_some() => {}
             Ok(()) => {
                 self.in_force.found(REPAIR, None);
-                self.in_force
-                    .repaired(format!("the keeper has restored the roles of pgtandem: {why}"));
+                self.in_force.repaired(format!(
+                    "the keeper has restored the roles of pgtandem; the fault was: {why}"
+                ));
             }
             Err(error) => {
                 let text = format!(

@@ -78,18 +78,27 @@ impl LocalNode {
             Some(ForeignSlot { name, kind: slot.kind, from, active, shared })
         };
         self.in_force.slots = Some(foreign.iter().filter_map(describe).collect());
+        let promoted_at = self.assignment().ok().filter(|_| is_primary).and_then(|assignment| {
+            let start = assignment.lineage.entry(assignment.epoch)?.start?;
+            start.parent.map(|_| start.lsn)
+        });
         let warning = |slot: &&ReplicationSlot| {
+            let is_before = slot.restart_lsn.zip(promoted_at).is_some_and(|(at, end)| at <= end);
             let is_copy = !is_primary && (self.is_shared(slot) || slot.is_synced);
             let what = match slot.kind {
                 _ if slot.is_active() => return None,
                 SlotKind::Logical if is_copy => {
                     "stayed here when this node was the primary, and holds back WAL and catalog rows"
                 }
+                // A consumer that has received more than the new primary cannot continue by itself.
+                SlotKind::Physical if is_before => {
+                    "has streamed nothing since the change of the primary, so a restore from its consumer's WAL lacks all later commits: see the log of the consumer, and docs/guides/backups.md"
+                }
                 _ if !is_copy && slot.is_beyond_max_wal_size() => "retains WAL and is not in use",
                 SlotKind::Logical | SlotKind::Physical | SlotKind::Failover => return None,
             };
             Some(format!(
-                "replication slot {0} {what}: if it is no longer needed, drop it with `select pg_drop_replication_slot('{0}')`",
+                "replication slot {0} {what}; if it is no longer needed, drop it with `select pg_drop_replication_slot('{0}')`",
                 slot.name
             ))
         };
