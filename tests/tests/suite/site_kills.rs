@@ -163,7 +163,11 @@ async fn changes_with_kills(first_victim: usize) -> Result<()> {
         write(active, i32::try_from(rows)? + 11).await?;
         rows += 20;
     }
-    sites.verdict(active, workload).await
+    // Only a confirmed primary may claim a lease (rule 13).
+    let why =
+        "a keeper that is killed before it has confirmed the promotion starts without a lease";
+    let checks = sites.checks(active, &workload).await?.expecting("the lease has expired", why);
+    checks.of(workload).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
