@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test test-all clean-machine test-on soak fuzz check-deep chaos calm first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
+.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos calm first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -60,8 +60,14 @@ test: setup build ## Run the fast tests, and each promise and feature on real cl
 
 test-all: setup build ## Run all tests, the upgrade from the last release, and the packages on a clean machine
 	.ci/released
+	$(MAKE) --no-print-directory --jobs 2 --keep-going all-by-nextest all-besides
+
+all-by-nextest:
 	$(NEXTEST) --profile all
-	$(MAKE) --no-print-directory --jobs 2 --output-sync doc clean-machine PROFILE=dev
+
+# Uses the CPU time that the tests leave while they wait.
+all-besides:
+	nice -n 19 $(MAKE) --no-print-directory --jobs 1 clean-machine doc PROFILE=dev
 
 clean-machine: deb ## Run `make setup` on a new Debian, and a cluster from the packages
 	.ci/clean-machine
@@ -98,6 +104,7 @@ fuzz: setup ## Test all parsers with damaged files and new random numbers, until
 	done
 
 check-deep: ## Check the decision code in all reachable states and in random walks: docs/internals/testing.md
+	$(CARGO) test --locked --release -p sim --test walks -- --ignored --test-threads 1 searches::
 	$(CARGO) build --locked --release -p sim
 	target/release/sim deep
 	target/release/sim walk --seeds 0..$(WALKS)
@@ -127,7 +134,7 @@ coverage: ## Measure the test coverage of the decision code (needs cargo-llvm-co
 	RUSTC_BOOTSTRAP=1 $(CARGO) llvm-cov report --branch --summary-only \
 	  --ignore-filename-regex '/(sim|shared|tests|\.cargo|rustc)/'
 
-lint: ## Check format and Clippy lints, as CI does
+lint: ## Check format and Clippy lints
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 

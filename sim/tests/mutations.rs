@@ -12,7 +12,7 @@ const SEEDS: u64 = 20_000;
 /// seed that the test prints.
 const FIRST_SEEDS: [(Mutation, u64); 5] = [
     (Mutation::OnePending, 193),
-    (Mutation::NoPositions, 211),
+    (Mutation::NoPositions, 384),
     (Mutation::ForgetSeal, 619),
     (Mutation::TrustsBackups, 624),
     (Mutation::NoLeaseWait, 5952),

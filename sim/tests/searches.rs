@@ -1,4 +1,4 @@
-//! The searches of every test run, and a test that a search finds violations.
+//! The searches that run as tests, and a test that a search finds violations.
 
 use sim::Mutation;
 use sim::search::family::{FamilyMember, deep, quick};
@@ -31,11 +31,13 @@ fn stated(member: FamilyMember) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "takes minutes: make check-deep"]
 fn two_nodes_in_every_state() {
     complete(quick().unwrap()[0]);
 }
 
 #[test]
+#[ignore = "takes minutes: make check-deep"]
 fn three_nodes_in_every_state() {
     complete(quick().unwrap()[1]);
 }
