@@ -220,11 +220,12 @@ async fn prepare_session(sql: &mut PgConnection) -> Result<(), sqlx::Error> {
     sqlx::Executor::execute(sql, settings).await.map(drop)
 }
 
-async fn limited<T>(call: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
-    match tokio::time::timeout(CALL_LIMIT, call).await {
-        Ok(result) => result,
-        Err(_) => Err(StoreError::Away(None)),
-    }
+/// The futures of sqlx are large, so the call is boxed before it becomes part of another.
+fn limited<T>(
+    call: impl Future<Output = Result<T, StoreError>>,
+) -> impl Future<Output = Result<T, StoreError>> {
+    let call = Box::pin(call);
+    async { tokio::time::timeout(CALL_LIMIT, call).await.unwrap_or(Err(StoreError::Away(None))) }
 }
 
 fn bigint(number: u64) -> Result<i64, StoreError> {
