@@ -7,16 +7,19 @@
 //!
 //! The keepers' state is merged in `recovery/state`; `rules` decides when a record is rebuilt.
 
+mod histories;
 mod nodes;
 mod state;
 mod unknown;
 
+pub(crate) use histories::given_up_with;
 pub use state::{MissingEvidence, contradicts};
 pub use unknown::unknown_assignment;
 
 use crate::group::GroupSnapshot;
 use crate::group::record::{ElectionState, GroupPhase, GroupRecord, SKIPPED_AT_START};
 use crate::{Millis, Now};
+use histories::TwoHistories;
 use serde_json::{Value, json};
 use shared::history::EpochStart;
 use shared::ids::{Epoch, NodeId};
@@ -43,6 +46,9 @@ pub struct RebuiltRecord {
 /// Rebuilds the record from the keepers' state, or returns everything that is missing for it.
 pub fn rebuild(group: &GroupSnapshot<'_>) -> Result<RebuiltRecord, Vec<MissingEvidence>> {
     let state = RecoveredState::merge(group)?;
+    if let Some(histories) = TwoHistories::find(&state) {
+        return Err(vec![histories.as_missing(&state)]);
+    }
     let absent = state.absent();
     let is_later = |id: &NodeId| {
         let accepted = group.report(*id).and_then(|report| report.accepted);
@@ -180,7 +186,7 @@ fn base(state: &RecoveredState<'_>, now: Now) -> GroupRecord {
     let mut next = state.record.clone();
     let reason = "cancelled: the monitor lost its record";
     next.finish(shared::api::OperationOutcome::Failed, reason, now);
-    next.quarantined = false;
+    (next.quarantined, next.is_rescued) = (false, false);
     next.epoch = state.epoch;
     next.specs.clear();
     next.confirmed = None;

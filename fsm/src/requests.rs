@@ -82,7 +82,7 @@ pub fn apply(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Result<Reque
         OperatorAction::SetAccessRules { rules, if_revision, by } => {
             request.set_access_rules(rules, *if_revision, by.as_deref())
         }
-        OperatorAction::Drop { node, force, destroy } => match (force, destroy) {
+        OperatorAction::Drop { node, force, destroy, .. } => match (force, destroy) {
             (false, destroy) => request.drop_node(node, *destroy),
             (true, false) => request.drop_by_force(node),
             (true, true) => Err(ApiError::about(

@@ -345,7 +345,7 @@ pub const RULES: &[GroupRule] = &[
     GroupRule {
         name: "readmission",
         phase: "any",
-        conditions: "a keeper without state reports, or a node is to get a new copy",
+        conditions: "a keeper without state reports, a node is to get a new copy, or a standby has been away since the monitor started",
         next: "the same; a higher ticket, a new admission for the node",
         fire: upkeep::readmission,
     },

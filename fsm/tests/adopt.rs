@@ -464,6 +464,7 @@ fn a_later_epoch_wins() {
     };
     reported[2].assignment.lineage.0.push(next);
     reported[1].sealed = Some(Ticket(21));
+    reported[1].assignment.goal = NodeGoal::Seal { drain: false };
     // C has not been promoted yet, so there is an election in which its log counts like any other.
     let record = adopted(&reported).record;
     assert!(matches!(record.phase, GroupPhase::Electing(_)));
@@ -479,8 +480,10 @@ fn a_later_epoch_wins() {
     assert_eq!((record.phase.clone(), record.primary), (GroupPhase::Serving, Some(C)));
     assert!(record.lineage.entry(Epoch(3)).unwrap().start.is_some());
     // Without C, the seal of B shows that another node may have been elected.
-    reported[1].assignment.goal = NodeGoal::Seal { drain: false };
     assert_eq!(code(&reported[..2]), "not_heard");
+    // Without that seal, A may have acknowledged commits that C lacks.
+    reported[1] = saved_assignments().swap_remove(1);
+    assert_eq!(code(&reported), "two_histories");
 }
 
 /// A keeper without an assignment has acknowledged no commit, so the recovery does not wait for it.
@@ -517,8 +520,12 @@ fn an_operator_can_give_up_a_member() {
     reported[0].report.in_force = None;
     let (record, view) = heard(&reported);
     let drop = |name: &str| {
-        let action =
-            OperatorAction::Drop { node: name.parse().unwrap(), force: true, destroy: false };
+        let action = OperatorAction::Drop {
+            node: name.parse().unwrap(),
+            force: true,
+            destroy: false,
+            fenced: false,
+        };
         apply(&GroupSnapshot::new(&record, &view, at(NOW)), &action)
     };
     assert_eq!(drop("n2").unwrap_err().reason, "node_is_heard");
@@ -532,6 +539,35 @@ fn an_operator_can_give_up_a_member() {
             .reason,
         "quarantine"
     );
+}
+
+#[test]
+fn after_a_rescue_a_member_is_given_up_only_if_it_is_fenced() {
+    let before = adopted(&saved_assignments()).record;
+    let rescued = before.rescued(at(NOW)).unwrap().record;
+    assert!(rescued.founded > before.founded);
+    assert!(rescued.rescued(at(NOW)).unwrap().record.founded > rescued.founded);
+    let (record, view) = heard_by(rescued, &saved_assignments()[1..]);
+    let drop = |fenced| {
+        let node = "n1".parse().unwrap();
+        let action = OperatorAction::Drop { node, force: true, destroy: false, fenced };
+        apply(&GroupSnapshot::new(&record, &view, at(NOW)), &action)
+    };
+    assert!(drop(false).unwrap_err().message.contains("--fenced"));
+    drop(true).unwrap();
+}
+
+/// All hosts were moved to another network.
+#[test]
+fn an_address_that_changes_in_quarantine_is_kept() {
+    let rescued = adopted(&saved_assignments()).record.rescued(at(NOW)).unwrap().record;
+    let (record, view) = heard_by(rescued, &saved_assignments());
+    let secret = format!("secret of {B}");
+    let identity = Some(NodeIdentity { formation: record.formation.clone(), node_id: B, secret });
+    let moved = JoinRequest { identity, host: "192.0.2.7".to_owned(), ..request(B.0) };
+    let record = join(&record, &moved, "none", at(NOW)).unwrap().decision.unwrap().record;
+    let rebuilt = rebuild(&GroupSnapshot::new(&record, &view, at(NOW))).unwrap().record;
+    assert_eq!(rebuilt.nodes[&B].host, "192.0.2.7");
 }
 
 /// A copy from before the last failover: B was the primary of epoch 1.

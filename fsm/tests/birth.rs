@@ -58,7 +58,12 @@ fn a_group_waits_for_the_primary_of_its_data() {
     assert!(step(&GroupSnapshot::new(&record, &view, at(0)), 0).is_none());
     view.nodes.remove(&standby);
     assert!(step(&GroupSnapshot::new(&record, &view, at(0)), 0).is_none(), "its keeper is down");
-    let drop = OperatorAction::Drop { node: "node1".parse().unwrap(), force: true, destroy: false };
+    let drop = OperatorAction::Drop {
+        node: "node1".parse().unwrap(),
+        force: true,
+        destroy: false,
+        fenced: false,
+    };
     let Ok(RequestReply::Decided(dropped, _)) =
         apply(&GroupSnapshot::new(&record, &view, at(0)), &drop)
     else {

@@ -255,8 +255,12 @@ fn back_to_the_primary_at_once() {
         set_upstream(world, node, "none");
     }));
     let events = comes_back(|world, [_, upstream, node, _]| {
-        let force =
-            OperatorAction::Drop { node: name(world, upstream), force: true, destroy: false };
+        let force = OperatorAction::Drop {
+            node: name(world, upstream),
+            force: true,
+            destroy: false,
+            fenced: false,
+        };
         done(world, &force);
         world.monitor.record_mut().operation = None;
         assert!(world.monitor.record.nodes[&node].cascade.replicate_from.is_some());
@@ -324,7 +328,12 @@ fn back_to_the_primary_if_number_sync_standbys_needs_it() {
     walk::converge(&mut world).unwrap();
     let record = &world.monitor.record;
     assert!(record.nodes[&node].cascade.upstream.is_some() && record.number_sync_standbys() == 2);
-    let drop = OperatorAction::Drop { node: name(&world, other), force: false, destroy: false };
+    let drop = OperatorAction::Drop {
+        node: name(&world, other),
+        force: false,
+        destroy: false,
+        fenced: false,
+    };
     done(&mut world, &drop);
     let (record, events) = decide(&world, 0);
     assert_eq!(record.nodes[&node].cascade.upstream, None, "{events:?}");
@@ -343,8 +352,8 @@ fn back_to_the_primary_before_commits_become_asynchronous() {
     walk::converge(&mut world).unwrap();
     let upstream = || name(&world, upstream);
     for action in [
-        OperatorAction::Drop { node: upstream(), force: false, destroy: false },
-        OperatorAction::Drop { node: upstream(), force: true, destroy: false },
+        OperatorAction::Drop { node: upstream(), force: false, destroy: false, fenced: false },
+        OperatorAction::Drop { node: upstream(), force: true, destroy: false, fenced: false },
         OperatorAction::Maintenance { node: upstream(), on: true, allow_failover: false },
     ] {
         let mut world = world.clone();

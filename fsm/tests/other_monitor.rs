@@ -81,7 +81,7 @@ fn a_permanently_lost_node_can_be_dropped() {
     let gone = standbys(&world)[0];
     obeys(&mut world, gone, true);
     let node = name(&world, gone);
-    done(&mut world, &OperatorAction::Drop { node, force: true, destroy: false });
+    done(&mut world, &OperatorAction::Drop { node, force: true, destroy: false, fenced: false });
     world.decide();
     assert!(world.monitor.record.other_monitors.is_empty());
     assert!(!warnings(&world).contains("two monitors"), "{}", warnings(&world));

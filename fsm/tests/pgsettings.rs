@@ -240,7 +240,7 @@ fn the_settings_of_a_dropped_node_are_removed() {
     let record = &world.monitor.record;
     // Stored as a plain number.
     assert_eq!(record.postgres.nodes[&id][NAME], "64");
-    let drop = OperatorAction::Drop { node: name, force: true, destroy: false };
+    let drop = OperatorAction::Drop { node: name, force: true, destroy: false, fenced: false };
     let Ok(RequestReply::Decided(decision, _)) = ask(&world, &drop) else { panic!("not dropped") };
     let postgres = decision.record.postgres;
     assert!(postgres.nodes.is_empty() && postgres.released.contains(NAME), "{postgres:?}");

@@ -289,7 +289,7 @@ fn request(chance: &mut RandomSource, world: &SimWorld) -> OperatorAction {
         4 => OperatorAction::Promote { node },
         5 => OperatorAction::Failover { allow_data_loss: false, fenced: false },
         6 => OperatorAction::Maintenance { node, on: true, allow_failover: true },
-        7 => OperatorAction::Drop { node, force: false, destroy: false },
+        7 => OperatorAction::Drop { node, force: false, destroy: false, fenced: false },
         _ => OperatorAction::Failover { allow_data_loss: true, fenced: true },
     }
 }

@@ -69,8 +69,8 @@ fn an_unknown_node() {
         maintenance(unknown_node(), true, true),
         maintenance(unknown_node(), false, true),
         set_node(unknown_node(), "zone", "a"),
-        OperatorAction::Drop { node: unknown_node(), force: false, destroy: false },
-        OperatorAction::Drop { node: unknown_node(), force: true, destroy: false },
+        OperatorAction::Drop { node: unknown_node(), force: false, destroy: false, fenced: false },
+        OperatorAction::Drop { node: unknown_node(), force: true, destroy: false, fenced: false },
     ] {
         expect(&world, &action, 1, "unknown_node");
     }
@@ -86,7 +86,7 @@ fn one_operation_at_a_time() {
         OperatorAction::Promote { node: standby.clone() },
         failover(false),
         maintenance(standby.clone(), true, false),
-        OperatorAction::Drop { node: standby, force: false, destroy: false },
+        OperatorAction::Drop { node: standby, force: false, destroy: false, fenced: false },
     ] {
         expect(&world, &action, 6, "busy");
     }
@@ -137,7 +137,7 @@ fn the_primary_itself() {
     }
     expect(
         &world,
-        &OperatorAction::Drop { node: own.clone(), force: false, destroy: false },
+        &OperatorAction::Drop { node: own.clone(), force: false, destroy: false, fenced: false },
         3,
         "is_primary",
     );
@@ -226,7 +226,8 @@ fn maintenance_twice() {
 fn drops() {
     let mut world = world();
     let node = name(&world, standbys(&world)[0]);
-    let drop = |force| OperatorAction::Drop { node: node.clone(), force, destroy: false };
+    let drop =
+        |force| OperatorAction::Drop { node: node.clone(), force, destroy: false, fenced: false };
     done(&mut world, &drop(false));
     already(&world, &drop(false));
     done(&mut world, &drop(true));
@@ -249,18 +250,21 @@ fn a_dead_node_is_dropped_by_force_only() {
     expect(&world, &switchover(Some(node.clone())), 3, "not_a_candidate");
     expect(
         &world,
-        &OperatorAction::Drop { node: node.clone(), force: false, destroy: false },
+        &OperatorAction::Drop { node: node.clone(), force: false, destroy: false, fenced: false },
         3,
         "node_is_dead",
     );
-    assert!(ask(&world, &OperatorAction::Drop { node, force: true, destroy: false }).is_ok());
+    assert!(
+        ask(&world, &OperatorAction::Drop { node, force: true, destroy: false, fenced: false })
+            .is_ok()
+    );
 }
 
 #[test]
 fn the_primary_dropped_by_force_is_replaced() {
     let mut world = world();
     let node = name(&world, primary(&world));
-    done(&mut world, &OperatorAction::Drop { node, force: true, destroy: false });
+    done(&mut world, &OperatorAction::Drop { node, force: true, destroy: false, fenced: false });
     let record = &world.monitor.record;
     assert!(matches!(record.phase, GroupPhase::Electing(_)), "{:?}", record.phase);
     assert!(record.specs.iter().any(|spec| Some(spec.primary) == record.primary));
@@ -301,7 +305,7 @@ fn loss_can_be_accepted_if_the_primary_has_lost_its_data() {
     let mut world = world();
     let standby = standbys(&world)[0];
     let node = name(&world, standby);
-    done(&mut world, &OperatorAction::Drop { node, force: false, destroy: false });
+    done(&mut world, &OperatorAction::Drop { node, force: false, destroy: false, fenced: false });
     let id = primary(&world);
     let evidence = world.monitor.view_mut().nodes.get_mut(&id).unwrap();
     evidence.report.as_mut().unwrap().data = shared::report::DataState::Empty;
@@ -319,7 +323,10 @@ fn a_node_leaves_maintenance_whatever_is_under_way() {
     let node = name(&world, standby);
     world.monitor.record_mut().nodes.get_mut(&standby).unwrap().maintenance = true;
     let other = name(&world, standbys(&world)[1]);
-    done(&mut world, &OperatorAction::Drop { node: other, force: false, destroy: false });
+    done(
+        &mut world,
+        &OperatorAction::Drop { node: other, force: false, destroy: false, fenced: false },
+    );
     let before = world.monitor.record.operation.clone();
     done(&mut world, &OperatorAction::Maintenance { node, on: false, allow_failover: false });
     assert!(!world.monitor.record.nodes[&standby].maintenance);

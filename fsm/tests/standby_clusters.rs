@@ -119,7 +119,7 @@ fn an_older_keeper_waits() {
 fn an_empty_node_creates_no_cluster() {
     let mut group = Followers::new(&[500]);
     let node = "osaka1".parse().unwrap();
-    let drop = OperatorAction::Drop { node, force: true, destroy: false };
+    let drop = OperatorAction::Drop { node, force: true, destroy: false, fenced: false };
     let reply = apply(&group.group(), &drop).unwrap();
     let RequestReply::Decided(decision, _) = reply else { panic!("{reply:?}") };
     group.record = decision.record;

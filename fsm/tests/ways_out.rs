@@ -67,7 +67,7 @@ fn first_tries(world: &SimWorld) -> Vec<OperatorAction> {
         let node = || node.clone();
         [
             OperatorAction::Promote { node: node() },
-            OperatorAction::Drop { node: node(), force: false, destroy: false },
+            OperatorAction::Drop { node: node(), force: false, destroy: false, fenced: false },
             OperatorAction::Maintenance { node: node(), on: true, allow_failover: false },
             OperatorAction::Reinit { node: node() },
         ]
@@ -163,7 +163,12 @@ fn no_operation_waits_for_a_primary_that_cannot_exist() {
         let explained = explain(&world.monitor.snapshot(world.now), None);
         explained.blocked_by.into_iter().map(|blocker| blocker.text).collect::<String>()
     };
-    let force = OperatorAction::Drop { node: name(&world, old), force: true, destroy: false };
+    let force = OperatorAction::Drop {
+        node: name(&world, old),
+        force: true,
+        destroy: false,
+        fenced: false,
+    };
     done(&mut world, &force);
     pass(&mut world, 1000, &away);
     assert_eq!(world.monitor.record.operation, None);

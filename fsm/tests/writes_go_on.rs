@@ -39,7 +39,7 @@ fn in_service(world: &SimWorld) -> bool {
 }
 
 fn drop_of(world: &SimWorld, id: NodeId) -> OperatorAction {
-    OperatorAction::Drop { node: name(world, id), force: false, destroy: false }
+    OperatorAction::Drop { node: name(world, id), force: false, destroy: false, fenced: false }
 }
 
 /// The copy of a large database takes hours.
@@ -133,7 +133,7 @@ fn requests_that_would_block_writes_are_refused() {
         assert_eq!((refusal.code, refusal.reason.as_str()), (3, "too_few_standbys"), "{action:?}");
         assert!(refusal.message.contains(name(&world, dead).as_str()), "{}", refusal.message);
     }
-    let force = OperatorAction::Drop { node: node(), force: true, destroy: false };
+    let force = OperatorAction::Drop { node: node(), force: true, destroy: false, fenced: false };
     assert!(ask(&world, &force).is_ok());
     let lower = OperatorAction::SetFormation {
         key: "number-sync-standbys".to_owned(),

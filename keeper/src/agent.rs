@@ -176,11 +176,13 @@ impl KeeperAgent {
         }
         let given: Vec<_> = self.node.config.monitors.iter().map(ToString::to_string).collect();
         let listed = self.heard.borrow().listed.clone();
+        let rank = self.heard.borrow().answer.as_ref().and_then(|answer| answer.monitor_rank);
         let stored = self.node.persist(|state| {
             state.suspended = suspended;
             state.take_up(&attachment, &given);
             if let Some(urls) = listed.of(&attachment) {
                 state.monitors = urls.to_vec();
+                state.monitor_rank = rank.or(state.monitor_rank);
                 state.take_authority(listed.authority.clone());
             }
         });

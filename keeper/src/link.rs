@@ -25,7 +25,7 @@ use news::is_returning;
 use shared::api::{JoinRequest, NodeIdentity};
 use shared::ids::{NodeId, Revision};
 use shared::lsn::Lsn;
-use shared::report::{NodeReport, ReportAnswer};
+use shared::report::{MonitorRank, NodeReport, ReportAnswer};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -83,7 +83,7 @@ pub struct MonitorLink {
     pub client: MonitorClient,
     /// The node that the reports belong to.
     pub identity: NodeIdentity,
-    /// The join request for a monitor that does not have this node in its records.
+    /// The join request for a monitor that does not have this node in its records, with the highest rank so far.
     pub join: Arc<JoinRequest>,
     pub attachment: watch::Receiver<MonitorAttachment>,
     /// A random identifier of this process.
@@ -242,6 +242,7 @@ impl MonitorLink {
         }
         let join = Arc::make_mut(&mut self.join);
         join.token = attachment.token.or(join.token.take());
+        join.monitor_rank = None;
         let unreachable =
             attachment.detached.map(|_| "detached from the monitor by an operator".to_owned());
         self.heard.send_modify(|heard| {
@@ -279,6 +280,7 @@ impl MonitorLink {
         report.drain_stalled_ms = health.drained_at.map(|at| clock::now().since(at));
         report.keeper.clone_from(&self.keeper);
         report.nonce = rand::random();
+        report.monitor_rank = self.join.monitor_rank;
         report.monitors = Some(self.heard.borrow().listed.urls.clone());
         report.revision = self.heard.borrow().answer.as_ref().map_or(Revision(0), |a| a.revision);
         Some(report)
@@ -301,6 +303,9 @@ impl MonitorLink {
     fn take(&mut self, CallResult { sent, says_end, outcome, .. }: CallResult) -> Duration {
         match outcome {
             Ok(answer) => {
+                if !self.take_rank(answer.monitor_rank) {
+                    return self.interval() / RETRY_SHARE;
+                }
                 // The older answer may contain a lease without an end that the monitor has revoked since.
                 let known = |known: &ReportAnswer| answer.is_older_than(known);
                 if self.heard.borrow().answer.as_ref().is_some_and(known) {
@@ -354,6 +359,20 @@ impl MonitorLink {
                 self.interval() / RETRY_SHARE
             }
         }
+    }
+
+    /// Whether an answer of this rank counts (rule 20). Monitors of earlier releases have none.
+    fn take_rank(&mut self, rank: Option<MonitorRank>) -> bool {
+        if rank > self.join.monitor_rank {
+            Arc::make_mut(&mut self.join).monitor_rank = rank;
+        } else if rank.is_some() && rank < self.join.monitor_rank {
+            self.note_trouble(
+                "its answer was rejected: later monitors have replaced it".to_owned(),
+            );
+            self.client.prefer_next();
+            return false;
+        }
+        true
     }
 
     /// While no leader answers, each of several monitors fails in its own way.

@@ -52,6 +52,8 @@ const BUSY_PATIENCE: Duration = Duration::from_mins(1);
 const JOIN_RETRY: Duration = Duration::from_millis(250);
 /// Errors with which a monitor rejects a node that has joined before. The keeper continues to run after them.
 const STRANGE: [&str; 3] = ["unknown_node", "unknown_formation", "quarantine"];
+/// Errors of monitors that run and cannot decide. A node that has joined before does not wait for them.
+const POWERLESS: [&str; 2] = ["no_quorum", "outranked"];
 /// The error code for a node that was dropped from its formation.
 const DROPPED: &str = "dropped";
 /// The exit code for a temporary error.
@@ -367,6 +369,7 @@ async fn join_request(
         running: false,
         replaces: None,
         answers_there: false,
+        monitor_rank: state.monitor_rank,
     })
 }
 
@@ -392,17 +395,11 @@ async fn join(
             store.save(state).map_err(|error| state_failure(&error))
         }
         // A node that has joined before continues with its stored state.
-        Err(ClientError::Unreachable { why, .. }) if state.identity.is_some() => {
-            tracing::warn!("cannot reach the monitor ({why}); continuing with the last assignment");
-            identity::go_on_alone(store, state, request)
-                .await
-                .map_err(|error| state_failure(&error))
-        }
-        // The monitor may be a new one, or may have lost its data.
-        Err(error) if state.identity.is_some() && is_about(&error, &STRANGE) => {
-            tracing::warn!(
-                "the monitor rejected this node ({error}); continuing with the last assignment"
-            );
+        Err(error)
+            if state.identity.is_some()
+                && let Some(why) = without_monitor(&error) =>
+        {
+            tracing::warn!("{why}; continuing with the last assignment");
             identity::go_on_alone(store, state, request)
                 .await
                 .map_err(|error| state_failure(&error))
@@ -422,6 +419,18 @@ async fn join(
     }
 }
 
+/// Why the node has no monitor at present, if that is what the error means.
+fn without_monitor(error: &ClientError) -> Option<String> {
+    if let ClientError::Unreachable { why, .. } = error {
+        Some(format!("cannot reach the monitor ({why})"))
+    } else if matches!(error, ClientError::Api { status: 503, .. }) {
+        Some(format!("no monitor can decide ({error})"))
+    } else {
+        // The monitor may be a new one, or may have lost its data.
+        is_about(error, &STRANGE).then(|| format!("the monitor rejected this node ({error})"))
+    }
+}
+
 /// All parts of a cluster may be started at the same time, so a new node waits some time for its monitor.
 async fn join_patiently(
     client: &MonitorClient,
@@ -437,6 +446,7 @@ async fn join_patiently(
         };
         let passing = match &error {
             ClientError::Unreachable { .. } => patient,
+            ClientError::Api { .. } if is_about(&error, &POWERLESS) => patient,
             ClientError::Api { error, .. } => error.code == BUSY,
             ClientError::Dropped
             | ClientError::Protocol { .. }

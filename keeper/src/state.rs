@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use shared::api::{NodeIdentity, RolePasswords};
 use shared::goal::PendingCommands;
 use shared::ids::NodeName;
+use shared::report::MonitorRank;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -43,6 +44,9 @@ pub struct KeeperState {
     pub passwords: Option<RolePasswords>,
     /// The monitor's URLs according to its last answer.
     pub monitors: Vec<String>,
+    /// The rank of the monitors that answered last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub monitor_rank: Option<MonitorRank>,
     /// The certificate (PEM) of the authority by which the monitor is recognized.
     pub authority: Option<String>,
     /// The fingerprints of authorities that were replaced. A token that names one may still be in the configuration.
@@ -95,13 +99,14 @@ pub struct AnnouncedNode {
 }
 
 impl KeeperState {
-    /// Applies a change of the monitor. The URL list of the former one is discarded.
+    /// Applies a change of the monitor. The URLs and the rank of the former one are discarded.
     pub fn take_up(&mut self, attachment: &MonitorAttachment, given: &[String]) {
         let known = self.attached.as_ref().map(|attached| &attached.to);
         if !attachment.monitors.is_empty() && known != Some(&attachment.monitors) {
             let (to, instead_of) = (attachment.monitors.clone(), given.to_vec());
             self.attached = Some(AttachedMonitor { to, instead_of });
             self.monitors.clear();
+            self.monitor_rank = None;
         }
     }
 

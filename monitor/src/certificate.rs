@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 use tls::TlsError;
 use tls::authority::{CertificateAuthority, RENEWAL_AGE, SERVER_AGE};
 use tls::fingerprint::{Fingerprint, fingerprints};
-use tls::monitor::OperatorCertificate;
+use tls::monitor::{ForeignClients, OperatorCertificate};
 use tls::node::node_name;
 use tls::server::ServerCertificate;
 use tls::trust::TrustedAuthorities;
@@ -43,6 +43,7 @@ pub struct MonitorCertificate {
     peers: PeerClient,
     served: Mutex<ServedCertificates>,
     reload: Notify,
+    foreign: ForeignClients,
 }
 
 #[derive(Debug)]
@@ -70,7 +71,8 @@ impl MonitorCertificate {
         let of_operator = own.as_ref().map(|own| own.files().load()).transpose()?;
         let served = Mutex::new(ServedCertificates { of_operator, issued_at: None });
         let peers = PeerClient::new(&nodes)?;
-        Ok(Self { own, names, config, present, nodes, peers, served, reload: Notify::new() })
+        let (reload, foreign) = (Notify::new(), ForeignClients::default());
+        Ok(Self { own, names, config, present, nodes, peers, served, reload, foreign })
     }
 
     fn served(&self) -> MutexGuard<'_, ServedCertificates> {
@@ -96,6 +98,12 @@ impl MonitorCertificate {
                 "the monitor's certificate ends at {day} and could not be renewed: see its log"
             ),
         })
+    }
+
+    /// A warning for `status` if this may not be the monitor that belongs at its address.
+    pub fn foreign_warning(&self) -> Option<String> {
+        let warning = "keepers or monitors of another authority keep calling this monitor. If its directory was lost, it is a separate one now: add no node, and start it on an empty directory with --join, or with --adopt if no other monitor is left. After --adopt, run `pgtandem-keeper attach` with a new join token on each data host";
+        self.foreign.keep_calling().then(|| warning.to_owned())
     }
 
     /// The certificate for the server.
@@ -192,7 +200,11 @@ impl MonitorCertificate {
         // Under the lock, so that a certificate of the former authority cannot replace a newer one.
         let mut served = self.served();
         let (Some(present), now) = (self.present(), SystemTime::now()) else { return Ok(()) };
-        let config = present.authority.monitor_server(&self.names, served.of_operator.as_ref())?;
+        let config = present.authority.monitor_server(
+            &self.names,
+            served.of_operator.as_ref(),
+            &self.foreign,
+        )?;
         self.config.send_replace(Some(config));
         served.issued_at = Some(now);
         Ok(())

@@ -64,6 +64,7 @@ pub struct Leadership {
     /// The arrival of the newest request that waits for a confirmation.
     wanted: watch::Sender<Instant>,
     timeout_ms: AtomicU64,
+    members_since: AtomicU64,
     name: OnceLock<String>,
 }
 
@@ -74,6 +75,7 @@ impl Default for Leadership {
             confirmed: watch::Sender::new((LeadPeriod(0), ConfirmedLead::Never)),
             wanted: watch::Sender::new(Instant::now()),
             timeout_ms: AtomicU64::new(TIMEOUT_MS.1),
+            members_since: AtomicU64::new(0),
             name: OnceLock::new(),
         }
     }
@@ -150,6 +152,15 @@ impl Leadership {
 
     pub(crate) fn set_name(&self, name: &str) {
         self.name.get_or_init(|| name.to_owned());
+    }
+
+    /// See [`shared::report::MonitorRank::members`].
+    pub(crate) fn members_since(&self) -> u64 {
+        self.members_since.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_members_since(&self, index: u64) {
+        self.members_since.fetch_max(index, Ordering::SeqCst);
     }
 
     /// Begins a period, or continues the present one.

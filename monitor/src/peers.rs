@@ -49,7 +49,7 @@ pub(crate) trait LocalMonitor: Send + Sync + std::fmt::Debug {
 pub enum ExcludedMonitor {
     /// By an operator.
     #[error(
-        "this monitor was removed with 'pgtandem monitors remove': to add it again, start it with --join on an empty data directory"
+        "this monitor was removed with 'pgtandem monitors remove', or replaced by a rescue: to add it again, start it with --join on an empty data directory"
     )]
     Removed,
     /// Another process has its identity.
@@ -84,6 +84,8 @@ pub(crate) struct PeersView {
     /// A change of the members is not committed yet.
     pub is_changing: bool,
     pub members: Vec<MemberView>,
+    /// The monitors that have applied other entries than this one.
+    pub other_history: Vec<String>,
 }
 
 #[derive(Clone, Debug)]

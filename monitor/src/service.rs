@@ -8,10 +8,12 @@ mod following;
 mod formations;
 mod joining;
 mod monitors;
+mod rank;
 
 pub use formations::{create_first, summary};
 pub(crate) use joining::{JoinedMonitor, MonitorJoin};
 pub(crate) use monitors::TRANSFER_LIMIT;
+pub(crate) use rank::HigherRanks;
 
 use crate::access::{AccessControl, AccessPolicy, PlainHttp};
 use crate::catalogues::SharedCatalogues;
@@ -318,9 +320,11 @@ impl MonitorService {
         status: &mut GroupStatus,
         timers: &GroupTimers,
     ) {
+        status.warnings.extend(self.outranked(group));
         status.warnings.extend(group.warnings());
         status.warnings.extend(self.access.warning());
         status.warnings.extend(self.certificate.warning());
+        status.warnings.extend(self.certificate.foreign_warning());
         status.warnings.extend(self.stretch.warning());
         status.monitors = self.monitors_for(timers).map(Box::new);
         status.warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));

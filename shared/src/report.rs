@@ -5,6 +5,7 @@ mod backlog;
 mod call;
 mod damage;
 mod gauges;
+mod rank;
 mod readiness;
 
 pub use answer::ReportAnswer;
@@ -12,6 +13,7 @@ pub use backlog::ReplayBacklog;
 pub use call::{FailedReport, ReportCall, ReportOutcome, ShortAnswer, TaggedAssignment};
 pub use damage::DataDamage;
 pub use gauges::ReportGauge;
+pub use rank::MonitorRank;
 pub use readiness::{
     FailedCondition, FailedLogin, ForeignSlot, NodeReadiness, NodeRepair, ReadyCondition,
     RuleDigest, ServerFeatures, SlotKind,
@@ -145,6 +147,9 @@ pub struct NodeReport {
     /// The conditions of a failover. Older keepers omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readiness: Option<Box<NodeReadiness>>,
+    /// The highest rank of monitors that have answered this keeper.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub monitor_rank: Option<MonitorRank>,
 }
 
 /// The certificate with which the servers of a node answer.
@@ -282,6 +287,7 @@ impl NodeReport {
             drain_stalled_ms: None,
             sync_overridden: false,
             readiness: None,
+            monitor_rank: None,
         }
     }
 }

@@ -212,6 +212,10 @@ impl SimWorld {
         }
     }
 
+    fn drop_node(&mut self, node: shared::ids::NodeName, force: bool) {
+        self.ask(&OperatorAction::Drop { node, force, destroy: false, fenced: false });
+    }
+
     /// Makes an operator's request.
     fn request(&mut self, disturbance: Disturbance, id: NodeId) {
         let Some(node) = self.name_of(id) else { return };
@@ -235,12 +239,8 @@ impl SimWorld {
                 self.set_node(id, "replication-quorum", if on { "true" } else { "false" });
             }
             Disturbance::SetUpstream => self.set_upstream(id),
-            Disturbance::Drop if spare => {
-                self.ask(&OperatorAction::Drop { node, force: false, destroy: false });
-            }
-            Disturbance::DropByForce if spare && gone => {
-                self.ask(&OperatorAction::Drop { node, force: true, destroy: false });
-            }
+            Disturbance::Drop if spare => self.drop_node(node, false),
+            Disturbance::DropByForce if spare && gone => self.drop_node(node, true),
             Disturbance::OrderRestart => self.ask(&OperatorAction::Restart { node }),
             Disturbance::OrderCopy => self.ask(&OperatorAction::Reinit { node }),
             Disturbance::Failover => {

@@ -170,7 +170,7 @@ impl SimWorld {
             Some(persisted.assignment.member(machine.id)?.name.clone())
         });
         for node in named.collect::<Vec<_>>() {
-            self.ask(&OperatorAction::Drop { node, force: true, destroy: false });
+            self.ask(&OperatorAction::Drop { node, force: true, destroy: false, fenced: false });
         }
     }
 

@@ -268,6 +268,7 @@ impl SimMonitor {
             stretches: false,
             slots: None,
             check: None,
+            monitor_rank: None,
             archived: shared::report::ArchivedLog::default(),
         })
     }

@@ -382,6 +382,10 @@ pub fn converge(world: &mut SimWorld) -> Result<usize, BrokenPromise> {
         }
         if rounds > PATIENCE {
             world.give_up_the_gone();
+            // The elected log may be one that was written to by hand.
+            if world.ledger.has_losses() {
+                world.discard_other_histories();
+            }
         }
         world.violation().map_or(Ok(()), Err)?;
         let Some(primary) = settled(world) else {

@@ -8,6 +8,7 @@
 )]
 
 mod counterexamples;
+mod histories;
 mod monitors;
 mod mutations;
 mod patience;

@@ -91,7 +91,7 @@ fn a_lease_without_end_outlives_the_monitor() {
     let script = |mutation| {
         let (mut world, a, former) = asynchronous(&WalkPlan::new(2).settings, mutation);
         let node = world.monitor.record.nodes[&former].name.clone();
-        world.ask(&OperatorAction::Drop { node, force: true, destroy: false });
+        world.ask(&OperatorAction::Drop { node, force: true, destroy: false, fenced: false });
         turns_until(&mut world, |world| world.machines.get(a).unwrap().right_until().is_none());
         world.set_cut(a, MONITOR, true);
         let data = world.machines.get(former).unwrap().clone();

@@ -86,7 +86,7 @@ fn released_by(seed: u64, mutation: Mutation) -> Option<BrokenPromise> {
     let (b, c) = (standbys[0], standbys[1]);
     let node = world.monitor.record.nodes[&b].name.clone();
     // Only this request changes two things at once: the number decreases together with the node.
-    world.ask(&OperatorAction::Drop { node, force: true, destroy: false });
+    world.ask(&OperatorAction::Drop { node, force: true, destroy: false, fenced: false });
     for _ in 0..5 {
         world.keeper_turn(a);
         while !world.messages.is_empty() {
@@ -289,7 +289,7 @@ fn the_last_copy_is_not_dropped() {
     world.crash_host(primary);
     let drop_of = |world: &SimWorld, id, force| {
         let node = world.monitor.record.nodes[&id].name.clone();
-        OperatorAction::Drop { node, force, destroy: false }
+        OperatorAction::Drop { node, force, destroy: false, fenced: false }
     };
     let (last, dead) = (drop_of(&world, standby, false), drop_of(&world, primary, true));
     world.ask(&last);

@@ -14,9 +14,13 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{DistinguishedName, ServerConfig};
+use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::SystemTime;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+/// So many connections in this time are those of keepers or monitors, not of a person with an old token.
+const PERSISTENT: (usize, Duration) = (10, Duration::from_secs(10));
 
 /// The files of an operator's certificate.
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +80,7 @@ impl CertificateAuthority {
         &self,
         names: &[String],
         of_operator: Option<&OperatorCertificate>,
+        foreign: &ForeignClients,
     ) -> Result<Arc<ServerConfig>, TlsError> {
         let mut names = names.to_vec();
         names.push(MONITOR_NAME.to_owned());
@@ -89,6 +94,7 @@ impl CertificateAuthority {
             own: Arc::new(certified_key(&key.serialize_pem(), &chain)?),
             authorities: authorities.iter().map(Fingerprint::as_name).collect(),
             of_operator: of_operator.map(|operator| Arc::clone(&operator.certified)),
+            foreign: foreign.clone(),
         }))
     }
 }
@@ -101,6 +107,7 @@ struct CertificateByTrust {
     /// The names of the authorities by which clients can verify it.
     authorities: Vec<DistinguishedName>,
     of_operator: Option<Arc<CertifiedKey>>,
+    foreign: ForeignClients,
 }
 
 impl ResolvesServerCert for CertificateByTrust {
@@ -110,7 +117,28 @@ impl ResolvesServerCert for CertificateByTrust {
             self.authorities.iter().any(|own| own.as_ref() == name.as_ref())
         };
         let trusts_own = trusted.iter().any(is_own);
+        if !trusts_own && !trusted.is_empty() {
+            self.foreign.note();
+        }
         let chosen = self.of_operator.as_ref().filter(|_| !trusts_own).unwrap_or(&self.own);
         Some(Arc::clone(chosen))
+    }
+}
+
+/// The newest connections of programs that trust only the authority of another monitor. Nothing proves who they are.
+#[derive(Clone, Debug, Default)]
+pub struct ForeignClients(Arc<Mutex<VecDeque<Instant>>>);
+
+impl ForeignClients {
+    fn note(&self) {
+        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        times.push_front(Instant::now());
+        times.truncate(PERSISTENT.0);
+    }
+
+    /// Whether such programs call again and again.
+    pub fn keep_calling(&self) -> bool {
+        let times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        times.get(PERSISTENT.0 - 1).is_some_and(|oldest| oldest.elapsed() < PERSISTENT.1)
     }
 }

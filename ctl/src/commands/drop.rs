@@ -27,6 +27,9 @@ enum DropSubject {
         /// The keeper then deletes the node's data, WAL and state
         #[arg(long, conflicts_with = "force")]
         destroy: bool,
+        /// Confirms that the node's PostgreSQL is stopped and cannot start; needed after a rescue of the monitors
+        #[arg(long, requires = "force")]
+        fenced: bool,
         #[command(flatten)]
         dry_run: DryRun,
         #[command(flatten)]
@@ -36,7 +39,9 @@ enum DropSubject {
 
 impl DropCommand {
     pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
-        let DropSubject::Node { node, force, destroy, dry_run, wait } = self.what;
-        dry_run.perform(context, &OperatorAction::Drop { node, force, destroy }, &wait).await
+        let DropSubject::Node { node, force, destroy, fenced, dry_run, wait } = self.what;
+        dry_run
+            .perform(context, &OperatorAction::Drop { node, force, destroy, fenced }, &wait)
+            .await
     }
 }

@@ -147,7 +147,13 @@ fn known(
         NodeRecord { rest, process: request.process.clone(), ..node.clone() }
     } else {
         check_unique(record, request, Some(id))?;
-        addressed(node, request)
+        let next = addressed(node, request);
+        // The keepers have saved the former address, which must not return when the record is rebuilt.
+        let is_newer = record.quarantined && (&next.host, next.port) != (&node.host, node.port);
+        NodeRecord {
+            joined: if is_newer { Some(record.revision.next()) } else { next.joined },
+            ..next
+        }
     };
     if next == *node {
         return Ok(AcceptedJoin { node: id, decision: None });

@@ -118,6 +118,17 @@ pub struct GroupRecord {
     /// Set if the group takes turns with one at another site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<SiteRecord>,
+    /// See [`shared::report::MonitorRank::founded`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub founded: u64,
+    /// The quarantine began with a rescue. The monitors that it replaced may still run, with the nodes that do not report.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rescued: bool,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 fn yes() -> bool {
@@ -193,6 +204,8 @@ impl GroupRecord {
             other_monitors: BTreeMap::new(),
             standby_cluster: None,
             site: None,
+            founded: 0,
+            is_rescued: false,
         }
     }
 
@@ -221,10 +234,19 @@ impl GroupRecord {
         Self { quarantined: true, ..Self::new(formation, group, settings) }
     }
 
+    /// Raises the record's rank above `earlier`, and by the time above that of any other record made before.
+    #[must_use]
+    pub fn founded_after(self, earlier: u64, now: Timestamp) -> Self {
+        let now = u64::try_from(now.timestamp_millis()).unwrap_or_default();
+        Self { founded: now.max(earlier.saturating_add(1)), ..self }
+    }
+
     /// Why the record is in quarantine.
     pub fn quarantine(&self) -> Option<&'static str> {
         let why = if self.epoch == Epoch(0) {
             "this monitor has no record of the group"
+        } else if self.is_rescued {
+            "this monitor was rescued, and may lack later decisions"
         } else {
             "this monitor's database is an old copy: keepers know later decisions"
         };

@@ -9,6 +9,9 @@ use shared::report::{DataState, NodeReport, SavedState};
 use shared::spec::SyncSpec;
 use std::collections::{BTreeMap, BTreeSet};
 
+const CONTRADICTION: &str = "contradiction";
+const TWO_LINEAGES: &str = "each of these histories may have acknowledged commits. Were machines restored from snapshots? `pgtandem drop node NAME --force` gives up a node, and leaves its data on disk. To give up this monitor's history, stop its nodes and rebuild the monitor with --adopt";
+
 /// Something that is missing to rebuild a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MissingEvidence {
@@ -22,7 +25,11 @@ pub struct MissingEvidence {
 
 impl MissingEvidence {
     fn contradiction(nodes: BTreeSet<NodeId>, text: String) -> Self {
-        Self { code: "contradiction", nodes, text }
+        Self { code: CONTRADICTION, nodes, text }
+    }
+
+    pub(super) fn is_contradiction(&self) -> bool {
+        self.code == CONTRADICTION
     }
 }
 
@@ -204,6 +211,9 @@ impl<'a> RecoveredState<'a> {
                 wrong.push(MissingEvidence::contradiction(id.into_iter().collect(), text));
             }
         }
+        if !wrong.is_empty() {
+            wrong.push(MissingEvidence::contradiction(BTreeSet::new(), TWO_LINEAGES.to_owned()));
+        }
         wrong
     }
 
@@ -216,8 +226,13 @@ impl<'a> RecoveredState<'a> {
     /// The members that must report.
     pub(super) fn not_heard(&self) -> MissingEvidence {
         let nodes = self.absent();
+        let command = if self.record.is_rescued {
+            "`pgtandem drop node NAME --force --fenced`"
+        } else {
+            "`pgtandem drop node NAME --force`"
+        };
         let text = format!(
-            "{} must report first, since there may be a later primary. To continue without a node that is lost, and without data that only it has: `pgtandem drop node NAME --force`",
+            "{} must report first, since there may be a later primary. To continue without a node that is lost, and without data that only it has: {command}",
             self.names_of(&nodes)
         );
         MissingEvidence { code: "not_heard", nodes, text }
@@ -238,7 +253,7 @@ impl<'a> RecoveredState<'a> {
         }
     }
 
-    fn names_of(&self, ids: &BTreeSet<NodeId>) -> String {
+    pub(super) fn names_of(&self, ids: &BTreeSet<NodeId>) -> String {
         let names: Vec<_> = ids.iter().map(|id| self.name_of(*id)).collect();
         names.join(", ")
     }

@@ -66,9 +66,12 @@ pub(super) fn operation_continues(context: &RuleContext<'_>) -> Option<RuleChang
 }
 
 /// Whether a node can be stopped: no commit waits for it, or too few other standbys could replace it in the sync set.
+/// If commits wait anyway, no change of the sync set can end, and the node may be the one to mend.
 fn may_be_away(group: &GroupSnapshot<'_>, id: NodeId) -> bool {
+    let required = group.record.newest_spec().map_or(0, |spec| spec.required);
     group.record.primary == Some(id)
         || !group.record.is_sync_member(id)
+        || group.available_standbys().len() < required
         || group.desired_spec().is_some_and(|spec| spec.standbys.contains(&id))
 }
 

@@ -8,26 +8,46 @@ use shared::ids::NodeId;
 use shared::report::DataState;
 
 /// Rules 2 and 11: a keeper without saved state, and a node whose data is being copied, needs a fresh ticket and its
-/// own admission.
+/// own admission. So does a standby whose primary may have been set back without it (rule 19).
 pub(super) fn readmission(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
     if record.phase == GroupPhase::Forming {
         return None;
     }
-    let (id, keeper) = context.group.ids().find_map(|id| stateless_keeper(context, id))?;
+    let stateless = context.group.ids().find_map(|id| stateless_keeper(context, id));
+    let id = stateless.as_ref().map(|(id, _)| *id).or_else(|| unseen_standby(context))?;
     let mut next = record.clone();
     next.raise_ticket_above(record.ticket);
     let ticket = next.ticket;
     let node = next.nodes.get_mut(&id)?;
-    node.stateless_keeper = Some(keeper);
     node.admission = ticket;
     // Data is copied from the primary only (rule 10).
     node.cascade.upstream = None;
-    let reason = format!(
-        "{} gets a new admission: its keeper has no assignment yet, or it has no complete copy of the data",
-        record.name_of(id)
-    );
+    let why = if let Some((_, keeper)) = stateless {
+        node.stateless_keeper = Some(keeper);
+        "its keeper has no assignment yet, or it has no complete copy of the data"
+    } else {
+        "it has been away since the monitor started, so its log is compared when it returns"
+    };
+    let reason = format!("{} gets a new admission: {why}", record.name_of(id));
     Some(RuleChange { next, notes: vec![context.note(EventKind::Node, reason).about(id)] })
+}
+
+/// A standby that neither streams nor has reported to this monitor, while the primary acknowledges commits. If the primary
+/// and the monitor were restored from snapshots, nothing has shown that the standby has more (C40).
+fn unseen_standby(context: &RuleContext<'_>) -> Option<NodeId> {
+    let group = &context.group;
+    let started = group.record.skipped.last()?.tickets.end;
+    let is_unseen = |id: NodeId, node: &NodeRecord| {
+        node.admission < started && node.cascade.upstream.is_none() && group.report(id).is_none()
+    };
+    let (primary, report) = context.fresh_primary()?;
+    if !group.is_serving_primary(primary) || report.in_force.is_none() {
+        return None;
+    }
+    let streams = |id: NodeId| report.replicas.iter().any(|row| row.node == id);
+    let mut nodes = group.record.nodes.iter();
+    nodes.find(|(id, node)| is_unseen(**id, node) && !streams(**id)).map(|(id, _)| *id)
 }
 
 /// A keeper process that needs an admission and does not have one yet.

@@ -86,9 +86,12 @@ impl ReachableMonitor {
     /// Drops this node, whose keeper does not run.
     async fn forget(&self, identity: &NodeIdentity) -> Result<(), ApiError> {
         let Some(node) = self.name(identity) else { return Ok(()) };
-        self.ask(identity, &OperatorAction::Drop { node, force: true, destroy: false })
-            .await
-            .map(drop)
+        self.ask(
+            identity,
+            &OperatorAction::Drop { node, force: true, destroy: false, fenced: true },
+        )
+        .await
+        .map(drop)
     }
 
     async fn ask(
@@ -208,8 +211,9 @@ async fn through_the_monitor(
     })?;
     let deadline = Instant::now() + PATIENCE;
     if let Some(node) = monitor.name(identity) {
-        let mut result =
-            monitor.ask(identity, &OperatorAction::Drop { node, force: false, destroy }).await?;
+        let mut result = monitor
+            .ask(identity, &OperatorAction::Drop { node, force: false, destroy, fenced: false })
+            .await?;
         while result.outcome == OperationOutcome::Accepted && Instant::now() < deadline {
             let poll = monitor.client.operation(&identity.formation, result.id, LONG_POLL_MS);
             result = poll.await.map_err(|error| error.to_api_error())?;

@@ -56,6 +56,7 @@ fn answer() -> Result<ReportAnswer> {
         stretches: false,
         slots: None,
         check: None,
+        monitor_rank: None,
         archived: shared::report::ArchivedLog::default(),
     })
 }
@@ -176,6 +177,27 @@ async fn an_answer_with_an_older_assignment_grants_nothing() -> Result<()> {
     ensure!(heard.answer.is_none() && !heard.since_attached, "{heard:?}");
     ensure!(heard.unreachable.is_some_and(|why| why.contains("ticket 9")));
     ensure!(!calling.lease.holds(), "it has granted a lease");
+    monitor.abort();
+    Ok(())
+}
+
+/// A follower that held the report has become the leader, so no monitor has compared the ranks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_answer_of_a_lower_rank_grants_nothing() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let identity =
+        NodeIdentity { formation: formation()?, node_id: NodeId(1), secret: "secret".to_owned() };
+    let rank = |members| Some(shared::report::MonitorRank { founded: 0, members });
+    let join = JoinRequest { monitor_rank: rank(5), ..join_request()? };
+    let mut calling =
+        ScriptedLink::start(client(listener.local_addr()?)?, identity, join, report());
+    let old = ReportAnswer { lease: Some(Lease::Unlimited), monitor_rank: rank(4), ..answer()? };
+    let routes = axum::Router::new().route("/v1/nodes/{node}/report", post(answered));
+    let monitor = tokio::spawn(async move { axum::serve(listener, routes.with_state(old)).await });
+    let refused =
+        calling.news.wait_for(|heard| heard.unreachable.is_some() || heard.answer.is_some());
+    let heard = timeout(HANG, refused).await??.clone();
+    ensure!(heard.answer.is_none() && !calling.lease.holds(), "{heard:?}");
     monitor.abort();
     Ok(())
 }

@@ -56,6 +56,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         stretches: false,
         slots: None,
         check: None,
+        monitor_rank: None,
         archived: ArchivedLog::default(),
     };
     let heard = LinkNews { answer: Some(answer), at: Some(NOW), ..LinkNews::default() };

@@ -94,9 +94,9 @@ impl LocalNode {
         } else {
             let flushed = upstream.flush_lsn().await?;
             if flushed < end {
-                return Err(StepError::NotSo(format!(
-                    "the primary's log ends at {flushed}, before this node's, {end}: the primary was set back to an older state"
-                )));
+                let found =
+                    format!("the primary's log ends at {flushed}, before this node's, {end}");
+                return Err(self.other_history(&found));
             }
             flushed
         };
@@ -108,11 +108,16 @@ impl LocalNode {
         let compared = range.compare(logs.0, logs.1).await;
         // The upstream can send all WAL from the start of a segment and have nothing before it.
         let is_at_start = to.0.checked_rem(control.wal_segment_size) == Some(0);
+        let is_restored = self.persisted().is_some_and(|persisted| persisted.restored);
         let difference = match compared.map_err(|error| StepError::NotSo(error.to_string()))? {
             LogComparison::Same => return Ok(()),
             // Streaming needs this segment, so this node first gets the WAL or a new copy.
             LogComparison::Missing(_) if !is_at_start => return Ok(()),
             LogComparison::Missing(at) => format!("the upstream has no WAL from {at} to compare"),
+            // A timeline from an archive may be that of a promotion by hand. Any other log came from a primary.
+            LogComparison::Different(at) if !self.follows_standby()? && !is_restored => {
+                return Err(self.other_history(&format!("the primary has other records from {at}")));
+            }
             LogComparison::Different(at) => format!("the upstream has different records from {at}"),
         };
         if self.follows_standby()? {
@@ -120,6 +125,15 @@ impl LocalNode {
         }
         self.set_proof(LogProof::Refuted)?;
         Err(StepError::NotSo(format!("{difference}: this node needs a new copy")))
+    }
+
+    /// The log is kept until an operator decides (C40).
+    fn other_history(&self, found: &str) -> StepError {
+        let member = self.assignment().ok().and_then(|assignment| assignment.member(self.id));
+        let name = member.map_or(&self.config.name, |own| &own.name);
+        StepError::NotSo(format!(
+            "{found}: the primary was set back to an older state, and this node may have the only copy of acknowledged commits. Save what you need, then discard its data with `pgtandem reinit {name}`"
+        ))
     }
 
     async fn history_of(&self, server: &PostgresSession) -> Result<ServerHistory, StepError> {

@@ -251,6 +251,7 @@ impl HeldAnswers {
                 && record.operation.is_none(),
             slots: shared_slots(record, view),
             check: self.check,
+            monitor_rank: None,
         }))
     }
 }

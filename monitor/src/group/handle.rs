@@ -10,9 +10,12 @@ use crate::hooks::HookTroubles;
 use crate::http::unavailable;
 use crate::probe::GroupProber;
 use crate::rejections::RejectedKeepers;
+use crate::secret;
+use crate::service::HigherRanks;
 use crate::store::RequestReceipt;
 use fsm::group::{ActionOrigin, GroupDecision, GroupRecord, GroupSnapshot, GroupView};
 use shared::api::{ApiError, JoinRequest, NodeIdentity, OperationResult, OperatorAction};
+use shared::ids::NodeName;
 use shared::report::NodeReport;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -39,6 +42,9 @@ struct HandleParts {
     context: Arc<TaskContext>,
     troubles: HookTroubles,
     rejections: RejectedKeepers,
+    /// Only a rescue changes it, for which the monitor is stopped.
+    founded: u64,
+    higher_ranks: HigherRanks,
 }
 
 impl GroupHandle {
@@ -51,7 +57,7 @@ impl GroupHandle {
         });
         let (show, seen) = watch::channel(0);
         let (count, load) = watch::channel(GroupLoad::new(&record, 0));
-        let now = clock::millis();
+        let (now, founded) = (clock::millis(), record.founded);
         let context = Arc::new(context);
         let feed = Arc::new(EventFeed::default());
         let task = GroupTask {
@@ -90,6 +96,8 @@ impl GroupHandle {
             context,
             troubles,
             rejections,
+            founded,
+            higher_ranks: HigherRanks::default(),
         }))
     }
 
@@ -187,6 +195,25 @@ impl GroupHandle {
     /// The problems of the hooks that receive this formation's events.
     pub fn troubles(&self) -> &HookTroubles {
         &self.0.troubles
+    }
+
+    /// See [`shared::report::MonitorRank::founded`].
+    pub(crate) fn founded(&self) -> u64 {
+        self.0.founded
+    }
+
+    pub(crate) fn higher_ranks(&self) -> &HigherRanks {
+        &self.0.higher_ranks
+    }
+
+    /// The name of the node, if this is the identity of a member.
+    pub(crate) async fn member(&self, given: &NodeIdentity) -> Result<Option<NodeName>, ApiError> {
+        let given = given.clone();
+        let name = self.inspect(move |group| {
+            let node = group.node(given.node_id)?;
+            secret::equal(&given.secret, &node.secret).then(|| node.name.clone())
+        });
+        name.await
     }
 
     /// The recently rejected keepers.

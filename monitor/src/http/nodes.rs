@@ -79,15 +79,12 @@ async fn admit(
         Some(_) => service.group_or_lost(&request).await?,
         None => service.group(&request.formation)?,
     };
-    let identity = request.identity.clone();
-    let known = group.inspect(move |group| {
-        let identity = identity.as_ref();
-        identity.is_some_and(|given| {
-            let kept = group.node(given.node_id);
-            kept.is_some_and(|node| crate::secret::equal(&given.secret, &node.secret))
-        })
-    });
-    if !known.await? {
+    service.check_rank(&group, request.identity.as_ref(), request.monitor_rank).await?;
+    let is_member = match &request.identity {
+        Some(identity) => group.member(identity).await?.is_some(),
+        None => false,
+    };
+    if !is_member {
         service.access().admit(&request.formation, request.token.as_deref())?;
     }
     request.answers_there = lives_where_another_did(&group, &request).await?;

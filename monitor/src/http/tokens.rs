@@ -14,7 +14,7 @@ use shared::ids::FormationId;
 /// `GET .../tokens`.
 pub(super) async fn list(service: HttpState, path: PathPart) -> HttpResult<Json<Vec<AccessToken>>> {
     let formation: FormationId = path.parse("formation")?;
-    service.group(&formation)?;
+    service.check_has_tokens(&formation)?;
     Ok(Json(service.access().list(&formation)))
 }
 
@@ -26,7 +26,7 @@ pub(super) async fn create(
     body: Bytes,
 ) -> HttpResult<Json<AccessToken>> {
     let formation: FormationId = path.parse("formation")?;
-    service.group(&formation)?;
+    service.check_has_tokens(&formation)?;
     let wanted = if body.is_empty() { CreateToken::default() } else { parse_body(&body)? };
     let authority = service.certificate().authority();
     let authority = authority.ok_or_else(|| unavailable("the monitor is starting"))?;
@@ -53,7 +53,7 @@ pub(super) async fn end_former_authority(service: HttpState) -> HttpResult<Json<
 /// `DELETE .../tokens/{id}`.
 pub(super) async fn revoke(service: HttpState, path: PathPart) -> HttpResult<StatusCode> {
     let formation: FormationId = path.parse("formation")?;
-    service.group(&formation)?;
+    service.check_has_tokens(&formation)?;
     let id: String = path.parse("id")?;
     if service.access().revoke(service.store()?, &formation, &id).await? {
         Ok(StatusCode::NO_CONTENT)

@@ -27,13 +27,21 @@ impl PeersView {
 
     fn warnings(&self, list: &MonitorList) -> Vec<String> {
         let mut warnings = Vec::new();
-        if list.leader.is_none() {
+        if !self.other_history.is_empty() {
+            warnings.push(format!(
+                "the data of {} differ from this monitor's, since a majority was restored from snapshots. That majority goes on, and lacks all changes made after its snapshots: revoke again what was revoked since, then remove the other monitors and join them on empty directories",
+                self.other_history.join(" and ")
+            ));
+        } else if list.leader.is_none() {
             warnings.push(format!(
                 "no monitor leads, so there is no failover: that needs {} of the {} monitors with a vote; if they are lost for good, use 'pgtandem-monitor rescue'",
                 self.needed, list.voters
             ));
         }
-        let failing = list.monitors.iter().filter(|monitor| monitor.state != MonitorState::Ok);
+        let differs =
+            |monitor: &MonitorStatus| self.other_history.contains(&monitor.name.to_string());
+        let failing =
+            list.monitors.iter().filter(|it| it.state != MonitorState::Ok && !differs(it));
         warnings
             .extend(failing.map(|it| format!("monitor {} {}", it.name, it.state.description())));
         if list.voters == 1 && list.monitors.len() == 2 {

@@ -169,7 +169,13 @@ impl MonitorPeers for SharedDatabase {
             }
         };
         let members = self.members.borrow().iter().map(view).collect();
-        PeersView { term: leader.term.unsigned_abs(), needed: 1, is_changing: false, members }
+        PeersView {
+            term: leader.term.unsigned_abs(),
+            needed: 1,
+            is_changing: false,
+            members,
+            other_history: Vec::new(),
+        }
     }
 
     async fn transfer(&self, to: &str) -> Result<(), ApiError> {

@@ -3,20 +3,26 @@
 use super::RaftMonitor;
 use super::engine::RaftEngine;
 use super::machine::snapshot_of;
-use super::messages::{PeerMessage, PeerRequest};
-use crate::http::unavailable;
+use super::messages::{PeerAnswer, PeerMessage, PeerRequest};
+use crate::http::{store_away, unavailable};
+use crate::peers::ExcludedMonitor;
 use crate::store::replica::{LogChange, MonitorId, TableCopy};
 use openraft::Vote;
 use serde::Serialize;
 use serde_json::{Value, json};
-use shared::api::{ApiError, MonitorState};
+use shared::api::{ApiError, ErrorReason, MonitorState};
 use shared::version::SCHEMA;
 
 impl RaftMonitor {
     pub(crate) async fn answer(&self, request: PeerRequest) -> Result<Value, ApiError> {
-        if request.to != self.context.id {
-            return Err(unavailable("the monitor at this URL has another data directory"));
+        if matches!(request.message, PeerMessage::Heartbeat(_) | PeerMessage::PreVote(_))
+            && self.look(|state| state.replaced.contains(&request.from))
+        {
+            tracing::warn!("a monitor from before the rescue runs: telling it to end");
+            let excluded = Some(ExcludedMonitor::Removed);
+            return Ok(json!(PeerAnswer { agrees: false, excluded, report: self.own_report() }));
         }
+        self.check_sender(&request)?;
         match request.message {
             PeerMessage::Heartbeat(heartbeat) => as_json(self.answer_heartbeat(heartbeat).await),
             PeerMessage::PreVote(asked) => Ok(json!(self.answer_pre_vote(request.from, asked))),
@@ -45,6 +51,23 @@ impl RaftMonitor {
                 as_json(self.trusted_engine()?.raft.trigger().elect().await)
             }
         }
+    }
+
+    /// Refuses a message for another directory, or of another history. Before the stored history has been read,
+    /// nothing can be compared.
+    fn check_sender(&self, request: &PeerRequest) -> Result<(), ApiError> {
+        if request.to != self.context.id {
+            return Err(unavailable("the monitor at this URL has another data directory"));
+        }
+        if !self.look(|state| state.is_loaded) {
+            return Err(store_away());
+        }
+        let contradicts = |history| self.look(|state| state.history.contradicts(history));
+        if request.history.as_ref().is_some_and(contradicts) {
+            let message = "it has applied other entries than this monitor: see 'pgtandem monitors'";
+            return Err(ApiError::new(ErrorReason::OtherCluster, message));
+        }
+        Ok(())
     }
 
     /// The engine, unless this monitor has lost entries, and perhaps votes.

@@ -50,7 +50,8 @@ impl EngineMachine {
 
     fn end(&self) {
         self.monitor.update(|state| {
-            (state.applying_since, state.applied) = (None, self.applied.last);
+            state.applying_since = None;
+            state.set_applied(&self.applied);
             state.last = state.last.max(state.applied);
         });
     }
@@ -74,11 +75,16 @@ impl RaftStateMachine<EngineTypes> for EngineMachine {
         let (mut entries, mut counts) = (Vec::new(), Vec::new());
         for row in rows {
             let before = entries.len();
-            self.applied.last = Some(row.log_id.into());
+            let id = row.log_id.into();
+            self.applied.last = Some(id);
             match &row.payload {
-                EntryPayload::Blank => {}
-                EntryPayload::Normal(batch) => entries.extend(self.read(batch).await),
+                EntryPayload::Blank => self.applied.history.begin_term(id),
+                EntryPayload::Normal(batch) => {
+                    entries.extend(self.read(batch).await);
+                    self.applied.history.add(id, Some(batch));
+                }
                 EntryPayload::Membership(members) => {
+                    self.applied.history.add(id, None);
                     self.applied.members = members.into();
                     self.applied.members_since = self.applied.last;
                 }

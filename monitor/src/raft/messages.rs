@@ -4,7 +4,7 @@ use super::RaftMonitor;
 use super::engine::EngineTypes;
 use crate::http::{internal, unavailable};
 use crate::peers::{ExcludedMonitor, MonitorFacts};
-use crate::store::replica::{EntryId, LeaderTerm, MonitorId, TableCopy};
+use crate::store::replica::{EntryId, LeaderTerm, LogHistory, MonitorId, TableCopy};
 use async_trait::async_trait;
 use openraft::Vote;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
@@ -28,6 +28,9 @@ pub(crate) struct PeerRequest {
     /// Another monitor at the same URL refuses the request.
     pub(super) to: MonitorId,
     pub(super) message: PeerMessage,
+    /// What the sender has applied. A leader omits it once the receiver has answered a heartbeat.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) history: Option<LogHistory>,
 }
 
 impl PeerRequest {
@@ -115,7 +118,11 @@ impl RaftMonitor {
         url: &str,
         message: PeerMessage,
     ) -> Result<T, ApiError> {
-        let request = PeerRequest { from: self.context.id, to, message };
+        let history = self.look(|state| {
+            let is_compared = state.own_term().is_some() && state.report_of(to).is_some();
+            (!is_compared).then(|| state.history.clone())
+        });
+        let request = PeerRequest { from: self.context.id, to, message, history };
         let answer = self.context.network.send(url, request).await?;
         serde_json::from_value(answer)
             .map_err(|error| internal(&format!("invalid answer: {error}")))

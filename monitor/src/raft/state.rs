@@ -5,10 +5,12 @@ use super::heartbeats::HeartbeatGaps;
 use super::messages::{PeerAnswer, PeerReport};
 use crate::leadership::{ConfirmedLead, Leadership};
 use crate::peers::{ExcludedMonitor, MemberView, PeersView};
-use crate::store::replica::{EntryId, LeaderTerm, MonitorAddress, MonitorId, StoredReplica};
+use crate::store::replica::{
+    AppliedLog, EntryId, LeaderTerm, LogHistory, MonitorAddress, MonitorId, StoredReplica,
+};
 use openraft::StoredMembership;
 use openraft::metrics::RaftServerMetrics;
-use shared::api::{ApiError, MonitorRole, MonitorState};
+use shared::api::{ApiError, ErrorReason, MonitorRole, MonitorState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +36,11 @@ pub(super) struct ReplicaState {
     led: LeaderTerm,
     pub last: Option<EntryId>,
     pub applied: Option<EntryId>,
+    pub history: LogHistory,
+    /// The index of the newest applied change of the members.
+    members_since: u64,
+    /// The members before a rescue.
+    pub replaced: BTreeSet<MonitorId>,
     pub writing_since: Option<Instant>,
     pub applying_since: Option<Instant>,
     /// The newest heartbeat of a leader with a majority.
@@ -64,6 +71,8 @@ pub(super) struct PeerState {
     pub report: Option<PeerReport>,
     /// The last message has failed.
     pub is_down: bool,
+    /// It has failed since that monitor has applied other entries.
+    pub has_other_history: bool,
     /// When the newest heartbeat that it has acknowledged was sent.
     pub acknowledged: Option<Instant>,
     /// The newest entry that it has acknowledged.
@@ -84,6 +93,9 @@ impl ReplicaState {
             led: LeaderTerm::default(),
             last: None,
             applied: None,
+            history: LogHistory::default(),
+            members_since: 0,
+            replaced: BTreeSet::new(),
             writing_since: None,
             applying_since: None,
             heard: None,
@@ -100,9 +112,17 @@ impl ReplicaState {
 
     pub(super) fn load(&mut self, stored: &StoredReplica) {
         self.set_vote(stored.vote.unwrap_or_default(), false);
-        (self.last, self.applied) = (stored.last, stored.applied.last);
+        self.last = stored.last;
+        self.set_applied(&stored.applied);
         (self.writing_since, self.applying_since) = (None, None);
         (self.went_back, self.is_loaded) = (stored.went_back, true);
+    }
+
+    pub(super) fn set_applied(&mut self, applied: &AppliedLog) {
+        self.applied = applied.last;
+        self.history.clone_from(&applied.history);
+        self.members_since = applied.members_since.map_or(0, |since| since.index);
+        self.replaced.clone_from(&applied.replaced);
     }
 
     pub(super) fn set_vote(&mut self, vote: LeaderTerm, has_won: bool) {
@@ -191,6 +211,7 @@ impl ReplicaState {
     /// Sets the role of this process.
     pub(super) fn publish(&mut self, leadership: &Leadership) {
         self.published = Instant::now();
+        leadership.set_members_since(self.members_since);
         if let Some(address) = self.members().membership().get_node(&self.id) {
             leadership.set_name(&address.name);
         }
@@ -252,6 +273,7 @@ impl ReplicaState {
         }
         let peer = self.peers.entry(from).or_default();
         (peer.is_down, peer.report) = (answer.is_err(), None);
+        peer.has_other_history = answer.as_ref().is_err_and(|it| it.is(ErrorReason::OtherCluster));
         if let Ok(answer) = answer {
             self.excluded = self.excluded.or(answer.excluded);
             peer.urls.clone_from(&answer.report.urls);
@@ -277,7 +299,16 @@ impl ReplicaState {
             }
         };
         let members = members.nodes().map(view).collect();
+        let differs = |id: &MonitorId| self.peers.get(id).is_some_and(|it| it.has_other_history);
+        let other_history = self.others().into_iter().filter(differs);
+        let other_history = other_history.map(|id| self.address_of(id).name).collect();
         let is_changing = self.is_changing_members();
-        PeersView { term: self.vote.term, needed: voters.len() / 2 + 1, is_changing, members }
+        PeersView {
+            term: self.vote.term,
+            needed: voters.len() / 2 + 1,
+            is_changing,
+            members,
+            other_history,
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Creates, replaces and drops formations.
 
 use super::MonitorService;
+use crate::clock;
 use crate::group::GroupHandle;
 use crate::http::store_failed;
 use crate::secret;
@@ -33,8 +34,11 @@ impl MonitorService {
             );
             return Err(ApiError::about(ErrorReason::LostFormation, message, &[name]));
         }
+        self.access.admit(formation, request.token.as_deref())?;
         let store = self.store()?;
-        let mut record = GroupRecord::lost(formation.clone(), GroupId(0), GroupSettings::default());
+        let earlier = request.monitor_rank.unwrap_or_default().founded;
+        let mut record = GroupRecord::lost(formation.clone(), GroupId(0), GroupSettings::default())
+            .founded_after(earlier, clock::wall());
         let passwords = request.passwords.clone().unwrap_or_else(new_passwords);
         let created = store.create_formation(&mut record, &passwords).await;
         if created.map_err(|error| store_failed(&error))? {
@@ -46,6 +50,14 @@ impl MonitorService {
             self.take_group(store, StoredGroup { record, passwords }).await;
         }
         self.group(formation)
+    }
+
+    /// Checks that a formation can have tokens. With `--adopt`, its keepers need one before it exists.
+    pub(crate) fn check_has_tokens(&self, formation: &FormationId) -> Result<(), ApiError> {
+        if !self.adopts.load(Ordering::Relaxed) {
+            self.group(formation)?;
+        }
+        Ok(())
     }
 
     /// Adds a formation.

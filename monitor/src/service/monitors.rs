@@ -120,7 +120,13 @@ impl MonitorService {
         let state = if facts.is_store_away { MonitorState::StoreAway } else { MonitorState::Ok };
         let (address, role) = (self.first_address(), MonitorRole::Leader);
         let only = MemberView { address, role, state, applied: None, facts: Some(facts) };
-        PeersView { term: 0, needed: 1, is_changing: false, members: vec![only] }
+        PeersView {
+            term: 0,
+            needed: 1,
+            is_changing: false,
+            members: vec![only],
+            other_history: Vec::new(),
+        }
     }
 
     /// All monitors.

@@ -2,10 +2,12 @@
 //! here, and do not depend on the library that replicates them (`raft`).
 
 mod connections;
+mod history;
 mod identity;
 mod log;
 mod tables;
 
+pub(crate) use history::LogHistory;
 #[cfg(test)]
 pub(crate) use tables::COPIED_TABLES;
 
@@ -101,6 +103,11 @@ pub(crate) struct AppliedLog {
     pub last: Option<EntryId>,
     pub members: MemberSet,
     pub members_since: Option<EntryId>,
+    #[serde(default)]
+    pub history: LogHistory,
+    /// The members before a rescue.
+    #[serde(default)]
+    pub replaced: BTreeSet<MonitorId>,
 }
 
 /// What a replica needs at its start.

@@ -100,6 +100,9 @@ pub enum OperatorAction {
         /// Its keeper removes the data once the node has left.
         #[serde(default)]
         destroy: bool,
+        /// The operator states that the node's PostgreSQL is stopped, and stays so. Needed after a rescue.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        fenced: bool,
     },
     /// Declares this site active in the archive, so that a standby cluster at another site can take over.
     InitSite {

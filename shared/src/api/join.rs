@@ -3,7 +3,7 @@
 
 use crate::goal::GroupMember;
 use crate::ids::{FormationId, GroupId, NodeId, NodeName};
-use crate::report::DataState;
+use crate::report::{DataState, MonitorRank};
 use crate::settings::GroupTimers;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +58,9 @@ pub struct JoinRequest {
     /// out of date.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub answers_there: bool,
+    /// The highest rank of monitors that have answered this keeper.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub monitor_rank: Option<MonitorRank>,
 }
 
 impl JoinRequest {
@@ -83,6 +86,7 @@ impl JoinRequest {
             running: false,
             replaces: None,
             answers_there: false,
+            monitor_rank: None,
         }
     }
 }

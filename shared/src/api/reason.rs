@@ -144,6 +144,8 @@ reasons! {
     NotLeader => "not_leader", 6;
     /// No node can join or report before the monitor has left quarantine.
     NotInQuarantine => "quarantine", 6;
+    /// A keeper has reported to later monitors than these.
+    Outranked => "outranked", 6;
     /// The monitor's database is unavailable.
     StoreAway => "store_away", 6;
     /// The monitor is starting or stopping.

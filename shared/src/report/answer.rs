@@ -1,6 +1,6 @@
 //! The monitor's answer to a report.
 
-use super::{ArchivedLog, Lease};
+use super::{ArchivedLog, Lease, MonitorRank};
 use crate::goal::Assignment;
 use crate::ids::{NodeId, Revision};
 use crate::lsn::Lsn;
@@ -49,6 +49,9 @@ pub struct ReportAnswer<A = Arc<Assignment>> {
     /// The number of the newest request to check the conditions of a failover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<u64>,
+    /// The rank of the monitors that answer. Older monitors omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub monitor_rank: Option<MonitorRank>,
 }
 
 impl ReportAnswer {
@@ -78,6 +81,7 @@ impl<A> ReportAnswer<A> {
             stretches: self.stretches,
             slots: self.slots,
             check: self.check,
+            monitor_rank: self.monitor_rank,
         }
     }
 }

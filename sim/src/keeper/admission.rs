@@ -4,6 +4,7 @@ use crate::machine::SimMachine;
 use crate::world::{Mutation, SimWorld};
 use fsm::node::view::{LogProof, UpstreamMissing};
 use fsm::node::{ConfiguredUpstream, PlanStep};
+use shared::api::OperatorAction;
 use shared::goal::NodeGoal;
 use shared::ids::{NodeId, Ticket};
 
@@ -12,7 +13,10 @@ enum AdmissionEnd {
     Same,
     /// The upstream accepts writes and has less.
     Ahead,
+    /// The upstream has other records at the same positions.
     Different,
+    /// The upstream no longer has the last record, or the log has a timeline from an archive that is not the group's.
+    Unproved,
 }
 
 impl SimWorld {
@@ -26,10 +30,11 @@ impl SimWorld {
         match self.compare_end(upstream, id) {
             _ if self.mutation == Mutation::TrustsForeignLogs => {}
             AdmissionEnd::Same => {}
-            AdmissionEnd::Ahead => return,
+            // The log may be the last one with the commits of another history: an operator decides.
+            AdmissionEnd::Ahead | AdmissionEnd::Different => return,
             // Only the primary can refute a log that was proved before.
-            AdmissionEnd::Different if self.follows_standby(id) => return,
-            AdmissionEnd::Different => {
+            AdmissionEnd::Unproved if self.follows_standby(id) => return,
+            AdmissionEnd::Unproved => {
                 let machine = self.machines.get_mut(id);
                 if let Some(persisted) = machine.and_then(|machine| machine.persisted.as_mut()) {
                     persisted.proof = LogProof::Refuted;
@@ -40,24 +45,33 @@ impl SimWorld {
         self.simple(id, &PlanStep::Admit { upstream, admission });
     }
 
-    /// Compares the end of this log with the upstream, which may have been set back since. If the upstream no longer
-    /// has the last record, the logs are taken for different.
+    /// Compares the end of this log with the upstream, which may have been set back since.
     fn compare_end(&self, upstream: NodeId, id: NodeId) -> AdmissionEnd {
         let (Some(upstream), Some(own)) = (self.machines.get(upstream), self.machines.get(id))
         else {
             return AdmissionEnd::Same;
         };
+        let is_restored = own.persisted.as_ref().is_some_and(|it| it.restored);
         match own.log.shared_records(&upstream.log) {
             // A primary in use gets as far as the timeline in an archive that a promotion by hand has begun.
-            None if self.is_streamed && own.persisted.as_ref().is_some_and(|it| it.restored) => {
-                AdmissionEnd::Different
-            }
+            None if self.is_streamed && is_restored => AdmissionEnd::Unproved,
             None if upstream.is_writable() => AdmissionEnd::Ahead,
             None | Some(0) => AdmissionEnd::Same,
-            Some(shared) if shared > upstream.wal_from && own.log.agrees(&upstream.log, shared) => {
-                AdmissionEnd::Same
-            }
+            Some(shared) if shared <= upstream.wal_from => AdmissionEnd::Unproved,
+            Some(shared) if own.log.agrees(&upstream.log, shared) => AdmissionEnd::Same,
+            Some(_) if is_restored => AdmissionEnd::Unproved,
             Some(_) => AdmissionEnd::Different,
+        }
+    }
+
+    /// An operator orders a copy for each node that the primary contradicts.
+    pub(crate) fn discard_other_histories(&mut self) {
+        let Some(primary) = self.monitor.record.primary else { return };
+        let differs =
+            |id: &NodeId| matches!(self.compare_end(primary, *id), AdmissionEnd::Different);
+        let found = self.ids().into_iter().filter(differs).find_map(|id| self.name_of(id));
+        if let Some(node) = found {
+            self.ask(&OperatorAction::Reinit { node });
         }
     }
 
@@ -147,7 +161,6 @@ impl SimWorld {
 mod tests {
     use super::*;
     use crate::{WalkPlan, walk};
-    use shared::api::OperatorAction;
 
     /// A settled group with its primary and its first two standbys.
     fn stage() -> (SimWorld, NodeId, NodeId, NodeId) {
@@ -178,6 +191,17 @@ mod tests {
         upstream.wal_from = upstream.log.records().len();
         world.admit(standby, primary, Ticket(1000));
         assert_eq!(proof(&world, standby), LogProof::Refuted);
+    }
+
+    /// C40 of docs/internals/safety.md.
+    #[test]
+    fn a_log_of_another_history_is_kept() {
+        let (mut world, primary, standby, _) = stage();
+        change_last_record(&mut world, standby);
+        world.admit(standby, primary, Ticket(1000));
+        let persisted = world.machines.get(standby).unwrap().persisted.as_ref().unwrap();
+        assert_eq!(persisted.proof, LogProof::Proven);
+        assert!(persisted.admitted.is_none_or(|it| it.admission != Ticket(1000)));
     }
 
     /// The standby may be the wrong one, and a new copy from the primary would differ from it again.

@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// In the data directory.
-const SOCKET: &str = "api.socket";
+pub const SOCKET: &str = "api.socket";
 
 /// A monitor, running or not.
 #[derive(Debug)]

@@ -56,6 +56,7 @@ mod registers;
 mod replicas;
 mod scale;
 mod services;
+mod set_back;
 mod settings;
 mod shared_database;
 mod site_kills;

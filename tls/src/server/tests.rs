@@ -1,7 +1,7 @@
 use super::*;
 use crate::authority::{CertificateAuthority, StoredAuthority};
 use crate::fingerprint::Fingerprint;
-use crate::monitor::CertificateFiles;
+use crate::monitor::{CertificateFiles, ForeignClients};
 use crate::node::{self, NodeKey, node_name};
 use crate::nodes::{KeeperAddress, KeeperClient};
 use crate::trust::{TrustedAuthorities, refusal};
@@ -51,7 +51,11 @@ impl TestServer {
     /// Gives the server a certificate of a new authority.
     fn certify(&self, names: &[String]) -> Result<Fingerprint> {
         let authority = CertificateAuthority::open(&StoredAuthority::create()?, None)?;
-        self.certificate.send_replace(Some(authority.monitor_server(names, None)?));
+        self.certificate.send_replace(Some(authority.monitor_server(
+            names,
+            None,
+            &ForeignClients::default(),
+        )?));
         Ok(authority.fingerprint())
     }
 
@@ -113,7 +117,11 @@ async fn tls_connections_wait_for_the_certificate() -> Result<()> {
     let trusted = TrustedAuthorities::from_iter([authority.fingerprint()]);
     let later = async {
         tokio::time::sleep(SHORT).await;
-        server.certificate.send_replace(Some(authority.monitor_server(&[], None)?));
+        server.certificate.send_replace(Some(authority.monitor_server(
+            &[],
+            None,
+            &ForeignClients::default(),
+        )?));
         Ok::<_, crate::TlsError>(())
     };
     let (answered, certified) = tokio::join!(server.ask(&trusted), later);
@@ -232,12 +240,20 @@ async fn a_new_authority_is_accepted_by_clients_of_the_former_one() -> Result<()
     let alone = CertificateAuthority::open(&former, None)?;
     let both = CertificateAuthority::open(&present, Some(&former))?;
     let server = TestServer::start(LIMITS).await?;
-    server.certificate.send_replace(Some(both.monitor_server(&[], None)?));
+    server.certificate.send_replace(Some(both.monitor_server(
+        &[],
+        None,
+        &ForeignClients::default(),
+    )?));
     for known in [alone.fingerprint(), both.fingerprint()] {
         ensure!(server.ask(&TrustedAuthorities::from_iter([known])).await? == "by TLS");
     }
     let present = CertificateAuthority::open(&present, None)?;
-    server.certificate.send_replace(Some(present.monitor_server(&[], None)?));
+    server.certificate.send_replace(Some(present.monitor_server(
+        &[],
+        None,
+        &ForeignClients::default(),
+    )?));
     let refused = server.ask(&TrustedAuthorities::from_iter([alone.fingerprint()])).await;
     ensure!(refused.is_err(), "the former authority counts no longer");
     Ok(())
@@ -257,7 +273,11 @@ async fn each_client_gets_a_certificate_that_it_can_verify() -> Result<()> {
     std::fs::write(&private_key, key.private_key)?;
     let files = CertificateFiles { certificate: &certificate, key: &private_key, authority: None };
     let server = TestServer::start(LIMITS).await?;
-    server.certificate.send_replace(Some(own.monitor_server(&[], Some(&files.load()?))?));
+    server.certificate.send_replace(Some(own.monitor_server(
+        &[],
+        Some(&files.load()?),
+        &ForeignClients::default(),
+    )?));
     ensure!(server.ask(&TrustedAuthorities::from_iter([own.fingerprint()])).await? == "by TLS");
     let browser = node::client(&of_operator.certificate)?;
     let stream = TcpStream::connect(server.address).await?;

@@ -141,13 +141,14 @@ impl GroupRecord {
     }
 
     /// The decision of `pgtandem-monitor rescue`: later decisions may be missing, so the record is rebuilt from the
-    /// keepers' saved state (rule 14). `None` if there is no keeper, or it is in quarantine already.
+    /// keepers' saved state (rule 14). `None` if there is no keeper.
     pub fn rescued(&self, now: Now) -> Option<GroupDecision> {
-        if self.nodes.is_empty() || self.quarantined {
+        if self.nodes.is_empty() {
             return None;
         }
         let reason = "the monitor was rescued: it decides nothing until the keepers have sent their saved state";
         let note = EventNote::new(EventKind::Monitor, "monitor-rescued", reason);
-        Some(self.decide(Self { quarantined: true, ..self.clone() }, vec![note], now))
+        let next = Self { quarantined: true, is_rescued: true, ..self.clone() };
+        Some(self.decide(next.founded_after(self.founded, now.wall), vec![note], now))
     }
 }

@@ -159,6 +159,7 @@ pub(in crate::http) async fn answer_here(
             let message = "the node's secret is missing: Authorization: Bearer";
             return Err(HttpFailure::unauthorized(ErrorReason::BadSecret, message));
         }
+        service.check_rank(&group, Some(&identity), report.monitor_rank).await?;
         Ok(group.report(identity, report, hold, path.channel).await??)
     };
     let answer = taken_in.await;
@@ -174,6 +175,7 @@ pub(in crate::http) async fn answer_here(
         .report_delay
         .observe(program::gauges::seconds(clock::millis().since(hold.deadline)));
     service.https().note_report(&formation, node, path.is_private);
+    answer.monitor_rank = Some(service.rank(&group));
     answer.stretches &= service.stretch().is_on();
     answer.report_to = service.https().of_each_monitor(path.is_private);
     let trusts_others =

@@ -373,3 +373,39 @@ async fn entries_of_a_newer_schema_are_stored_and_not_applied() {
         assert!(monitor.look(|state| state.last > state.applied));
     }
 }
+
+/// C41 of docs/internals/safety.md. The monitor with the longer log would otherwise replace applied entries.
+#[tokio::test(start_paused = true)]
+async fn a_majority_from_snapshots_stays_apart_from_the_monitor_that_went_on() {
+    let mut cluster = MemoryCluster::start(1, 3).await;
+    let ids = cluster.ids.clone();
+    for id in &ids {
+        cluster.crash(*id);
+    }
+    sleep(STEP).await;
+    let snapshots = cluster.world.lock().disks.clone();
+    for _ in 0..4 {
+        cluster.heal();
+        cluster.settled(3).await;
+        sleep(Duration::from_secs(1)).await;
+        for id in &ids {
+            cluster.crash(*id);
+        }
+        sleep(STEP).await;
+    }
+    for id in &ids[..2] {
+        cluster.disk(*id, |disk| disk.clone_from(&snapshots[id]));
+        cluster.run(*id);
+    }
+    cluster.settled(2).await;
+    sleep(Duration::from_secs(1)).await;
+    let table = |cluster: &MemoryCluster, id| cluster.world.lock().disks[id].table.clone();
+    let (restored, later) = (table(&cluster, &ids[0]), table(&cluster, &ids[2]));
+    cluster.heal();
+    sleep(Duration::from_secs(10)).await;
+    let leader = cluster.leader().await;
+    assert_eq!(leader.view().other_history, ["mon3"]);
+    assert_eq!(leader.view().list().connected, 2);
+    assert!(table(&cluster, &ids[0]).starts_with(&restored));
+    assert_eq!(table(&cluster, &ids[2]), later);
+}

@@ -24,7 +24,7 @@ impl StoredReplica {
         let last = Some(EntryId { by, index: 0 });
         let members =
             MemberSet { voters: vec![[identity].into()], monitors: [(identity, address)].into() };
-        let applied = AppliedLog { last, members, members_since: last };
+        let applied = AppliedLog { last, members, members_since: last, ..AppliedLog::default() };
         Self { identity, vote: Some(by), purged: last, last, went_back: false, applied }
     }
 
@@ -102,7 +102,10 @@ impl RecordStore {
         if let Some(StoredReplica { identity, mut applied, .. }) = replica {
             let unnamed = MonitorAddress { name: "mon1".to_owned(), urls: Vec::new() };
             let address = applied.members.monitors.remove(&identity).unwrap_or(unnamed);
-            StoredReplica::first(address).write(&mut transaction).await?;
+            let mut first = StoredReplica::first(address);
+            first.applied.replaced = applied.replaced;
+            first.applied.replaced.extend(applied.members.monitors.into_keys().chain([identity]));
+            first.write(&mut transaction).await?;
         }
         transaction.commit().await?;
         Ok(groups.iter().filter(|group| !group.record.nodes.is_empty()).count())

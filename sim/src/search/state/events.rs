@@ -56,6 +56,7 @@ impl SearchState {
                 node,
                 force: false,
                 destroy: false,
+                fenced: false,
             }),
             SearchRequest::Number(number) => Some(api::OperatorAction::SetFormation {
                 key: "number-sync-standbys".to_owned(),

@@ -44,6 +44,7 @@ impl SearchState {
             stretches: false,
             slots: None,
             check: None,
+            monitor_rank: None,
             archived: shared::report::ArchivedLog::default(),
         };
         let mut lease = keeper.lease.clone();

@@ -1,0 +1,67 @@
+//! Monitors that were set back or replaced answer no keeper of a group once one has told them of later monitors
+//! (docs/internals/safety.md, rule 20).
+
+use super::MonitorService;
+use crate::group::GroupHandle;
+use shared::api::{ApiError, ErrorReason, NodeIdentity};
+use shared::ids::{NodeId, NodeName};
+use shared::report::MonitorRank;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+const WAY_OUT: &str = "so this monitor is an old copy, or was replaced by a rescue. Start it on an empty directory with --join; if no other monitor is left, use 'pgtandem-monitor rescue'";
+
+/// The nodes of a group whose last call had a higher rank than the monitor.
+#[derive(Debug, Default)]
+pub(crate) struct HigherRanks(Mutex<BTreeMap<NodeId, (NodeName, Option<MonitorRank>)>>);
+
+impl HigherRanks {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (NodeName, Option<MonitorRank>)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl MonitorService {
+    pub(crate) fn rank(&self, group: &GroupHandle) -> MonitorRank {
+        MonitorRank { founded: group.founded(), members: self.leadership.members_since() }
+    }
+
+    /// Why this monitor answers no keeper of the group.
+    pub(super) fn outranked(&self, group: &GroupHandle) -> Option<String> {
+        let (own, higher) = (Some(self.rank(group)), group.higher_ranks().lock());
+        let (name, _) = higher.values().find(|(_, rank)| *rank > own)?;
+        Some(format!("{name} has reported to later monitors, {WAY_OUT}"))
+    }
+
+    /// Refuses a keeper's call if it, or an earlier one of any node, has a higher rank. A follower refuses none, since
+    /// it may not have applied the newest entries.
+    pub(crate) async fn check_rank(
+        &self,
+        group: &GroupHandle,
+        caller: Option<&NodeIdentity>,
+        rank: Option<MonitorRank>,
+    ) -> Result<(), ApiError> {
+        if self.leadership.period().is_none() {
+            return Ok(());
+        }
+        let is_higher = rank > Some(self.rank(group));
+        let is_news =
+            |it: &&NodeIdentity| is_higher || group.higher_ranks().lock().contains_key(&it.node_id);
+        if let Some(caller) = caller.filter(is_news)
+            && let Some(name) = group.member(caller).await?
+        {
+            let mut higher = group.higher_ranks().lock();
+            if !is_higher {
+                higher.remove(&caller.node_id);
+            } else if higher.insert(caller.node_id, (name.clone(), rank)).is_none() {
+                tracing::warn!("{name} has reported to later monitors, {WAY_OUT}");
+            }
+        }
+        let of_caller =
+            || is_higher.then(|| format!("this node has reported to later monitors, {WAY_OUT}"));
+        match self.outranked(group).or_else(of_caller) {
+            Some(why) => Err(ApiError::new(ErrorReason::Outranked, why)),
+            None => Ok(()),
+        }
+    }
+}

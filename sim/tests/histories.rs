@@ -1,0 +1,108 @@
+//! C39 and C40 of `docs/internals/safety.md`: two machines are set back together with the monitor's record, and
+//! acknowledge commits. Then the third one returns.
+
+use crate::takeovers::{formed, serves, turns_until};
+use fsm::group::GroupRecord;
+use shared::api::OperatorAction;
+use shared::ids::NodeId;
+use sim::{Mutation, SimWorld, WalkPlan, walk};
+
+/// The sides on which the primary changes.
+#[derive(Clone, Copy, PartialEq)]
+enum Promoted {
+    None,
+    Third,
+    Both,
+}
+
+/// The world after the return, with the restored primary, its standby and the third node.
+fn two_histories(promoted: Promoted) -> (SimWorld, [NodeId; 3]) {
+    let (mut world, a, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
+    let (b, c) = (standbys[0], standbys[1]);
+    let record = GroupRecord::clone(&world.monitor.record);
+    world.take_snapshot(a);
+    world.take_snapshot(b);
+    let promote = |id: NodeId| OperatorAction::Promote { node: record.nodes[&id].name.clone() };
+    let (to_b, to_c) = (promote(b), promote(c));
+    let primary = if promoted == Promoted::None { a } else { c };
+    if primary == c {
+        world.ask(&to_c);
+    }
+    turns_until(&mut world, |world| walk::settled(world) == Some(primary));
+    (0..3).for_each(|_| commit(&mut world, primary));
+
+    world.crash_host(c);
+    world.set_back(a, true);
+    world.set_back(b, true);
+    world.messages.clear();
+    world.lose_decisions(record);
+    // The positions of the logs are stored beside the record.
+    world.monitor.view_mut().reached.clear();
+    turns_until(&mut world, |world| serves(world, a) && world.monitor.record.is_sync_settled());
+    commit(&mut world, a);
+    turns_until(&mut world, |_| false);
+    if promoted == Promoted::Both {
+        world.ask(&to_b);
+        turns_until(&mut world, |world| serves(world, b) && world.monitor.record.is_sync_settled());
+        commit(&mut world, b);
+    }
+
+    world.restart(c);
+    turns_until(&mut world, |_| false);
+    (world, [a, b, c])
+}
+
+fn commit(world: &mut SimWorld, primary: NodeId) {
+    world.write(primary);
+    let record = *world.machines.get(primary).unwrap().log.records().last().unwrap();
+    turns_until(world, |world| world.ledger.is_acknowledged(record));
+    assert!(world.ledger.is_acknowledged(record), "{}", world.trace().join("\n"));
+}
+
+#[test]
+fn the_operator_chooses_one_of_two_histories() {
+    for keeps_later in [true, false] {
+        let (mut world, [a, b, c]) = two_histories(Promoted::Third);
+        let missing = fsm::recovery::rebuild(&world.monitor.snapshot(world.monitor_now()));
+        assert_eq!(missing.unwrap_err()[0].code, "two_histories");
+        assert!(world.monitor.record.quarantined && !serves(&world, c));
+
+        let (given_up, kept) = if keeps_later { (b, vec![c]) } else { (c, vec![a, b]) };
+        let node = world.monitor.record.nodes[&given_up].name.clone();
+        world.ask(&OperatorAction::Drop { node, force: true, destroy: false, fenced: false });
+        turns_until(&mut world, |world| {
+            !world.monitor.record.quarantined && serves(world, kept[0])
+        });
+        let record = &world.monitor.record;
+        assert!(serves(&world, kept[0]), "{}", walk::describe(&world));
+        assert_eq!(record.primary, Some(kept[0]));
+        assert!(
+            record.nodes.len() == kept.len() && kept.iter().all(|id| record.nodes.contains_key(id))
+        );
+        assert_eq!(record.highest_timeline.0, 3);
+    }
+}
+
+#[test]
+fn two_epochs_of_one_number_have_a_way_out() {
+    let (mut world, [_, b, c]) = two_histories(Promoted::Both);
+    let missing = fsm::recovery::rebuild(&world.monitor.snapshot(world.monitor_now())).unwrap_err();
+    assert!(missing.iter().any(|it| it.text.contains("drop node NAME --force")), "{missing:?}");
+    assert!(world.monitor.record.quarantined);
+
+    let node = world.monitor.record.nodes[&c].name.clone();
+    world.ask(&OperatorAction::Drop { node, force: true, destroy: false, fenced: false });
+    turns_until(&mut world, |world| !world.monitor.record.quarantined && serves(world, b));
+    assert!(!world.monitor.record.quarantined && serves(&world, b), "{}", walk::describe(&world));
+}
+
+/// With its old admission, the standby would confirm commits by positions at which it has other records.
+#[test]
+fn a_standby_that_was_away_is_compared_and_keeps_its_log() {
+    let (world, [a, _, c]) = two_histories(Promoted::None);
+    let (primary, standby) = (world.machines.get(a).unwrap(), world.machines.get(c).unwrap());
+    assert!(serves(&world, a), "{}", walk::describe(&world));
+    assert!(!primary.server.rows.contains_key(&c), "{}", world.trace().join("\n"));
+    let last = *standby.log.records().last().unwrap();
+    assert!(world.ledger.is_acknowledged(last) && !primary.log.records().contains(&last));
+}
