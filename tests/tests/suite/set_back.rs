@@ -111,7 +111,9 @@ async fn what_a_rescue_has_replaced_ends() -> Result<()> {
         ensure!(node.keeper_ends().await?.code() == Some(3) && !node.has_postgres());
     }
     ensure!(cluster.primary().await?.name() == kept.name());
-    cluster.checks().accepting_loss().of(workload).await.map(drop)
+    let why = "a primary without monitors and standbys fences itself";
+    let checks = cluster.checks().accepting_loss().expecting("the lease has expired", why);
+    checks.of(workload).await.map(drop)
 }
 
 /// C39, C41: two of three hosts return from last night's snapshots and take writes, then the third one returns.
