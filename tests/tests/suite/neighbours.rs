@@ -135,6 +135,13 @@ async fn a_plain_restore_from_pg_receivewal_has_all_rows() -> Result<()> {
         exists(&archive.join(segment)).await
     };
     change_twice(&cluster, is_stored).await?;
+    for node in cluster.nodes().iter().filter(|node| node.is_up()) {
+        ensure!(
+            !node.keeper_log()?.contains("dropped the copy"),
+            "{} gave up the slot",
+            node.name()
+        );
+    }
     receiver.kill()?;
     let sql = cluster.primary().await?.sql().await?;
     restores(spare, &format!("restore_command = 'cp {}/%f %p'", archive.display())).await?;

@@ -59,11 +59,19 @@ impl LocalNode {
                 (Some(_) | None, _) => {}
             }
         }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        // If this node were promoted with a report that lacks a slot, all others would drop their copies.
+        self.in_force.slots = None;
         for name in missing {
             let reserves = !wanted.contains(&(name.clone(), UNUSED));
             self.session().await?.create_slot(&name, reserves).await?;
             tracing::info!("created a copy of replication slot {name}");
         }
+        let slots = self.session().await?.slots().await?;
+        let foreign: Vec<_> = slots.iter().filter(|slot| !is_ours(&slot.name)).collect();
+        self.describe_slots(&foreign, is_primary);
         Ok(())
     }
 
