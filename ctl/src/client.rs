@@ -26,7 +26,8 @@ use shared::api::{
     AccessToken, AuthorityCertificate, AuthorityChange, CertificateRequest, CreateFormation,
     CreateToken, FollowSite, FormationSettings, FormationSummary, GroupExplanation, GroupReadiness,
     GroupStatus, GroupTimelines, HttpsRequired, IssuedCertificate, JoinAnswer, JoinRequest,
-    MemberAddresses, NodeIdentity, OperationResult, OperatorAction, Prediction, ReadyStatus,
+    MemberAddresses, NodeIdentity, OperationResult, OperatorAction, PasswordChange, Prediction,
+    ReadyStatus, RotatePasswords,
 };
 use shared::event::GroupEvent;
 use shared::ids::{FormationId, NodeName, Revision};
@@ -281,6 +282,26 @@ impl MonitorClient {
         let path = ["v1", "formations", formation.as_str(), "follow"];
         let call = ClientCall::new(Method::POST, &path).idempotency_key(&idempotency_key());
         self.send(call.body(follow)?).await?.json()
+    }
+
+    /// Gives the roles of a formation new passwords.
+    pub async fn rotate_passwords(
+        &self,
+        formation: &FormationId,
+        wanted: &RotatePasswords,
+    ) -> Result<PasswordChange, ClientError> {
+        let path = ["v1", "formations", formation.as_str(), "passwords"];
+        let call = ClientCall::new(Method::POST, &path).idempotency_key(&idempotency_key());
+        self.send(call.body(wanted)?).await?.json()
+    }
+
+    /// Which nodes lack the present passwords.
+    pub async fn password_change(
+        &self,
+        formation: &FormationId,
+    ) -> Result<PasswordChange, ClientError> {
+        let path = ["v1", "formations", formation.as_str(), "passwords"];
+        self.send(ClientCall::new(Method::GET, &path)).await?.json()
     }
 
     /// Removes a formation that has no nodes.

@@ -19,11 +19,13 @@ mod login;
 mod maintenance;
 mod man;
 mod monitors;
+mod passwords;
 mod pause;
 mod promote;
 mod reinit;
 mod restart;
 mod resume;
+mod secrets;
 mod set;
 mod settings;
 mod site;
@@ -92,6 +94,8 @@ commands! {
     Login(login::LoginCommand),
     Logout(login::LogoutCommand),
     Tls(tls::TlsCommand),
+    Passwords(passwords::PasswordsCommand),
+    Secrets(secrets::SecretsCommand),
     Demo(demo::DemoCommand),
     Completions(completions::CompletionsCommand),
     Man(man::ManCommand),

@@ -3,11 +3,11 @@
 use crate::config::{CommandFile, StoredNode};
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
-use crate::login::StoredLogins;
+use crate::login::{StoredLogin, StoredLogins};
 use clap::builder::FalseyValueParser;
 use ctl::client::{ClientCredentials, ClientOptions, MonitorClient, MonitorUrl};
 use program::logging::LogFormat;
-use shared::api::NodeIdentity;
+use shared::api::{MonitorList, NodeIdentity};
 use shared::ids::FormationId;
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -51,8 +51,8 @@ pub struct CommandContext {
     pub json: bool,
     /// The format of logs.
     pub log_format: LogFormat,
-    /// The token of the user's login.
-    token: Option<String>,
+    /// The user's login for these monitors.
+    login: Option<StoredLogin>,
     /// The socket of the monitor on this host, if no other monitor is given.
     socket: Option<PathBuf>,
     /// The node on this host, if its keeper's file names the monitor.
@@ -82,14 +82,14 @@ impl CommandContext {
                 }),
             None => CommandFile::default(),
         };
-        let (mut socket, mut node) = (None, None);
-        if monitors.is_empty() {
+        let (mut socket, mut node, is_named) = (None, None, !monitors.is_empty());
+        if !is_named {
             monitors = file.monitors().to_vec();
             (socket, node) = (file.socket(), file.node());
         }
         let login = logins.of(&monitors).filter(|_| socket.is_none());
-        if let Some(login) = login.filter(|_| monitors.is_empty()) {
-            monitors = login.monitor.iter().filter_map(|url| url.parse().ok()).collect();
+        if let Some(login) = login.filter(|_| !is_named) {
+            login.add_monitors(&mut monitors);
         }
         if let Some(node) = &node
             && !monitors.is_empty()
@@ -107,7 +107,7 @@ impl CommandContext {
             formation,
             json: args.json || file.common.json,
             log_format: args.log_format.or(file.common.log_format).unwrap_or_default(),
-            token: login.map(|login| login.token.clone()),
+            login: login.cloned(),
             socket,
             node,
             unusable_file,
@@ -131,7 +131,8 @@ impl CommandContext {
         }
         let mut credentials =
             ClientCredentials { user: user(), socket: self.socket.clone(), ..Default::default() };
-        let token = set_variable("PGTANDEM_TOKEN").or_else(|| self.token.clone());
+        let token =
+            set_variable("PGTANDEM_TOKEN").or_else(|| Some(self.login.as_ref()?.token.clone()));
         if self.socket.is_none() {
             monitors = monitors.iter().map(|url| url.for_token(token.as_deref())).collect();
         }
@@ -146,6 +147,24 @@ impl CommandContext {
         let client = MonitorClient::new(monitors, ClientOptions::default(), credentials)?;
         self.used.get_or_init(|| client.clone());
         Ok(client)
+    }
+
+    /// Stores the URLs of all monitors with the login, so that later commands work while one is down.
+    pub fn learn(&self, list: &MonitorList) {
+        let Some(before) = self.login.as_ref().filter(|_| set_variable("PGTANDEM_TOKEN").is_none())
+        else {
+            return;
+        };
+        let mut login = before.clone();
+        login.learn(list);
+        if login != *before
+            && let Ok(mut logins) = StoredLogins::load()
+        {
+            logins.update(login);
+            if let Err(error) = logins.save() {
+                tracing::debug!("cannot store the URLs of the monitors: {error}");
+            }
+        }
     }
 
     /// Why the command's output may be out of date.

@@ -2,6 +2,7 @@
 
 use ctl::client::MonitorUrl;
 use serde::{Deserialize, Serialize};
+use shared::api::MonitorList;
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -16,6 +17,39 @@ pub struct StoredLogin {
     pub monitor: Vec<String>,
     /// The token.
     pub token: String,
+    /// The URLs of all monitors, as they last listed them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub listed: Vec<String>,
+}
+
+impl std::fmt::Debug for StoredLogin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "StoredLogin({:?}, token hidden)", self.monitor)
+    }
+}
+
+impl StoredLogin {
+    /// Takes the URLs of a list. A token that is used with HTTPS is never sent without.
+    pub fn learn(&mut self, list: &MonitorList) {
+        let is_secure = self.monitor.iter().any(|url| url.starts_with("https://"));
+        let urls =
+            list.monitors.iter().filter_map(|it| it.url.as_ref()?.parse::<MonitorUrl>().ok());
+        self.listed =
+            urls.map(|url| if is_secure { url.as_https() } else { url }.to_string()).collect();
+    }
+
+    fn urls(&self) -> impl Iterator<Item = &String> {
+        self.monitor.iter().chain(&self.listed)
+    }
+
+    /// Adds those of its URLs that are missing.
+    pub fn add_monitors(&self, monitors: &mut Vec<MonitorUrl>) {
+        for url in self.urls().filter_map(|url| url.parse::<MonitorUrl>().ok()) {
+            if !monitors.contains(&url) {
+                monitors.push(url);
+            }
+        }
+    }
 }
 
 /// All logins of the user, the newest first. The newest is the default.
@@ -54,8 +88,21 @@ impl StoredLogins {
     /// The login for one of these URLs; without URLs, the newest. A token is never sent to another monitor.
     pub fn of(&self, monitors: &[MonitorUrl]) -> Option<&StoredLogin> {
         let wanted: Vec<_> = monitors.iter().flat_map(MonitorUrl::meanings).collect();
-        let is_for = |login: &&StoredLogin| login.monitor.iter().any(|url| wanted.contains(url));
-        if wanted.is_empty() { self.logins.first() } else { self.logins.iter().find(is_for) }
+        if wanted.is_empty() {
+            return self.logins.first();
+        }
+        let is_typed = |login: &&StoredLogin| login.monitor.iter().any(|url| wanted.contains(url));
+        let is_listed = |login: &&StoredLogin| login.listed.iter().any(|url| wanted.contains(url));
+        self.logins.iter().find(is_typed).or_else(|| self.logins.iter().find(is_listed))
+    }
+
+    /// Replaces the login with the same token.
+    pub fn update(&mut self, login: StoredLogin) {
+        if let Some(known) =
+            self.logins.iter_mut().find(|it| it.token == login.token && it.monitor == login.monitor)
+        {
+            *known = login;
+        }
     }
 
     /// Adds a login as the newest, in place of former ones for the same monitor.
@@ -67,7 +114,7 @@ impl StoredLogins {
     /// Removes the logins for these URLs; without URLs, all. Returns whether there was one.
     pub fn remove(&mut self, monitor: &[String]) -> bool {
         let before = self.logins.len();
-        let is_other = |login: &StoredLogin| login.monitor.iter().all(|url| !monitor.contains(url));
+        let is_other = |login: &StoredLogin| login.urls().all(|url| !monitor.contains(url));
         self.logins.retain(|login| !monitor.is_empty() && is_other(login));
         self.logins.len() < before
     }
@@ -82,7 +129,7 @@ impl StoredLogins {
     fn write(&self, path: &Path) -> io::Result<()> {
         let directory = path.parent().unwrap_or(path);
         std::fs::create_dir_all(directory)?;
-        let new = path.with_extension("new");
+        let new = path.with_extension(format!("new{}", std::process::id()));
         let mut options = std::fs::OpenOptions::new();
         let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
         // The mode above is only for a new file.
@@ -104,7 +151,7 @@ mod tests {
     use super::*;
 
     fn login(url: &str, token: &str) -> StoredLogin {
-        StoredLogin { monitor: vec![url.to_owned()], token: token.to_owned() }
+        StoredLogin { monitor: vec![url.to_owned()], token: token.to_owned(), listed: Vec::new() }
     }
 
     #[test]

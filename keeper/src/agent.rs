@@ -200,6 +200,9 @@ impl KeeperAgent {
         if granted && let Err(error) = self.node.persist(|state| state.claimed = false) {
             tracing::warn!("{error}");
         }
+        if let Some(passwords) = &answer.passwords {
+            self.node.take_passwords(passwords);
+        }
         self.node.backoff.assigned(&answer.assignment);
         match PersistedState::accept(self.node.persisted(), &answer.assignment) {
             Ok(None) => {}

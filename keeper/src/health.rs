@@ -11,6 +11,8 @@
 
 use crate::clock;
 use crate::link::LinkNews;
+use crate::node::managed;
+use crate::node::passwords::KnownPasswords;
 use crate::node::silence::{end_lock_waits, ended_waits};
 use fsm::Millis;
 use fsm::node::health::LocalHealth;
@@ -50,8 +52,7 @@ pub struct HealthFindings {
 pub struct HealthWatch {
     /// The instance whose storage is checked.
     pub instance: ServerInstance,
-    /// The target of the connections.
-    pub target: SessionTarget,
+    pub passwords: KnownPasswords,
     /// The running postmaster; without one only the storage is checked.
     pub postmaster: watch::Receiver<Option<Postmaster>>,
     /// When a stop, or the work before it, last advanced.
@@ -185,7 +186,7 @@ impl HealthWatch {
     ) {
         if let Some(server) = of.filter(|_| asked.connection.is_none()) {
             local.postgres.begin(now);
-            let target = self.target.clone().of(server.instance());
+            let target = managed::keeper_at(server.instance(), &self.passwords.borrow());
             let old = |kept: &KeptSession| now.since(kept.opened) >= RENEWAL_MS;
             let kept = asked.kept.take().filter(|kept| !old(kept));
             asked.connection = Some(tokio::spawn(ask(kept, (target, server.pid()), self.timers())));

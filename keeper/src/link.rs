@@ -321,6 +321,9 @@ impl MonitorLink {
                     ));
                     return self.interval() / RETRY_SHARE;
                 }
+                if let Some(passwords) = answer.passwords.as_deref() {
+                    Arc::make_mut(&mut self.join).passwords = Some(passwords.clone());
+                }
                 self.lease.update(|lease| lease.grant(answer.lease, answer.assignment.order, sent));
                 let listed = if answer.monitors.is_empty() {
                     Arc::clone(&self.heard.borrow().listed)

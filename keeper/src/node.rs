@@ -17,6 +17,7 @@ pub(crate) mod in_force;
 mod log_end;
 pub(crate) mod look;
 pub(crate) mod managed;
+pub(crate) mod passwords;
 pub(crate) mod pgsettings;
 mod replay;
 pub(crate) mod silence;
@@ -102,6 +103,7 @@ pub struct LocalNode {
     pub encryption: ServerEncryption,
     /// What has to stay in force, and the conditions of a failover.
     pub in_force: in_force::InForceWatch,
+    pub passwords: passwords::PasswordWatch,
     speed: replay::ReplaySpeed,
 }
 
@@ -292,6 +294,7 @@ impl LocalNode {
             id,
             config,
             instance,
+            passwords: passwords::PasswordWatch::new(&state),
             state,
             store,
             postmaster: watch::Sender::new(None),
@@ -353,11 +356,7 @@ impl LocalNode {
     pub fn target(&self) -> SessionTarget {
         let running = self.running();
         let instance = running.as_ref().map_or(&self.instance, Postmaster::instance);
-        let target = SessionTarget::socket(instance, managed::KEEPER, "postgres");
-        match &self.state.passwords {
-            Some(passwords) => target.password(&passwords.keeper),
-            None => target,
-        }
+        managed::keeper_at(instance, &self.state.known_passwords())
     }
 
     /// Opens a new connection: only a new one shows the settings that are in force.

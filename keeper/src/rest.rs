@@ -22,6 +22,7 @@ use crate::clock;
 use crate::guard::LeaseGuard;
 use crate::health::HealthFindings;
 use crate::link::LinkNews;
+use crate::node::passwords::KnownPasswords;
 use crate::run::identity;
 use axum::extract::{Query, State};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
@@ -33,7 +34,7 @@ use fsm::Millis;
 use postgres::postmaster::Postmaster;
 use role::RequestedRole;
 use serde_json::json;
-use shared::api::{KeeperProcess, RolePasswords};
+use shared::api::KeeperProcess;
 use shared::ids::NodeId;
 use shared::report::{NodeReport, StepView};
 use snapshot::NodeSnapshot;
@@ -63,7 +64,7 @@ pub struct RestInterface {
     pub heard: watch::Receiver<LinkNews>,
     pub lease: LeaseGuard,
     pub attachment: watch::Receiver<MonitorAttachment>,
-    pub passwords: Option<RolePasswords>,
+    pub passwords: KnownPasswords,
     pub certificate: watch::Receiver<Option<Arc<NodeCertificate>>>,
     /// The monitor in the keeper's options, and the one that an operator had set in its place.
     pub given: (Vec<String>, Option<AttachedMonitor>),
@@ -83,7 +84,7 @@ impl RestInterface {
             heard: agent.heard.clone(),
             lease: agent.lease.clone(),
             attachment: agent.attachment.clone(),
-            passwords: agent.node.state.passwords.clone(),
+            passwords: agent.node.passwords.subscribe(),
             certificate: agent.node.encryption.watch(),
             given: (given(agent), agent.node.state.attached.clone()),
         }

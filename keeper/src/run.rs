@@ -382,7 +382,7 @@ async fn join(
     match join_patiently(client, request, state.identity.is_none()).await {
         Ok(answer) => {
             state.identity = Some(answer.identity);
-            state.passwords = Some(answer.passwords);
+            state.take_passwords(answer.passwords);
             state.monitors = answer.monitors;
             state.take_authority(answer.authority);
             client.credentials().trust_certificates(state.authority.as_deref());
@@ -552,7 +552,7 @@ fn health_watch(
 ) -> HealthWatch {
     HealthWatch {
         instance: node.instance.clone(),
-        target: node.target(),
+        passwords: node.passwords.subscribe(),
         postmaster: node.postmaster.subscribe(),
         stop_advanced: node.stop_advanced.clone(),
         heard: heard.subscribe(),

@@ -42,6 +42,9 @@ pub struct KeeperState {
     /// A random value that marks the data directory as this keeper's (`run/claim.rs`).
     pub claim: String,
     pub passwords: Option<RolePasswords>,
+    /// Those before the last rotations, the newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub former_passwords: Vec<RolePasswords>,
     /// The monitor's URLs according to its last answer.
     pub monitors: Vec<String>,
     /// The rank of the monitors that answered last.

@@ -5,11 +5,9 @@
 
 use crate::clock;
 use crate::http::store_failed;
-use crate::secret;
 use crate::store::{RecordStore, StoreEntry, StoreError, StoredToken};
 use chrono::Datelike as _;
 use fsm::group::ActionOrigin;
-use sha2::{Digest as _, Sha256};
 use shared::Timestamp;
 use shared::api::{AccessToken, ApiError, CreateToken, ErrorReason, TokenRole};
 use shared::ids::{FormationId, NodeName};
@@ -19,7 +17,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tls::fingerprint::Fingerprint;
 use tls::server::{ClientConnection, ConnectedClient};
-use tls::token::TokenText;
+use tls::token::{TokenText, hash};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -275,11 +273,7 @@ impl AccessControl {
         new: NewToken,
     ) -> Result<AccessToken, ApiError> {
         let now = clock::wall();
-        let text = TokenText {
-            authority: new.authority,
-            id: secret::short_id(),
-            secret: secret::generate(),
-        };
+        let text = TokenText::create(new.authority);
         let created = StoredToken {
             id: text.id.clone(),
             formation: (new.wanted.role == TokenRole::Join).then_some(new.formation),
@@ -380,10 +374,6 @@ impl StoredToken {
             last_used_at: self.last_used_at,
         }
     }
-}
-
-fn hash(token: &str) -> Vec<u8> {
-    Sha256::digest(token.trim()).to_vec()
 }
 
 fn after(now: Timestamp, seconds: u64) -> Result<Timestamp, ApiError> {

@@ -30,6 +30,8 @@ const FILES_INTERVAL: Duration = Duration::from_hours(1);
 const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 /// The time before the end of a certificate from which `status` warns.
 const SOON: chrono::TimeDelta = chrono::TimeDelta::days(7);
+/// The same for the authority, whose replacement concerns all applications.
+const AUTHORITY_SOON: chrono::TimeDelta = chrono::TimeDelta::days(180);
 
 /// The server's certificate, and the authority by which clients verify it.
 #[derive(Debug)]
@@ -61,6 +63,7 @@ struct PresentAuthority {
     /// The certificates (PEM) of the authority, and of the one that it replaces.
     trusted: String,
     fingerprints: Vec<Fingerprint>,
+    ends_at: Timestamp,
 }
 
 impl MonitorCertificate {
@@ -97,6 +100,15 @@ impl MonitorCertificate {
             None => format!(
                 "the monitor's certificate ends at {day} and could not be renewed: see its log"
             ),
+        })
+    }
+
+    /// A warning for `status` if the authority ends soon.
+    pub fn authority_warning(&self) -> Option<String> {
+        let ends_at = self.present()?.ends_at;
+        let day = ends_at.format("%Y-%m-%d");
+        (ends_at - clock::wall() < AUTHORITY_SOON).then(|| {
+            format!("the certificate authority ends on {day}, and then all verified connections fail: run 'pgtandem tls rotate-authority'")
         })
     }
 
@@ -190,7 +202,8 @@ impl MonitorCertificate {
         trusted.extend(former.map(|former| former.certificate));
         let fingerprints = fingerprints(&trusted)?;
         self.nodes.replace(&trusted)?;
-        let present = PresentAuthority { authority, trusted, fingerprints };
+        let ends_at = authority.ends_at()?.into();
+        let present = PresentAuthority { authority, trusted, fingerprints, ends_at };
         *self.present.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(present));
         Ok(self.issue()?)
     }

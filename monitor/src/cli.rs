@@ -185,7 +185,7 @@ fn start(cli: MonitorCli, protocol: u32) -> Result<ExitCode, MonitorFailure> {
         MonitorCommand::Rules => Ok(print_rules(cli.json)?),
         MonitorCommand::Run(run) => {
             let config = run.given.config(cli.log_format, protocol)?;
-            if run.adopt && !config.several.join.is_empty() {
+            if run.adopt && config.several.peers.is_empty() && !config.several.join.is_empty() {
                 let message = "--adopt is for the loss of all monitors, and --join needs a running one: leave out one of them";
                 return Err(MonitorConfigError::Value(message.to_owned()).into());
             }

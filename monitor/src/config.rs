@@ -12,7 +12,6 @@ use sqlx::postgres::PgConnectOptions;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::str::FromStr as _;
 
 pub mod access;
 pub mod first;
@@ -35,7 +34,7 @@ pub struct MonitorOptions {
     /// URLs at which keepers and other monitors reach this monitor, separated by commas
     #[arg(long, env = "PGTANDEM_ADVERTISE", value_name = "URL")]
     pub advertise: Option<String>,
-    /// An existing database to use in place of the monitor's own PostgreSQL
+    /// An existing database to use in place of the monitor's own PostgreSQL. Of several hosts, the primary is used
     #[arg(
         long,
         env = "PGTANDEM_DATABASE_URL",
@@ -122,8 +121,8 @@ pub enum DatabaseChoice {
         /// The user that it runs as.
         run_as: Option<String>,
     },
-    /// An existing database.
-    External(Box<PgConnectOptions>),
+    /// An existing database, with the options for each of its hosts.
+    External(Vec<PgConnectOptions>),
 }
 
 impl fmt::Debug for DatabaseChoice {
@@ -166,7 +165,7 @@ impl MonitorOptions {
         })?;
         let listen = self.listen.unwrap_or_else(|| DEFAULT_LISTEN.to_owned());
         let database = match self.database_url {
-            Some(url) => DatabaseChoice::External(Box::new(parse_url(&url)?)),
+            Some(url) => DatabaseChoice::External(parse_url(&url)?),
             None => DatabaseChoice::Embedded { bin_dir: self.bin_dir, run_as: self.run_as },
         };
         let monitors = monitors(self.advertise.as_deref(), &listen)?;
@@ -204,9 +203,9 @@ fn audiences(
     Ok(hooks.into_iter().map(|hook| HookAudience::new(hook, web.clone())).collect())
 }
 
-fn parse_url(url: &str) -> Result<PgConnectOptions, MonitorConfigError> {
+fn parse_url(url: &str) -> Result<Vec<PgConnectOptions>, MonitorConfigError> {
     // The error omits the URL, which may contain a password.
-    PgConnectOptions::from_str(url).map_err(|_| {
+    crate::store::parse_hosts(url).map_err(|_| {
         MonitorConfigError::Value("--database-url is not a postgres:// URL".to_owned())
     })
 }

@@ -28,6 +28,7 @@ use crate::leadership::{LeadPeriod, Leadership};
 use crate::metrics::{MonitorMetrics, RunningChange};
 use crate::positions::StoredPositions;
 use crate::probe::{GroupProber, ProbeFinding, SharedProbes};
+use crate::service::GroupPasswords;
 use crate::store::{RecordStore, RequestReceipt};
 use crate::trace::MonitorTrace;
 use answers::HeldAnswers;
@@ -35,7 +36,7 @@ use fsm::group::{GroupRecord, GroupSnapshot, GroupView, detector};
 use fsm::trace::DecisionCause;
 use fsm::{Millis, Now, rules};
 use futures::stream::{StreamExt as _, unfold};
-use shared::api::{ApiError, ErrorReason, RolePasswords};
+use shared::api::{ApiError, ErrorReason};
 use shared::ids::NodeId;
 use shared::report::NodeReport;
 use shared::settings::GroupTimers;
@@ -60,7 +61,7 @@ pub struct TaskContext {
     /// The metrics.
     pub metrics: Arc<MonitorMetrics>,
     /// The passwords of the formation's roles.
-    pub passwords: RolePasswords,
+    pub passwords: Arc<GroupPasswords>,
     /// The clients and limits of probes.
     pub probes: Arc<SharedProbes>,
     /// The catalogues of all groups.

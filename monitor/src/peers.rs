@@ -103,3 +103,8 @@ pub(crate) fn free_name(taken: &[&str]) -> String {
     let mut names = (1..=taken.len() + 1).map(|number| format!("mon{number}"));
     names.find(|name| !taken.contains(&name.as_str())).unwrap_or_default()
 }
+
+/// Whether two URLs have the same host and port. A monitor's port has both protocols.
+pub(crate) fn is_same_address(one: &str, other: &str) -> bool {
+    one.rsplit("://").next() == other.rsplit("://").next()
+}

@@ -9,6 +9,7 @@ pub use sharing::SharedProbes;
 
 use crate::clock;
 use crate::group::{GroupCommand, TaskContext};
+use crate::service::GroupPasswords;
 use answers::{LivenessAnswer, MonitorAnswer, PeerView, ProbeAnswer};
 use fsm::Millis;
 use fsm::group::view::{MonitorContact, ProbeResult};
@@ -77,8 +78,7 @@ pub enum ProbeFinding {
 /// The probes of a group: one round at a time per node.
 pub struct GroupProber {
     commands: mpsc::Sender<GroupCommand>,
-    /// The password of [`ROLE`].
-    password: String,
+    passwords: Arc<GroupPasswords>,
     shared: Arc<SharedProbes>,
     rounds: BTreeMap<NodeId, ProbeRound>,
 }
@@ -111,8 +111,8 @@ impl std::fmt::Debug for GroupProber {
 impl GroupProber {
     /// `commands` receives the results.
     pub fn new(commands: mpsc::Sender<GroupCommand>, context: &TaskContext) -> Self {
-        let password = context.passwords.monitor.clone();
-        Self { commands, password, shared: Arc::clone(&context.probes), rounds: BTreeMap::new() }
+        let passwords = Arc::clone(&context.passwords);
+        Self { commands, passwords, shared: Arc::clone(&context.probes), rounds: BTreeMap::new() }
     }
 
     /// Starts a round for a node unless one is running or has just ended. Returns the peers that are queried.
@@ -147,8 +147,8 @@ impl GroupProber {
             .map(|(peer, node)| (*peer, keeper(*peer, node)))
             .collect();
         let asked = peers.iter().map(|(peer, _)| *peer).collect();
-        let mut postgres =
-            SessionTarget::tcp(&node.host, node.port, ROLE, DATABASE).password(&self.password);
+        let mut postgres = SessionTarget::tcp(&node.host, node.port, ROLE, DATABASE)
+            .passwords(self.passwords.of_probes());
         if node.certified.postgres {
             postgres = postgres.verified(&clients.postgres, name(id));
         }

@@ -45,6 +45,8 @@ pub(crate) struct RaftContext {
     pub id: MonitorId,
     /// The URLs that this process advertises; empty: those in the log stay.
     pub urls: Vec<String>,
+    /// Where the options say that the other monitors are.
+    pub others: Vec<String>,
     pub database: Arc<dyn ReplicaDatabase>,
     pub network: Arc<dyn PeerNetwork>,
     pub local: Arc<dyn LocalMonitor>,

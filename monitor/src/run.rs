@@ -124,6 +124,9 @@ fn identity(config: &MonitorConfig, stopping: &watch::Receiver<bool>) -> Process
         access: config.access,
         name: config.several.name.clone(),
         shares_database: config.several.shares_database,
+        peers: config.several.peers.clone(),
+        others: config.several.join.clone(),
+        has_secrets: config.several.secrets.is_some(),
     }
 }
 
@@ -195,9 +198,10 @@ async fn open(
     let (mut wait, longest) = RETRY;
     loop {
         let opened = async {
+            store.find_primary().await;
             let _first = prepare::wait_for_others(&store, config).await?;
             prepare::migrate(&store).await?;
-            join::join(&store, config).await?;
+            join::join(service, &store, config).await?;
             if config.adopt {
                 prepare::check_lost(&store, config).await?;
                 service.open(store.clone(), None).await?;

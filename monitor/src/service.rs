@@ -8,11 +8,14 @@ mod following;
 mod formations;
 mod joining;
 mod monitors;
+mod passwords;
 mod rank;
 
 pub use formations::{create_first, summary};
 pub(crate) use joining::{JoinedMonitor, MonitorJoin};
 pub(crate) use monitors::TRANSFER_LIMIT;
+pub use passwords::GroupPasswords;
+pub(crate) use passwords::password_change;
 pub(crate) use rank::HigherRanks;
 
 use crate::access::{AccessControl, AccessPolicy, PlainHttp};
@@ -69,6 +72,12 @@ pub struct ProcessIdentity {
     pub name: Option<NodeName>,
     /// Other monitors may use the same database.
     pub shares_database: bool,
+    /// `--peers`: the URLs of all monitors; may be empty.
+    pub peers: Vec<String>,
+    /// The URLs of other monitors in the options.
+    pub others: Vec<String>,
+    /// A new set of these monitors has the authority that the keepers know.
+    pub has_secrets: bool,
 }
 
 /// The monitor.
@@ -78,7 +87,7 @@ pub struct MonitorService {
     access: AccessControl,
     certificate: MonitorCertificate,
     https: HttpsMigration,
-    /// Held while the authority is replaced.
+    /// Held while the authority, passwords or an unused record are replaced.
     replacing: Mutex<()>,
     started_at: Timestamp,
     metrics: Arc<MonitorMetrics>,
@@ -202,8 +211,13 @@ impl MonitorService {
             tokio::time::sleep(PING_INTERVAL).await;
             self.count_groups();
             if let Some(store) = self.store.get() {
-                let _timer = self.metrics.store_check.start_timer();
-                self.store_up.store(store.ping().await.is_ok(), Ordering::Relaxed);
+                let timer = self.metrics.store_check.start_timer();
+                let is_up = store.ping().await.is_ok();
+                drop(timer);
+                self.store_up.store(is_up, Ordering::Relaxed);
+                if !is_up {
+                    store.find_primary().await;
+                }
             }
         }
     }
@@ -325,6 +339,8 @@ impl MonitorService {
         status.warnings.extend(self.access.warning());
         status.warnings.extend(self.certificate.warning());
         status.warnings.extend(self.certificate.foreign_warning());
+        status.warnings.extend(self.certificate.authority_warning());
+        status.warnings.extend(self.missing_peers());
         status.warnings.extend(self.stretch.warning());
         status.monitors = self.monitors_for(timers).map(Box::new);
         status.warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));

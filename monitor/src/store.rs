@@ -13,6 +13,7 @@ mod entry;
 mod events;
 mod formations;
 mod hooks;
+mod hosts;
 mod positions;
 pub(crate) mod replica;
 mod sharing;
@@ -21,6 +22,7 @@ pub use access::StoredToken;
 pub use decisions::{CommitError, RequestReceipt};
 pub(crate) use entry::{StoreDoor, StoreEntry};
 pub use formations::StoredGroup;
+pub use hosts::parse_hosts;
 pub use positions::{AllReached, GroupPositions, ReachedPositions};
 pub(crate) use replica::MonitorAddress;
 pub(crate) use sharing::{LeaderRow, SharedMember};
@@ -38,6 +40,9 @@ use tokio::sync::RwLock;
 
 /// The schema's migrations, forward only.
 pub static MIGRATOR: sqlx::migrate::Migrator = sqlx::migrate!("../migrations");
+
+/// The first formation of a new monitor.
+pub const FIRST_FORMATION: &str = "default";
 
 /// Connections for commits and for readers; PostgreSQL allows 100 by default.
 const CONNECTIONS: u32 = 8;
@@ -110,6 +115,7 @@ impl From<sqlx::Error> for StoreError {
 #[derive(Clone)]
 pub struct RecordStore {
     pool: PgPool,
+    hosts: Arc<[PgConnectOptions]>,
     /// `None`: this monitor is the only one, and writes directly.
     door: Arc<RwLock<Option<Arc<dyn StoreDoor>>>>,
     direct: Arc<direct::DirectWrites>,
@@ -122,23 +128,34 @@ impl std::fmt::Debug for RecordStore {
 }
 
 impl RecordStore {
-    /// A store on this database; it connects on first use.
-    pub fn new(options: PgConnectOptions) -> Self {
-        Self::named(options, sharing::ALONE)
+    /// A store on the database with these hosts; it connects on first use.
+    pub fn new(hosts: Vec<PgConnectOptions>) -> Self {
+        Self::named(hosts, sharing::ALONE)
     }
 
     /// The same for a database that several monitors use.
-    pub fn shared(options: PgConnectOptions) -> Self {
-        Self::named(options, sharing::SHARING)
+    pub fn shared(hosts: Vec<PgConnectOptions>) -> Self {
+        Self::named(hosts, sharing::SHARING)
     }
 
-    fn named(options: PgConnectOptions, application: &str) -> Self {
+    fn named(hosts: Vec<PgConnectOptions>, application: &str) -> Self {
+        let named =
+            |host: PgConnectOptions| host.application_name(application).extra_float_digits(None);
+        let hosts: Arc<[_]> = hosts.into_iter().map(named).collect();
+        let has_several = hosts.len() > 1;
         let pool = PgPoolOptions::new()
             .max_connections(CONNECTIONS)
             .acquire_timeout(ACQUIRE_LIMIT)
-            .after_connect(|sql, _| Box::pin(prepare_session(sql)))
-            .connect_lazy_with(options.application_name(application).extra_float_digits(None));
-        Self { pool, door: Arc::default(), direct: Arc::default() }
+            .after_connect(move |sql, _| {
+                Box::pin(async move {
+                    if has_several {
+                        hosts::check_primary(sql).await?;
+                    }
+                    prepare_session(sql).await
+                })
+            })
+            .connect_lazy_with(hosts.first().cloned().unwrap_or_default());
+        Self { pool, hosts, door: Arc::default(), direct: Arc::default() }
     }
 
     /// Creates or migrates the schema. Returns the versions that were applied.

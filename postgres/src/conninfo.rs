@@ -32,6 +32,13 @@ pub struct VerifiedSource {
 }
 
 impl CopySource {
+    /// libpq looks for the certificate's name in `host`, and connects to `hostaddr`. It cannot resolve a host name for
+    /// that, so such a host has its own name in the certificate.
+    fn host_parameter(&self) -> &str {
+        let verified = self.verified.as_ref().filter(|_| is_address(&self.host));
+        verified.map_or(&self.host, |source| &source.name)
+    }
+
     /// The connection string with this `application_name`, and with timeouts that detect a dead peer. Only the
     /// walreceiver of a member may use the name `pgtandem_<number>`.
     pub fn conninfo(&self, application_name: &str, more: &[(&str, &str)]) -> String {
@@ -53,9 +60,7 @@ impl CopySource {
         let verified = self.verified.as_ref();
         let authorities = verified.map(|source| source.authorities.to_string_lossy());
         if let Some((source, authorities)) = verified.zip(authorities.as_ref()) {
-            // libpq looks for the name in `host`, and connects to `hostaddr`. It cannot resolve a host name for that, so
-            // such a host has its own name in the certificate.
-            if is_address(&self.host) {
+            if self.host_parameter() != self.host {
                 pairs.push(("hostaddr", &self.host));
                 pairs.push(("host", &source.name));
             }
@@ -91,18 +96,22 @@ pub fn conninfo(pairs: &[(&str, &str)]) -> String {
     text
 }
 
-/// Writes a password file with one line per user, valid for every host and database. Only the owner can read it;
-/// libpq ignores it otherwise.
+/// Writes the password file of a user: its passwords at some servers, and the one for all others. Only the owner can read
+/// it; libpq ignores it otherwise.
 pub fn write_passfile(
     path: &Path,
-    passwords: &[(&str, &str)],
+    (user, password): (&str, &str),
+    exceptions: &[(CopySource, String)],
     owner: &SystemUser,
 ) -> Result<WriteResult, DurableError> {
     let escape = |text: &str| text.replace('\\', "\\\\").replace(':', "\\:");
+    let line =
+        |server: &str, password| format!("{server}:*:{}:{}\n", escape(user), escape(password));
     let mut content = String::new();
-    for (user, password) in passwords {
-        content.extend(["*:*:*:", &escape(user), ":", &escape(password), "\n"]);
+    for (source, password) in exceptions {
+        content += &line(&format!("{}:{}", escape(source.host_parameter()), source.port), password);
     }
+    content += &line("*:*", password);
     durable::write(path, content.as_bytes(), 0o600, owner)
 }
 
@@ -131,7 +140,7 @@ mod tests {
     fn password_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pass");
-        write_passfile(&path, &[("u", r"a:b\c")], &SystemUser::current()).unwrap();
+        write_passfile(&path, ("u", r"a:b\c"), &[], &SystemUser::current()).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "*:*:*:u:a\\:b\\\\c\n");
     }
 }

@@ -154,7 +154,8 @@ pub struct SessionTarget {
     host: SessionHost,
     port: u16,
     user: String,
-    password: Option<String>,
+    /// Tried in this order.
+    passwords: Vec<String>,
     dbname: String,
     verified: Option<VerifiedServer>,
 }
@@ -172,7 +173,7 @@ impl SessionTarget {
             host: SessionHost::Socket(instance.socket_dir.clone()),
             port: instance.port,
             user: user.to_owned(),
-            password: None,
+            passwords: Vec::new(),
             dbname: dbname.to_owned(),
             verified: None,
         }
@@ -184,19 +185,10 @@ impl SessionTarget {
             host: SessionHost::Tcp(host.to_owned()),
             port,
             user: user.to_owned(),
-            password: None,
+            passwords: Vec::new(),
             dbname: dbname.to_owned(),
             verified: None,
         }
-    }
-
-    /// The same target over the socket of a running server, whose port may differ.
-    #[must_use]
-    pub fn of(mut self, instance: &ServerInstance) -> Self {
-        self.host = SessionHost::Socket(instance.socket_dir.clone());
-        self.port = instance.port;
-        self.verified = None;
-        self
     }
 
     /// Encrypts the connection, and accepts only a server whose certificate has this name.
@@ -215,8 +207,14 @@ impl SessionTarget {
 
     /// Sets the password.
     #[must_use]
-    pub fn password(mut self, password: &str) -> Self {
-        self.password = Some(password.to_owned());
+    pub fn password(self, password: &str) -> Self {
+        self.passwords([password.to_owned()])
+    }
+
+    /// Sets several passwords. The next one is tried if the server rejects one.
+    #[must_use]
+    pub fn passwords(mut self, passwords: impl IntoIterator<Item = String>) -> Self {
+        self.passwords = passwords.into_iter().collect();
         self
     }
 
@@ -229,7 +227,7 @@ impl SessionTarget {
         }
     }
 
-    fn config(&self, limit: Duration) -> Config {
+    fn config(&self, password: usize, limit: Duration) -> Config {
         let mut config = Config::new();
         config.user(&self.user).dbname(&self.dbname).port(self.port);
         config.application_name(APPLICATION_NAME).connect_timeout(limit);
@@ -244,7 +242,7 @@ impl SessionTarget {
                 .keepalives_interval(Duration::from_secs(2))
                 .keepalives_retries(3),
         };
-        if let Some(password) = &self.password {
+        if let Some(password) = self.passwords.get(password) {
             config.password(password);
         }
         if self.verified.is_some() {
@@ -291,6 +289,7 @@ pub struct PostgresSession {
     to: String,
     limit: Duration,
     pid: i32,
+    password: usize,
     notices: Arc<Mutex<Vec<ServerNotice>>>,
     /// By their SQL text. The keeper repeats the same queries several times per second, and planning some of them
     /// costs PostgreSQL ten times as much as executing them.
@@ -306,8 +305,27 @@ impl std::fmt::Debug for PostgresSession {
 impl PostgresSession {
     /// Connects; `limit` applies to the connection and then to each statement.
     pub async fn connect(target: &SessionTarget, limit: Duration) -> Result<Self, SessionError> {
+        let mut password = 0;
+        loop {
+            match Self::connect_with(target, password, limit).await {
+                Err(error)
+                    if error.code() == Some(&SqlState::INVALID_PASSWORD)
+                        && password + 1 < target.passwords.len() =>
+                {
+                    password += 1;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn connect_with(
+        target: &SessionTarget,
+        password: usize,
+        limit: Duration,
+    ) -> Result<Self, SessionError> {
         let to = target.name();
-        let config = target.config(limit);
+        let config = target.config(password, limit);
         let notices = Arc::new(Mutex::new(Vec::new()));
         let kept = Arc::clone(&notices);
         let verified = target.verified.clone();
@@ -329,7 +347,7 @@ impl PostgresSession {
             Ok(Ok(client)) => client,
         };
         let prepared = Mutex::default();
-        let mut session = Self { client, verified, to, limit, pid: 0, notices, prepared };
+        let mut session = Self { client, verified, to, limit, pid: 0, password, notices, prepared };
         let row =
             session.one("ask for the backend's number", "SELECT pg_backend_pid()", &[]).await?;
         session.pid = column(&row, 0, "pg_backend_pid")?;
@@ -339,6 +357,11 @@ impl PostgresSession {
     /// The process ID of the backend of this session.
     pub fn backend_pid(&self) -> i32 {
         self.pid
+    }
+
+    /// Which of the target's passwords the server has accepted, from 0.
+    pub fn accepted_password(&self) -> usize {
+        self.password
     }
 
     /// Whether the connection is known to be broken.

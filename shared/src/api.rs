@@ -7,6 +7,7 @@ mod explanation;
 mod formations;
 mod join;
 mod monitors;
+mod passwords;
 mod reason;
 mod replay;
 mod site;
@@ -24,10 +25,9 @@ pub use explanation::{
 pub use formations::{
     CreateFormation, FormationSettings, FormationSummary, ReadyStatus, StorageStatus,
 };
-pub use join::{
-    JoinAnswer, JoinRequest, KeeperProcess, MemberAddresses, NodeIdentity, RolePasswords,
-};
+pub use join::{JoinAnswer, JoinRequest, KeeperProcess, MemberAddresses, NodeIdentity};
 pub use monitors::{MonitorList, MonitorRole, MonitorState, MonitorStatus, TransferLeader};
+pub use passwords::{PasswordChange, RolePasswords, RotatePasswords};
 pub use reason::ErrorReason;
 pub use replay::{PredictedReplay, ReplayStatus};
 pub use site::{FollowSite, SiteKey, SiteStatus};

@@ -269,6 +269,7 @@ impl SimMonitor {
             slots: None,
             check: None,
             monitor_rank: None,
+            passwords: None,
             archived: shared::report::ArchivedLog::default(),
         })
     }

@@ -8,6 +8,7 @@ mod busy;
 pub mod calm;
 mod episode;
 mod fault;
+mod snapshots;
 mod tally;
 
 pub use busy::BusyProfile;

@@ -15,6 +15,7 @@ pub mod haproxy;
 pub mod history;
 pub mod interruption;
 pub mod load;
+pub mod manual;
 pub mod marks;
 pub mod metrics;
 pub mod monitor;

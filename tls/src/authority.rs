@@ -131,6 +131,11 @@ impl CertificateAuthority {
         &self.certificates
     }
 
+    /// When its certificate ends.
+    pub fn ends_at(&self) -> Result<SystemTime, TlsError> {
+        crate::monitor::end_of(&self.root)
+    }
+
     /// The fingerprint by which clients recognize the authority.
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.root)

@@ -10,6 +10,7 @@ pub mod fingerprint;
 pub mod monitor;
 pub mod node;
 pub mod nodes;
+pub mod secrets;
 pub mod server;
 pub mod token;
 pub mod trust;

@@ -67,7 +67,7 @@ impl CertificateFiles<'_> {
     }
 }
 
-fn end_of(certificate: &CertificateDer<'_>) -> Result<SystemTime, TlsError> {
+pub(crate) fn end_of(certificate: &CertificateDer<'_>) -> Result<SystemTime, TlsError> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
         .map_err(|error| TlsError::Pem(format!("not a certificate: {error}")))?;
     Ok(parsed.validity().not_after.to_datetime().into())

@@ -2,13 +2,15 @@
 //! token can verify the monitor. The id is for lists; the monitor stores only a hash of the whole text.
 
 use crate::fingerprint::Fingerprint;
-use std::fmt;
+use sha2::{Digest as _, Sha256};
+use std::fmt::{self, Write as _};
 use std::str::FromStr;
 
 const PREFIX: &str = "pgt1";
 
 /// A token. `Debug` hides the secret.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(into = "String", try_from = "String")]
 pub struct TokenText {
     /// The monitor's authority.
     pub authority: Fingerprint,
@@ -25,7 +27,31 @@ pub struct TokenText {
 )]
 pub struct InvalidToken;
 
+/// 256 random bits, as text that never needs quoting.
+pub fn new_secret() -> String {
+    hex(&rand::random::<[u8; 32]>())
+}
+
+/// What the monitor stores of a token.
+pub fn hash(token: &str) -> Vec<u8> {
+    Sha256::digest(token.trim()).to_vec()
+}
+
+/// Bytes as hexadecimal digits.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
+        // Writing to a String cannot fail.
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
 impl TokenText {
+    /// A new token, with an id that is easy to type.
+    pub fn create(authority: Fingerprint) -> Self {
+        Self { authority, id: hex(&rand::random::<[u8; 6]>()), secret: new_secret() }
+    }
+
     /// The authority named in a token; `None` if it contains only a secret.
     pub fn authority_in(text: &str) -> Result<Option<Fingerprint>, InvalidToken> {
         if !text.trim().starts_with(PREFIX) {
@@ -44,6 +70,20 @@ impl fmt::Display for TokenText {
 impl fmt::Debug for TokenText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "TokenText({}, secret hidden)", self.id)
+    }
+}
+
+impl From<TokenText> for String {
+    fn from(token: TokenText) -> Self {
+        token.to_string()
+    }
+}
+
+impl TryFrom<String> for TokenText {
+    type Error = InvalidToken;
+
+    fn try_from(text: String) -> Result<Self, InvalidToken> {
+        text.parse()
     }
 }
 

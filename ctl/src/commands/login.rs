@@ -42,7 +42,15 @@ impl LoginCommand {
         client.formations().await?;
         let monitor: Vec<_> = urls.iter().map(ToString::to_string).collect();
         let mut logins = StoredLogins::load().unwrap_or_default();
-        logins.add(StoredLogin { monitor: monitor.clone(), token: token.trim().to_owned() });
+        let token = token.trim().to_owned();
+        let mut login = StoredLogin { monitor: monitor.clone(), token, listed: Vec::new() };
+        // Monitors of the first release have no list.
+        if let Ok(list) = client.monitor_list().await
+            && list.monitors.len() > 1
+        {
+            login.learn(&list);
+        }
+        logins.add(login);
         let path = logins.save().map_err(|error| unsaved(&error))?;
         if context.json {
             output::json(&json!({ "monitor": monitor, "file": path }))?;

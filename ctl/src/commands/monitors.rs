@@ -53,6 +53,7 @@ impl MonitorsCommand {
                 }
             }
         };
+        context.learn(&list);
         if context.json {
             output::json(&list)?;
         } else {

@@ -106,7 +106,8 @@ impl SiteCommand {
     pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
         let (action, wait) = match self.what {
             SiteAction::Follow { name, key, read_only } => {
-                return follow(context, &FollowSite { name, key: read(&key)?, read_only }).await;
+                return follow(context, &FollowSite { name, key: read_key(&key)?, read_only })
+                    .await;
             }
             SiteAction::Status => return status::show(context).await,
             SiteAction::Init { name, lease, wait } => {
@@ -160,7 +161,7 @@ async fn follow(
     Ok(CommandExit::Done)
 }
 
-fn read(path: &Path) -> Result<SiteKey, CommandFailure> {
+pub(super) fn read_key(path: &Path) -> Result<SiteKey, CommandFailure> {
     let unusable = |why: &dyn std::fmt::Display| {
         let message = format!("cannot use {}: {why}", path.display());
         CommandFailure::new(CommandExit::Configuration, "site_key", message)

@@ -35,6 +35,9 @@ impl StatusCommand {
             None => client.status(&context.formation, None, 0).await?,
             Some(seen) => newer_than(seen, context, &client, deadline_after(self.timeout)).await?,
         };
+        if let Some(list) = &status.monitors {
+            context.learn(list);
+        }
         if context.json {
             output::json(&status)?;
         } else {

@@ -93,6 +93,7 @@ impl KeeperAgent {
         let is_known = both.is_some_and(|(answer, known)| {
             *answer.assignment == known.assignment
                 && answer.monitors.is_empty()
+                && answer.passwords.is_none()
                 && !answer.wants_catalogue
                 && !self.node.in_force.is_due(answer.check)
         });

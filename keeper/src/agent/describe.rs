@@ -41,7 +41,7 @@ impl KeeperAgent {
             retained_from: self.node.seen.retained_from,
             backlog: self.node.seen.replay.backlog,
             sync_overridden: self.node.seen.is_overridden,
-            readiness: Some(Box::new(self.node.in_force.report())),
+            readiness: Some(Box::new(self.node.in_force.report(self.node.held_passwords()))),
             ..NodeReport::of_new_node("")
         };
         report(&look.view, self.node.persisted(), plan, measured)

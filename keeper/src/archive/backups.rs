@@ -7,7 +7,10 @@
 use super::ArchiveCall;
 use super::condition::FailingWork;
 use super::gate::{ArchiveGate, GateFacts, passfile, server};
+use crate::node::managed::KEEPER;
+use crate::node::passwords::KnownPasswords;
 use fsm::node::archive::is_confirmed_primary;
+use postgres::conninfo::write_passfile;
 use postgres::transfer::RunningTransfer;
 use shared::ids::Epoch;
 use std::sync::Arc;
@@ -16,8 +19,8 @@ use std::time::{Duration, Instant};
 /// The first and the longest delay between two attempts.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_mins(10));
 
-/// Runs until the keeper ends; `password` is that of the keeper's role.
-pub async fn take(gate: Arc<ArchiveGate>, password: Option<String>) {
+/// Runs until the keeper ends.
+pub async fn take(gate: Arc<ArchiveGate>, passwords: KnownPasswords) {
     let mut facts = gate.facts.clone();
     loop {
         let due = {
@@ -26,7 +29,7 @@ pub async fn take(gate: Arc<ArchiveGate>, password: Option<String>) {
         };
         if let Some(epoch) = due {
             tokio::select! {
-                () = insist(&gate, epoch, password.as_deref()) => {}
+                () = insist(&gate, epoch, &passwords) => {}
                 () = over(&gate, epoch) => {
                     tracing::warn!("cancelled the backup of epoch {epoch}: this node is no longer the primary");
                     gate.condition.send_modify(|condition| condition.backup = None);
@@ -61,10 +64,11 @@ pub(super) async fn over(gate: &ArchiveGate, epoch: Epoch) {
     drop(facts.wait_for(|facts| !goes_on(facts)).await);
 }
 
-async fn insist(gate: &ArchiveGate, epoch: Epoch, password: Option<&str>) {
+async fn insist(gate: &ArchiveGate, epoch: Epoch, passwords: &KnownPasswords) {
     let (mut pause, most) = PAUSE;
     loop {
         let began = Instant::now();
+        let password = passwords.borrow().first().map(|set| set.keeper.clone());
         match back_up(gate, password).await {
             Ok(taken) => {
                 let ms = began.elapsed().as_millis();
@@ -100,15 +104,11 @@ async fn insist(gate: &ArchiveGate, epoch: Epoch, password: Option<&str>) {
 }
 
 /// Takes a due backup; returns whether one was due.
-async fn back_up(gate: &ArchiveGate, password: Option<&str>) -> Result<bool, String> {
+async fn back_up(gate: &ArchiveGate, password: Option<String>) -> Result<bool, String> {
     let path = passfile(&gate.state_dir);
     if let Some(password) = password {
         let (path, owner) = (path.clone(), gate.instance.owner.clone());
-        let users = [(crate::node::managed::KEEPER.to_owned(), password.to_owned())];
-        let write = move || {
-            let users = users.each_ref().map(|(user, password)| (user.as_str(), password.as_str()));
-            postgres::conninfo::write_passfile(&path, &users, &owner)
-        };
+        let write = move || write_passfile(&path, (KEEPER, &password), &[], &owner);
         let written = tokio::task::spawn_blocking(write).await;
         written.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
     }

@@ -75,12 +75,11 @@ impl OpenGate {
                 writing: Mutex::default(),
             },
         });
-        let password = node.state.passwords.as_ref().map(|all| all.keeper.clone());
         tokio::spawn(Arc::clone(&gate).run(self.listener));
         tokio::spawn(signposts::keep(Arc::clone(&gate)));
         let (known, sites) = watch::channel(SiteKnowledge::default());
         tokio::spawn(sites::keep(Arc::clone(&gate), known));
-        tokio::spawn(backups::take(gate, password));
+        tokio::spawn(backups::take(gate, node.passwords.subscribe()));
         ArchiveClient { facts, condition: seen, sites, asked: None }
     }
 }

@@ -57,6 +57,7 @@ fn answer() -> Result<ReportAnswer> {
         slots: None,
         check: None,
         monitor_rank: None,
+        passwords: None,
         archived: shared::report::ArchivedLog::default(),
     })
 }

@@ -135,7 +135,7 @@ impl LocalNode {
             return;
         };
         let Some(member) = assigned.member(self.id) else { return };
-        let target = replicator_at(member, self.state.passwords.as_ref(), None);
+        let target = replicator_at(member, &self.state.known_passwords(), None);
         let target = certificate.verify(target, member);
         self.encryption.checked_at = clock::now();
         let check = tokio::spawn(async move {

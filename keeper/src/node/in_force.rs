@@ -23,7 +23,7 @@ use fsm::node::LocalData;
 use postgres::layout::OwnSettings;
 use postgres::session::primary::WalsenderRow;
 use shared::goal::NodeGoal;
-use shared::report::{FailedCondition, ForeignSlot, NodeReadiness, NodeRepair};
+use shared::report::{FailedCondition, ForeignSlot, HeldPasswords, NodeReadiness, NodeRepair};
 use std::collections::{BTreeMap, VecDeque};
 
 /// For how long a repair is reported, and how many. The monitor stores its event after the first report.
@@ -110,7 +110,11 @@ impl InForceWatch {
         self.repairs.push_back((clock::now(), NodeRepair { id: rand::random(), text }));
     }
 
-    pub fn report(&self) -> NodeReadiness {
+    pub(super) fn check_roles_now(&mut self) {
+        self.roles.forget();
+    }
+
+    pub fn report(&self, passwords: Option<HeldPasswords>) -> NodeReadiness {
         let now = clock::now();
         let recent = self.repairs.iter().filter(|(at, _)| now.since(*at) < REPAIR_MS);
         NodeReadiness {
@@ -121,6 +125,7 @@ impl InForceWatch {
             is_streamed: self.streamed_at.is_some_and(|at| now.since(at) < STREAMED_MS),
             repairs: recent.map(|(_, repair)| repair.clone()).collect(),
             checked: self.survey.checked,
+            passwords,
         }
     }
 }
@@ -141,6 +146,7 @@ impl LocalNode {
         self.in_force.note_streams(&look.walsenders);
         let is_requested = self.in_force.survey.is_to_begin(check);
         self.keep_roles(look.overview.is_some(), is_requested).await;
+        self.follow_passwords(look.overview.is_some()).await;
         if let Some(overview) = &look.overview {
             self.check_server(overview, is_requested).await;
             self.survey(check).await;

@@ -16,6 +16,7 @@ use fsm::node::{ConfiguredUpstream, ManagedFile};
 use postgres::config::ManagedConfig;
 use postgres::conninfo::{CopySource, VerifiedSource};
 use postgres::durable::WriteResult;
+use postgres::instance::ServerInstance;
 use postgres::scram;
 use postgres::session::SessionTarget;
 use postgres::session::conditions::RoleNeeds;
@@ -34,16 +35,20 @@ pub const KEEPER: &str = "pgtandem_keeper";
 /// The role for the monitor's probe.
 pub const MONITOR: &str = "pgtandem_monitor";
 
+/// The target for the keeper's own sessions.
+pub fn keeper_at(instance: &ServerInstance, passwords: &[RolePasswords]) -> SessionTarget {
+    let passwords = passwords.iter().map(|set| set.keeper.clone());
+    SessionTarget::socket(instance, KEEPER, "postgres").passwords(passwords)
+}
+
 /// The target for queries to a member over the network. With a certificate, this node can verify the member's server.
 pub fn replicator_at(
     member: &GroupMember,
-    passwords: Option<&RolePasswords>,
+    passwords: &[RolePasswords],
     certificate: Option<&NodeCertificate>,
 ) -> SessionTarget {
-    let mut target = SessionTarget::tcp(&member.host, member.port, REPLICATOR, "postgres");
-    if let Some(passwords) = passwords {
-        target = target.password(&passwords.replicator);
-    }
+    let target = SessionTarget::tcp(&member.host, member.port, REPLICATOR, "postgres")
+        .passwords(passwords.iter().map(|set| set.replicator.clone()));
     match certificate.filter(|_| member.certified.postgres) {
         Some(certificate) => certificate.verify(target, member),
         None => target,
@@ -172,8 +177,11 @@ fn silence(assignment: &Assignment) -> String {
 /// Writes the password for PostgreSQL's client programs. Blocks on the disk.
 pub fn write_passfile(node: &LocalNode) -> Result<WriteResult, StepError> {
     let Some(passwords) = &node.state.passwords else { return Ok(WriteResult::Unchanged) };
-    let users = [(REPLICATOR, passwords.replicator.as_str())];
-    Ok(postgres::conninfo::write_passfile(&node.passfile(), &users, &node.instance.owner)?)
+    let behind = node.passwords.behind().into_iter().filter_map(|(id, password)| {
+        Some((source(node, node.persisted()?.assignment.member(id)?), password))
+    });
+    let (login, behind) = ((REPLICATOR, &*passwords.replicator), behind.collect::<Vec<_>>());
+    Ok(postgres::conninfo::write_passfile(&node.passfile(), login, &behind, &node.instance.owner)?)
 }
 
 /// Reads a file that [`render`] has written; the result is complete only if nothing else has changed since. An

@@ -8,8 +8,8 @@ use crate::attachment::MonitorAttachment;
 use crate::certificate::NodeCertificate;
 use crate::link::LinkNews;
 use crate::node::look::LOOK_LIMIT;
+use crate::node::passwords::KnownPasswords;
 use fsm::Millis;
-use shared::api::RolePasswords;
 use shared::goal::{Assignment, NodeGoal};
 use shared::ids::{Epoch, NodeId};
 use shared::lsn::Lsn;
@@ -47,7 +47,7 @@ pub(super) struct NodeSnapshot {
     pub(super) report: Option<NodeReport>,
     pub(super) heard: LinkNews,
     pub(super) attachment: MonitorAttachment,
-    pub(super) passwords: Option<RolePasswords>,
+    pub(super) passwords: KnownPasswords,
     pub(super) certificate: Option<Arc<NodeCertificate>>,
     /// The time limit of the running step.
     pub(super) step_limit_ms: Option<u64>,

@@ -57,6 +57,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         slots: None,
         check: None,
         monitor_rank: None,
+        passwords: None,
         archived: ArchivedLog::default(),
     };
     let heard = LinkNews { answer: Some(answer), at: Some(NOW), ..LinkNews::default() };
@@ -74,7 +75,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         report: Some(report),
         heard,
         attachment: MonitorAttachment::default(),
-        passwords: None,
+        passwords: tokio::sync::watch::channel(Vec::new()).1,
         step_limit_ms: None,
         looked: NOW.minus(100),
         now: NOW,

@@ -39,7 +39,7 @@ impl LocalNode {
     /// A connection to a member with the replicator role.
     pub fn replicator_at(&self, member: &GroupMember) -> SessionTarget {
         let certificate = self.encryption.certificate();
-        managed::replicator_at(member, self.state.passwords.as_ref(), certificate.as_deref())
+        managed::replicator_at(member, &self.state.known_passwords(), certificate.as_deref())
     }
 
     /// The upstream confirms that it is the running primary of the assigned epoch (rule 10).

@@ -252,6 +252,7 @@ impl HeldAnswers {
             slots: shared_slots(record, view),
             check: self.check,
             monitor_rank: None,
+            passwords: None,
         }))
     }
 }

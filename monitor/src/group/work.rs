@@ -6,7 +6,7 @@
 use super::command::JoinReply;
 use super::{GroupTask, TaskContext, WatchedGroup};
 use crate::store::{CommitError, RequestReceipt, StoreError};
-use crate::{clock, http, secret};
+use crate::{clock, http};
 use fsm::group::{ActionOrigin, GroupDecision, GroupRecord, join};
 use fsm::requests::RequestReply;
 use fsm::trace::DecisionCause;
@@ -208,7 +208,7 @@ impl GroupTask {
     }
 
     fn serve_join(&mut self, request: &JoinRequest, reply: oneshot::Sender<JoinReply>, now: Now) {
-        let joined = match join::join(&self.record, request, &secret::generate(), now) {
+        let joined = match join::join(&self.record, request, &tls::token::new_secret(), now) {
             Ok(joined) => joined,
             Err(error) => return drop(reply.send(Err(error))),
         };

@@ -61,7 +61,7 @@ pub(super) async fn join(
             ApiError::new(ErrorReason::HttpsRequired, "a monitor joins only over HTTPS").into()
         );
     }
-    service.store()?;
+    service.check_has_data(&join)?;
     service.access().admit_monitor(bearer(&headers))?;
     let url = join.urls.first().map_or("", String::as_str);
     let host = crate::certificate::host_of(url).unwrap_or_default();

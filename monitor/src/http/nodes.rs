@@ -90,7 +90,7 @@ async fn admit(
     request.answers_there = lives_where_another_did(&group, &request).await?;
     request.replaces = look_for_former(&group, &request).await?;
     let (identity, number, timers) = group.join(request).await?;
-    let passwords = group.context().passwords.clone();
+    let passwords = group.context().passwords.present();
     let monitors = service.monitors().to_vec();
     let authority = service.certificate().trusted();
     Ok(Json(JoinAnswer { identity, group: number, passwords, timers, monitors, authority }))

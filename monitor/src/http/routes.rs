@@ -121,6 +121,8 @@ fn of_formation() -> Vec<ApiRoute> {
         route(GET, "/tokens", tokens::list),
         route(POST, "/tokens", tokens::create),
         route(DELETE, "/tokens/{id}", tokens::revoke),
+        route(GET, "/passwords", tokens::passwords).needs(Viewer),
+        route(POST, "/passwords", tokens::rotate_passwords),
         route(POST, "/follow", formations::follow),
         route(DELETE, "", formations::remove),
     ]

@@ -1,13 +1,15 @@
-//! Tokens of keepers, operators and programs, the end of plain HTTP, and the replacement of the authority.
+//! Tokens of keepers, operators and programs, the end of plain HTTP, and the replacement of authority and passwords.
 
 use super::extract::{PathPart, parse_body};
 use super::{HttpResult, HttpState, unavailable};
 use crate::access::{NewToken, Requester};
+use crate::service::password_change;
 use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use shared::api::{
     AccessToken, ApiError, AuthorityChange, CreateToken, ErrorReason, HttpsRequired,
+    PasswordChange, RotatePasswords,
 };
 use shared::ids::FormationId;
 
@@ -48,6 +50,29 @@ pub(super) async fn replace_authority(service: HttpState) -> HttpResult<Json<Aut
 /// `DELETE /v1/authority/former`: the former authority is trusted no longer, once no node needs it.
 pub(super) async fn end_former_authority(service: HttpState) -> HttpResult<Json<AuthorityChange>> {
     Ok(Json(AuthorityChange::new(service.end_former_authority().await?)))
+}
+
+/// `GET .../passwords`: which nodes lack the present ones.
+pub(super) async fn passwords(
+    service: HttpState,
+    path: PathPart,
+) -> HttpResult<Json<PasswordChange>> {
+    Ok(Json(password_change(&service.group(&path.parse("formation")?)?).await?))
+}
+
+/// `POST .../passwords`.
+pub(super) async fn rotate_passwords(
+    service: HttpState,
+    path: PathPart,
+    Extension(requester): Extension<Requester>,
+    body: Bytes,
+) -> HttpResult<Json<PasswordChange>> {
+    let formation: FormationId = path.parse("formation")?;
+    let wanted = if body.is_empty() { RotatePasswords::default() } else { parse_body(&body)? };
+    service.rotate_passwords(&formation, wanted).await?;
+    let by = requester.describe().unwrap_or_default();
+    tracing::info!(formation.id = %formation, "the roles get new passwords, on the request of {by}");
+    passwords(service, path).await
 }
 
 /// `DELETE .../tokens/{id}`.

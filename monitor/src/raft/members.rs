@@ -162,7 +162,7 @@ fn check_new(new: &MonitorAddress, others: &[&MonitorAddress]) -> Result<(), Api
     };
     for other in others {
         let name = &other.name;
-        if other.url().rsplit("://").next() == new.url().rsplit("://").next() {
+        if crate::peers::is_same_address(other.url(), new.url()) {
             let problem = format!("monitor {name} has the URL {}", other.url());
             return refuse(ErrorReason::DuplicateAddress, problem, name);
         }

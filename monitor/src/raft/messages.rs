@@ -123,7 +123,8 @@ impl RaftMonitor {
             (!is_compared).then(|| state.history.clone())
         });
         let request = PeerRequest { from: self.context.id, to, message, history };
-        let answer = self.context.network.send(url, request).await?;
+        let detour = self.look(|state| state.detours.get(&to).cloned());
+        let answer = self.context.network.send(detour.as_deref().unwrap_or(url), request).await?;
         serde_json::from_value(answer)
             .map_err(|error| internal(&format!("invalid answer: {error}")))
     }
@@ -137,6 +138,23 @@ impl RaftMonitor {
         let address = self.look(|state| state.address_of(to));
         let limit = SHORTEST_LIMIT.max(self.peer_timeout() * 2);
         let answer = tokio::time::timeout(limit, self.send(to, address.url(), message)).await;
-        answer.map_err(|_| unavailable(&format!("no answer within {} ms", limit.as_millis())))?
+        let late = |_| Err(unavailable(&format!("no answer within {} ms", limit.as_millis())));
+        answer.unwrap_or_else(late).inspect_err(|_| self.try_elsewhere(to))
+    }
+
+    /// If this monitor has moved, the others may have too. Then each URL of its options is tried in turn.
+    fn try_elsewhere(&self, to: MonitorId) {
+        let (own, others) = (self.context.id, &self.context.others);
+        let (stored, tried) = self.look(|it| (it.address_of(own), it.detours.get(&to).cloned()));
+        let has_moved =
+            to != own && self.context.urls.first().is_some_and(|url| url != stored.url());
+        let position = others.iter().position(|url| Some(url) == tried.as_ref());
+        let next = others.get(position.map_or(0, |at| at + 1)).filter(|_| has_moved);
+        if next != tried.as_ref() {
+            self.update(|state| match next {
+                Some(url) => drop(state.detours.insert(to, url.clone())),
+                None => drop(state.detours.remove(&to)),
+            });
+        }
     }
 }

@@ -54,6 +54,8 @@ pub(super) struct ReplicaState {
     pub is_outdated: bool,
     pub excluded: Option<ExcludedMonitor>,
     pub peers: BTreeMap<MonitorId, PeerState>,
+    /// The URLs that are tried in place of the stored ones, after a move.
+    pub detours: BTreeMap<MonitorId, String>,
     /// When the role was last derived from this state.
     pub published: Instant,
 }
@@ -106,6 +108,7 @@ impl ReplicaState {
             is_outdated: false,
             excluded: None,
             peers: BTreeMap::new(),
+            detours: BTreeMap::new(),
             published: Instant::now(),
         }
     }

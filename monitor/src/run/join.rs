@@ -1,4 +1,5 @@
-//! `--join`: a monitor without data registers with the leader, which then sends it a copy.
+//! A monitor without data registers with the leader, which then sends it a copy. With `--peers` and `--secrets`, the
+//! first of the peers founds the set once all others have answered that they are empty too.
 
 use super::{MonitorRunError, RETRY};
 use crate::config::MonitorConfig;
@@ -17,13 +18,16 @@ use tls::trust::TrustedAuthorities;
 /// The limit for the leader's answer, and the interval of the warning that its copy is missing.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// Joins if that is configured and not complete. The identity is stored first, so a repeated request has the same.
+/// Joins or founds if that is configured and not complete. The identity is stored first, so a repeated request has the
+/// same.
 pub(super) async fn join(
+    service: &MonitorService,
     store: &RecordStore,
     config: &MonitorConfig,
 ) -> Result<(), MonitorRunError> {
     let unusable = |why: &str| Err(MonitorRunError::data_dir(config, why));
     let (replica, several) = (store.replica().await?, &config.several);
+    let is_alone = several.join.is_empty() || config.adopt;
     match &replica {
         Some(_) if several.shares_database => {
             return unusable(
@@ -31,22 +35,25 @@ pub(super) async fn join(
             );
         }
         Some(replica) if replica.applied.last.is_some() => return Ok(()),
-        Some(_) if several.join.is_empty() => {
+        Some(_) if is_alone => {
             return unusable(
-                "it has not finished joining other monitors: give --join again, or empty it",
+                "it has not finished joining other monitors: give --join or --peers again, or empty it",
             );
         }
-        None if several.join.is_empty() => return Ok(()),
+        None if is_alone => return found(store, config).await,
         None if store.has_data().await? => {
-            return unusable(
-                "it has the data of a single monitor: --join needs an empty directory, and the first monitor runs without --join",
-            );
+            if several.peers.is_empty() {
+                return unusable(
+                    "it has the data of a single monitor: --join needs an empty directory, and the first monitor runs without --join",
+                );
+            }
+            return Ok(());
         }
         Some(_) | None => {}
     }
     let Some(token) = &several.token else {
         return unusable(
-            "to join, it needs --join-token, from 'pgtandem token create --role monitor'",
+            "to join, it needs --join-token, from 'pgtandem token create --role monitor'; a new set of monitors needs --peers with --secrets",
         );
     };
     let identity = if let Some(replica) = replica {
@@ -56,20 +63,45 @@ pub(super) async fn join(
         store.begin_replica(&replica).await?;
         replica.identity
     };
-    let joined = register(config, identity, token).await?;
+    if let Some(secrets) = &several.secrets {
+        store.set_authorities(std::slice::from_ref(&secrets.authority)).await?;
+        service.certificate().open(store).await?;
+        service.await_founder(several.founder());
+    }
+    let joined = register(config, identity, token).await;
+    service.await_founder(None);
+    let Some(joined) = joined? else {
+        tracing::info!("all peers are empty: this monitor founds the set");
+        return found(store, config).await;
+    };
     tracing::info!("joined as monitor {}", joined.name);
     Ok(store.set_authorities(&joined.authorities).await?)
 }
 
-/// Waits for monitors that are unavailable.
+/// Begins with the secrets, if there are any and the database is new.
+pub(super) async fn found(
+    store: &RecordStore,
+    config: &MonitorConfig,
+) -> Result<(), MonitorRunError> {
+    if let Some(secrets) = &config.several.secrets
+        && !store.has_data().await?
+    {
+        store.found(secrets).await?;
+    }
+    Ok(())
+}
+
+/// Waits for monitors that are unavailable. `None`: all are empty, and wait for this one.
 async fn register(
     config: &MonitorConfig,
     id: MonitorId,
     token: &TokenText,
-) -> Result<JoinedMonitor, MonitorRunError> {
+) -> Result<Option<JoinedMonitor>, MonitorRunError> {
     let client = PeerClient::new(&TrustedAuthorities::from_iter([token.authority]))?;
     let (mut wait, longest) = RETRY;
+    let mut logged = Vec::new();
     loop {
+        let mut obstacles = Vec::new();
         for url in &config.several.join {
             let (name, urls) = (config.several.name.clone(), config.monitors.clone());
             let join = MonitorJoin {
@@ -83,14 +115,23 @@ async fn register(
             let call = client.request(Method::POST, url, "/v1/monitors/join").bearer_auth(token);
             let error: ApiError =
                 match read_answer(call.json(&join).timeout(PATIENCE).send().await).await {
-                    Ok(joined) => return Ok(joined),
+                    Ok(joined) => return Ok(Some(joined)),
                     Err(error) => error,
                 };
             if error.code != ErrorReason::Unavailable.code() {
                 return Err(MonitorRunError::Join { url: url.clone(), error });
             }
-            tracing::warn!("cannot join the monitor at {url}: {error}; retrying");
+            if !error.is(ErrorReason::Empty) || !config.several.may_found(&config.monitors) {
+                obstacles.push(format!("cannot join the monitor at {url}: {error}; retrying"));
+            }
         }
+        if obstacles.is_empty() {
+            return Ok(None);
+        }
+        for obstacle in obstacles.iter().filter(|it| !logged.contains(*it)) {
+            tracing::warn!("{obstacle}");
+        }
+        logged = obstacles;
         tokio::time::sleep(wait).await;
         wait = longest.min(wait * 2);
     }

@@ -1,5 +1,6 @@
 //! Prepares what the monitor needs to run: its directory, its database, the schema.
 
+use super::join::found;
 use super::{MonitorRunError, STOP_PATIENCE};
 use crate::config::{DatabaseChoice, MonitorConfig};
 use crate::lock::{self, DirectoryLock, LockError};
@@ -38,6 +39,7 @@ pub async fn prepare(config: &MonitorConfig) -> Result<PreparedMonitor, MonitorR
     let embedded = embedded(config).await?;
     let store = store(config, embedded.as_deref())?;
     let prepared = async {
+        store.find_primary().await;
         migrate(&store).await?;
         if store.replica().await?.is_some() {
             return Ok(false);
@@ -45,7 +47,8 @@ pub async fn prepare(config: &MonitorConfig) -> Result<PreparedMonitor, MonitorR
         if !config.several.join.is_empty() {
             return Ok(!store.has_data().await?);
         }
-        create_first(&store, config.settings.clone()).await
+        found(&store, config).await?;
+        Ok::<_, MonitorRunError>(create_first(&store, config.settings.clone()).await?)
     };
     let created = prepared.await;
     if let Some(embedded) = embedded {
@@ -68,6 +71,7 @@ pub async fn rescue(config: &MonitorConfig) -> Result<usize, MonitorRunError> {
     let embedded = embedded(config).await?;
     let store = store(config, embedded.as_deref())?;
     let rescued = async {
+        store.find_primary().await;
         migrate(&store).await?;
         if store.has_data().await? { Ok(store.rescue().await?) } else { Err(empty()) }
     };
@@ -172,17 +176,17 @@ pub(super) fn store(
     config: &MonitorConfig,
     embedded: Option<&EmbeddedServer>,
 ) -> Result<RecordStore, MonitorRunError> {
-    let options = match (&config.database, embedded) {
-        (DatabaseChoice::External(options), _) => (**options).clone(),
+    let hosts = match (&config.database, embedded) {
+        (DatabaseChoice::External(hosts), _) => hosts.clone(),
         (DatabaseChoice::Embedded { .. }, Some(embedded)) => {
             let options = PgConnectOptions::from_str(&embedded.url()).map_err(StoreError::from)?;
             // PGSSLMODE is for other servers: this one has only a Unix socket.
-            options.ssl_mode(PgSslMode::Disable)
+            vec![options.ssl_mode(PgSslMode::Disable)]
         }
         (DatabaseChoice::Embedded { .. }, None) => return Err(MonitorRunError::Broken),
     };
     let shares = config.several.shares_database;
-    Ok(if shares { RecordStore::shared(options) } else { RecordStore::new(options) })
+    Ok(if shares { RecordStore::shared(hosts) } else { RecordStore::new(hosts) })
 }
 
 /// Migrates the schema and logs the migrations.

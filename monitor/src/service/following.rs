@@ -1,7 +1,7 @@
 //! Keeps the memory of the monitor equal to its tables: at its start, and while a leader changes them. Every step can be
 //! repeated.
 
-use super::MonitorService;
+use super::{GroupPasswords, MonitorService};
 use crate::group::{GroupHandle, TaskContext};
 use crate::hooks::HookTeller;
 use crate::https::HttpsUse;
@@ -45,6 +45,11 @@ impl LocalMonitor for FollowingService {
                 service.take_group(store, *group).await;
             }
             StoreEntry::FormationDropped(formation) => service.end_group(&formation).await,
+            StoreEntry::PasswordsChanged { formation, passwords } => {
+                if let Some(group) = service.running(&formation) {
+                    group.context().passwords.set(passwords);
+                }
+            }
             // Those of the leader are newer than the stored ones.
             StoreEntry::Positions(_) if service.leadership.period().is_some() => {}
             StoreEntry::Positions(positions) => service.positions.load(positions),
@@ -99,10 +104,10 @@ impl MonitorService {
         self.groups.read().unwrap_or_else(PoisonError::into_inner).get(formation).cloned()
     }
 
-    /// Starts or updates the task of a stored group. With other passwords, it is another formation of the same name.
+    /// Starts or updates the task of a stored group. With other passwords, it may be another formation of the same name.
     pub(super) async fn take_group(&self, store: &RecordStore, stored: StoredGroup) {
         let StoredGroup { record, passwords } = stored;
-        let is_same = |group: &GroupHandle| group.context().passwords == passwords;
+        let is_same = |group: &GroupHandle| group.context().passwords.present() == passwords;
         let former = {
             let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
             let former = groups.get(&record.formation).cloned();
@@ -138,7 +143,7 @@ impl MonitorService {
         let context = TaskContext {
             store: store.clone(),
             metrics: Arc::clone(&self.metrics),
-            passwords,
+            passwords: Arc::new(GroupPasswords::new(passwords)),
             probes: Arc::clone(&self.probes),
             catalogues: Arc::clone(&self.catalogues),
             stopping: self.identity.stopping.clone(),

@@ -1,29 +1,31 @@
 //! Creates, replaces and drops formations.
 
 use super::MonitorService;
+use super::passwords::new_passwords;
 use crate::clock;
 use crate::group::GroupHandle;
 use crate::http::store_failed;
-use crate::secret;
-use crate::store::{RecordStore, StoreEntry, StoreError, StoredGroup};
+use crate::store::{FIRST_FORMATION, RecordStore, StoreEntry, StoreError, StoredGroup};
 use fsm::group::GroupRecord;
 use shared::api::{
     ApiError, CreateFormation, ErrorReason, FollowSite, FormationSummary, JoinRequest,
-    RolePasswords,
 };
-use shared::ids::{FormationId, GroupId, NodeName};
+use shared::ids::{FormationId, GroupId, NodeId, NodeName};
 use shared::settings::GroupSettings;
 use std::sync::atomic::Ordering;
-
-/// The first formation of a new monitor.
-const FIRST_FORMATION: &str = "default";
 
 impl MonitorService {
     /// The group of a joining keeper. With `--adopt`, a missing group is created in quarantine: it makes no decisions
     /// before its keepers have reported.
     pub async fn group_or_lost(&self, request: &JoinRequest) -> Result<GroupHandle, ApiError> {
         let formation = &request.formation;
-        let Err(unknown) = self.group(formation) else { return self.group(formation) };
+        let unknown = match self.group(formation) {
+            Ok(group) if self.may_be_lost(&group).await? => {
+                return self.replace_unused(request).await;
+            }
+            Ok(group) => return Ok(group),
+            Err(unknown) => unknown,
+        };
         if !unknown.is(ErrorReason::UnknownFormation) {
             return Err(unknown);
         }
@@ -36,10 +38,7 @@ impl MonitorService {
         }
         self.access.admit(formation, request.token.as_deref())?;
         let store = self.store()?;
-        let earlier = request.monitor_rank.unwrap_or_default().founded;
-        let mut record = GroupRecord::lost(formation.clone(), GroupId(0), GroupSettings::default())
-            .founded_after(earlier, clock::wall());
-        let passwords = request.passwords.clone().unwrap_or_else(new_passwords);
+        let StoredGroup { mut record, passwords } = lost_group(request);
         let created = store.create_formation(&mut record, &passwords).await;
         if created.map_err(|error| store_failed(&error))? {
             tracing::warn!(
@@ -48,6 +47,44 @@ impl MonitorService {
                 request.name
             );
             self.take_group(store, StoredGroup { record, passwords }).await;
+        }
+        self.group(formation)
+    }
+
+    /// Whether no node has ever joined the group, and all monitors may have begun anew with their former secrets.
+    pub(super) async fn may_be_lost(&self, group: &GroupHandle) -> Result<bool, ApiError> {
+        if !self.identity.has_secrets {
+            return Ok(false);
+        }
+        let is_unused = |record: &GroupRecord| {
+            record.next_node == NodeId(1) && !record.quarantined && record.standby_cluster.is_none()
+        };
+        group.inspect(move |group| is_unused(group.record)).await
+    }
+
+    /// Puts an unused formation into quarantine, since this keeper has a state of it.
+    async fn replace_unused(&self, request: &JoinRequest) -> Result<GroupHandle, ApiError> {
+        let (formation, store) = (&request.formation, self.store()?);
+        self.access.admit(formation, request.token.as_deref())?;
+        let _replacing = self.replacing.lock().await;
+        let group = self.group(formation)?;
+        if self.may_be_lost(&group).await? {
+            let mut lost = lost_group(request);
+            let numbers = group.inspect(|it| (it.record.revision.next(), it.record.next_event));
+            (lost.record.revision, lost.record.next_event) = numbers.await?;
+            let replaced = store.replace_formation(&lost.record, &lost.passwords).await;
+            if !replaced.map_err(|error| store_failed(&error))? {
+                return Err(ApiError::new(
+                    ErrorReason::ChangedMeanwhile,
+                    "the formation has changed: try again",
+                ));
+            }
+            tracing::warn!(
+                formation.id = %formation,
+                "formation {formation} is new here, and {} belongs to it: in quarantine until its keepers have reported",
+                request.name
+            );
+            self.take_group(store, lost).await;
         }
         self.group(formation)
     }
@@ -135,6 +172,14 @@ impl MonitorService {
     }
 }
 
+/// The beginning of a group that only its keepers know.
+fn lost_group(request: &JoinRequest) -> StoredGroup {
+    let earlier = request.monitor_rank.unwrap_or_default().founded;
+    let record = GroupRecord::lost(request.formation.clone(), GroupId(0), GroupSettings::default());
+    let passwords = request.passwords.clone().unwrap_or_else(new_passwords);
+    StoredGroup { record: record.founded_after(earlier, clock::wall()), passwords }
+}
+
 async fn has_nodes(formation: &FormationId, group: &GroupHandle) -> Result<ApiError, ApiError> {
     let names =
         group.inspect(|group| group.record.nodes.values().map(|n| n.name.clone()).collect());
@@ -171,12 +216,4 @@ pub async fn create_first(
         }
     }
     Ok(false)
-}
-
-fn new_passwords() -> RolePasswords {
-    RolePasswords {
-        replicator: secret::generate(),
-        monitor: secret::generate(),
-        keeper: secret::generate(),
-    }
 }

@@ -5,7 +5,7 @@ use super::following::FollowingService;
 use crate::http::{store_failed, unavailable};
 use crate::https::HttpsUse;
 use crate::peers::shared_database::SharedDatabase;
-use crate::peers::{MonitorPeers, PEER_PROTOCOL, free_name};
+use crate::peers::{MonitorPeers, PEER_PROTOCOL, free_name, is_same_address};
 use crate::raft::{RaftContext, RaftMonitor};
 use crate::store::replica::{MonitorId, StoredReplica};
 use crate::store::{MonitorAddress, RecordStore, StoreError};
@@ -40,6 +40,26 @@ pub(crate) struct JoinedMonitor {
 impl MonitorService {
     pub(crate) fn raft(&self) -> Result<&Arc<RaftMonitor>, ApiError> {
         self.several.raft.get().ok_or_else(|| unavailable("this monitor has not joined others"))
+    }
+
+    /// Sets the monitor that may found the set, for as long as this one is empty and tries to join.
+    pub fn await_founder(&self, founder: Option<&str>) {
+        self.several.founder.send_replace(founder.map(ToOwned::to_owned));
+    }
+
+    /// Tells only the founder that this monitor is empty, so that two monitors with different lists cannot both found.
+    pub(crate) fn check_has_data(&self, join: &MonitorJoin) -> Result<(), ApiError> {
+        let Some(founder) = self.several.founder.borrow().clone() else {
+            return self.store().map(drop);
+        };
+        let message =
+            format!("it is empty, and waits until the monitor at {founder} has reached all peers");
+        let is_founder = join.urls.first().is_some_and(|url| is_same_address(url, &founder));
+        Err(if is_founder {
+            ApiError::new(ErrorReason::Empty, message)
+        } else {
+            unavailable(&message)
+        })
     }
 
     /// Waits until this monitor has its data.
@@ -79,6 +99,7 @@ impl MonitorService {
             let raft = RaftMonitor::new(RaftContext {
                 id,
                 urls: self.identity.monitors.clone(),
+                others: self.identity.others.clone(),
                 database: Arc::new(store.clone()),
                 network: Arc::new(self.certificate.peers().clone()),
                 local: self.following(store),

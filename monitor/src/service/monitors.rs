@@ -5,9 +5,10 @@ use crate::group::{GroupHandle, GroupLoad};
 use crate::hooks::HookAudience;
 use crate::http::not_leader;
 use crate::leadership::LeaderRole;
-use crate::peers::{ExcludedMonitor, MemberView, MonitorFacts, MonitorPeers, PeersView, free_name};
+use crate::peers::{
+    ExcludedMonitor, MemberView, MonitorFacts, MonitorPeers, PeersView, free_name, is_same_address,
+};
 use crate::raft::RaftMonitor;
-use crate::secret;
 use crate::store::MonitorAddress;
 use sha2::{Digest as _, Sha256};
 use shared::api::{ApiError, ErrorReason, MonitorList, MonitorRole, MonitorState};
@@ -35,6 +36,8 @@ pub(super) struct SeveralMonitors {
     /// The same, if they replicate a log.
     pub raft: OnceCell<Arc<RaftMonitor>>,
     facts: watch::Sender<MonitorFacts>,
+    /// While this monitor is empty: the one that may found the set.
+    pub founder: watch::Sender<Option<String>>,
 }
 
 impl SeveralMonitors {
@@ -92,7 +95,7 @@ impl MonitorService {
             is_store_away: !self.store_up.load(Ordering::Relaxed),
             keepers: loads.iter().map(|load| load.keepers).sum(),
             nodes: loads.iter().map(|load| load.nodes).sum(),
-            hooks: secret::hex(&Sha256::digest(String::from_iter(hooks))),
+            hooks: tls::token::hex(&Sha256::digest(String::from_iter(hooks))),
             needs_tokens: self.identity.access.needs_tokens,
             authority: self.certificate.fingerprints().into_iter().next().unwrap_or_default(),
         });
@@ -144,6 +147,19 @@ impl MonitorService {
             list.warnings.push(warning.to_owned());
         }
         Some(list)
+    }
+
+    /// A warning for `status` if `--peers` has more monitors than this set.
+    pub(super) fn missing_peers(&self) -> Option<String> {
+        let peers = &self.identity.peers;
+        let members = if peers.len() > 1 { self.view().members } else { return None };
+        let is_member =
+            |url: &&String| members.iter().any(|it| is_same_address(it.address.url(), url));
+        let missing =
+            peers.iter().find(|url| !is_member(url)).filter(|_| members.len() < peers.len())?;
+        Some(format!(
+            "the monitor at {missing} is in --peers, but has not joined: start it on an empty directory, or remove it from that list"
+        ))
     }
 
     /// The monitors that are not known to have the present authority.

@@ -45,6 +45,9 @@ impl MonitorService {
             return Ok(());
         }
         let is_higher = rank > Some(self.rank(group));
+        if is_higher && self.may_be_lost(group).await? {
+            return Ok(());
+        }
         let is_news =
             |it: &&NodeIdentity| is_higher || group.higher_ranks().lock().contains_key(&it.node_id);
         if let Some(caller) = caller.filter(is_news)

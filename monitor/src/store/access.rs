@@ -1,6 +1,6 @@
 //! The authority and the tokens. Only hashes of tokens are stored.
 
-use super::{RecordStore, StoreEntry, StoreError, damaged, limited};
+use super::{FIRST_FORMATION, RecordStore, StoreEntry, StoreError, damaged, limited};
 use crate::clock;
 use crate::https::HttpsUse;
 use shared::Timestamp;
@@ -9,6 +9,7 @@ use shared::ids::FormationId;
 use sqlx::PgConnection;
 use tls::TlsError;
 use tls::authority::StoredAuthority;
+use tls::secrets::{HashedToken, MonitorSecrets};
 
 /// A token as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -129,6 +130,36 @@ impl RecordStore {
         .await?;
         rows.into_iter().map(TryInto::try_into).collect()
     }
+}
+
+/// Replaces the authority, and adds the tokens.
+pub(super) async fn begin_with(
+    sql: &mut PgConnection,
+    secrets: &MonitorSecrets,
+) -> Result<(), StoreError> {
+    let now = clock::wall();
+    sqlx::query("DELETE FROM authority").execute(&mut *sql).await?;
+    add_authority(sql, &secrets.authority, now).await?;
+    for (role, HashedToken { id, sha256 }) in [
+        (TokenRole::Monitor, (&secrets.monitor_token).into()),
+        (TokenRole::Join, secrets.join_token.clone()),
+        (TokenRole::Admin, secrets.admin_token.clone()),
+    ] {
+        sqlx::query("DELETE FROM access_token WHERE id = $1").bind(&id).execute(&mut *sql).await?;
+        let token = StoredToken {
+            id,
+            formation: FIRST_FORMATION.parse().ok().filter(|_| role == TokenRole::Join),
+            role,
+            hash: sha256,
+            created_at: now,
+            created_by: Some("--secrets".to_owned()),
+            expires_at: None,
+            last_used_at: None,
+            revoked_at: None,
+        };
+        add_token(sql, &token).await?;
+    }
+    Ok(())
 }
 
 /// The id does not come from the column's sequence, which a failed transaction advances too.

@@ -10,6 +10,7 @@ use super::{access, decisions, formations, hooks, positions};
 use crate::https::HttpsUse;
 use fsm::group::GroupDecision;
 use shared::Timestamp;
+use shared::api::RolePasswords;
 use shared::ids::FormationId;
 use sqlx::PgConnection;
 use std::collections::BTreeSet;
@@ -31,6 +32,11 @@ pub(crate) enum StoreEntry {
     FormationReplaced(Box<StoredGroup>),
     /// Has no effect if the formation has nodes. Its event log is kept.
     FormationDropped(FormationId),
+    /// Has no effect if the formation does not exist.
+    PasswordsChanged {
+        formation: FormationId,
+        passwords: RolePasswords,
+    },
     /// The highest known positions of logs. Does not wait for the disk: a crash may lose the newest ones anyway.
     Positions(Vec<GroupPositions>),
     /// A hook, by `hooks::Hook::key`, has received all events up to this one.
@@ -127,6 +133,9 @@ impl StoreEntry {
             Self::FormationCreated(group) => return formations::create(sql, group).await,
             Self::FormationReplaced(group) => return formations::replace(sql, group).await,
             Self::FormationDropped(name) => return formations::remove(sql, name).await,
+            Self::PasswordsChanged { formation, passwords } => {
+                return formations::set_passwords(sql, formation, passwords).await;
+            }
             Self::Positions(groups) => positions::write(sql, groups).await?,
             Self::HookCursor { formation, hook, delivered } => {
                 hooks::move_cursor(sql, formation, hook, *delivered).await?;

@@ -116,8 +116,7 @@ pub(super) async fn create(
     if added.rows_affected() == 0 {
         return Ok(false);
     }
-    set_passwords(sql, group).await?;
-    Ok(true)
+    set_passwords(sql, &group.record.formation, &group.passwords).await
 }
 
 pub(super) async fn replace(
@@ -136,22 +135,26 @@ pub(super) async fn replace(
     if replaced.rows_affected() == 0 {
         return Ok(false);
     }
-    set_passwords(sql, group).await?;
-    Ok(true)
+    set_passwords(sql, &group.record.formation, &group.passwords).await
 }
 
-async fn set_passwords(sql: &mut PgConnection, group: &StoredGroup) -> Result<(), StoreError> {
-    sqlx::query(
-        "INSERT INTO formation_secret (formation, replicator, monitor, keeper) VALUES ($1, $2, $3, $4)
+pub(super) async fn set_passwords(
+    sql: &mut PgConnection,
+    formation: &FormationId,
+    passwords: &RolePasswords,
+) -> Result<bool, StoreError> {
+    let set = sqlx::query(
+        "INSERT INTO formation_secret (formation, replicator, monitor, keeper)
+         SELECT $1, $2, $3, $4 WHERE EXISTS (SELECT FROM group_record WHERE formation = $1)
          ON CONFLICT (formation) DO UPDATE SET replicator = $2, monitor = $3, keeper = $4",
     )
-    .bind(group.record.formation.as_str())
-    .bind(&group.passwords.replicator)
-    .bind(&group.passwords.monitor)
-    .bind(&group.passwords.keeper)
+    .bind(formation.as_str())
+    .bind(&passwords.replicator)
+    .bind(&passwords.monitor)
+    .bind(&passwords.keeper)
     .execute(sql)
     .await?;
-    Ok(())
+    Ok(set.rows_affected() > 0)
 }
 
 pub(super) async fn remove(

@@ -183,6 +183,7 @@ fn notification(entry: &StoreEntry) -> Option<&str> {
         StoreEntry::FormationCreated(_)
         | StoreEntry::FormationReplaced(_)
         | StoreEntry::FormationDropped(_)
+        | StoreEntry::PasswordsChanged { .. }
         | StoreEntry::TokenCreated(_)
         | StoreEntry::TokenRevoked { .. }
         | StoreEntry::AuthorityCreated { .. }

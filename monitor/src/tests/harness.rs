@@ -48,7 +48,7 @@ impl TestDatabase {
     }
 
     pub(crate) fn store(&self) -> RecordStore {
-        RecordStore::new(PgConnectOptions::from_str(&self.embedded.url()).unwrap())
+        RecordStore::new(vec![PgConnectOptions::from_str(&self.embedded.url()).unwrap()])
     }
 
     pub(super) fn kill(&self) {
@@ -120,6 +120,9 @@ impl TestMonitor {
             access,
             name: None,
             shares_database: false,
+            peers: Vec::new(),
+            others: Vec::new(),
+            has_secrets: false,
         };
         let certificate = MonitorCertificate::new(None, Vec::new()).unwrap();
         let service = Arc::new(MonitorService::new(identity, certificate));
@@ -238,7 +241,7 @@ impl TalkingKeeper {
 
     /// Simulates a restart: the new process has no state.
     pub(super) fn restart(&mut self) {
-        self.report.keeper = crate::secret::short_id();
+        self.report.keeper = tls::token::new_secret();
         self.report.seq = 0;
         self.report.revision = Revision(0);
         self.client = client();

@@ -49,6 +49,8 @@ const ADMITTED: &[(&str, &str)] = &[
     ("GET /v1/formations/{formation}/tokens", "admin"),
     ("POST /v1/formations/{formation}/tokens", "admin"),
     ("DELETE /v1/formations/{formation}/tokens/{id}", "admin"),
+    ("POST /v1/formations/{formation}/passwords", "admin"),
+    ("GET /v1/formations/{formation}/passwords", READERS),
     ("GET /v1/formations/{formation}/status", READERS),
     ("GET /v1/formations/{formation}/settings", READERS),
     ("GET /v1/formations/{formation}/members", READERS),

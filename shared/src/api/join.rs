@@ -1,6 +1,7 @@
 //! How a keeper joins a formation: its request, and the answer with the node's secret and the passwords of the roles
 //! that pgtandem uses. Also the addresses that clients connect to.
 
+use super::RolePasswords;
 use crate::goal::GroupMember;
 use crate::ids::{FormationId, GroupId, NodeId, NodeName};
 use crate::report::{DataState, MonitorRank};
@@ -183,23 +184,6 @@ pub struct JoinAnswer {
     /// The certificate (PEM) of the monitor's own authority, by which the keeper recognizes the monitor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<String>,
-}
-
-/// Passwords of the roles in the managed PostgreSQL. `Debug` hides them.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RolePasswords {
-    /// Of `pgtandem_replicator`.
-    pub replicator: String,
-    /// Of `pgtandem_monitor`.
-    pub monitor: String,
-    /// Of `pgtandem_keeper`.
-    pub keeper: String,
-}
-
-impl std::fmt::Debug for RolePasswords {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("RolePasswords(hidden)")
-    }
 }
 
 /// `GET /v1/formations/{f}/members`: the addresses that clients connect to.

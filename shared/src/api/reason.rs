@@ -120,6 +120,8 @@ reasons! {
     NotACandidate => "not_a_candidate", 3;
     /// The data directory holds another cluster.
     OtherCluster => "other_cluster", 3;
+    /// A keeper that is needed does not report.
+    NotReporting => "not_reporting", 3;
     /// A node reports to another monitor.
     OtherMonitor => "other_monitor", 3;
     /// Monitor and keeper are of releases that do not work together.
@@ -138,6 +140,8 @@ reasons! {
     ChangedMeanwhile => "changed_meanwhile", 6;
     /// No keeper has reported yet which settings its server has.
     NoCatalogue => "no_catalogue", 6;
+    /// This monitor has no data, and waits for the caller to found the set.
+    Empty => "empty", 6;
     /// No monitor leads, since no majority of them is connected.
     NoQuorum => "no_quorum", 6;
     /// This monitor does not lead.

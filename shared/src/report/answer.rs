@@ -1,6 +1,7 @@
 //! The monitor's answer to a report.
 
 use super::{ArchivedLog, Lease, MonitorRank};
+use crate::api::RolePasswords;
 use crate::goal::Assignment;
 use crate::ids::{NodeId, Revision};
 use crate::lsn::Lsn;
@@ -52,6 +53,9 @@ pub struct ReportAnswer<A = Arc<Assignment>> {
     /// The rank of the monitors that answer. Older monitors omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monitor_rank: Option<MonitorRank>,
+    /// The passwords of the roles, if the keeper has others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passwords: Option<Box<RolePasswords>>,
 }
 
 impl ReportAnswer {
@@ -82,6 +86,7 @@ impl<A> ReportAnswer<A> {
             slots: self.slots,
             check: self.check,
             monitor_rank: self.monitor_rank,
+            passwords: self.passwords,
         }
     }
 }

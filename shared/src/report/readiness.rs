@@ -70,6 +70,19 @@ pub struct NodeReadiness {
     /// The number of the newest requested check that it has completed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checked: Option<u64>,
+    /// The passwords of the roles that it has. Older keepers omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub passwords: Option<HeldPasswords>,
+}
+
+/// The newest passwords that a keeper has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct HeldPasswords {
+    /// See [`crate::api::RolePasswords::tag`].
+    pub tag: u32,
+    /// Its server may still have former ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pending: bool,
 }
 
 /// A login of the replication role that has failed twice.

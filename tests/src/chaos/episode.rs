@@ -2,6 +2,7 @@
 
 use super::busy::BusyProfile;
 use super::fault::{ChaosFault, FaultOnNode};
+use super::snapshots::HostSnapshots;
 use super::tally::ChaosTally;
 use crate::harness::site::NetworkSite;
 use crate::harness::template::ConfigTemplate;
@@ -38,7 +39,8 @@ pub enum EpisodeEnd {
 }
 
 /// Runs an episode with this seed, and with three monitors if it is odd. If four divides it, templates replace the
-/// configuration files every few seconds.
+/// configuration files every few seconds. With a remainder of 3, each of three hosts has a node and a monitor, and they are
+/// also restored from snapshots.
 pub fn episode(
     seed: u64,
     end: EpisodeEnd,
@@ -47,17 +49,22 @@ pub fn episode(
 ) -> Result<()> {
     let mut random = StdRng::seed_from_u64(seed);
     // Five busy nodes are too many for a small machine.
-    let nodes = random.random_range(3..=if busy.is_some() { 3 } else { 5 });
+    let has_snapshots = seed % 4 == 3 && busy.is_none();
+    let nodes = random.random_range(3..=if busy.is_some() || has_snapshots { 3 } else { 5 });
     let megabytes = MEGABYTES.saturating_add(busy.map_or(0, BusyProfile::megabytes));
     let network = TestNetwork::new()?;
     network.block_on(async {
         let add = |builder: ClusterBuilder, host: &_| builder.on(host).on_volume(megabytes);
         // Traces of this much activity would take longer to replay than the test itself.
         let mut builder = ClusterBuilder::default().untraced();
-        if seed % 2 == 1 {
-            builder = builder.three_monitors_in(&network)?;
-        }
-        let site = NetworkSite::start(&network, builder, nodes, add).await?;
+        let site = if has_snapshots {
+            NetworkSite::beside_keepers(&network, builder, ClusterBuilder::on).await?
+        } else {
+            if seed % 2 == 1 {
+                builder = builder.three_monitors_in(&network)?;
+            }
+            NetworkSite::start(&network, builder, nodes, add).await?
+        };
         let clients = match busy {
             Some(busy) => Some(busy.start(site.cluster()).await?),
             None => None,
@@ -68,12 +75,27 @@ pub fn episode(
         let templates: Result<Vec<_>> =
             managed.map(|it| Ok(ConfigTemplate::of(it)?.repeat())).collect();
         let templates = templates?;
+        let mut snapshots = HostSnapshots::default();
+        for node in site.cluster().nodes().iter().filter(|_| has_snapshots) {
+            snapshots.take(&site, node).await?;
+        }
         for done in 1..=DISTURBANCES {
-            let faults = draw(&mut random, nodes);
+            let mut faults = draw(&mut random, nodes);
+            faults.retain(|fault| !has_snapshots || !fault.kind.needs_own_host());
             let span = SPANS.get(random.random_range(0..SPANS.len())).copied().unwrap_or(1000);
             disturb(&site, &workload, &faults, Duration::from_millis(span), tally)
                 .await
                 .with_context(|| format!("{faults:?} for {span} ms, of {nodes} nodes"))?;
+            if has_snapshots {
+                snapshots
+                    .take_or_restore(
+                        (&site, &workload),
+                        &mut random,
+                        Duration::from_millis(span),
+                        tally,
+                    )
+                    .await?;
+            }
             match end {
                 EpisodeEnd::At(time) if Instant::now() >= time => break,
                 EpisodeEnd::After(number) if done >= number => break,

@@ -4,7 +4,7 @@ use crate::harness::ClusterNode;
 use crate::harness::monitor::ClusterMonitor;
 use crate::harness::site::{NetworkSite, host_of};
 use crate::network::LinkFault as Packets;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
@@ -57,9 +57,11 @@ pub enum FaultKind {
     CutOffMonitor,
     /// A switchover by an operator, which is not a fault.
     Switchover,
+    /// A host is restored from a snapshot, with its monitor.
+    RestoreHost,
 }
 
-/// All of them.
+/// Those that are drawn.
 pub const KINDS: &[FaultKind] = &[
     FaultKind::PowerOff,
     FaultKind::CutOff,
@@ -134,8 +136,14 @@ impl FaultKind {
             | Self::FreezeKeeper
             | Self::FreezeHost
             | Self::FreezeDisk
+            | Self::RestoreHost
             | Self::FillDisk => true,
         }
+    }
+
+    /// Whether it needs a host for one program alone, or a volume.
+    pub(super) fn needs_own_host(self) -> bool {
+        [Self::PowerOff, Self::PowerOffMonitor, Self::FreezeDisk, Self::FillDisk].contains(&self)
     }
 }
 
@@ -232,6 +240,7 @@ impl<'a> FaultOnNode<'a> {
             FaultKind::FreezeMonitor => monitor.freeze(),
             FaultKind::PowerOffMonitor => monitor.power_off(),
             FaultKind::CutOffMonitor => site.isolate(monitor.host()?),
+            FaultKind::RestoreHost => bail!("that needs a snapshot"),
             // The monitor may reject it because of another fault.
             FaultKind::Switchover => site.cluster().pgtandem(&["switchover"]).await.map(drop),
         }
@@ -260,7 +269,10 @@ impl<'a> FaultOnNode<'a> {
             FaultKind::KillKeeper | FaultKind::KillBoth | FaultKind::StopKeeper => {
                 self.node()?.start_keeper()
             }
-            FaultKind::KillPostmaster | FaultKind::KillBackend | FaultKind::Switchover => Ok(()),
+            FaultKind::KillPostmaster
+            | FaultKind::KillBackend
+            | FaultKind::Switchover
+            | FaultKind::RestoreHost => Ok(()),
             FaultKind::FreezePostmaster | FaultKind::FreezePostgres => {
                 self.node()?.thaw_postgres();
                 Ok(())

@@ -89,6 +89,11 @@ impl MonitorAccess {
         Ok(())
     }
 
+    /// Takes tokens that were made beforehand.
+    pub fn use_tokens(&self, keepers: String, operators: String) {
+        self.0.tokens.get_or_init(|| AccessTokens { keepers, operators });
+    }
+
     /// The tokens, which must not be shown anywhere.
     pub fn secrets(&self) -> Vec<String> {
         let tokens = self.0.tokens.get().into_iter();

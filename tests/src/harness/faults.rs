@@ -1,14 +1,15 @@
-//! Faults of single server processes, and comparisons of directories.
+//! Faults of single server processes, stolen passwords, and copies and comparisons of directories.
 
+use super::binaries;
 use super::node::ClusterNode;
-use super::process::signal;
+use super::process::{command, signal};
 use super::wait::{DEADLINE, eventually};
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 impl ClusterNode {
     /// Kills the postmaster, and waits for the next one. Until then, sessions of the old one may still commit.
@@ -41,6 +42,30 @@ impl ClusterNode {
         Ok(held)
     }
 
+    /// What a thief finds in its keeper's state.
+    pub fn replicator_password(&self) -> Result<String> {
+        let state: serde_json::Value =
+            serde_json::from_slice(&fs::read(self.state_dir().join("keeper.json"))?)?;
+        let password = state.pointer("/passwords/replicator").and_then(serde_json::Value::as_str);
+        Ok(password.context("no password")?.to_owned())
+    }
+
+    /// Whether its server admits the replicator with this password.
+    pub async fn accepts_replicator(&self, password: &str) -> Result<bool> {
+        let mut psql = command(&binaries::postgres("psql")?);
+        let target = format!("postgres://pgtandem_replicator@{}/postgres", self.address());
+        psql.args(["-X", "-w", "-c", "select 1", &target])
+            .env("PGPASSWORD", password)
+            .env("LC_ALL", "C");
+        // Otherwise psql tries again without TLS, where the rules of the tests trust everyone.
+        psql.env("PGSSLMODE", if self.has_tls() { "require" } else { "disable" });
+        let output = tokio::process::Command::from(psql).output().await?;
+        let is_rejected =
+            String::from_utf8_lossy(&output.stderr).contains("password authentication failed");
+        ensure!(output.status.success() || is_rejected, "{output:?}");
+        Ok(!is_rejected)
+    }
+
     /// Removes the WAL files of a stopped server whose names are lower than this one.
     pub fn remove_wal_before(&self, name: &str) -> Result<()> {
         for entry in fs::read_dir(self.pgdata().join("pg_wal"))? {
@@ -51,6 +76,31 @@ impl ClusterNode {
         }
         Ok(())
     }
+}
+
+/// A copy of a directory in which no process runs at the moment.
+#[derive(Debug)]
+pub struct DiskSnapshot(PathBuf);
+
+impl DiskSnapshot {
+    /// Replaces an earlier one of the same directory.
+    pub fn take(of: &Path) -> Result<Self> {
+        replace(&of.with_extension("snapshot"), of)?;
+        Ok(Self(of.to_owned()))
+    }
+
+    /// Sets the directory back.
+    pub fn restore(&self) -> Result<()> {
+        replace(&self.0, &self.0.with_extension("snapshot"))
+    }
+}
+
+fn replace(dir: &Path, by: &Path) -> Result<()> {
+    if dir.exists() {
+        fs::remove_dir_all(dir)?;
+    }
+    ensure!(command("cp".as_ref()).arg("-a").arg(by).arg(dir).status()?.success());
+    Ok(())
 }
 
 /// Lists the content of a directory tree for comparison. Access times and links are ignored.

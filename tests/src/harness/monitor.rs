@@ -204,7 +204,7 @@ impl ClusterMonitor {
         self.start_as(self.command()?)
     }
 
-    fn start_as(&self, command: Command) -> Result<()> {
+    pub(super) fn start_as(&self, command: Command) -> Result<()> {
         let mut process = self.process();
         if process.is_some() {
             bail!("the monitor is running already");

@@ -93,6 +93,10 @@ impl ClusterNode {
         Ok(node)
     }
 
+    pub(super) fn has_tls(&self) -> bool {
+        self.access.is_secure()
+    }
+
     /// Its name.
     pub fn name(&self) -> &str {
         &self.name

@@ -24,3 +24,8 @@ fn with_one_monitor() -> Result<()> {
 fn beside_templates() -> Result<()> {
     episode(4)
 }
+
+#[test]
+fn with_hosts_that_are_restored() -> Result<()> {
+    episode(3)
+}

@@ -4,30 +4,15 @@
 use super::monitor_members::ends_with;
 use anyhow::{Context as _, Result, ensure};
 use shared::api::GroupStatus;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use tests::harness::access::MonitorAccess;
+use tests::harness::faults::DiskSnapshot;
 use tests::harness::monitor::{ClusterMonitor, SOCKET};
 use tests::harness::process::command;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, ProcessPlace, TestCluster, binaries};
 
-/// A copy of a directory whose processes have ended.
-struct DiskSnapshot(PathBuf);
-
-impl DiskSnapshot {
-    fn take(of: &Path) -> Result<Self> {
-        let at = of.with_extension("snapshot");
-        ensure!(command("cp".as_ref()).arg("-a").arg(of).arg(&at).status()?.success());
-        Ok(Self(at))
-    }
-
-    fn restore(self, to: &Path) -> Result<()> {
-        std::fs::remove_dir_all(to)?;
-        Ok(std::fs::rename(self.0, to)?)
-    }
-}
-
-async fn warns(monitor: &ClusterMonitor, text: &str) -> Result<()> {
+pub(super) async fn warns(monitor: &ClusterMonitor, text: &str) -> Result<()> {
     eventually(&format!("a warning with '{text}'"), DEADLINE, async || {
         let warnings = monitor.status().await.map(|status| {
             let of_nodes = status.nodes.into_iter().flat_map(|node| node.warnings);
@@ -59,7 +44,7 @@ async fn keepers_stay_with_the_majority_and_go_on_without_one() -> Result<()> {
 
     first.kill_all()?;
     first.avoid(true);
-    snapshot.restore(&first.data_dir())?;
+    snapshot.restore()?;
     first.start()?;
     warns(first, "has reported to later monitors").await?;
     for node in cluster.nodes() {
@@ -135,7 +120,7 @@ async fn the_operator_chooses_one_of_two_histories() -> Result<()> {
     cluster.primary().await?.sql().await?.run("create table t (x text)").await?;
     power_off()?;
     let restored = (0..2).flat_map(|host| [monitors[host].data_dir(), nodes[host].dir().into()]);
-    let snapshots = restored.map(|dir: PathBuf| Ok((DiskSnapshot::take(&dir)?, dir)));
+    let snapshots = restored.map(|dir: PathBuf| DiskSnapshot::take(&dir));
     let snapshots: Vec<_> = snapshots.collect::<Result<_>>()?;
     power_on(0..3)?;
     cluster.settled().await?;
@@ -145,7 +130,7 @@ async fn the_operator_chooses_one_of_two_histories() -> Result<()> {
     cluster.same_on_monitors().await?;
 
     power_off()?;
-    snapshots.into_iter().try_for_each(|(snapshot, dir)| snapshot.restore(&dir))?;
+    snapshots.iter().try_for_each(DiskSnapshot::restore)?;
     power_on(0..2)?;
     cluster.settled().await?;
     let restored = cluster.primary().await?;
@@ -211,8 +196,8 @@ async fn a_standby_of_another_history_keeps_its_data() -> Result<()> {
 
     power_off()?;
     standby.kill_all()?;
-    for (snapshot, dir) in snapshots.into_iter().zip([&monitor.data_dir(), primary.dir()]) {
-        snapshot.restore(dir)?;
+    for snapshot in snapshots {
+        snapshot.restore()?;
     }
     power_on()?;
     cluster.settled().await?;

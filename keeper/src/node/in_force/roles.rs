@@ -83,24 +83,39 @@ impl LocalNode {
 
     /// Uses the open session, which outlasts a new password or `NOLOGIN` of its role.
     async fn restore_roles(&mut self, passwords: &RolePasswords) -> Result<(), SessionError> {
-        let mut faults = Vec::new();
+        let (mut faults, mut is_rotated) = (Vec::new(), false);
         for (needs, password) in managed::role_list(passwords) {
             let fault = match self.session().await?.role(&needs).await? {
                 None => Some("it was dropped".to_owned()),
                 Some(role) if self.has_password(role.verifier.as_deref(), password) => role.fault,
+                Some(role) if self.is_former_password(role.verifier.as_deref()) => {
+                    is_rotated = true;
+                    role.fault
+                }
                 Some(_) => Some("it had another password".to_owned()),
             };
             faults.extend(fault.map(|fault| format!("{} ({fault})", needs.name)));
         }
-        if !faults.is_empty() {
+        if is_rotated || !faults.is_empty() {
             self.session().await?.execute(&managed::roles(passwords)).await?;
             self.in_force.roles.verified.clear();
+        }
+        if is_rotated {
+            self.in_force
+                .repaired("the keeper has given the roles of pgtandem their new passwords");
+        }
+        if !faults.is_empty() {
             self.in_force.repaired(format!(
                 "the keeper has restored {}: exempt the roles of pgtandem from scripts that change roles",
                 faults.join(", ")
             ));
         }
         Ok(())
+    }
+
+    fn is_former_password(&self, verifier: Option<&str>) -> bool {
+        let mut former = self.state.former_passwords.iter().flat_map(managed::role_list);
+        verifier.is_some_and(|it| former.any(|(_, password)| scram::matches(it, password)))
     }
 
     fn has_password(&mut self, verifier: Option<&str>, password: &str) -> bool {

@@ -142,6 +142,7 @@ pub(in crate::http) async fn answer_here(
     let group = service.group(&formation)?;
     let monitors = report.monitors.clone();
     let authorities = report.certificate.as_ref().map(|found| found.authorities.clone());
+    let held = report.readiness.as_ref().and_then(|readiness| readiness.passwords);
     let now = clock::millis();
     let deadline = now.plus(wait_ms.min(LONGEST_WAIT_MS));
     let early_ms =
@@ -176,6 +177,7 @@ pub(in crate::http) async fn answer_here(
         .observe(program::gauges::seconds(clock::millis().since(hold.deadline)));
     service.https().note_report(&formation, node, path.is_private);
     answer.monitor_rank = Some(service.rank(&group));
+    answer.passwords = held.and_then(|held| group.context().passwords.in_place_of(held));
     answer.stretches &= service.stretch().is_on();
     answer.report_to = service.https().of_each_monitor(path.is_private);
     let trusts_others =

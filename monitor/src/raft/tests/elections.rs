@@ -73,6 +73,7 @@ impl MemoryCluster {
         let (world, leadership) = (self.world.clone(), Arc::new(Leadership::default()));
         leadership.set_node_timeout(3000);
         let monitor = RaftMonitor::new(RaftContext {
+            others: Vec::new(),
             id,
             urls: vec![id.to_string()],
             database: Arc::new(MemoryStorage { world: world.clone(), id, generation: 0 }),

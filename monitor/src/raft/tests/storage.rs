@@ -40,6 +40,7 @@ impl StoreBuilder<EngineTypes, EngineLog, EngineMachine> for SuiteStores {
         let store = self.0[self.1.fetch_add(1, Ordering::Relaxed) % 2].store();
         let storage = empty_replica(&store).await;
         let monitor = RaftMonitor::new(RaftContext {
+            others: Vec::new(),
             id: 0,
             urls: Vec::new(),
             database: Arc::new(store),

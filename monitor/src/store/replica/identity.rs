@@ -9,6 +9,9 @@ use crate::store::{RecordStore, StoreEntry, StoreError, access, bigint, limited}
 use sqlx::PgConnection;
 use sqlx::types::Json;
 use tls::authority::StoredAuthority;
+use tls::secrets::MonitorSecrets;
+
+const CLEAR: &str = "TRUNCATE raft_meta, raft_applied, raft_log, raft_event";
 
 impl StoredReplica {
     /// A new identity without data. JSON numbers of this size are exact in all programs.
@@ -30,8 +33,7 @@ impl StoredReplica {
 
     /// Replaces the identity and the log.
     async fn write(&self, sql: &mut PgConnection) -> Result<(), StoreError> {
-        let clear = "TRUNCATE raft_meta, raft_applied, raft_log, raft_event";
-        sqlx::query(clear).execute(&mut *sql).await?;
+        sqlx::query(CLEAR).execute(&mut *sql).await?;
         sqlx::query(
             "WITH applied AS (INSERT INTO raft_applied VALUES ($4)) INSERT INTO raft_meta VALUES ($1, $2, $3)",
         )
@@ -69,6 +71,17 @@ impl RecordStore {
             for authority in all {
                 access::add_authority(&mut transaction, authority, clock::wall()).await?;
             }
+            Ok(transaction.commit().await?)
+        })
+        .await
+    }
+
+    /// Makes a database without formations that of a single monitor with these secrets, also if it has begun to join.
+    pub(crate) async fn found(&self, secrets: &MonitorSecrets) -> Result<(), StoreError> {
+        limited(async {
+            let mut transaction = self.begin().await?;
+            sqlx::query(CLEAR).execute(&mut *transaction).await?;
+            access::begin_with(&mut transaction, secrets).await?;
             Ok(transaction.commit().await?)
         })
         .await

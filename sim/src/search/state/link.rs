@@ -45,6 +45,7 @@ impl SearchState {
             slots: None,
             check: None,
             monitor_rank: None,
+            passwords: None,
             archived: shared::report::ArchivedLog::default(),
         };
         let mut lease = keeper.lease.clone();

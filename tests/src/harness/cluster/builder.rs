@@ -144,8 +144,8 @@ impl ClusterBuilder {
         self
     }
 
-    /// Starts the monitor and the keepers, and waits until the cluster has settled.
-    pub async fn start(self) -> Result<TestCluster> {
+    /// Prepares the first monitor and the nodes, without starting them.
+    pub fn prepare(self) -> Result<TestCluster> {
         let sandbox = Sandbox::new()?;
         let sandbox = if self.untraced { sandbox.untraced() } else { sandbox };
         let sandbox = if self.own_clocks { sandbox.with_clocks() } else { sandbox };
@@ -162,22 +162,29 @@ impl ClusterBuilder {
         if self.logs_everything {
             monitor.access().log_everything();
         }
-        let has_non_candidate = self.nodes.iter().any(|node| node.candidate_priority == Some(0));
         let nodes = self.nodes.into_iter().zip(1..).map(|(options, number)| {
             let options = NodeOptions { build: self.build, ..options };
             ClusterNode::new(&sandbox, &format!("node{number}"), &monitor, options)
         });
         let nodes = nodes.collect::<Result<Vec<_>>>()?;
-        let mut cluster = TestCluster {
+        Ok(TestCluster {
             sandbox,
             monitor,
             further: Vec::new(),
             nodes,
             passed: AtomicBool::new(false),
-        };
+        })
+    }
+
+    /// Starts the monitor and the keepers, and waits until the cluster has settled.
+    pub async fn start(mut self) -> Result<TestCluster> {
+        let has_non_candidate = self.nodes.iter().any(|node| node.candidate_priority == Some(0));
+        let (order, further, build) =
+            (self.order.take(), std::mem::take(&mut self.further), self.build);
+        let mut cluster = self.prepare()?;
         cluster.monitor.start()?;
         cluster.monitor.ready().await?;
-        let order = self.order.unwrap_or_else(|| (1..=cluster.nodes.len()).collect());
+        let order = order.unwrap_or_else(|| (1..=cluster.nodes.len()).collect());
         for number in &order {
             cluster.node(&format!("node{number}"))?.start_keeper()?;
             if has_non_candidate {
@@ -185,19 +192,32 @@ impl ClusterBuilder {
                 cluster.wait_until("a first node", |status| !status.nodes.is_empty()).await?;
             }
         }
-        if !self.further.is_empty() {
-            for place in self.further {
+        if !further.is_empty() {
+            for place in further {
                 cluster.add_monitor(place)?;
             }
-            cluster.further.iter().for_each(|monitor| monitor.install(self.build));
+            cluster.further.iter().for_each(|monitor| monitor.install(build));
             cluster.join_further().await?;
         }
         if !order.is_empty() {
-            cluster.settled().await?;
-            for node in cluster.nodes.iter().filter(|node| node.is_up()) {
-                node.admit_clients().await?;
-            }
+            cluster.admit_clients().await?;
         }
         Ok(cluster)
+    }
+}
+
+impl TestCluster {
+    /// Starts the nodes of a prepared cluster, and waits until clients can write.
+    pub async fn start_nodes(&self) -> Result<()> {
+        self.nodes.iter().try_for_each(ClusterNode::start_keeper)?;
+        self.admit_clients().await
+    }
+
+    async fn admit_clients(&self) -> Result<()> {
+        self.settled().await?;
+        for node in self.nodes.iter().filter(|node| node.is_up()) {
+            node.admit_clients().await?;
+        }
+        Ok(())
     }
 }

@@ -1,0 +1,171 @@
+//! The passwords of pgtandem's roles. A role has one password, and a standby gets a new one only when it replays that
+//! change. So the keeper also keeps the former ones, and uses the newest that a server accepts.
+
+use super::{LocalNode, SQL_LIMIT, disk, managed};
+use crate::clock;
+use crate::state::KeeperState;
+use fsm::Millis;
+use futures::future::join_all;
+use postgres::scram;
+use postgres::session::PostgresSession;
+use shared::api::RolePasswords;
+use shared::goal::GroupMember;
+use shared::ids::NodeId;
+use shared::report::HeldPasswords;
+use std::collections::BTreeMap;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+/// So many rotations may lie between a server's replay and the present.
+const MOST_FORMER: usize = 4;
+/// The interval of the checks while a server may lack the present passwords.
+const CHECK_MS: u64 = 1000;
+
+/// The sets of passwords, the newest first, for the tasks beside the agent.
+pub type KnownPasswords = watch::Receiver<Vec<RolePasswords>>;
+
+/// Which passwords the servers have.
+#[derive(Debug)]
+pub struct PasswordWatch {
+    known: watch::Sender<Vec<RolePasswords>>,
+    /// The own server has the present ones.
+    is_current: bool,
+    /// The position in `known` of the set that each member has accepted.
+    accepted: BTreeMap<NodeId, usize>,
+    logins: Option<JoinHandle<Vec<(NodeId, usize)>>>,
+    checked_at: Option<Millis>,
+}
+
+impl PasswordWatch {
+    pub(super) fn new(state: &KeeperState) -> Self {
+        Self {
+            known: watch::Sender::new(state.known_passwords()),
+            is_current: false,
+            accepted: BTreeMap::new(),
+            logins: None,
+            checked_at: None,
+        }
+    }
+
+    pub fn subscribe(&self) -> KnownPasswords {
+        self.known.subscribe()
+    }
+
+    /// The members that do not accept the present password of the replicator yet, with the one that they accept.
+    pub fn behind(&self) -> Vec<(NodeId, String)> {
+        let known = self.known.borrow();
+        let behind = self.accepted.iter().filter(|(_, position)| **position > 0);
+        behind.filter_map(|(id, at)| Some((*id, known.get(*at)?.replicator.clone()))).collect()
+    }
+}
+
+impl KeeperState {
+    /// The newest first.
+    pub fn known_passwords(&self) -> Vec<RolePasswords> {
+        self.passwords.iter().chain(&self.former_passwords).cloned().collect()
+    }
+
+    pub fn take_passwords(&mut self, present: RolePasswords) {
+        self.former_passwords = self.known_passwords();
+        self.former_passwords.retain(|former| *former != present);
+        self.former_passwords.truncate(MOST_FORMER);
+        self.passwords = Some(present);
+    }
+}
+
+impl LocalNode {
+    /// Stores the passwords that the monitor has sent. The primary's keeper then gives them to the roles.
+    pub fn take_passwords(&mut self, sent: &RolePasswords) {
+        if self.state.passwords.as_ref() == Some(sent) {
+            return;
+        }
+        if let Err(error) = self.persist(|state| state.take_passwords(sent.clone())) {
+            return tracing::error!("cannot store the new passwords of the roles: {error}");
+        }
+        tracing::info!("the monitor has sent new passwords of the roles");
+        let known = self.passwords.known.clone();
+        known.send_replace(self.state.known_passwords());
+        self.passwords = PasswordWatch { known, ..PasswordWatch::new(&self.state) };
+        self.in_force.check_roles_now();
+        self.store_passfile();
+    }
+
+    pub fn held_passwords(&self) -> Option<HeldPasswords> {
+        let is_pending = !self.state.former_passwords.is_empty() && !self.passwords.is_current;
+        Some(HeldPasswords { tag: self.state.passwords.as_ref()?.tag(), is_pending })
+    }
+
+    /// Finds out which servers have the present passwords, until all have.
+    pub(super) async fn follow_passwords(&mut self, is_answering: bool) {
+        if self.state.former_passwords.is_empty() {
+            return;
+        }
+        if let Some(logins) = self.passwords.logins.take_if(|logins| logins.is_finished()) {
+            self.passwords.accepted.extend(logins.await.unwrap_or_default());
+            self.store_passfile();
+        }
+        let now = clock::now();
+        if self.passwords.checked_at.is_some_and(|at| now.since(at) < CHECK_MS) {
+            return;
+        }
+        self.passwords.checked_at = Some(now);
+        if is_answering && !self.passwords.is_current {
+            self.passwords.is_current = self.has_present_password().await.unwrap_or(false);
+        }
+        if self.passwords.logins.is_none() {
+            self.passwords.logins = self.begin_logins();
+        }
+    }
+
+    /// All roles change in one transaction.
+    async fn has_present_password(&mut self) -> Option<bool> {
+        let present = self.state.passwords.clone()?;
+        let [(needs, password), ..] = managed::role_list(&present);
+        let role = self.session().await.ok()?.role(&needs).await.ok()??;
+        Some(scram::matches(&role.verifier?, password))
+    }
+
+    fn begin_logins(&self) -> Option<JoinHandle<Vec<(NodeId, usize)>>> {
+        let is_open = |member: &&GroupMember| {
+            member.id != self.id && self.passwords.accepted.get(&member.id) != Some(&0)
+        };
+        let members = self.persisted()?.assignment.members.iter().filter(is_open);
+        let logins = members.map(|member| {
+            let (id, target) = (member.id, self.replicator_at(member));
+            async move {
+                let session = PostgresSession::connect(&target, SQL_LIMIT).await.ok()?;
+                Some((id, session.accepted_password()))
+            }
+        });
+        let logins: Vec<_> = logins.collect();
+        if logins.is_empty() {
+            return None;
+        }
+        Some(tokio::spawn(async { join_all(logins).await.into_iter().flatten().collect() }))
+    }
+
+    /// The check of the files repeats a write that fails.
+    fn store_passfile(&self) {
+        if let Err(error) = disk(|| managed::write_passfile(self)) {
+            tracing::warn!("{}", error.in_full());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_passwords_are_kept_once_each() {
+        let set = |number: u8| {
+            let text = number.to_string();
+            RolePasswords { replicator: text.clone(), monitor: text.clone(), keeper: text }
+        };
+        let mut state = KeeperState::default();
+        for number in [1, 1, 2, 3, 4, 5, 6, 4, 4] {
+            state.take_passwords(set(number));
+        }
+        assert_eq!(state.known_passwords(), [4, 6, 5, 3, 2].map(set));
+    }
+}
