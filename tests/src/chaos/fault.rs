@@ -143,7 +143,14 @@ impl FaultKind {
 
     /// Whether it needs a host for one program alone, or a volume.
     pub(super) fn needs_own_host(self) -> bool {
-        [Self::PowerOff, Self::PowerOffMonitor, Self::FreezeDisk, Self::FillDisk].contains(&self)
+        [
+            Self::PowerOff,
+            Self::PowerOffMonitor,
+            Self::CutFromMonitor,
+            Self::FreezeDisk,
+            Self::FillDisk,
+        ]
+        .contains(&self)
     }
 }
 
