@@ -302,11 +302,26 @@ impl AccessControl {
         if !self.list(formation).iter().any(|token| token.id == id) {
             return Ok(false);
         }
+        self.store_revocation(store, id).await?;
+        Ok(true)
+    }
+
+    /// Revokes all tokens with which a monitor could join.
+    pub async fn revoke_those_of_monitors(&self, store: &RecordStore) -> Result<(), ApiError> {
+        let is_meant = |it: &&StoredToken| it.role == TokenRole::Monitor && it.revoked_at.is_none();
+        let ids: Vec<_> = self.lock().iter().filter(is_meant).map(|it| it.id.clone()).collect();
+        for id in ids {
+            self.store_revocation(store, &id).await?;
+        }
+        Ok(())
+    }
+
+    async fn store_revocation(&self, store: &RecordStore, id: &str) -> Result<(), ApiError> {
         let now = clock::wall();
         let entry = StoreEntry::TokenRevoked { id: id.to_owned(), at: now };
         store.apply(&entry).await.map_err(|error| store_failed(&error))?;
         self.change(id, |token| token.revoked_at = Some(now));
-        Ok(true)
+        Ok(())
     }
 
     /// Adds a stored token, unless it is known.

@@ -279,7 +279,10 @@ impl MonitorService {
 
     /// The database, once it is available.
     pub fn store(&self) -> Result<&RecordStore, ApiError> {
-        self.store.get().ok_or_else(|| unavailable("the monitor is starting"))
+        self.store.get().ok_or_else(|| match self.several.obstacle.borrow().as_str() {
+            "" => unavailable("the monitor is starting"),
+            why => unavailable(&format!("the monitor is empty, and waits for others: {why}")),
+        })
     }
 
     /// Waits until the monitor serves requests.

@@ -61,7 +61,7 @@ impl PasswordsCommand {
         } else if !change.done {
             let nodes = text::names(&change.waiting_for);
             output::note(&format!(
-                "pgtandem: these nodes may still accept former passwords: {nodes}; each needs its keeper, and must replay the change: see 'pgtandem status' and 'pgtandem passwords wait'"
+                "pgtandem: these nodes may still accept former passwords: {nodes}; each must run with its keeper, and replay the change. Do not rotate again: use 'pgtandem passwords wait'"
             ));
         } else if change.is_standby_cluster {
             output::text(

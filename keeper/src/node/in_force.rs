@@ -133,6 +133,7 @@ impl InForceWatch {
 impl LocalNode {
     /// Runs the checks that are due. `check` is the number of the newest requested one.
     pub async fn keep_in_force(&mut self, look: &LocalLook, check: Option<u64>) {
+        self.follow_passwords(look.overview.is_some()).await;
         let is_left_alone = self.persisted().is_none_or(|known| {
             matches!(known.assignment.goal, NodeGoal::Maintenance | NodeGoal::Dropped)
         });
@@ -146,7 +147,6 @@ impl LocalNode {
         self.in_force.note_streams(&look.walsenders);
         let is_requested = self.in_force.survey.is_to_begin(check);
         self.keep_roles(look.overview.is_some(), is_requested).await;
-        self.follow_passwords(look.overview.is_some()).await;
         if let Some(overview) = &look.overview {
             self.check_server(overview, is_requested).await;
             self.survey(check).await;

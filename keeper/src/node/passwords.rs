@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// So many rotations may lie between a server's replay and the present.
+/// So many former sets stay once all servers have the present one, for a standby that is made from a backup.
 const MOST_FORMER: usize = 4;
 /// The interval of the checks while a server may lack the present passwords.
 const CHECK_MS: u64 = 1000;
@@ -68,7 +68,6 @@ impl KeeperState {
     pub fn take_passwords(&mut self, present: RolePasswords) {
         self.former_passwords = self.known_passwords();
         self.former_passwords.retain(|former| *former != present);
-        self.former_passwords.truncate(MOST_FORMER);
         self.passwords = Some(present);
     }
 }
@@ -115,6 +114,13 @@ impl LocalNode {
         if self.passwords.logins.is_none() {
             self.passwords.logins = self.begin_logins();
         }
+        if self.passwords.is_current
+            && self.passwords.logins.is_none()
+            && self.state.former_passwords.len() > MOST_FORMER
+            && let Err(error) = self.persist(|state| state.former_passwords.truncate(MOST_FORMER))
+        {
+            tracing::warn!("{error}");
+        }
     }
 
     /// All roles change in one transaction.
@@ -157,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_passwords_are_kept_once_each() {
+    fn former_passwords_are_kept_once_each() {
         let set = |number: u8| {
             let text = number.to_string();
             RolePasswords { replicator: text.clone(), monitor: text.clone(), keeper: text }
@@ -166,6 +172,6 @@ mod tests {
         for number in [1, 1, 2, 3, 4, 5, 6, 4, 4] {
             state.take_passwords(set(number));
         }
-        assert_eq!(state.known_passwords(), [4, 6, 5, 3, 2].map(set));
+        assert_eq!(state.known_passwords(), [4, 6, 5, 3, 2, 1].map(set));
     }
 }

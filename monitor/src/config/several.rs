@@ -5,6 +5,7 @@ use crate::peers::is_same_address;
 use shared::ids::NodeName;
 use std::fs::File;
 use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use tls::secrets::MonitorSecrets;
 use tls::token::TokenText;
@@ -133,6 +134,13 @@ impl SeveralConfig {
         self.peers.first().filter(|_| self.secrets.is_some()).map(String::as_str)
     }
 
+    /// The name by the position in `--peers`, so that it does not depend on the order of the starts.
+    pub fn usual_name(&self, urls: &[String]) -> Option<NodeName> {
+        let own = urls.first()?;
+        let position = self.peers.iter().position(|url| is_same_address(url, own))?;
+        format!("mon{}", position + 1).parse().ok()
+    }
+
     /// Whether that is the one with these URLs.
     pub fn may_found(&self, urls: &[String]) -> bool {
         self.founder().zip(urls.first()).is_some_and(|(founder, own)| is_same_address(founder, own))
@@ -146,6 +154,12 @@ fn read_secrets(path: &Path) -> Result<Box<MonitorSecrets>, MonitorConfigError> 
     let mut content = Vec::new();
     let read = File::open(path).and_then(|file| file.take(MOST_BYTES).read_to_end(&mut content));
     read.map_err(|error| unusable(&error))?;
+    if path.metadata().is_ok_and(|meta| meta.is_file() && meta.mode() & 0o004 != 0) {
+        tracing::warn!(
+            "all users may read {}, which has the authority's key: use chmod 600",
+            path.display()
+        );
+    }
     let why = "it is not the file monitor-secrets, as `pgtandem secrets create` wrote it";
     MonitorSecrets::parse(&content).map(Box::new).ok_or_else(|| unusable(&why))
 }

@@ -53,7 +53,11 @@ pub(super) async fn join(
     let joined = admit(&service, other_host, request).await;
     if let Ok(group) = service.group(&formation) {
         match &joined {
-            Ok(_) => group.rejections().remove(name.as_str()),
+            Ok(answer) => {
+                group.rejections().remove(name.as_str());
+                // Its name was unknown if the record was lost.
+                group.rejections().remove(&format!("node {}", answer.identity.node_id));
+            }
             Err(failure) => {
                 if let Some(why) = failure.rejection() {
                     group.rejections().add(name.as_str(), why);

@@ -68,7 +68,7 @@ pub(super) async fn join(
         service.certificate().open(store).await?;
         service.await_founder(several.founder());
     }
-    let joined = register(config, identity, token).await;
+    let joined = register(service, config, identity, token).await;
     service.await_founder(None);
     let Some(joined) = joined? else {
         tracing::info!("all peers are empty: this monitor founds the set");
@@ -93,12 +93,15 @@ pub(super) async fn found(
 
 /// Waits for monitors that are unavailable. `None`: all are empty, and wait for this one.
 async fn register(
+    service: &MonitorService,
     config: &MonitorConfig,
     id: MonitorId,
     token: &TokenText,
 ) -> Result<Option<JoinedMonitor>, MonitorRunError> {
     let client = PeerClient::new(&TrustedAuthorities::from_iter([token.authority]))?;
     let (mut wait, longest) = RETRY;
+    let is_from_secrets =
+        config.several.secrets.as_ref().is_some_and(|it| it.monitor_token == *token);
     let mut logged = Vec::new();
     loop {
         let mut obstacles = Vec::new();
@@ -109,6 +112,7 @@ async fn register(
                 schema: SCHEMA,
                 id,
                 name,
+                usual_name: config.several.usual_name(&config.monitors),
                 urls,
                 called: url.clone(),
             };
@@ -118,19 +122,23 @@ async fn register(
                     Ok(joined) => return Ok(Some(joined)),
                     Err(error) => error,
                 };
-            if error.code != ErrorReason::Unavailable.code() {
+            if error.is(ErrorReason::BadToken) && is_from_secrets {
+                obstacles.push(format!(
+                    "the monitor at {url} has other --secrets: give all the same file; if the authority or the token was replaced, give this one --join-token"
+                ));
+            } else if error.code != ErrorReason::Unavailable.code() {
                 return Err(MonitorRunError::Join { url: url.clone(), error });
-            }
-            if !error.is(ErrorReason::Empty) || !config.several.may_found(&config.monitors) {
-                obstacles.push(format!("cannot join the monitor at {url}: {error}; retrying"));
+            } else if !error.is(ErrorReason::Empty) || !config.several.may_found(&config.monitors) {
+                obstacles.push(format!("cannot join the monitor at {url}: {error}"));
             }
         }
         if obstacles.is_empty() {
             return Ok(None);
         }
         for obstacle in obstacles.iter().filter(|it| !logged.contains(*it)) {
-            tracing::warn!("{obstacle}");
+            tracing::warn!("{obstacle}; retrying");
         }
+        service.set_obstacle(obstacles.join("; "));
         logged = obstacles;
         tokio::time::sleep(wait).await;
         wait = longest.min(wait * 2);

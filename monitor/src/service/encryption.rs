@@ -62,6 +62,8 @@ impl MonitorService {
         let store = self.store()?;
         let _replacing = self.replacing.lock().await;
         if !self.certificate.is_being_replaced() {
+            // With one of these, a thief would join and get the new key.
+            self.access.revoke_those_of_monitors(store).await?;
             let replaced = async {
                 store.add_authority().await?;
                 self.certificate.open(store).await

@@ -24,6 +24,9 @@ pub(crate) struct MonitorJoin {
     #[serde(deserialize_with = "shared::ids::counter")]
     pub id: MonitorId,
     pub name: Option<NodeName>,
+    /// The name that it gets without `name`, unless that is taken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usual_name: Option<NodeName>,
     pub urls: Vec<String>,
     /// The URL to which the request was sent. A first monitor that advertises none gets this one.
     pub called: String,
@@ -47,10 +50,16 @@ impl MonitorService {
         self.several.founder.send_replace(founder.map(ToOwned::to_owned));
     }
 
+    /// Sets why this monitor cannot join yet, for the answers to its clients.
+    pub fn set_obstacle(&self, why: String) {
+        self.several.obstacle.send_replace(why);
+    }
+
     /// Tells only the founder that this monitor is empty, so that two monitors with different lists cannot both found.
     pub(crate) fn check_has_data(&self, join: &MonitorJoin) -> Result<(), ApiError> {
         let Some(founder) = self.several.founder.borrow().clone() else {
-            return self.store().map(drop);
+            // The obstacle would contain that of the caller in turn.
+            return self.store().map(drop).map_err(|_| unavailable("the monitor is starting"));
         };
         let message =
             format!("it is empty, and waits until the monitor at {founder} has reached all peers");
@@ -141,10 +150,12 @@ impl MonitorService {
             address.urls.push(join.called.replacen("https://", "http://", 1));
         }
         let first = StoredReplica::first(address);
+        let is_free = |name: &NodeName| self.monitor_list().named(name).is_err();
+        let name = join.name.or(join.usual_name.filter(is_free));
         let raft =
             self.replicate(store, first.identity, Box::pin(store.begin_replica(&first))).await;
         let name =
-            raft.map_err(failed)?.add_member(join.id, join.name.map(Into::into), join.urls).await?;
+            raft.map_err(failed)?.add_member(join.id, name.map(Into::into), join.urls).await?;
         self.advertise_monitors();
         let (present, former) = store.authorities().await.map_err(failed)?;
         Ok(JoinedMonitor { name, authorities: former.into_iter().chain([present]).collect() })

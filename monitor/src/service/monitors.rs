@@ -38,6 +38,8 @@ pub(super) struct SeveralMonitors {
     facts: watch::Sender<MonitorFacts>,
     /// While this monitor is empty: the one that may found the set.
     pub founder: watch::Sender<Option<String>>,
+    /// Why it cannot join yet; empty otherwise.
+    pub obstacle: watch::Sender<String>,
 }
 
 impl SeveralMonitors {

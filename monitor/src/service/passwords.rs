@@ -12,6 +12,9 @@ use shared::report::HeldPasswords;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tls::token::new_secret;
 
+/// A probe tries each, within its time limit.
+const MOST_FORMER: usize = 8;
+
 /// The passwords of a formation.
 #[derive(Debug)]
 pub struct GroupPasswords(Mutex<PasswordState>);
@@ -20,13 +23,13 @@ pub struct GroupPasswords(Mutex<PasswordState>);
 struct PasswordState {
     present: RolePasswords,
     tag: u32,
-    /// That of the monitor's role, for probes of servers that have not replayed the change.
-    former: Option<String>,
+    /// Those of the monitor's role, the newest first, for probes of servers that have not replayed the changes.
+    former: Vec<String>,
 }
 
 impl GroupPasswords {
     pub(crate) fn new(present: RolePasswords) -> Self {
-        Self(Mutex::new(PasswordState { tag: present.tag(), present, former: None }))
+        Self(Mutex::new(PasswordState { tag: present.tag(), present, former: Vec::new() }))
     }
 
     pub(crate) fn present(&self) -> RolePasswords {
@@ -48,7 +51,9 @@ impl GroupPasswords {
     pub(crate) fn set(&self, present: RolePasswords) {
         let mut state = self.lock();
         if state.present != present {
-            let former = Some(state.present.monitor.clone());
+            let mut former = std::mem::take(&mut state.former);
+            former.insert(0, state.present.monitor.clone());
+            former.truncate(MOST_FORMER);
             *state = PasswordState { tag: present.tag(), present, former };
         }
     }

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use tests::harness::faults::DiskSnapshot;
 use tests::harness::manual::ManualShell;
 use tests::harness::monitor::ClusterMonitor;
+use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ProcessPlace, TestCluster};
 
 const MONITORS: &str = "guides/monitors.md";
@@ -75,6 +76,40 @@ async fn peers_start_together_lose_their_disks_and_move() -> Result<()> {
     calm.check(&cluster, &workload).await?;
     shell.has_typed_all(|section| section == TOGETHER)?;
     cluster.verdict(workload).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn peers_wait_for_one_with_other_secrets_and_have_names_in_order() -> Result<()> {
+    let cluster = with_three(TestCluster::builder().untraced().prepare()?)?;
+    let mut monitors: Vec<_> = cluster.monitors().collect();
+    monitors.sort_by_key(|monitor| monitor.url());
+    let urls: Vec<_> = monitors.iter().map(|monitor| monitor.url()).collect();
+    let dirs =
+        ["ours", "other"].map(|name| format!("{}/{name}", cluster.sandbox().root().display()));
+    for dir in &dirs {
+        ensure!(cluster.pgtandem(&["secrets", "create", dir]).await?.code == 0);
+    }
+    let start = |number: usize, dir: &str| {
+        let file = format!("{dir}/monitor-secrets");
+        monitors[number].takes_only(&["--peers", &urls.join(","), "--secrets", &file]);
+        monitors[number].start()
+    };
+    [(0, 0), (1, 1), (2, 0)].into_iter().try_for_each(|(number, dir)| start(number, &dirs[dir]))?;
+    eventually("the cause of the wait", DEADLINE, async || {
+        cluster.all_processes_run()?;
+        let said = format!("{:?}", monitors[0].list().await);
+        Ok(if said.contains(&format!("{} has other --secrets", urls[1])) {
+            Ok(())
+        } else {
+            Err(said)
+        })
+    })
+    .await?;
+    monitors[1].kill()?;
+    start(1, &dirs[0])?;
+    let list = cluster.monitors_settled().await?;
+    ensure!(list.monitors.into_iter().filter_map(|it| it.url).eq(urls.clone()));
+    cluster.pass()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -191,7 +226,9 @@ async fn all_secrets_are_replaced_after_a_theft() -> Result<()> {
 
     shell.run("pgtandem tls root > root.crt").await?;
     let former = shell.read("root.crt")?;
+    ensure!(shell.run("pgtandem token list").await?.contains(" monitor "));
     shell.run("pgtandem tls rotate-authority").await?;
+    ensure!(!shell.run("pgtandem token list").await?.contains(" monitor "));
     shell.run("pgtandem tls rotate-authority --finish").await?;
     shell.run("pgtandem tls root > root.crt").await?;
     ensure!(!shell.read("root.crt")?.contains(&former));

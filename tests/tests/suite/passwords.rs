@@ -38,14 +38,15 @@ async fn no_stream_ends_and_a_late_standby_stays_usable() -> Result<()> {
     ensure!(streams(primary).await? == before, "a stream has ended");
     calm.check(&cluster, &workload).await?;
 
-    // It has the roles of two rotations ago, and must serve its keeper and a standby with these.
+    // It has the roles of six rotations ago, and must serve its keeper and a standby with these.
     delay_replay(late, "1h").await?;
-    for _ in 0..2 {
-        let answer = cluster.pgtandem(&["passwords", "rotate", "--timeout", "0"]).await?;
+    for _ in 0..6 {
+        let answer = cluster.pgtandem(&["passwords", "rotate", "--timeout", "1"]).await?;
         ensure!(answer.code == 5, "{answer:?}");
     }
     late.kill_keeper()?;
     late.start_keeper()?;
+    cluster.settled().await?;
     cluster.perform(&["set", "node", other.name(), "replication-quorum", "false"]).await?;
     cluster.perform(&["set", "node", other.name(), "replicate-from", late.name()]).await?;
     let streaming = "select exists (select from pg_stat_replication where state = 'streaming')";
@@ -59,6 +60,9 @@ async fn no_stream_ends_and_a_late_standby_stays_usable() -> Result<()> {
     primary.start_keeper()?;
     cluster.settled().await?;
     succeeds(&cluster, &["wait"]).await?;
+    cluster.perform(&["maintenance", "on", primary.name()]).await?;
+    succeeds(&cluster, &["rotate"]).await?;
+    cluster.perform(&["maintenance", "off", primary.name()]).await?;
     let present = primary.replicator_password()?;
     for log in cluster.sandbox().logs() {
         ensure!(
