@@ -125,10 +125,19 @@ impl ManualShell {
         Ok(())
     }
 
+    /// A value may contain another placeholder, which stays.
+    fn fill_in(&self, line: &str) -> String {
+        let found =
+            self.values.iter().filter_map(|(it, value)| Some((line.split_once(it)?, value)));
+        match found.min_by_key(|((before, _), _)| before.len()) {
+            Some(((before, after), value)) => format!("{before}{value}{}", self.fill_in(after)),
+            None => line.to_owned(),
+        }
+    }
+
     fn command(&mut self, line: &str) -> Result<Command> {
         self.note(line)?;
-        let line =
-            self.values.iter().fold(line.to_owned(), |line, (it, value)| line.replace(it, value));
+        let line = self.fill_in(line);
         let programs = binaries::ours("pgtandem")?;
         let mut shell = command("sh".as_ref());
         prefer_quick_initdb(&mut shell)?;
