@@ -5,6 +5,7 @@ pub mod consent;
 pub mod continuity;
 pub mod crashes;
 pub mod health;
+mod history;
 pub mod lease;
 pub mod pgsettings;
 pub mod plan;

@@ -123,6 +123,9 @@ impl KeeperAgent {
             let began = clock::now();
             let mut look = self.node.look(circumstances).await;
             self.node.check_continuity(&look.view);
+            let acknowledged = self.heard.borrow().answer.as_ref().and_then(|it| it.acknowledged);
+            self.node.note_acknowledged(&look.view, acknowledged);
+            self.node.report_other_history();
             look.view.returning = self.is_returning(&look.view);
             look.view.hook = self.hooks.asked(&look.view, self.node.persisted());
             self.note_proofs(&look);

@@ -45,7 +45,7 @@ pub struct LinkNews {
     pub answer: Option<ReportAnswer>,
     /// When the report for this answer was sent.
     pub at: Option<Millis>,
-    /// The report for this answer contained the end of the log (rule 11).
+    /// The monitor has checked the end of the log in the report for this answer (rule 11).
     pub knows_end: bool,
     /// Why the last call failed, if it did.
     pub unreachable: Option<String>,
@@ -333,9 +333,9 @@ impl MonitorLink {
                     Arc::new(ListedUrls { urls: answer.monitors.clone(), authority, attached })
                 };
                 self.heard.send_replace(LinkNews {
+                    knows_end: says_end && !answer.awaits_standbys,
                     answer: Some(answer),
                     at: Some(sent),
-                    knows_end: says_end,
                     unreachable: None,
                     quarantined: false,
                     since_attached: true,

@@ -13,6 +13,7 @@ pub(crate) mod damage;
 pub(crate) mod encryption;
 mod exiting;
 mod fetching;
+mod history;
 pub(crate) mod in_force;
 mod log_end;
 pub(crate) mod look;

@@ -19,11 +19,16 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 use tls::fingerprint::fingerprints;
 use tls::token::TokenText;
 
 /// In the state directory.
 const FILE: &str = "keeper.json";
+/// The least time between two writes in the background. A busy node has a reason for one at any time.
+const BACKGROUND_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -160,6 +165,8 @@ pub enum StateError {
 pub struct StateDirectory {
     dir: PathBuf,
     owner: SystemUser,
+    /// The last write in the background, and its start.
+    background: Mutex<Option<(JoinHandle<()>, Instant)>>,
     _lock: File,
 }
 
@@ -186,7 +193,7 @@ impl StateDirectory {
             return Err(StateError::Locked(dir.to_owned()));
         }
         fs::write(&path, format!("{}\n", std::process::id())).map_err(io_error)?;
-        Ok(Self { dir: dir.to_owned(), owner, _lock: lock })
+        Ok(Self { dir: dir.to_owned(), owner, background: Mutex::default(), _lock: lock })
     }
 
     pub fn dir(&self) -> &Path {
@@ -205,7 +212,45 @@ impl StateDirectory {
 
     /// Writes the state and syncs it. Blocks on the disk.
     pub fn save(&self, state: &KeeperState) -> Result<(), StateError> {
+        self.await_background();
         save_json(&self.dir.join(FILE), state, &self.owner)
+    }
+
+    /// Whether the last write in the background has ended, and is long enough ago.
+    pub fn may_save_in_background(&self) -> bool {
+        let last = self.background();
+        last.as_ref()
+            .is_none_or(|(write, at)| write.is_finished() && at.elapsed() > BACKGROUND_INTERVAL)
+    }
+
+    /// For a change that no action has to wait for. If the write fails, the next one stores that change too.
+    pub fn save_in_background(&self, state: KeeperState) {
+        self.await_background();
+        let (path, owner) = (self.dir.join(FILE), self.owner.clone());
+        let write = thread::Builder::new().spawn(move || {
+            if let Err(error) = save_json(&path, &state, &owner) {
+                tracing::debug!("{error}");
+            }
+        });
+        *self.background() = write.ok().map(|write| (write, Instant::now()));
+    }
+
+    /// An older state must not replace a newer one.
+    fn await_background(&self) {
+        if let Some((write, _)) = self.background().take() {
+            drop(write.join());
+        }
+    }
+
+    fn background(&self) -> MutexGuard<'_, Option<(JoinHandle<()>, Instant)>> {
+        self.background.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for StateDirectory {
+    /// The next keeper may write as soon as the lock is free.
+    fn drop(&mut self) {
+        self.await_background();
     }
 }
 

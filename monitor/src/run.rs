@@ -199,6 +199,7 @@ async fn open(
     loop {
         let opened = async {
             store.find_primary().await;
+            store.check_login().await?;
             let _first = prepare::wait_for_others(&store, config).await?;
             prepare::migrate(&store).await?;
             join::join(service, &store, config).await?;

@@ -61,6 +61,11 @@ pub enum StoreError {
     /// Only the leader writes. If this monitor has led until now, the outcome is unknown.
     #[error("this monitor is not the leader")]
     NotLeader,
+    /// The user, the password, the database or TLS is wrong.
+    #[error(
+        "cannot log in to the monitor's database: {0}; check --database-url, and pg_hba.conf of that server"
+    )]
+    Login(String),
     /// The database returned an error.
     #[error("the monitor's database refused a statement")]
     Refused(#[source] sqlx::Error),
@@ -88,7 +93,11 @@ impl StoreError {
     pub fn is_away(&self) -> bool {
         match self {
             Self::Away(_) | Self::NotLeader => true,
-            Self::Refused(_) | Self::Damaged { .. } | Self::Newer(_) | Self::Migration(_) => false,
+            Self::Login(_)
+            | Self::Refused(_)
+            | Self::Damaged { .. }
+            | Self::Newer(_)
+            | Self::Migration(_) => false,
         }
     }
 }

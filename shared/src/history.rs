@@ -94,12 +94,22 @@ pub struct LineageEntry {
     /// take the same number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consecutive: Option<NodeId>,
+    /// An operator has accepted that this epoch may lack acknowledged commits.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_loss: bool,
 }
 
 impl LineageEntry {
     /// An epoch that has been decided, on the timeline reserved for it.
     pub fn reserved(epoch: Epoch, timeline: TimelineId) -> Self {
-        Self { epoch, timeline, start: None, accepted: None, consecutive: None }
+        Self {
+            epoch,
+            timeline,
+            start: None,
+            accepted: None,
+            consecutive: None,
+            accepts_loss: false,
+        }
     }
 }
 
@@ -250,6 +260,12 @@ impl Lineage {
             }
         }
         end
+    }
+
+    /// Whether a later epoch lacks a part of the log up to `position`, although no operator has accepted a loss.
+    pub fn has_lost(&self, position: LogPosition) -> bool {
+        let is_accepted = self.0.iter().any(|it| it.accepts_loss && it.epoch > position.epoch);
+        !is_accepted && self.shared_part(position) != position
     }
 
     /// The part of a log up to `position` that the primary of `epoch` had, and that later epochs therefore continue.

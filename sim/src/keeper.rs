@@ -39,6 +39,7 @@ impl SimWorld {
         let machine = self.machines.get_mut(id)?;
         machine.view.upstream_lacks = lacks;
         machine.look(now);
+        machine.note_acknowledged();
         if let Some(persisted) = &mut machine.persisted
             && persisted.has_stray_timeline(&machine.view)
             && !trusts_strays(mutation)
@@ -112,6 +113,16 @@ impl SimMachine {
         self.persisted_before = before.filter(|_| mutation == Mutation::ForgetSeal);
         self.persisted = Some(next);
         Some(line)
+    }
+
+    fn note_acknowledged(&mut self) {
+        let heard = self.keeper.as_ref().and_then(|keeper| keeper.heard.as_ref());
+        if let Some(group) = heard.and_then(|answer| answer.acknowledged)
+            && let Some(persisted) = &mut self.persisted
+            && let Some(own) = persisted.newly_acknowledged(&self.view, group)
+        {
+            persisted.acknowledged = Some(own);
+        }
     }
 
     /// Updates what the keeper observes.

@@ -209,7 +209,7 @@ impl SimKeeper {
             self.lease.grant(answer.lease, answer.assignment.order, Millis(sent));
         }
         self.granted_at = sent.filter(|_| answer.lease.is_some());
-        if sent.is_some_and(|sent| self.lets_return(sent)) {
+        if !answer.awaits_standbys && sent.is_some_and(|sent| self.lets_return(sent)) {
             self.returning = None;
         }
         self.heard = Some(answer);

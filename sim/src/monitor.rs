@@ -16,7 +16,7 @@ use crate::orders::OwedOrders;
 use crate::part::WorldPart;
 use crate::random::RandomSource;
 use crate::world::Mutation;
-use fsm::group::{GroupDecision, GroupRecord, GroupSnapshot, GroupView, goals};
+use fsm::group::{GroupDecision, GroupRecord, GroupSnapshot, GroupView, goals, positions};
 use fsm::recovery::unknown_assignment;
 use fsm::{Millis, rules};
 use shared::ids::{Epoch, NodeId};
@@ -247,6 +247,7 @@ impl SimMonitor {
         }
         let assignment = GroupSnapshot::new(record, &self.view, at(now)).assignment(id)?;
         let (lease, revision) = (goals::lease(record, id), record.revision);
+        let acknowledged = positions::acknowledged(record, &self.view);
         if lease.is_some() {
             self.view_mut().note_lease(lease, Millis(now));
         }
@@ -259,6 +260,8 @@ impl SimMonitor {
             assignment: assignment.into(),
             lease,
             flushed: Vec::new(),
+            acknowledged,
+            awaits_standbys: self.view.awaits_standbys,
             sync_members: Vec::new(),
             monitors: Vec::new(),
             report_to: Vec::new(),

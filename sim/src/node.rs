@@ -221,10 +221,7 @@ fn forget_server(view: &mut LocalView) {
 pub fn begin_copy(view: &mut LocalView, persisted: &mut PersistedState) {
     stop(view, false);
     view.data = LocalData::Rebuilding;
-    persisted.promoted = None;
-    persisted.admitted = None;
-    persisted.restored = false;
-    persisted.proof = LogProof::Proven;
+    persisted.forget_log();
 }
 
 /// Completes a copy or rewind, after the upstream has admitted this node. The managed file was copied from the source

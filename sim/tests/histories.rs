@@ -1,5 +1,5 @@
-//! C39 and C40 of `docs/internals/safety.md`: two machines are set back together with the monitor's record, and
-//! acknowledge commits. Then the third one returns.
+//! C39, C40, C43 and C44 of `docs/internals/safety.md`: machines are set back together with the monitor's record, and
+//! acknowledge commits. Then the others return.
 
 use crate::takeovers::{formed, serves, turns_until};
 use fsm::group::GroupRecord;
@@ -32,12 +32,7 @@ fn two_histories(promoted: Promoted) -> (SimWorld, [NodeId; 3]) {
     (0..3).for_each(|_| commit(&mut world, primary));
 
     world.crash_host(c);
-    world.set_back(a, true);
-    world.set_back(b, true);
-    world.messages.clear();
-    world.lose_decisions(record);
-    // The positions of the logs are stored beside the record.
-    world.monitor.view_mut().reached.clear();
+    set_back(&mut world, &[a, b], record);
     turns_until(&mut world, |world| serves(world, a) && world.monitor.record.is_sync_settled());
     commit(&mut world, a);
     turns_until(&mut world, |_| false);
@@ -50,6 +45,16 @@ fn two_histories(promoted: Promoted) -> (SimWorld, [NodeId; 3]) {
     world.restart(c);
     turns_until(&mut world, |_| false);
     (world, [a, b, c])
+}
+
+fn set_back(world: &mut SimWorld, nodes: &[NodeId], record: GroupRecord) {
+    for id in nodes {
+        world.set_back(*id, true);
+    }
+    world.messages.clear();
+    world.lose_decisions(record);
+    // The positions of the logs are stored beside the record.
+    world.monitor.view_mut().reached.clear();
 }
 
 fn commit(world: &mut SimWorld, primary: NodeId) {
@@ -105,4 +110,73 @@ fn a_standby_that_was_away_is_compared_and_keeps_its_log() {
     assert!(!primary.server.rows.contains_key(&c), "{}", world.trace().join("\n"));
     let last = *standby.log.records().last().unwrap();
     assert!(world.ledger.is_acknowledged(last) && !primary.log.records().contains(&last));
+}
+
+/// Its log is the longest, and would win by its position.
+#[test]
+fn a_contradicted_log_is_no_witness() {
+    let (mut world, [a, b, c]) = two_histories(Promoted::None);
+    let last = *world.machines.get(a).unwrap().log.records().last().unwrap();
+    world.crash_host(a);
+    turns_until(&mut world, |world| serves(world, b));
+    assert!(serves(&world, b), "{}", walk::describe(&world));
+    turns_until(&mut world, |_| false);
+    let has_it = |id| world.machines.get(id).unwrap().log.records().contains(&last);
+    assert!(has_it(b) && !has_it(c));
+}
+
+/// C43. Without the acknowledged position, it looks like any former primary.
+#[test]
+fn a_primary_that_restored_standbys_have_replaced_is_not_rewound() {
+    for remembers in [false, true] {
+        let (mut world, a, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
+        let record = GroupRecord::clone(&world.monitor.record);
+        for id in &standbys {
+            world.take_snapshot(*id);
+        }
+        commit(&mut world, a);
+        let last = *world.machines.get(a).unwrap().log.records().last().unwrap();
+        turns_until(&mut world, |_| false);
+
+        world.crash_host(a);
+        set_back(&mut world, &standbys, record);
+        turns_until(&mut world, |world| standbys.iter().any(|id| serves(world, *id)));
+        if !remembers {
+            world.machines.get_mut(a).unwrap().persisted.as_mut().unwrap().acknowledged = None;
+        }
+        world.restart(a);
+        turns_until(&mut world, |_| false);
+        let is_kept = world.machines.get(a).unwrap().log.records().contains(&last);
+        assert_eq!(is_kept, remembers, "{}", walk::describe(&world));
+
+        world.ask(&OperatorAction::Reinit { node: world.monitor.record.nodes[&a].name.clone() });
+        turns_until(&mut world, |world| walk::settled(world).is_some());
+        assert!(walk::settled(&world).is_some(), "{}", walk::describe(&world));
+    }
+}
+
+/// C44: the monitor has not seen the last commits, and hears the restored primary first.
+#[test]
+fn a_monitor_that_was_down_hears_the_standbys_before_a_primary_returns() {
+    let (mut world, a, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
+    world.take_snapshot(a);
+    let (record, reached) =
+        (GroupRecord::clone(&world.monitor.record), world.monitor.view.reached.clone());
+    commit(&mut world, a);
+    let last = *world.machines.get(a).unwrap().log.records().last().unwrap();
+    for id in &standbys {
+        world.crash_host(*id);
+    }
+    set_back(&mut world, &[a], record);
+    world.monitor.view_mut().reached = reached;
+    for _ in 0..8 {
+        walk::turns(&mut world);
+    }
+    assert!(world.machines.get(a).unwrap().keeper.as_ref().unwrap().heard.is_some());
+    for id in &standbys {
+        world.restart(*id);
+    }
+    turns_until(&mut world, |world| walk::settled(world).is_some());
+    assert!(walk::settled(&world).is_some(), "{}", walk::describe(&world));
+    assert!(world.machines.values().all(|it| it.log.records().contains(&last)));
 }

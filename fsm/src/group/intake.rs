@@ -50,7 +50,7 @@ impl GroupView {
         if let Some(catalogue) = catalogue {
             self.take_catalogue(*catalogue);
         }
-        positions::note_positions(self, record, id, last_end);
+        positions::note_positions(self, record, id, last_end, now);
         true
     }
 

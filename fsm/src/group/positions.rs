@@ -6,6 +6,7 @@
 
 use super::record::{GroupPhase, GroupRecord};
 use super::view::GroupView;
+use crate::Millis;
 use serde::{Deserialize, Serialize};
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
@@ -18,6 +19,7 @@ pub(super) fn note_positions(
     record: &GroupRecord,
     id: NodeId,
     last_end: Option<LogPosition>,
+    now: Millis,
 ) {
     let Some(report) = view.report(id).filter(|report| !report.behind) else { return };
     let postgres = &report.postgres;
@@ -31,10 +33,13 @@ pub(super) fn note_positions(
         reached.extend(rows.map(|(_, replayed)| (id, (timeline, replayed))));
     }
     let sealed = report.sealed.and_then(|sealed| sealed.position);
+    let is_primary = record.primary == Some(id);
+    let is_returning = report.end.is_some() && report.sealed.is_none() && !postgres.running;
+    let end = if is_returning && !is_primary { report.end } else { sealed };
     let positions = reached.into_iter().filter_map(|(node, (timeline, lsn))| {
         Some((node, record.lineage.position_on(timeline, lsn)?))
     });
-    for (node, position) in positions.chain(sealed.map(|sealed| (id, sealed))).collect::<Vec<_>>() {
+    for (node, position) in positions.chain(end.map(|end| (id, end))).collect::<Vec<_>>() {
         let known = view.reached.entry(node).or_insert(position);
         *known = position.max(*known);
     }
@@ -42,9 +47,34 @@ pub(super) fn note_positions(
     // that.
     let is_repeated =
         last_end.is_some() && view.report(id).is_some_and(|report| report.end == last_end);
-    if record.primary == Some(id) && !is_repeated {
+    if is_primary && (!is_repeated || view.awaits_standbys) {
         view.missing = find_missing(record, view, id);
+        view.awaits_standbys = is_returning && expects_standbys(record, view, now);
     }
+}
+
+/// Whether a standby has had no time yet to report what it received while this monitor was not watching.
+fn expects_standbys(record: &GroupRecord, view: &GroupView, now: Millis) -> bool {
+    let has_reported = |id: &NodeId| {
+        let evidence = view.nodes.get(id);
+        evidence.is_some_and(|it| it.report.is_some() && it.reported_at >= view.watching_since)
+    };
+    now.since(view.watching_since) < record.settings.node_timeout_ms
+        && !record.nodes.keys().filter(|id| record.is_sync_member(**id)).all(has_reported)
+}
+
+/// Up to where enough members of the spec in force have the log. What they have replayed ends with a complete record.
+pub fn acknowledged(record: &GroupRecord, view: &GroupView) -> Option<LogPosition> {
+    let spec = record.confirmed_spec()?;
+    let report = view.report(spec.primary)?;
+    if report.in_force?.generation != spec.generation {
+        return None;
+    }
+    let members = report.replicas.iter().filter(|row| spec.standbys.contains(&row.node));
+    let mut replayed: Vec<_> = members.filter_map(|row| row.replayed).collect();
+    replayed.sort_unstable();
+    let lsn = replayed.into_iter().nth_back(spec.required.checked_sub(1)?)?;
+    record.lineage.position_on(report.postgres.timeline?, lsn)
 }
 
 /// The position that a node's log must reach to count: the highest one known of it, as far as the group's history
@@ -99,7 +129,7 @@ pub fn is_set_back(
 pub struct MissingLog {
     /// Where its log ends.
     pub end: LogPosition,
-    /// A node that has more WAL.
+    /// A node that has had more WAL.
     pub node: NodeId,
     /// The end of that node's log.
     pub reached: LogPosition,
@@ -122,6 +152,12 @@ pub(super) fn find_missing(
     let end = view.report(primary)?.end?;
     let others = record.nodes.keys().filter(|id| **id != primary);
     let reached = others.filter_map(|id| Some((min_position(record, view, *id)?, *id)));
-    let (reached, node) = reached.max()?;
+    let mut furthest = reached.max();
+    // It has reported what its standbys had replayed, also if their keepers were down.
+    let own = min_position(record, view, primary);
+    if record.nodes.len() > 1 && own > furthest.map(|(reached, _)| reached) {
+        furthest = own.zip(Some(primary));
+    }
+    let (reached, node) = furthest?;
     (end < reached).then_some(MissingLog { end, node, reached })
 }

@@ -48,6 +48,9 @@ pub struct GroupView {
     /// What the primary's log lacks of that, by its last report.
     #[serde(default)]
     pub missing: Option<MissingLog>,
+    /// That result lacks the reports of standbys, so the primary must not start yet.
+    #[serde(default)]
+    pub awaits_standbys: bool,
 }
 
 /// The observations of one node.

@@ -20,6 +20,9 @@ const ARCHIVE_STALL: StallLimits = StallLimits { release_ms: 5000, restart_ms: 1
 /// monitor has to reattach the node there first (rule `reattached`).
 const ATTACHMENT: &str = "the primary as its upstream";
 
+/// What a node waits for that has acknowledged commits which the primary lacks.
+const OTHER_HISTORY: &str = "an operator's choice between two histories";
+
 /// What the nodes of a site wait for after the other site has taken over.
 const OTHER_TIMELINE: &str = "the first timeline of the other site in the archive";
 /// What a node waits for that has WAL which the other site does not have.
@@ -89,6 +92,10 @@ pub(super) fn follow(
         }
         LocalData::Unusable => return NodePlan::wait(state, "a data directory that can be used"),
         LocalData::Present { .. } => {}
+    }
+    if persisted.has_other_history() {
+        // It runs, so that an operator can read its rows.
+        return sealed_standby(view, state).unwrap_or(NodePlan::wait(state, OTHER_HISTORY));
     }
     let Some(wanted) = wanted(persisted, upstream) else {
         return NodePlan::wait(state, "an assignment that names this node and its upstream");
@@ -344,6 +351,7 @@ fn admit(
         LogProof::Proven => {}
         // pg_rewind compares timelines, not contents, so it would find no divergence here either.
         LogProof::Pending => return rebuild(upstream, |with| PlanStep::CompareLogs { with }),
+        LogProof::Contradicted => return NodePlan::wait(state, OTHER_HISTORY),
         LogProof::Refuted => return rebuild(upstream, |from| PlanStep::Clone { from }),
     }
     let prefix = position.is_some_and(|position| lineage.is_prefix(position, wanted.epoch));

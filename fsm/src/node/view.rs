@@ -34,6 +34,9 @@ pub struct PersistedState {
     /// Whether the whole log is known to be the group's.
     #[serde(default)]
     pub proof: LogProof,
+    /// Up to where its log is known to have been acknowledged (rule 19).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acknowledged: Option<LogPosition>,
 }
 
 /// Whether the log up to its end is known to be the group's. Only then does its position say what the node has, since
@@ -48,6 +51,8 @@ pub enum LogProof {
     Pending,
     /// Its contents differ from the primary's, or can no longer be compared.
     Refuted,
+    /// It was proved, and the primary has other records or fewer: it is from before that primary was set back.
+    Contradicted,
 }
 
 /// A proof of rule 10.
@@ -69,8 +74,20 @@ pub struct OutOfOrder;
 impl PersistedState {
     /// Another server may have written to the log. The earlier admission no longer proves anything either.
     pub fn doubt_log(&mut self) {
-        self.proof = LogProof::Pending;
+        // An operator may start a contradicted log by hand, to save its rows.
+        if self.proof != LogProof::Contradicted {
+            self.proof = LogProof::Pending;
+        }
         self.admitted = None;
+    }
+
+    /// A copy or a rewind begins: nothing that is known of the log holds afterwards.
+    pub fn forget_log(&mut self) {
+        self.proof = LogProof::Proven;
+        self.promoted = None;
+        self.admitted = None;
+        self.acknowledged = None;
+        self.restored = false;
     }
 
     /// Whether other nodes may connect to this one and receive WAL. On a standby, another server may have written to a
@@ -95,6 +112,7 @@ impl PersistedState {
             min_position: None,
             restored: false,
             proof: LogProof::Proven,
+            acknowledged: None,
         }
     }
 

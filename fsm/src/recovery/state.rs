@@ -342,12 +342,14 @@ fn dropped<'a>(
 
 /// Adds missing information from `entry`. Returns whether both entries can describe the same epoch. The timeline of
 /// the first epoch is known only after its primary has reported. The keeper of a node whose own timeline was accepted
-/// has no record of that.
+/// has no record of that, and an older keeper none of the newer fields.
 fn merge_entry(known: &mut LineageEntry, entry: &LineageEntry) -> bool {
     known.accepted = known.accepted.or(entry.accepted);
+    known.consecutive = known.consecutive.or(entry.consecutive);
+    known.accepts_loss |= entry.accepts_loss;
     match (known.start, entry.start) {
         (None, Some(_)) => {
-            *known = LineageEntry { accepted: known.accepted, ..*entry };
+            (known.timeline, known.start) = (entry.timeline, entry.start);
             true
         }
         (Some(_), None) => true,

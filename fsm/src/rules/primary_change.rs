@@ -105,10 +105,11 @@ pub(super) fn elected(context: &RuleContext<'_>) -> Option<RuleChange> {
     let position = witnesses.get(&candidate).copied();
     let accepted = position.and_then(|own| with_accepted_timelines(group, candidate, own));
     let record = accepted.as_ref().unwrap_or(group.record);
-    let next = with_new_epoch(group, record, candidate, witnesses);
+    let mut next = with_new_epoch(group, record, candidate, witnesses);
     // If the node with the accepted timeline has left, no other log was given up in favor of that timeline.
     let is_loss_accepted =
         election.loss.is_some() && election.timeline.is_some() == accepted.is_some();
+    next.lineage.0.last_mut()?.accepts_loss = is_loss_accepted;
     let name = record.name_of(candidate);
     let (given_up, reason) = if accepted.is_some() {
         let timeline = election.timeline.unwrap_or_default();
@@ -259,7 +260,7 @@ fn follows_at_once(
 }
 
 /// Rule 8: the only place that assigns timeline numbers. The number is above all that were reserved or seen. One is left
-/// out if that harms nobody: `pg_promote` run by hand takes the number after the node's own, which is then never
+/// out unless WAL is streamed: `pg_promote` run by hand takes the number after the node's own, which is then never
 /// assigned here. Two sites use different numbers.
 fn reserve_timeline(next: &mut GroupRecord, group: &GroupSnapshot<'_>) {
     let reports = group.view.nodes.values().filter_map(|evidence| evidence.report.as_ref());

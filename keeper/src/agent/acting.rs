@@ -12,13 +12,15 @@ use std::time::Duration;
 
 /// Poll interval while waiting for a condition that sends no event.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
-/// Poll interval during a copy or a long replay.
+/// Poll interval during a copy or a long wait.
 const LOOK_AT_COPY: Duration = Duration::from_millis(100);
 /// Poll interval of a primary that holds its lease only by the replies of its standbys. It must be shorter than the
 /// time in which one of them could be sealed and promoted.
 const LOOK_AT_STANDBYS: Duration = Duration::from_millis(100);
 /// Longer than the usual waits in a change of the primary.
 const SHORT_WAIT_MS: u64 = 250;
+/// After this time, a wait may last for hours, as one for an operator does.
+const LONG_WAIT_MS: u64 = 5000;
 
 impl KeeperAgent {
     /// Carries out the plan; returns how long to wait for an event afterwards.
@@ -44,7 +46,8 @@ impl KeeperAgent {
                 }
                 // A primary that has to drain may wait long for its hook and still needs its lease.
                 self.ask_for_proof(look).await;
-                let is_long = self.node.seen.replay.backlog.is_some_and(|it| it.is_notable());
+                let is_long = self.node.seen.replay.backlog.is_some_and(|it| it.is_notable())
+                    || clock::now().since(self.since.1) > LONG_WAIT_MS;
                 if rebuilding || is_long { LOOK_AT_COPY } else { LOOK_AGAIN }
             }
             NextAction::Reached => {

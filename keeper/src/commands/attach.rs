@@ -34,7 +34,9 @@ pub(crate) fn attach(
         local,
         &MonitorAttachment { monitors: monitors.clone(), token, ..MonitorAttachment::default() },
     )?;
-    let shown_text = format!("this node reports to the monitor at {shown}");
+    let shown_text = format!(
+        "this node calls the monitor at {shown} from now on; `pgtandem-keeper status` shows whether it answers"
+    );
     say(&if as_json { json!({ "monitors": monitors }).to_string() } else { shown_text });
     Ok(ExitCode::SUCCESS)
 }

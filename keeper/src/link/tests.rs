@@ -47,6 +47,8 @@ fn answer() -> Result<ReportAnswer> {
         assignment: assignment.into(),
         lease: None,
         flushed: Vec::new(),
+        acknowledged: None,
+        awaits_standbys: false,
         sync_members: Vec::new(),
         monitors: Vec::new(),
         report_to: Vec::new(),

@@ -47,6 +47,8 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         assignment: assignment.into(),
         lease: None,
         flushed: vec![(OTHER, Lsn(END))],
+        acknowledged: None,
+        awaits_standbys: false,
         sync_members: vec![OWN],
         monitors: Vec::new(),
         report_to: Vec::new(),

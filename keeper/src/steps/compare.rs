@@ -96,7 +96,7 @@ impl LocalNode {
             if flushed < end {
                 let found =
                     format!("the primary's log ends at {flushed}, before this node's, {end}");
-                return Err(self.other_history(&found));
+                return self.contradict(found);
             }
             flushed
         };
@@ -116,7 +116,7 @@ impl LocalNode {
             LogComparison::Missing(at) => format!("the upstream has no WAL from {at} to compare"),
             // A timeline from an archive may be that of a promotion by hand. Any other log came from a primary.
             LogComparison::Different(at) if !self.follows_standby()? && !is_restored => {
-                return Err(self.other_history(&format!("the primary has other records from {at}")));
+                return self.contradict(format!("the primary has other records from {at}"));
             }
             LogComparison::Different(at) => format!("the upstream has different records from {at}"),
         };
@@ -127,13 +127,14 @@ impl LocalNode {
         Err(StepError::NotSo(format!("{difference}: this node needs a new copy")))
     }
 
-    /// The log is kept until an operator decides (C40).
-    fn other_history(&self, found: &str) -> StepError {
-        let member = self.assignment().ok().and_then(|assignment| assignment.member(self.id));
-        let name = member.map_or(&self.config.name, |own| &own.name);
-        StepError::NotSo(format!(
-            "{found}: the primary was set back to an older state, and this node may have the only copy of acknowledged commits. Save what you need, then discard its data with `pgtandem reinit {name}`"
-        ))
+    /// The log is kept until an operator decides (C40). One from an archive is compared when the primary has passed it.
+    fn contradict(&mut self, found: String) -> Result<(), StepError> {
+        if self.persisted().is_some_and(|persisted| persisted.restored) {
+            return Err(StepError::NotSo(found));
+        }
+        tracing::warn!("{found}");
+        self.set_proof(LogProof::Contradicted)?;
+        Err(StepError::NotYet("an operator"))
     }
 
     async fn history_of(&self, server: &PostgresSession) -> Result<ServerHistory, StepError> {

@@ -14,7 +14,6 @@ use crate::node::{BackgroundJob, JobResult, LocalNode, disk};
 use crate::options::create::{CopyMethod, CopyRequest, MakesCopies as _};
 use crate::steps::auto_conf;
 use fsm::node::continuity::LastServer;
-use fsm::node::view::LogProof;
 use fsm::node::{ManagedFile, PlanStep};
 use own_files::SavedFiles;
 use postgres::backup::BackupOptions;
@@ -207,10 +206,7 @@ impl LocalNode {
             state.shared_slots.clear();
             (state.last_server, state.landmark) = (LastServer::Unknown, None);
             if let Some(persisted) = &mut state.persisted {
-                persisted.proof = LogProof::Proven;
-                persisted.promoted = None;
-                persisted.admitted = None;
-                persisted.restored = false;
+                persisted.forget_log();
                 persisted.min_position = min_position.or(persisted.min_position);
             }
         })?;

@@ -13,7 +13,7 @@ use crate::leadership::ConfirmedLead;
 use crate::secret;
 use fsm::Millis;
 use fsm::group::foreign_slots::shared_slots;
-use fsm::group::{GroupPhase, GroupRecord, GroupSnapshot, GroupView, goals, join};
+use fsm::group::{GroupPhase, GroupRecord, GroupSnapshot, GroupView, goals, join, positions};
 use fsm::recovery::unknown_assignment;
 use shared::goal::Assignment;
 use shared::ids::{NodeId, Revision};
@@ -238,6 +238,8 @@ impl HeldAnswers {
             assignment: TaggedAssignment { tag, whole },
             lease,
             flushed: flushed(record, view, id),
+            acknowledged: positions::acknowledged(record, view),
+            awaits_standbys: view.awaits_standbys,
             sync_members: sync_members(record),
             monitors: Vec::new(),
             report_to: Vec::new(),

@@ -51,7 +51,7 @@ impl MonitorService {
         self.group(formation)
     }
 
-    /// Whether no node has ever joined the group, and all monitors may have begun anew with their former secrets.
+    /// Whether the group is unused and the monitors have `--secrets`. Then they may have lost all their disks.
     pub(super) async fn may_be_lost(&self, group: &GroupHandle) -> Result<bool, ApiError> {
         if !self.identity.has_secrets {
             return Ok(false);

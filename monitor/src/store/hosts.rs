@@ -1,6 +1,6 @@
 //! A database with several hosts, of which one is the primary at a time. sqlx connects to only one.
 
-use super::{ACQUIRE_LIMIT, RecordStore};
+use super::{ACQUIRE_LIMIT, RecordStore, StoreError};
 use futures::future::select_ok;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{Connection as _, PgConnection};
@@ -19,6 +19,23 @@ pub fn parse_hosts(url: &str) -> Result<Vec<PgConnectOptions>, sqlx::Error> {
 }
 
 impl RecordStore {
+    /// Logs in without the pool, which retries until its time limit and then reports only that.
+    pub async fn check_login(&self) -> Result<(), StoreError> {
+        let host = self.pool.connect_options();
+        let login = async {
+            let mut sql = PgConnection::connect_with(&host).await?;
+            check_primary(&mut sql).await?;
+            sql.close().await
+        };
+        let login = tokio::time::timeout(ACQUIRE_LIMIT, login).await;
+        let Err(error) = login.map_err(|_| StoreError::Away(None))? else { return Ok(()) };
+        let why = error
+            .as_database_error()
+            .map_or_else(|| error.to_string(), |it| it.message().to_owned());
+        let error = StoreError::from(error);
+        Err(if error.is_away() { error } else { StoreError::Login(why) })
+    }
+
     /// Makes new connections go to the host that is the primary now, if there are several.
     pub async fn find_primary(&self) {
         if self.hosts.len() < 2 {

@@ -4,12 +4,13 @@ use super::{ArchivedLog, Lease, MonitorRank};
 use crate::api::RolePasswords;
 use crate::goal::Assignment;
 use crate::ids::{NodeId, Revision};
-use crate::lsn::Lsn;
+use crate::lsn::{LogPosition, Lsn};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The answer to a report.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent fields of a message")]
 pub struct ReportAnswer<A = Arc<Assignment>> {
     /// The report's nonce.
     pub nonce: u64,
@@ -21,6 +22,12 @@ pub struct ReportAnswer<A = Arc<Assignment>> {
     pub lease: Option<Lease>,
     /// Up to which location each member has flushed the WAL, for their retention slots.
     pub flushed: Vec<(NodeId, Lsn)>,
+    /// Up to where the sync set has the log, so that every later primary must have it (rule 19).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acknowledged: Option<LogPosition>,
+    /// The end of a returning primary's log is not confirmed yet (rule 11).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_standbys: bool,
     /// The members of the sync set in force.
     #[serde(default)]
     pub sync_members: Vec<NodeId>,
@@ -75,6 +82,8 @@ impl<A> ReportAnswer<A> {
             revision: self.revision,
             lease: self.lease,
             flushed: self.flushed,
+            awaits_standbys: self.awaits_standbys,
+            acknowledged: self.acknowledged,
             sync_members: self.sync_members,
             monitors: self.monitors,
             report_to: self.report_to,

@@ -2,7 +2,7 @@
 
 use crate::machine::SimMachine;
 use crate::world::{Mutation, SimWorld};
-use fsm::node::view::{LogProof, UpstreamMissing};
+use fsm::node::view::{LogProof, PersistedState, UpstreamMissing};
 use fsm::node::{ConfiguredUpstream, PlanStep};
 use shared::api::OperatorAction;
 use shared::goal::NodeGoal;
@@ -27,22 +27,20 @@ impl SimWorld {
         if let Some(upstream) = self.machines.get_mut(upstream) {
             upstream.slots.insert((id, admission));
         }
-        match self.compare_end(upstream, id) {
-            _ if self.mutation == Mutation::TrustsForeignLogs => {}
-            AdmissionEnd::Same => {}
-            // The log may be the last one with the commits of another history: an operator decides.
-            AdmissionEnd::Ahead | AdmissionEnd::Different => return,
-            // Only the primary can refute a log that was proved before.
-            AdmissionEnd::Unproved if self.follows_standby(id) => return,
-            AdmissionEnd::Unproved => {
-                let machine = self.machines.get_mut(id);
-                if let Some(persisted) = machine.and_then(|machine| machine.persisted.as_mut()) {
-                    persisted.proof = LogProof::Refuted;
-                }
-                return;
-            }
+        let is_trusted = self.mutation == Mutation::TrustsForeignLogs;
+        let end = if is_trusted { AdmissionEnd::Same } else { self.compare_end(upstream, id) };
+        let proof = match end {
+            AdmissionEnd::Same => return self.simple(id, &PlanStep::Admit { upstream, admission }),
+            AdmissionEnd::Ahead | AdmissionEnd::Different => LogProof::Contradicted,
+            AdmissionEnd::Unproved => LogProof::Refuted,
+        };
+        // Only the primary can refute a log that was proved before.
+        if !self.follows_standby(id)
+            && let Some(persisted) = self.machines.get_mut(id).and_then(|it| it.persisted.as_mut())
+            && !(persisted.restored && proof == LogProof::Contradicted)
+        {
+            persisted.proof = proof;
         }
-        self.simple(id, &PlanStep::Admit { upstream, admission });
     }
 
     /// Compares the end of this log with the upstream, which may have been set back since.
@@ -66,9 +64,10 @@ impl SimWorld {
 
     /// An operator orders a copy for each node that the primary contradicts.
     pub(crate) fn discard_other_histories(&mut self) {
-        let Some(primary) = self.monitor.record.primary else { return };
-        let differs =
-            |id: &NodeId| matches!(self.compare_end(primary, *id), AdmissionEnd::Different);
+        let differs = |id: &NodeId| {
+            let persisted = self.machines.get(*id).and_then(|it| it.persisted.as_ref());
+            persisted.is_some_and(PersistedState::has_other_history)
+        };
         let found = self.ids().into_iter().filter(differs).find_map(|id| self.name_of(id));
         if let Some(node) = found {
             self.ask(&OperatorAction::Reinit { node });
@@ -200,7 +199,7 @@ mod tests {
         change_last_record(&mut world, standby);
         world.admit(standby, primary, Ticket(1000));
         let persisted = world.machines.get(standby).unwrap().persisted.as_ref().unwrap();
-        assert_eq!(persisted.proof, LogProof::Proven);
+        assert_eq!(persisted.proof, LogProof::Contradicted);
         assert!(persisted.admitted.is_none_or(|it| it.admission != Ticket(1000)));
     }
 

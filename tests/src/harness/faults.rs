@@ -2,7 +2,7 @@
 
 use super::binaries;
 use super::node::ClusterNode;
-use super::process::{command, signal};
+use super::process::{command, signal, working_in};
 use super::wait::{DEADLINE, eventually};
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
@@ -87,6 +87,18 @@ impl DiskSnapshot {
     pub fn take(of: &Path) -> Result<Self> {
         replace(&of.with_extension("snapshot"), of)?;
         Ok(Self(of.to_owned()))
+    }
+
+    /// The same while the programs in the directory are suspended.
+    pub fn of_running(dir: &Path) -> Result<Self> {
+        // A process may end meanwhile.
+        let signal_all = |what| working_in(dir).into_iter().for_each(|pid| drop(signal(pid, what)));
+        // The second round finds the children that were born during the first.
+        signal_all(Signal::STOP);
+        signal_all(Signal::STOP);
+        let snapshot = Self::take(dir);
+        signal_all(Signal::CONT);
+        snapshot
     }
 
     /// Sets the directory back.

@@ -17,7 +17,7 @@ use tokio_postgres::NoTls;
 const BATCH: &str = "select pg_logical_emit_message(true, '', repeat('x', 20000000)) \
                      from generate_series(1, 2)";
 
-async fn becomes_primary(cluster: &TestCluster, node: &ClusterNode) -> Result<()> {
+pub(super) async fn becomes_primary(cluster: &TestCluster, node: &ClusterNode) -> Result<()> {
     let leads = |status: &GroupStatus| {
         status.writable && status.primary.as_ref().is_some_and(|it| it.as_str() == node.name())
     };

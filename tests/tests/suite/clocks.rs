@@ -70,3 +70,11 @@ async fn a_monitor_starts_before_its_clock_is_set() -> Result<()> {
     monitor.ready().await?;
     cluster.verdict(workload).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_end_of_the_authority_is_announced() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(1).with_clocks().start().await?;
+    cluster.monitor().clock()?.set(3550 * 24 * HOUR)?;
+    super::set_back::warns(cluster.monitor(), "the certificate authority ends on").await?;
+    cluster.checks().logs_only()
+}

@@ -1,9 +1,11 @@
 //! Monitors return from snapshots, empty, or after they were given up, alone or together with their nodes (rules 14 and
 //! 18 to 20 of docs/internals/safety.md).
 
+use super::busy::becomes_primary;
 use super::monitor_members::ends_with;
 use anyhow::{Context as _, Result, ensure};
 use shared::api::GroupStatus;
+use shared::lsn::Lsn;
 use std::path::PathBuf;
 use tests::harness::access::MonitorAccess;
 use tests::harness::faults::DiskSnapshot;
@@ -209,4 +211,74 @@ async fn a_standby_of_another_history_keeps_its_data() -> Result<()> {
     cluster.settled().await?;
     ensure!(rows(standby).await? == "restored");
     cluster.checks().without_workload().await
+}
+
+/// C43: the standby and the monitor return from snapshots, and replace the primary. The operator keeps its history.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_that_a_restored_standby_has_replaced_keeps_its_data() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(2).untraced().start().await?;
+    let (monitor, primary) = (cluster.monitor(), cluster.primary().await?);
+    let standby = *cluster.standbys().await?.first().context("no standby")?;
+    let session = primary.sql().await?;
+    session.run("create table t (x text)").await?;
+    let power_off = || monitor.kill_all().and_then(|()| standby.kill_all());
+    let power_on = || monitor.start().and_then(|()| standby.start_keeper());
+    let snapshots =
+        [DiskSnapshot::of_running(&monitor.data_dir())?, DiskSnapshot::of_running(standby.dir())?];
+    session.run("insert into t values ('day')").await?;
+    let written: String = session.value("select pg_current_wal_flush_lsn()::text", &[]).await?;
+    let written: Lsn = written.parse()?;
+    eventually("the stored position", DEADLINE, async || {
+        let state = std::fs::read(primary.state_dir().join("keeper.json"))?;
+        let state: serde_json::Value = serde_json::from_slice(&state)?;
+        let stored: Option<Lsn> =
+            serde_json::from_value(state["persisted"]["acknowledged"]["lsn"].clone())?;
+        Ok(if stored >= Some(written) { Ok(()) } else { Err(format!("{stored:?}")) })
+    })
+    .await?;
+
+    power_off()?;
+    primary.kill_all()?;
+    snapshots.iter().try_for_each(DiskSnapshot::restore)?;
+    power_on()?;
+    becomes_primary(&cluster, standby).await?;
+    standby.sql().await?.run("insert into t values ('restored')").await?;
+    primary.start_keeper()?;
+    warns(monitor, "may have the only copy").await?;
+    let read = async || Ok(rows(primary).await.map_err(|error| error.to_string()));
+    ensure!(eventually("its rows", DEADLINE, read).await? == "day");
+
+    cluster.perform(&["drop", "node", standby.name(), "--force"]).await?;
+    standby.keeper_ends().await?;
+    cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
+    becomes_primary(&cluster, primary).await?;
+    ensure!(rows(primary).await? == "day");
+    cluster.checks().logs_only()
+}
+
+/// C44: the host of the primary and the monitor is restored, and starts a moment before that of the standby.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_monitor_hears_the_standby_before_the_primary_starts() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(2).untraced().start().await?;
+    let (monitor, primary) = (cluster.monitor(), cluster.primary().await?);
+    let standby = *cluster.standbys().await?.first().context("no standby")?;
+    cluster.perform(&["set", "formation", "node-timeout", "30s"]).await?;
+    let snapshots =
+        [DiskSnapshot::of_running(&monitor.data_dir())?, DiskSnapshot::of_running(primary.dir())?];
+    let workload = cluster.workload().await?;
+    workload.acknowledges(20).await?;
+    monitor.kill_all()?;
+    cluster.nodes().iter().try_for_each(ClusterNode::kill_all)?;
+    snapshots.iter().try_for_each(DiskSnapshot::restore)?;
+    monitor.start()?;
+    primary.start_keeper()?;
+    eventually("an answer of the monitor", DEADLINE, async || {
+        let said = primary.ask_keeper("/node").await;
+        let is_answered = said.as_ref().is_ok_and(|(_, node)| node.contains(r#""reachable":true"#));
+        Ok(if is_answered { Ok(()) } else { Err(format!("{said:?}")) })
+    })
+    .await?;
+    standby.start_keeper()?;
+    becomes_primary(&cluster, standby).await?;
+    cluster.verdict(workload).await.map(drop)
 }

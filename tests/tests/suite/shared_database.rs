@@ -15,6 +15,9 @@ async fn one_of_two_leads() -> Result<()> {
     let workload = cluster.workload().await?;
     let socket = first.data_dir().join("socket");
     let url = format!("postgres://pgtandem@localhost/pgtandem?host={}", socket.display());
+    second.takes_only(&["--database-url", &url.replace("/pgtandem?", "/other?")]);
+    second.start()?;
+    ends_with(second, 7, "check --database-url").await?;
     second.takes_only(&["--database-url", &url, "--shared-database"]);
     second.start()?;
     ends_with(second, 2, "start all of them with --shared-database").await?;

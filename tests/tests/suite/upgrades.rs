@@ -101,6 +101,13 @@ async fn from_the_programs_of_the_last_release() -> Result<()> {
         monitor.start()?;
         cluster.monitors_settled().await?;
         workload.goes_on().await?;
+        // The former programs could not read new passwords.
+        cluster.make_leader(monitor).await?;
+        let refusal = cluster.pgtandem(&["passwords", "rotate"]).await?;
+        let remedy =
+            if monitor.name() == leader { "upgrade it first" } else { "finish the upgrade" };
+        ensure!(refusal.text("message").contains(remedy), "{refusal:?}");
+        cluster.make_leader(cluster.monitor_named(leader)?).await?;
     }
     let [first, second] = cluster.standbys().await?[..] else { anyhow::bail!("not two standbys") };
     let old = cluster.primary().await?;

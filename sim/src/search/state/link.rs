@@ -35,6 +35,8 @@ impl SearchState {
             .into(),
             lease: goals::lease(&monitor.record, node),
             flushed: Vec::new(),
+            acknowledged: None,
+            awaits_standbys: false,
             sync_members: Vec::new(),
             monitors: Vec::new(),
             report_to: Vec::new(),
