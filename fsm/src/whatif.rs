@@ -63,7 +63,15 @@ pub fn ask(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Result<Predict
         world.adopt(decision.as_ref().clone());
         world
     };
-    Ok(foresee(group, begin, &chances(group, &gone), Some(&result)))
+    let mut prediction = foresee(group, begin, &chances(group, &gone), Some(&result));
+    // The only request in quarantine gives up nodes, and the record does not show what they have.
+    if group.record.quarantined {
+        prediction.bytes_at_risk = None;
+        prediction
+            .warnings
+            .push("commits that only the dropped nodes have would be lost".to_owned());
+    }
+    Ok(prediction)
 }
 
 /// For each node that can be elected, the `tie_break` with which it wins if all nodes are equal.

@@ -165,7 +165,7 @@ fn may_wait(rig: &NodeRig, what: &str) -> bool {
         (NodeGoal::Primary { .. }, "a lease: an answer of the monitor") => !view.may_write,
         (
             NodeGoal::Primary { .. },
-            "the archive: it has not answered within the lease of this site",
+            "the archive: it has not answered within the lease of this site; if the other site cannot become active, `pgtandem site promote --lease none --fenced` continues without it",
         ) => !view.may_write && view.awaits_archive,
         (NodeGoal::Primary { .. }, "another primary: this node was promoted outside pgtandem") => {
             rig.persisted.promoted.as_ref().map(|p| p.timeline) != timeline

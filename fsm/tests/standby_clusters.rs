@@ -138,8 +138,15 @@ impl Followers {
     fn of_a_lost_site(lease_ms: Option<u64>) -> Self {
         let (site, term, served) = ("tokyo".to_owned(), SiteTerm(1), SiteTerm(0));
         let hosts = Vec::new();
-        let beat =
-            SiteBeat { site: site.clone(), at: at(0).wall, log: None, archived: None, hosts };
+        let beat = SiteBeat {
+            site: site.clone(),
+            at: at(0).wall,
+            log: None,
+            archived: None,
+            terms: None,
+            is_first: false,
+            hosts,
+        };
         let first = Some(DeclaredTerm { term, site, active: true, end: None, lease_ms, served });
         let mut group = Self::new(&[500]);
         group.report(NodeId(1), |report| report.state = NodeState::StandbyLeader);
@@ -229,4 +236,14 @@ fn a_takeover_asks_the_archive_again_after_its_declaration() {
     group.report(NodeId(1), |report| report.site.as_mut().unwrap().takes_over = true);
     let next = step(&group.group(), 0).unwrap().record;
     assert_eq!((next.standby_cluster, next.highest_timeline), (None, TimelineId(9)));
+}
+
+#[test]
+fn a_beat_that_was_never_replaced_causes_no_takeover() {
+    let mut group = Followers::of_a_lost_site(Some(10_000));
+    group.read(|read| read.other.as_mut().unwrap().beat.is_first = true);
+    group.ask(&OperatorAction::SetSiteFailover { automatic: true });
+    assert_eq!(group.record.operation, None);
+    group.read(|read| read.other.as_mut().unwrap().beat.is_first = false);
+    assert!(group.record.operation.is_some());
 }

@@ -114,6 +114,7 @@ impl KeeperAgent {
         loop {
             self.follow_attachment();
             self.take_assignment();
+            self.obey_site_without_archive();
             if let Some(ended) = self.should_end().await {
                 return ended;
             }

@@ -216,12 +216,13 @@ impl ArchiveConfig {
     }
 
     /// Restores the newest backup into an empty directory; `None` if that needs a configured command
-    /// (`--create-replica`). pgBackRest writes no recovery settings, which would bypass the gate.
+    /// (`--create-replica`). The keeper removes the recovery settings afterwards; a type that writes none would
+    /// leave out all of `postgresql.auto.conf`.
     pub fn restore(&self, target: &Path) -> Option<ArchiveCall> {
         match &self.engine {
             ArchiveEngine::PgBackRest { .. } => {
                 let mut call = self.pgbackrest(target);
-                call.with(["--type=preserve", "restore"]);
+                call.with(["--type=standby", "restore"]);
                 Some(call)
             }
             ArchiveEngine::Commands { .. } => None,

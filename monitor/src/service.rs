@@ -301,6 +301,12 @@ impl MonitorService {
             if groups.len() > NAMES_SHOWN {
                 known.push(format!("and {} more", groups.len() - NAMES_SHOWN));
             }
+            if known.is_empty() {
+                known.push(
+                    "none; after --adopt, run `pgtandem-keeper attach` on each data host"
+                        .to_owned(),
+                );
+            }
             let message =
                 format!("there is no formation {formation}; there is: {}", known.join(", "));
             ApiError::new(ErrorReason::UnknownFormation, message)

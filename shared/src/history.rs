@@ -155,7 +155,9 @@ impl Lineage {
             Some(index) => history.ancestors.get(index - 1),
             None => history.ancestors.last(),
         };
-        let begins_elsewhere = entry.start.zip(before).is_some_and(|(start, before)| {
+        // A standby cluster may have learnt its first timeline from a backup, which has no history file.
+        let start = entry.start.filter(|start| start.lsn > Lsn(0));
+        let begins_elsewhere = start.zip(before).is_some_and(|(start, before)| {
             let parent = start.parent.filter(|_| entry.consecutive.is_some());
             start.lsn != before.end
                 || parent.is_some_and(|parent| self.timeline_of(parent) != Some(before.timeline))
@@ -262,10 +264,13 @@ impl Lineage {
         end
     }
 
-    /// Whether a later epoch lacks a part of the log up to `position`, although no operator has accepted a loss.
+    /// Whether the newest epoch lacks a part of the log up to `position`, and no operator has accepted a loss when that
+    /// part was left behind. A later acceptance is about other commits.
     pub fn has_lost(&self, position: LogPosition) -> bool {
-        let is_accepted = self.0.iter().any(|it| it.accepts_loss && it.epoch > position.epoch);
-        !is_accepted && self.shared_part(position) != position
+        let leaves = |it: &LineageEntry| it.start.is_some() && !self.is_prefix(position, it.epoch);
+        let mut later = self.0.iter().filter(|it| it.epoch > position.epoch);
+        self.shared_part(position) != position
+            && later.find(|it| it.accepts_loss || leaves(it)).is_some_and(|it| !it.accepts_loss)
     }
 
     /// The part of a log up to `position` that the primary of `epoch` had, and that later epochs therefore continue.
@@ -350,6 +355,16 @@ mod tests {
     }
 
     /// `readTimeLineHistory` in PostgreSQL's timeline.c requires rising timelines, below the one of the file.
+    #[test]
+    fn an_accepted_loss_covers_no_earlier_one() {
+        let mut lineage = lineage();
+        assert!(!lineage.has_lost(at(1, 100)) && lineage.has_lost(at(3, 201)));
+        lineage.0[3].accepts_loss = true;
+        assert!(lineage.has_lost(at(1, 101)) && !lineage.has_lost(at(3, 201)));
+        lineage.0[1].accepts_loss = true;
+        assert!(!lineage.has_lost(at(1, 101)));
+    }
+
     #[test]
     fn damaged_history_files_are_rejected_as_postgres_does() {
         damage::check_text("history", |content| {

@@ -140,6 +140,12 @@ impl SiteTerms {
         terms.max().unwrap_or_default()
     }
 
+    /// The file of a declaration with that term.
+    pub fn newest_file(&self) -> Option<(SiteTerm, SiteNumber)> {
+        let sites = [SiteNumber::First, SiteNumber::Second].into_iter();
+        sites.filter_map(|site| Some((self.of(site)?.term, site))).max()
+    }
+
     /// The end of the newest log that was handed over.
     pub fn end(&self) -> Option<LogEnd> {
         [&self.first, &self.second].into_iter().flatten().filter_map(|known| known.end).max()
@@ -178,6 +184,13 @@ pub struct SiteBeat {
     pub archived: Option<LogEnd>,
     /// The addresses of its nodes.
     pub hosts: Vec<SiteHost>,
+    /// The declarations that its site knows. Their own files are written once, so they may have expired. Keepers of 0.2.0
+    /// omit them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terms: Option<SiteTerms>,
+    /// It has replaced no other beat. If the archive replaces none, its age says nothing about the site.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_first: bool,
 }
 
 /// The address of a node at another site.
@@ -245,6 +258,9 @@ pub struct SiteAssignment {
     /// A further standby cluster, which writes nothing to the archive.
     #[serde(default)]
     pub read_only: bool,
+    /// An operator has let the site serve before its turn is declared. Meanwhile it has no lease and archives nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_undeclared: bool,
     /// Where the leader of a standby cluster also streams from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link: Vec<SiteHost>,

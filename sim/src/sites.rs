@@ -1,6 +1,8 @@
 //! Two simulated groups at two sites that share an archive and have no other connection. Checks that they take turns
 //! without losing a commit (docs/internals/safety.md, rules 22 and 23).
 
+mod archive;
+
 use crate::ledger::BrokenPromise;
 use crate::log::DiskLog;
 use crate::machine::SimMachine;
@@ -9,6 +11,7 @@ use crate::part::WorldPart;
 use crate::random::RandomSource;
 use crate::walk;
 use crate::world::{Mutation, SimWorld};
+use archive::SharedArchive;
 use fsm::Millis;
 use fsm::group::GroupRecord;
 use fsm::node::ArchiveState;
@@ -21,9 +24,7 @@ use shared::goal::NodeGoal;
 use shared::ids::{NodeId, SiteTerm};
 use shared::lsn::Lsn;
 use shared::settings::GroupSettings;
-use shared::site::{
-    ClaimResult, DeclaredTerm, LogEnd, SiteAssignment, SiteNumber, SiteReport, SiteTerms,
-};
+use shared::site::{ClaimResult, LogEnd, SiteAssignment, SiteNumber, SiteReport, SiteTerms};
 use std::collections::BTreeMap;
 
 /// A rule of the sites that is switched off.
@@ -43,6 +44,10 @@ pub enum SiteMutation {
     LeaseFromAnswer,
     /// An archive that cannot be read counts as one without a takeover.
     ErrorIsAbsent,
+    /// Beats do not repeat the declarations.
+    BeatsWithoutTerms,
+    /// An archive without any file of the sites counts as one without a takeover.
+    TrustsEmptyArchive,
 }
 
 /// The two groups and their archive.
@@ -92,45 +97,6 @@ struct ArchiveLook {
     began: u64,
     question: Option<u64>,
     found: SiteTerms,
-}
-
-/// The archive: the declarations, and the newest log of each timeline.
-#[derive(Clone, Debug, Default)]
-struct SharedArchive {
-    terms: BTreeMap<(SiteTerm, SiteNumber), DeclaredTerm>,
-    /// Stored later than the keeper expects: the call has failed, and the file arrives.
-    late: Vec<(SiteNumber, DeclaredTerm)>,
-    logs: Vec<DiskLog>,
-}
-
-impl SharedArchive {
-    fn read(&self) -> SiteTerms {
-        let mut terms = SiteTerms::default();
-        for ((_, site), declared) in &self.terms {
-            terms.learn(*site, declared);
-        }
-        terms
-    }
-
-    fn store(&mut self, site: SiteNumber, declared: DeclaredTerm) {
-        self.terms.entry((declared.term, site)).or_insert(declared);
-    }
-
-    fn store_log(&mut self, log: DiskLog) {
-        match self.logs.iter_mut().find(|known| known.timeline() == log.timeline()) {
-            Some(known) if known.records().len() < log.records().len() => *known = log,
-            Some(_) => {}
-            None => self.logs.push(log),
-        }
-    }
-
-    /// What PostgreSQL would replay next on this machine: the newest timeline that continues its log.
-    fn next_for(&self, machine: &SimMachine) -> Option<DiskLog> {
-        let continues = |log: &&DiskLog| machine.log.can_follow(log);
-        let logs =
-            self.logs.iter().filter(|log| machine.log.records().is_empty() || continues(log));
-        logs.max_by_key(|log| log.timeline()).cloned()
-    }
 }
 
 fn promotion(allow_data_loss: bool) -> OperatorAction {
@@ -390,7 +356,7 @@ impl TwoSites {
         }
         let look = self.looks.remove(&keeper).filter(|look| look.process == process);
         let Some(look) = look else {
-            let (process, found) = (process.to_owned(), self.archive.read());
+            let (process, found) = (process.to_owned(), self.archive.read(work.number));
             let question = work.question;
             self.looks.insert(keeper, ArchiveLook { process, began: now, question, found });
             return;
@@ -401,6 +367,15 @@ impl TwoSites {
             return;
         }
         report.terms.merge(&look.found);
+        if !self.archive.is_shared(&report.terms)
+            && self.mutation != SiteMutation::TrustsEmptyArchive
+        {
+            return;
+        }
+        let beat = self.archive.beats.entry(work.number).or_default();
+        if self.mutation != SiteMutation::BeatsWithoutTerms {
+            beat.merge(&report.terms);
+        }
         if self.mutation == SiteMutation::PromotesBeforeTheEnd {
             let SiteTerms { first, second } = &mut report.terms;
             for declared in [first, second].into_iter().flatten() {
@@ -486,6 +461,16 @@ impl TwoSites {
         newest.filter(|_| follows).map(DiskLog::history)
     }
 
+    /// A lifecycle rule removes the files of all declarations.
+    pub fn expire_declarations(&mut self) {
+        self.archive.terms.clear();
+    }
+
+    /// The bucket is exchanged for an empty one.
+    pub fn empty_archive(&mut self) {
+        self.archive = SharedArchive::default();
+    }
+
     /// An operator's request at a site.
     pub fn ask(&mut self, site: usize, action: &OperatorAction) {
         if let Some(world) = self.worlds.get_mut(site) {
@@ -569,7 +554,7 @@ impl TwoSites {
 
     /// How often a site has begun or ended its turn.
     pub fn declarations(&self) -> u64 {
-        self.archive.read().newest().0
+        self.archive.read(SiteNumber::First).newest().0
     }
 
     /// What happened last at both sites.

@@ -74,7 +74,10 @@ fn the_operator_chooses_one_of_two_histories() {
 
         let (given_up, kept) = if keeps_later { (b, vec![c]) } else { (c, vec![a, b]) };
         let node = world.monitor.record.nodes[&given_up].name.clone();
-        world.ask(&OperatorAction::Drop { node, force: true, destroy: false, fenced: false });
+        let drop = OperatorAction::Drop { node, force: true, destroy: false, fenced: false };
+        let predicted = fsm::whatif::ask(&world.monitor.snapshot(world.monitor_now()), &drop);
+        assert_eq!(predicted.unwrap().bytes_at_risk, None);
+        world.ask(&drop);
         turns_until(&mut world, |world| {
             !world.monitor.record.quarantined && serves(world, kept[0])
         });

@@ -144,3 +144,25 @@ fn a_site_that_took_over_gets_its_turn_back_without_loss() {
     assert_eq!(sites.violation, None);
     assert!(sites.is_active(1), "{:#?}", sites.trace());
 }
+
+/// C45: the declaration of a takeover is gone when the former site reads the archive again.
+#[test]
+fn a_missing_declaration_proves_nothing() {
+    let returns = |mutation, lose: fn(&mut TwoSites)| {
+        let mut sites = takes_over(1, mutation);
+        assert!(sites.cut_off[0] && sites.is_active(1) && sites.violation.is_none());
+        lose(&mut sites);
+        sites.cut_off = [false, true];
+        sites.rounds(300);
+        sites.cut_off[1] = false;
+        sites.rounds(300);
+        sites
+    };
+    let sites = returns(SiteMutation::None, TwoSites::expire_declarations);
+    assert!(sites.violation.is_none() && sites.is_active(1), "{:#?}", sites.trace());
+    assert_eq!(returns(SiteMutation::None, TwoSites::empty_archive).violation, None);
+    assert!(
+        returns(SiteMutation::BeatsWithoutTerms, TwoSites::expire_declarations).violation.is_some()
+    );
+    assert!(returns(SiteMutation::TrustsEmptyArchive, TwoSites::empty_archive).violation.is_some());
+}

@@ -68,7 +68,7 @@ enum SiteAction {
         /// Accepts that commits are lost which the other site has not archived
         #[arg(long)]
         allow_data_loss: bool,
-        /// Confirms that no client can reach the other site
+        /// Confirms that no client can reach the other site. With --lease none, an active site goes on without its archive
         #[arg(long)]
         fenced: bool,
         #[command(flatten)]

@@ -38,6 +38,14 @@ fn warnings(group: &GroupSnapshot<'_>, site: &SiteRecord) -> Vec<String> {
         }
         return warnings;
     }
+    if site.is_undeclared {
+        let remedy = if site.claim.is_some() {
+            "`pgtandem status` has the cause"
+        } else {
+            "its claim was void; if the other site is not active, run `pgtandem site promote --lease none --fenced`"
+        };
+        warnings.push(format!("this site archives nothing until its turn is declared: {remedy}"));
+    }
     let primary = record.primary.and_then(|id| group.site_report(id));
     if primary.is_some_and(|report| report.lacks_archive_timeout) {
         warnings.push(
@@ -77,6 +85,9 @@ pub(super) fn blocked_turn(group: &GroupSnapshot<'_>) -> Option<Blocker> {
                 "{name} declares the turn in the archive, and waits until the lease of the other site has ended; if no client reaches that site, `pgtandem site promote --allow-data-loss --fenced` does not wait"
             ),
         ),
+        (Some(_), None) if group.lacks_archived_log(id) => {
+            ("replay", format!("{name} has not replayed all archived WAL yet; {ARCHIVE_IS_LOST}"))
+        }
         (Some(_), _) => explain_replay(ReplayWait::Archive, &name),
     };
     Some(blocker(record, code, &BTreeSet::from([id]), text))

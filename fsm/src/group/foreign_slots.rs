@@ -9,7 +9,7 @@ use shared::lsn::Lsn;
 use shared::report::{ForeignSlot, SlotKind};
 
 /// PostgreSQL retains whole segments, of this size by default.
-const SEGMENT_BYTES: u64 = 16 << 20;
+pub(super) const SEGMENT_BYTES: u64 = 16 << 20;
 
 fn slots_of(view: &GroupView, id: NodeId) -> Option<&[ForeignSlot]> {
     view.report(id)?.readiness.as_ref()?.slots.as_deref()

@@ -103,6 +103,7 @@ fn site_assignment(record: &GroupRecord, id: NodeId) -> Option<Box<SiteAssignmen
         terms: site.terms.clone(),
         automatic: site.automatic,
         read_only: site.read_only,
+        is_undeclared: site.is_undeclared,
         link: site.link.clone(),
         claim: site.claim.clone().filter(|_| speaker == Some(id)),
         question: asked.filter(|_| speaker == Some(id)),

@@ -223,6 +223,7 @@ impl GroupRecord {
                 claim: None,
                 automatic: false,
                 read_only: false,
+                is_undeclared: false,
                 link: Vec::new(),
             }),
             ..self

@@ -1,6 +1,7 @@
 //! What a standby cluster needs before it becomes the active site. The rules and `explain` ask the same questions.
 
 use super::GroupSnapshot;
+use super::foreign_slots::SEGMENT_BYTES;
 use super::record::SiteTakeover;
 use shared::ids::NodeId;
 use shared::site::{LogEnd, SiteReport};
@@ -43,6 +44,15 @@ impl<'a> GroupSnapshot<'a> {
             Some(handed_over) if end < handed_over => Err(ReplayWait::Handover(handed_over)),
             Some(_) | None => Ok(end),
         }
+    }
+
+    /// Whether a node has not replayed a whole segment that is archived, by the beat of the other site.
+    pub(crate) fn lacks_archived_log(&self, id: NodeId) -> bool {
+        let archived = self.site_report(id).and_then(|it| it.other.as_ref()?.beat.archived);
+        let both = archived.zip(self.end_of_log(id));
+        both.is_some_and(|(archived, own)| {
+            archived > own && archived.lsn.bytes_since(own.lsn) >= SEGMENT_BYTES
+        })
     }
 
     /// Whether a node leads a standby cluster, with a log that the archive continues.

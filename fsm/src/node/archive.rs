@@ -152,6 +152,9 @@ pub fn may_push(context: &ArchiveContext<'_>, file: WalFile) -> ArchivePush {
     if !is_confirmed_primary(context.persisted) {
         return of_standby(context, file);
     }
+    if is_undeclared(context.persisted) {
+        return ArchivePush::Keep("the turn of this site is not declared in the archive");
+    }
     if !context.serves {
         return ArchivePush::Keep("this primary has no right to serve");
     }
@@ -299,6 +302,11 @@ pub fn is_of_history(assignment: &Assignment, file: WalFile) -> bool {
         SegmentStanding::Ours | SegmentStanding::Before => true,
         SegmentStanding::Beyond | SegmentStanding::Unknown => false,
     }
+}
+
+/// Whether the archive may be that of another active site.
+pub fn is_undeclared(persisted: &PersistedState) -> bool {
+    persisted.assignment.site.as_ref().is_some_and(|site| site.is_undeclared)
 }
 
 /// Whether this node is the primary and the monitor has recorded its promotion.

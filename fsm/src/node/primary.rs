@@ -245,7 +245,7 @@ fn serve(
     match (view.process, &view.server) {
         (PostmasterState::Stopped, _) if !view.may_write => {
             let what = if view.awaits_archive {
-                "the archive: it has not answered within the lease of this site"
+                "the archive: it has not answered within the lease of this site; if the other site cannot become active, `pgtandem site promote --lease none --fenced` continues without it"
             } else {
                 "a lease: an answer of the monitor"
             };

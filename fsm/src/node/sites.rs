@@ -7,6 +7,11 @@ use shared::site::{
     ClaimResult, DeclaredTerm, OtherSite, SiteAssignment, SiteBeat, SiteNumber, SiteTerms,
 };
 
+/// How often a site without a lease reads the archive and writes its beat.
+pub const INTERVAL_MS: u64 = 10_000;
+/// An active site counts as lost after this many intervals without a new beat.
+const SILENT_BEATS: u64 = 3;
+
 /// The next step of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClaimStep {
@@ -64,6 +69,9 @@ pub fn turn_right(
     if terms.is_overtaken(assigned.number) || own(&terms) > known {
         return TurnRight::Over;
     }
+    if assigned.is_undeclared {
+        return TurnRight::Unlimited;
+    }
     match terms.of(assigned.number).and_then(|declared| declared.lease_ms) {
         Some(lease_ms) => {
             let until = looked_at.map_or(Millis(0), |at| at.plus(lease_ms));
@@ -71,6 +79,22 @@ pub fn turn_right(
         }
         None => TurnRight::Unlimited,
     }
+}
+
+/// Whether the site with this turn has stopped writing beats. With a lease it writes two in each.
+pub fn is_silent(turn: &DeclaredTerm, seen: &OtherSite) -> bool {
+    seen.unchanged_ms >= SILENT_BEATS * turn.lease_ms.map_or(INTERVAL_MS, |ms| ms / 2)
+}
+
+/// The turn of the other site, if its beats do not show that it is lost. A turn that began without the archive must not
+/// end that one: it may be a drill, and lacks what the archive has.
+pub fn living_turn<'a>(
+    site: SiteNumber,
+    read: &'a SiteTerms,
+    seen: Option<&OtherSite>,
+) -> Option<&'a DeclaredTerm> {
+    let turn = read.of(site.other())?;
+    (read.is_active(site.other()) && !is_silent(turn, seen?)).then_some(turn)
 }
 
 /// The last beat of the other site, and for how long it was seen unchanged. Only time in which the archive has answered
@@ -112,7 +136,15 @@ mod tests {
     #[test]
     fn silence_counts_only_while_the_archive_answers() {
         let (site, at) = ("tokyo".to_owned(), shared::Timestamp::default());
-        let beat = SiteBeat { site, at, log: None, archived: None, hosts: Vec::new() };
+        let beat = SiteBeat {
+            site,
+            at,
+            log: None,
+            archived: None,
+            terms: None,
+            is_first: false,
+            hosts: Vec::new(),
+        };
         let read = |before, at| BeatWatch::after(before, beat.clone(), Some(10_000), Millis(at));
         let mut watch = read(Some(read(None, 1000)), 4000);
         assert_eq!(watch.report().unchanged_ms, 3000);

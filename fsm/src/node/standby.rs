@@ -21,7 +21,7 @@ const ARCHIVE_STALL: StallLimits = StallLimits { release_ms: 5000, restart_ms: 1
 const ATTACHMENT: &str = "the primary as its upstream";
 
 /// What a node waits for that has acknowledged commits which the primary lacks.
-const OTHER_HISTORY: &str = "an operator's choice between two histories";
+pub(crate) const OTHER_HISTORY: &str = "an operator's choice between two histories";
 
 /// What the nodes of a site wait for after the other site has taken over.
 const OTHER_TIMELINE: &str = "the first timeline of the other site in the archive";
@@ -261,7 +261,11 @@ pub(super) fn follow_archive(
         return plan;
     }
     if view.broken && view.process == PostmasterState::Stopped {
-        return NodePlan::step(state, PlanStep::Restore);
+        // The cause may be a foreign timeline in the archive, and then the newest backup is foreign too.
+        let has_served = persisted.promoted.is_some() || persisted.acknowledged.is_some();
+        if !has_served {
+            return NodePlan::step(state, PlanStep::Restore);
+        }
     }
     let other = leader.filter(|leader| Some(*leader) != persisted.own);
     let upstream = other.map(|node| ConfiguredUpstream::Fetch { node });

@@ -27,6 +27,7 @@ pub(super) fn restore_settings(next: &mut GroupRecord, state: &RecoveredState<'_
         claim: None,
         automatic: site.automatic,
         read_only: site.read_only,
+        is_undeclared: site.is_undeclared,
         link: site.link.clone(),
     });
     next.next_node = next.next_node.max(backup.next_node);

@@ -53,6 +53,7 @@ impl RequestContext<'_> {
             claim: None,
             automatic: false,
             read_only: false,
+            is_undeclared: false,
             link: Vec::new(),
         };
         let claim = site.next_claim(true, lease_ms);
@@ -119,7 +120,14 @@ impl RequestContext<'_> {
         check_lease(lease_ms)?;
         let record = self.group.record;
         let site = self.site_with_turns()?;
-        let Some(cluster) = &record.standby_cluster else { return self.renew_turn(site, lease_ms) };
+        let Some(cluster) = &record.standby_cluster else {
+            let waives_lease = fenced && (new_archive || lease_ms == Some(0));
+            return if waives_lease {
+                self.serve_without_archive(site)
+            } else {
+                self.renew_turn(site, lease_ms)
+            };
+        };
         let present = cluster.takeover.unwrap_or_default();
         let is_under_way = present.is_declared || site.claim.is_some();
         // A takeover that waits continues with what the operator accepts in addition.
@@ -151,6 +159,23 @@ impl RequestContext<'_> {
         next.standby_cluster = Some(StandbyCluster { takeover, ..cluster.clone() });
         let loss = if loss { ", and accepts data loss" } else { "" };
         let reason = format!("the operator asked site {} to begin its turn{loss}", site.name);
+        let note = EventNote::new(EventKind::Site, "operator", reason);
+        Ok(self.accepted(next, OperationKind::PromoteSite, None, note))
+    }
+
+    /// The operator states that the other site does not take over. The new turn is declared when an archive works.
+    fn serve_without_archive(&self, site: &SiteRecord) -> Result<RequestReply, ApiError> {
+        // It takes the place of a claim that waits for the archive.
+        if site.claim.is_none() {
+            self.free()?;
+        }
+        let claim = site.claim.clone().unwrap_or_else(|| site.claim_after_serving(true, Some(0)));
+        let reason = format!(
+            "site {} serves without a lease until term {} is declared: the operator stated that the other site is not active",
+            site.name, claim.term
+        );
+        let site = SiteRecord { claim: Some(claim), is_undeclared: true, ..site.clone() };
+        let next = GroupRecord { site: Some(site), ..self.group.record.clone() };
         let note = EventNote::new(EventKind::Site, "operator", reason);
         Ok(self.accepted(next, OperationKind::PromoteSite, None, note))
     }
@@ -201,6 +226,11 @@ impl RequestContext<'_> {
         };
         if let Some(failing) = archive.failing.first() {
             return refused(&format!("the archive fails: {}", failing.error));
+        }
+        if self.group.record.site.as_ref().is_some_and(|site| site.is_undeclared) {
+            return refused(
+                "the turn of this site is not declared yet: see `pgtandem site status`",
+            );
         }
         if archive.oldest_ms >= Some(STALLED_MS) {
             let count = archive.waiting;

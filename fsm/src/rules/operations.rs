@@ -241,7 +241,8 @@ fn has_begun_turn(context: &RuleContext<'_>, operation: &OperationRecord) -> Opt
     let record = context.group.record;
     let site = record.site.as_ref()?;
     // Without an archive, a new primary takes writes before its turn is declared.
-    let is_declared = site.claim.is_none() || record.epoch > operation.old_epoch;
+    let is_declared =
+        site.claim.is_none() || site.is_undeclared || record.epoch > operation.old_epoch;
     if record.standby_cluster.is_some() || !is_declared || !is_settled(context) {
         return None;
     }

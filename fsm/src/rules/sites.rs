@@ -8,16 +8,16 @@ use crate::group::record::{
     ElectionState, GroupRecord, OperationKind, OperationRecord, SiteRecord, SiteTakeover,
     StandbyCluster,
 };
+use crate::node::sites::is_silent;
 use serde_json::json;
 use shared::api::OperationOutcome;
 use shared::event::EventKind;
 use shared::ids::NodeId;
+use shared::report::ArchiveWork;
 use shared::site::{DeclaredTerm, LogEnd, SiteNumber, SiteReport, SiteTerms};
 use shared::spec::SyncSpec;
 use std::collections::BTreeSet;
 
-/// An active site writes a beat twice within its lease. It counts as lost after this many without a new one.
-const SILENT_BEATS: u64 = 3;
 /// The timeline numbers of two elections at the other site. While it failed, it may have archived only a part of their
 /// history files. Those cannot be found, and must not have the number of the new timeline or a higher one.
 const UNSEEN_TIMELINES: u32 = 8;
@@ -92,13 +92,13 @@ pub(super) fn other_site_silent(context: &RuleContext<'_>) -> Option<RuleChange>
         return None;
     }
     let other = site.terms.open_turn(site.number.other())?;
-    let lease_ms = other.lease_ms?;
     let leader = cluster.leader?;
     let report = group.site_report(leader)?;
-    let silent_ms = report.other.as_ref()?.unchanged_ms;
+    let seen = report.other.as_ref()?;
+    let silent_ms = seen.unchanged_ms;
     // The operator accepted the loss of what is not archived, and of nothing else.
     let has_all = report.is_complete && !report.has_expired && group.replays_archive(leader);
-    if !has_all || silent_ms < SILENT_BEATS * lease_ms / 2 {
+    if !has_all || other.lease_ms.is_none() || seen.beat.is_first || !is_silent(other, seen) {
         return None;
     }
     let mut next = record.clone();
@@ -133,7 +133,12 @@ pub(super) fn turn_claimed(context: &RuleContext<'_>) -> Option<RuleChange> {
         return None;
     }
     let mut next = record.clone();
-    let refusal = may_be_serving(site, cluster, &takeover);
+    let refusal =
+        may_be_serving(site, cluster, &takeover).or_else(|| unfit_log(&context.group, cluster));
+    // It may turn out that the rest has expired, and a declaration cannot be taken back.
+    if refusal.is_none() && takeover.loss && context.group.lacks_archived_log(cluster.leader?) {
+        return None;
+    }
     let reason = if let Some(why) = refusal {
         next.standby_cluster = Some(StandbyCluster { takeover: None, ..cluster.clone() });
         next.finish(OperationOutcome::Refused, &why, context.group.now);
@@ -145,6 +150,21 @@ pub(super) fn turn_claimed(context: &RuleContext<'_>) -> Option<RuleChange> {
         reason
     };
     Some(RuleChange { next, notes: vec![context.note(EventKind::Site, reason)] })
+}
+
+/// Why the leader can never replay what the archive has.
+fn unfit_log(group: &GroupSnapshot<'_>, cluster: &StandbyCluster) -> Option<String> {
+    let leader = cluster.leader?;
+    let has_left = |end| group.record.lineage.shared_part(end) != end;
+    let why = if group.site_report(leader)?.has_expired {
+        "lacks archived commits, and the WAL before them has expired"
+    } else if !group.replays_archive(leader) && group.expected_end(leader).is_some_and(has_left) {
+        "has WAL that the other site has given up, and lacks its later commits"
+    } else {
+        return None;
+    };
+    let name = group.record.name_of(leader);
+    Some(format!("{name} {why}: first restore the newest backup with `pgtandem reinit {name}`"))
 }
 
 /// Why the other site may still acknowledge commits, with the options that accept this. A lease ends by itself.
@@ -180,11 +200,14 @@ pub(super) fn term_declared(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
     let claim = record.site.as_ref()?.claim.as_ref()?;
     let results = context.group.site_reports().filter_map(|report| report.declared);
-    let is_valid = results.into_iter().find(|result| result.term == claim.term)?.is_valid;
+    let Some(result) = results.into_iter().find(|result| result.term == claim.term) else {
+        return first_claim_failed(context);
+    };
     let mut next = record.clone();
     let site = next.site.as_mut()?;
     site.claim = None;
-    if is_valid {
+    if result.is_valid {
+        site.is_undeclared = false;
         site.terms.learn(site.number, claim);
         if let Some(takeover) = next.standby_cluster.as_mut().and_then(|it| it.takeover.as_mut()) {
             takeover.is_declared = true;
@@ -207,6 +230,19 @@ pub(super) fn term_declared(context: &RuleContext<'_>) -> Option<RuleChange> {
         None => {}
     }
     next.finish(OperationOutcome::Failed, &reason, context.group.now);
+    Some(RuleChange { next, notes: vec![context.note(EventKind::Site, reason)] })
+}
+
+/// The archive does not take the files of sites. If the declaration arrives nevertheless, the next attempt repeats it.
+fn first_claim_failed(context: &RuleContext<'_>) -> Option<RuleChange> {
+    let (group, record) = (&context.group, context.group.record);
+    record.operation.as_ref().filter(|operation| operation.kind == OperationKind::InitSite)?;
+    let failing = &group.primary_report()?.archive.as_ref()?.failing;
+    let failure = failing.iter().find(|failure| failure.work == ArchiveWork::Get)?;
+    let reason =
+        format!("the archive must store and return files named pgtandem.*: {}", failure.error);
+    let mut next = GroupRecord { site: None, ..record.clone() };
+    next.finish(OperationOutcome::Failed, &reason, group.now);
     Some(RuleChange { next, notes: vec![context.note(EventKind::Site, reason)] })
 }
 

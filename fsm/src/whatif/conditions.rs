@@ -2,6 +2,7 @@
 
 use super::world::PredictedWorld;
 use crate::group::GroupSnapshot;
+use crate::node::standby::OTHER_HISTORY;
 use shared::ids::NodeId;
 
 /// The predicted primary, if it is not the present one.
@@ -27,8 +28,13 @@ pub(super) fn obstacle(now: &GroupSnapshot<'_>, world: &PredictedWorld) -> Optio
         let error = now.node(primary)?.failed_logins.get(&id)?;
         Some(format!("{} cannot log in there: {error}", now.record.name_of(id)))
     };
+    let held = |id: NodeId| {
+        now.report(id)?.step.as_ref().filter(|step| step.name.contains(OTHER_HISTORY))?;
+        Some(format!("{} waits for {OTHER_HISTORY}", now.record.name_of(id)))
+    };
     let standbys = &world.record.newest_spec()?.standbys;
-    let whys: Vec<_> = standbys.iter().filter_map(|id| blocked(*id).or(locked_out(*id))).collect();
+    let whys: Vec<_> =
+        standbys.iter().filter_map(|id| blocked(*id).or(locked_out(*id)).or(held(*id))).collect();
     let are_enough = standbys.len() - whys.len() >= world.record.number_sync_standbys();
     blocked(primary).or(whys.into_iter().next().filter(|_| !are_enough))
 }

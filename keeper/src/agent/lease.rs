@@ -7,6 +7,7 @@ use crate::clock;
 use crate::guard::PrimaryStatus;
 use crate::node::look::{LOOK_LIMIT, LocalLook, streaming};
 use fsm::node::lease::WriteConditions;
+use fsm::node::sites::turn_right;
 use fsm::node::view::PersistedState;
 use fsm::node::{PostmasterState, StopCheckpoint};
 use postgres::session::primary::WalsenderRow;
@@ -69,6 +70,15 @@ impl KeeperAgent {
         let assignment = self.node.persisted().map(|persisted| &persisted.assignment);
         let has_site = assignment.is_some_and(|assignment| assignment.site.is_some());
         has_site && self.archive.as_ref().is_some_and(ArchiveClient::is_unread)
+    }
+
+    /// A keeper without archive options cannot renew the lease of its site (rule 24).
+    pub(super) fn obey_site_without_archive(&mut self) {
+        let site = self.node.persisted().and_then(|it| it.assignment.site.as_deref());
+        let (Some(site), None) = (site, &self.archive) else { return };
+        self.lease.update(|lease| lease.set_turn(turn_right(site, &site.terms, None)));
+        let warning = "this keeper has no archive, so it cannot notice a takeover by the other site: start it with the archive options";
+        self.node.warnings.insert("site", warning.to_owned());
     }
 
     /// Whether a commit on this node waits for a standby.

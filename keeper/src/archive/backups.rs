@@ -9,7 +9,7 @@ use super::condition::FailingWork;
 use super::gate::{ArchiveGate, GateFacts, passfile, server};
 use crate::node::managed::KEEPER;
 use crate::node::passwords::KnownPasswords;
-use fsm::node::archive::is_confirmed_primary;
+use fsm::node::archive::{is_confirmed_primary, is_undeclared};
 use postgres::conninfo::write_passfile;
 use postgres::transfer::RunningTransfer;
 use shared::ids::Epoch;
@@ -118,8 +118,21 @@ async fn back_up(gate: &ArchiveGate, password: Option<String>) -> Result<bool, S
         run(gate, prepare, "stanza-create").await?;
     }
     let Some(backup) = gate.archive.backup(&server) else { return Ok(false) };
-    run(gate, &backup, "the backup").await?;
+    // The declaration needs the stanza, so that comes first.
+    let is_declared =
+        |facts: &Option<GateFacts>| facts.as_ref().is_some_and(|it| !is_undeclared(&it.persisted));
+    drop(gate.facts.clone().wait_for(is_declared).await);
+    run(gate, &backup, "the backup").await.map_err(with_remedy)?;
     Ok(true)
+}
+
+fn with_remedy(error: String) -> String {
+    if error.contains("must be run on the repository host") {
+        return format!(
+            "with a repository host, the keeper needs pgBackRest 2.55 or later; until then take backups on that host: {error}"
+        );
+    }
+    error
 }
 
 /// Runs a command without a time limit; dropping the future ends it. Errors omit the command, which may contain a

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use shared::ids::Epoch;
 use shared::report::{ArchiveFailure, ArchiveView, ArchiveWork, ArchivedLog, ArchivedUpTo};
 use shared::site::SiteTerms;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use tokio::sync::{Mutex, watch};
 
@@ -46,6 +47,8 @@ pub struct ArchiveCondition {
     pub signposts: Option<FailingWork>,
     /// Set if the backup after the promotion fails.
     pub backup: Option<FailingWork>,
+    /// The parts of the work for the site that keep failing.
+    pub sites: BTreeMap<&'static str, FailingWork>,
     /// WAL that can no longer reach the archive.
     pub gap: Option<String>,
     /// Set if the archive has later WAL than this node, but not the next.
@@ -72,11 +75,13 @@ impl FailingWork {
 }
 
 impl ArchiveCondition {
-    fn failures(&self) -> [(ArchiveWork, Option<&FailingWork>); 4] {
+    fn failures(&self) -> [(ArchiveWork, Option<&FailingWork>); 5] {
         [
             (ArchiveWork::Push, self.push.as_ref()),
             (ArchiveWork::Push, self.signposts.as_ref()),
             (ArchiveWork::Get, self.get.as_ref()),
+            // They usually have one cause.
+            (ArchiveWork::Get, self.sites.values().next()),
             (ArchiveWork::Backup, self.backup.as_ref()),
         ]
     }

@@ -24,6 +24,9 @@ const END_PATIENCE: Duration = Duration::from_secs(5);
 /// How many lines and bytes of an engine's output are kept.
 const KEPT: (usize, usize) = (5, 2000);
 
+/// How the error begins if the repositories that could be read lack the file.
+pub(super) const PARTLY_READ: &str = "cannot read a repository";
+
 /// The time limit for a file of this size.
 pub(crate) fn limit(bytes: u64) -> Duration {
     LIMIT.saturating_add(Duration::from_secs(bytes / SLOWEST))
@@ -66,7 +69,7 @@ pub(crate) fn outcome(output: &Output) -> ArchiveOutcome {
     if output.status.code() == Some(1)
         && let Some(warning) = message.lines().find(|line| is_about_repository(line))
     {
-        return failure(format!("cannot read a repository: {}", warning.trim()));
+        return failure(format!("{PARTLY_READ}: {}", warning.trim()));
     }
     let (lines, bytes) = KEPT;
     let message = last_lines(&message, lines);

@@ -1,16 +1,18 @@
 //! The keeper's part in the turns of two sites (docs/internals/safety.md, rule 22): reads what both have declared in
 //! the archive, declares what the monitor orders, and stops a primary whose site was replaced.
 
+mod beats;
 mod look;
 mod news;
 mod terms;
 mod turn;
 
+use super::condition::FailingWork;
 use super::gate::{ArchiveGate, GateFacts};
 use crate::clock;
 use fsm::Millis;
 use fsm::node::lease::TurnRight;
-use fsm::node::sites::BeatWatch;
+use fsm::node::sites::{BeatWatch, INTERVAL_MS};
 use news::NewsWork;
 use postgres::postmaster::ServerSignal;
 use shared::site::{SiteAssignment, SiteReport};
@@ -21,9 +23,11 @@ use tokio::sync::watch;
 use turn::TurnWork;
 
 /// How often the archive is read without a lease.
-const INTERVAL: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_millis(INTERVAL_MS);
 /// The pause after a failure.
 const PAUSE: Duration = Duration::from_secs(1);
+/// So many failures in a row are reported. Single ones are usual with an object store.
+const LASTING: u32 = 3;
 
 /// An answer of the archive counts as recent for this time. PostgreSQL asks it every 3 seconds.
 const RECENT_MS: u64 = 10_000;
@@ -41,6 +45,8 @@ pub struct SiteKnowledge {
     other: Option<BeatWatch>,
     /// When this node last wrote a beat.
     beat_at: Option<Millis>,
+    /// The file that this beat should have replaced.
+    replaced: Option<Vec<u8>>,
 }
 
 impl SiteKnowledge {
@@ -92,6 +98,7 @@ pub(super) async fn keep(gate: Arc<ArchiveGate>, known: watch::Sender<SiteKnowle
             keeper.keep_up::<NewsWork>()
         );
         gate.lease.update(|lease| lease.set_turn(TurnRight::Unlimited));
+        gate.condition.send_modify(|condition| condition.sites.clear());
         known.send_replace(SiteKnowledge::default());
     }
 }
@@ -106,7 +113,7 @@ impl SiteKeeper<'_> {
     /// Does a part of the work again and again, and at once when it changes. Ends when there is no site.
     async fn keep_up<W: SiteWork>(&self) {
         let mut facts = self.gate.facts.clone();
-        let mut failure = None;
+        let mut failures = 0;
         loop {
             let present = work::<W>(facts.borrow_and_update().as_ref());
             let Some(present) = present else { return };
@@ -114,7 +121,8 @@ impl SiteKeeper<'_> {
                 loop {
                     let done = present.perform(self).await;
                     let pause = *done.as_ref().unwrap_or(&PAUSE);
-                    note(&mut failure, done.err());
+                    failures = if done.is_ok() { 0 } else { LASTING.min(failures + 1) };
+                    self.note(std::any::type_name::<W>(), done.err(), failures);
                     tokio::time::sleep(pause).await;
                 }
             };
@@ -127,6 +135,21 @@ impl SiteKeeper<'_> {
                 }
             }
         }
+    }
+
+    /// Logs the first of several failures, and reports them if they last.
+    fn note(&self, part: &'static str, error: Option<String>, failures: u32) {
+        self.gate.condition.send_if_modified(|condition| {
+            let before = condition.sites.remove(part);
+            match error {
+                Some(error) if failures == LASTING => {
+                    condition.sites.insert(part, FailingWork::again(before.as_ref(), error));
+                }
+                Some(error) if failures == 1 => tracing::warn!("{error}"),
+                Some(_) | None => {}
+            }
+            before.as_ref() != condition.sites.get(part)
+        });
     }
 
     /// Makes PostgreSQL look for new WAL now: the signal for a reload ends its wait for the archive.
@@ -147,11 +170,4 @@ fn lease_ms(site: &SiteAssignment) -> Option<u64> {
 /// A site with a lease reads the archive four times within it.
 fn interval(lease_ms: Option<u64>) -> Duration {
     lease_ms.map_or(INTERVAL, |ms| Duration::from_millis(ms / 4))
-}
-
-fn note(before: &mut Option<String>, failure: Option<String>) {
-    if let Some(failure) = failure.as_ref().filter(|_| failure != *before) {
-        tracing::warn!("{failure}");
-    }
-    *before = failure;
 }

@@ -119,6 +119,8 @@ impl LocalNode {
             let why = "a standby cluster begins with a backup: give the keeper a command that restores one, with --create-replica";
             return Err(StepError::NotSo(why.to_owned()));
         }
+        let tablespaces = disk(|| self.own_tablespaces());
+        self.claim_tablespaces(&tablespaces)?;
         self.stop(true).await?;
         self.crashes.forget();
         self.claim_wal_dir()?;
@@ -126,7 +128,8 @@ impl LocalNode {
         let order = self.assignment()?.orders.copy;
         self.persist(|state| state.done.copy = order)?;
         logs::keep(&self.instance).await;
-        let options = BackupOptions { wal_dir: self.wal_dir(), ..BackupOptions::default() };
+        let options =
+            BackupOptions { wal_dir: self.wal_dir(), tablespaces, ..BackupOptions::default() };
         let task = make::CopyTask {
             data_dir: self.instance.data_dir.clone(),
             request: self.request(None, options)?,

@@ -137,6 +137,20 @@ impl LocalNode {
         Ok(())
     }
 
+    /// The tablespaces in which the data or an incomplete copy have files. Blocks on the disk.
+    pub(super) fn own_tablespaces(&self) -> Vec<OutsideTablespace> {
+        let Ok(version) = self.instance.programs.version() else { return Vec::new() };
+        let prefix = format!("PG_{}_", version.major);
+        let tablespace = |link: PathBuf| {
+            let location = fs::read_link(link).ok()?;
+            let entries = fs::read_dir(&location).ok()?.flatten();
+            let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+            let directory = names.find(|name| name.starts_with(&prefix))?;
+            Some(OutsideTablespace { location, size: 0, directory })
+        };
+        self.copies().iter().flat_map(storage::tablespace_links).filter_map(tablespace).collect()
+    }
+
     /// The data directory, and the directory of an incomplete copy.
     fn copies(&self) -> [DataDir; 2] {
         let path = self.instance.data_dir.path();

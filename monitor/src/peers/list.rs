@@ -28,9 +28,14 @@ impl PeersView {
     fn warnings(&self, list: &MonitorList) -> Vec<String> {
         let mut warnings = Vec::new();
         if !self.other_history.is_empty() {
+            let others = self.other_history.join(" and ");
+            let minority = if self.other_history.len() < self.needed {
+                others.clone()
+            } else {
+                format!("each monitor other than {others}")
+            };
             warnings.push(format!(
-                "the data of {} differ from this monitor's, since a majority was restored from snapshots. That majority goes on, and lacks all changes made after its snapshots: revoke again what was revoked since, then remove the other monitors and join them on empty directories",
-                self.other_history.join(" and ")
+                "the data of {others} differ from this monitor's, since a majority was restored from snapshots. That majority goes on, and lacks all changes made after its snapshots: revoke again what was revoked since, then stop and replace {minority}"
             ));
         } else if list.leader.is_none() {
             warnings.push(format!(

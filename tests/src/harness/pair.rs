@@ -13,6 +13,7 @@ use shared::api::{GroupStatus, NodeStatus};
 use shared::site::SiteNumber;
 use shared::state::NodeState;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 
 /// The archive numbers the nodes of the second site from here on.
 const SECOND: usize = 10;
@@ -192,10 +193,11 @@ pub fn start_keepers(site: &TestCluster) -> Result<()> {
 
 /// Copies the key of `tokyo` from one of its nodes to a site; returns its path.
 pub fn copy_key(from: &ClusterNode, to: &TestCluster) -> Result<String> {
-    let printed = from.keeper_tool("site-key")?.args(["--site", "tokyo"]).output()?;
-    ensure!(printed.status.success(), "{printed:?}");
     let key = to.sandbox().dir("site")?.join("tokyo.key");
-    fs::write(&key, printed.stdout)?;
+    let mut print = from.keeper_tool("site-key")?;
+    let printed = print.args(["--site", "tokyo"]).stdout(fs::File::create(&key)?).output()?;
+    ensure!(printed.status.success(), "{printed:?}");
+    ensure!(key.metadata()?.mode() & 0o777 == 0o600, "others can read the key");
     Ok(key.display().to_string())
 }
 

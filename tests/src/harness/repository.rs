@@ -113,6 +113,14 @@ impl BackupRepository {
         self.write(name, &self.dir.path().join("gone/repo"))
     }
 
+    /// Configures a further repository for this node, which has no stanza yet.
+    pub fn add_empty(&self, name: &str) -> Result<()> {
+        let text = fs::read_to_string(self.config(name))?;
+        let path = self.dir.path().join("added");
+        directory(&path)?;
+        Ok(fs::write(self.config(name), format!("{text}repo2-path={}\n", path.display()))?)
+    }
+
     /// Ends the failure.
     pub fn mend(&self, name: &str) -> Result<()> {
         self.write(name, &self.dir.path().join("repo"))
@@ -188,7 +196,8 @@ impl BackupRepository {
             &[&path, &format!("--set={label}"), "--archive-mode=off", "restore"],
         )?;
         let restored = RestoredServer { dir, sockets: self.dir.path().join("lock") };
-        let options = format!("-p {PORT} -k {} -c listen_addresses=", restored.sockets.display());
+        let options =
+            format!("-p {PORT} -k {} -c listen_addresses= -c ssl=off", restored.sockets.display());
         let log = restored.dir.join("restored.out");
         restored.pg_ctl(&["start", "-w", "-o", &options, "-l", &log.display().to_string()])?;
         Ok(restored)

@@ -61,6 +61,7 @@ mod services;
 mod set_back;
 mod settings;
 mod shared_database;
+mod site_archives;
 mod site_kills;
 mod site_operators;
 mod site_outages;

@@ -217,6 +217,8 @@ async fn pgbackrest_makes_standbys_and_catches_them_up() -> Result<()> {
     let log = node.keeper_log()?;
     in_order(&log, &["making a copy by pgbackrest", "clone completed", "admission done"])?;
     ensure!(!log.contains("made by basebackup"), "{log}");
+    let altered = fs::read_to_string(node.pgdata().join("postgresql.auto.conf"))?;
+    ensure!(altered.contains("ALTER SYSTEM") && !altered.contains("restore_command"), "{altered}");
     ensure!(fs::read_link(node.pgdata().join("pg_wal"))? == wal, "its WAL is elsewhere");
 
     // The primary no longer has the WAL for a standby, but the archive does.

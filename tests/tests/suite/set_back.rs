@@ -139,6 +139,7 @@ async fn the_operator_chooses_one_of_two_histories() -> Result<()> {
     restored.sql().await?.run("insert into t values ('restored')").await?;
     power_on(2..3)?;
     warns(monitors[0], "the data of mon3 differ").await?;
+    warns(monitors[2], "replace each monitor other than").await?;
     warns(monitors[0], "there are two histories").await?;
     ensure!(rows(restored).await? == "restored");
 
@@ -248,7 +249,10 @@ async fn a_primary_that_a_restored_standby_has_replaced_keeps_its_data() -> Resu
     let read = async || Ok(rows(primary).await.map_err(|error| error.to_string()));
     ensure!(eventually("its rows", DEADLINE, read).await? == "day");
 
-    cluster.perform(&["drop", "node", standby.name(), "--force"]).await?;
+    ensure!(
+        cluster.pgtandem(&["drop", "node", standby.name(), "--force", "--no-wait"]).await?.code
+            == 0
+    );
     standby.keeper_ends().await?;
     cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
     becomes_primary(&cluster, primary).await?;

@@ -11,7 +11,7 @@ use tests::harness::repository::ArchiveDirectory;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClientWorkload, TestCluster};
 
-async fn small_sites() -> Result<(SitePair, ClientWorkload)> {
+pub async fn small_sites() -> Result<(SitePair, ClientWorkload)> {
     two_sites(SharedArchive::Directory(ArchiveDirectory::new()?), 1).await
 }
 

@@ -1,6 +1,7 @@
 //! Two sites with a lease and an automatic failover lose their archive, or a node.
 
 use crate::backups::{backed_up, fill};
+use crate::site_archives::is_not_promoted;
 use crate::site_turns::{nodes_wait, two_equal_sites, two_sites, two_sites_with_a_lease, write};
 use crate::sites::{answers, have_rows};
 use anyhow::{Context as _, Result, ensure};
@@ -164,6 +165,8 @@ async fn wal_has_expired_that_a_site_needs() -> Result<()> {
         osaka.wait_for_node(node.name(), "heard", |node| node.health == "ok").await?;
     }
     let says = |node: &NodeStatus| node.warnings.iter().any(|it| it.contains("`pgtandem reinit"));
+    following(osaka).await?;
+    is_not_promoted(osaka, "has expired").await?;
     osaka.wait_until("a warning", |status| status.nodes.iter().any(says)).await?;
     for node in osaka.nodes() {
         osaka.perform(&["reinit", node.name()]).await?;

@@ -24,6 +24,9 @@ pub struct SiteRecord {
     /// A further standby cluster, which takes no turns. Its number only selects the site whose beats it reads.
     #[serde(default)]
     pub read_only: bool,
+    /// An operator has let the site serve before its turn is declared. Meanwhile it has no lease and archives nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_undeclared: bool,
     /// Where the leader of a standby cluster also streams from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link: Vec<SiteHost>,
@@ -54,7 +57,7 @@ impl SiteRecord {
     /// The site after it has claimed a turn without its archive. A pending claim may have been stored, so its term never
     /// gets another content.
     pub(crate) fn without_archive(&self) -> Self {
-        let mut next = self.clone();
+        let mut next = Self { is_undeclared: true, ..self.clone() };
         match &self.claim {
             Some(pending) if pending.active => return next,
             Some(pending) => next.terms.learn(self.number, pending),
@@ -91,6 +94,9 @@ impl GroupRecord {
         self.phase = GroupPhase::Forming;
         for node in self.nodes.values_mut() {
             node.cascade.upstream = None;
+        }
+        if let Some(site) = &mut self.site {
+            site.is_undeclared = false;
         }
         self.standby_cluster = Some(StandbyCluster { leader, ..StandbyCluster::of(of) });
     }

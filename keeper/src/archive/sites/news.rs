@@ -5,12 +5,10 @@ use super::super::gate::GateFacts;
 use super::{SiteKeeper, SiteWork, interval, lease_ms};
 use crate::clock;
 use fsm::node::archive::is_confirmed_primary;
-use fsm::node::sites::BeatWatch;
-use postgres::segment;
 use shared::goal::{Assignment, NodeGoal};
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
-use shared::site::{LogEnd, SiteAssignment, SiteBeat, SiteHost, SiteNumber};
+use shared::site::{SiteAssignment, SiteNumber};
 use std::time::Duration;
 
 /// Reading and writing the news.
@@ -72,85 +70,14 @@ impl NewsWork {
             keeper.hurry();
         }
         if self.speaks {
-            self.write_beat(keeper).await?;
-            keeper.read_beat(self.number.other(), self.lease_ms).await?;
+            keeper.write_beat(self.lease_ms).await?;
+            keeper.read_beat(self.number.other()).await?;
         }
-        Ok(())
-    }
-
-    /// A site writes a beat twice within the lease, or every 10 seconds.
-    async fn write_beat(&self, keeper: &SiteKeeper<'_>) -> Result<(), String> {
-        let now = clock::now();
-        let interval = self.lease_ms.map_or(0, |ms| ms / 2 - ms / 8);
-        if keeper.known.borrow().beat_at.is_some_and(|at| now.since(at) < interval) {
-            return Ok(());
-        }
-        let Some(facts) = keeper.gate.facts.borrow().clone() else { return Ok(()) };
-        let Some(site) = facts.persisted.assignment.site else { return Ok(()) };
-        if site.read_only {
-            return Ok(());
-        }
-        let members = facts.persisted.assignment.members;
-        let hosts = members.into_iter().map(|it| SiteHost { host: it.host, port: it.port });
-        let archived = keeper.gate.condition.borrow().known.archived.segment;
-        let beat = SiteBeat {
-            site: site.name,
-            at: chrono::Utc::now(),
-            log: facts.position,
-            archived: archived.map(|it| LogEnd { timeline: it.timeline, lsn: it.end }),
-            hosts: hosts.collect(),
-        };
-        let text = serde_json::to_vec(&beat).map_err(|error| error.to_string())?;
-        direct::store(keeper.gate, &SiteBeat::file(self.number), text).await?;
-        keeper.known.send_if_modified(|known| {
-            known.beat_at = Some(now);
-            false
-        });
         Ok(())
     }
 }
 
 impl SiteKeeper<'_> {
-    async fn read_beat(&self, other: SiteNumber, lease_ms: Option<u64>) -> Result<(), String> {
-        let file = SiteBeat::file(other);
-        let Some(text) = direct::fetch(self.gate, &file).await? else { return Ok(()) };
-        let beat: SiteBeat = serde_json::from_slice(&text)
-            .map_err(|error| format!("{file} in the archive is damaged: {error}"))?;
-        if let Some(end) = beat.archived {
-            self.gate.note_archived(end).await;
-        }
-        self.note_expired_wal();
-        let now = clock::now();
-        self.known.send_if_modified(|known| {
-            known.other = Some(BeatWatch::after(known.other.take(), beat, lease_ms, now));
-            false
-        });
-        Ok(())
-    }
-
-    /// If the archive was asked for the next segment after the other site had reported a later one, the segment has
-    /// expired, and the node can only wait in vain.
-    fn note_expired_wal(&self) {
-        let facts = self.gate.facts.borrow();
-        let Some(facts) = facts.as_ref().filter(|facts| facts.replayed.is_some()) else { return };
-        let known = self.known.borrow();
-        let reported = known.other.as_ref().and_then(|it| Some((it.beat.archived?, it.since)));
-        let Some(((archived, since), own)) = reported.zip(facts.position) else { return };
-        let next = segment::name(own.timeline, own.lsn, facts.segment_size);
-        self.gate.condition.send_if_modified(|condition| {
-            let is_absent = !condition.fetched.fails && condition.fetched.no_at > Some(since);
-            let is_later = archived.lsn.0 >= own.lsn.0 + facts.segment_size;
-            let text = (is_absent && is_later).then(|| {
-                format!(
-                    "the archive no longer has {next}, which this node needs: `pgtandem reinit` copies its data again"
-                )
-            });
-            let is_new = condition.expired != text;
-            condition.expired = text;
-            is_new
-        });
-    }
-
     /// Finds the newest timeline in the archive like PostgreSQL: by counting up until a history file is missing.
     async fn newest_after(
         &self,

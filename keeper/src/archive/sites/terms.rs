@@ -1,13 +1,14 @@
 //! Reads what both sites have declared. The right of the primary to serve depends on it.
 
 use super::super::direct;
+use super::super::engine::PARTLY_READ;
 use super::super::gate::GateFacts;
 use super::{PAUSE, SiteKeeper, SiteWork, interval, lease_ms, look};
 use crate::clock;
 use fsm::node::lease::TurnRight;
 use fsm::node::sites::turn_right;
 use shared::ids::SiteTerm;
-use shared::site::{DeclaredTerm, SiteAssignment, SiteNumber, SiteTerms};
+use shared::site::{DeclaredTerm, SiteAssignment, SiteBeat, SiteNumber, SiteTerms};
 use std::time::Duration;
 
 /// How long reading may take. A primary that starts waits for the first answer of the archive, but does not depend on it.
@@ -16,6 +17,7 @@ const READ_LIMIT: Duration = Duration::from_secs(5);
 /// Reading the declarations.
 #[derive(Debug, PartialEq)]
 pub(super) struct TermsWork {
+    number: SiteNumber,
     question: Option<u64>,
     /// The lease of the present turn.
     lease_ms: Option<u64>,
@@ -23,7 +25,7 @@ pub(super) struct TermsWork {
 
 impl SiteWork for TermsWork {
     fn of(_: &GateFacts, site: &SiteAssignment) -> Self {
-        Self { question: site.question, lease_ms: lease_ms(site) }
+        Self { number: site.number, question: site.question, lease_ms: lease_ms(site) }
     }
 
     async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, String> {
@@ -34,7 +36,7 @@ impl SiteWork for TermsWork {
         if self.question.is_some() {
             keeper.hurry();
         }
-        let read = tokio::time::timeout(READ_LIMIT, keeper.read_terms()).await;
+        let read = tokio::time::timeout(READ_LIMIT, keeper.read_terms(self.number)).await;
         let read = read.unwrap_or_else(|_| Err("the archive does not answer".to_owned()));
         keeper.known.send_if_modified(|known| {
             let before = (known.has_looked, known.report.answered);
@@ -55,12 +57,13 @@ impl SiteWork for TermsWork {
 pub(super) struct RightWork {
     terms: SiteTerms,
     claim: Option<SiteTerm>,
+    is_undeclared: bool,
 }
 
 impl SiteWork for RightWork {
     fn of(_: &GateFacts, site: &SiteAssignment) -> Self {
         let claim = site.claim.as_ref().map(|claim| claim.term);
-        Self { terms: site.terms.clone(), claim }
+        Self { terms: site.terms.clone(), claim, is_undeclared: site.is_undeclared }
     }
 
     async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, String> {
@@ -93,10 +96,59 @@ impl SiteKeeper<'_> {
         self.gate.lease.update(|lease| lease.set_turn(turn));
     }
 
-    /// Reads upwards from the first unknown term, until neither site has declared a term. The lease of this site begins
-    /// again with that.
-    pub(super) async fn read_terms(&self) -> Result<(), String> {
+    /// Reads all new declarations. The lease of this site begins again with that.
+    pub(super) async fn read_terms(&self, own: SiteNumber) -> Result<(), String> {
         let began = clock::now();
+        if !self.read_with_beat(own).await? {
+            self.check_is_shared(own).await?;
+        }
+        look::save(&self.gate.state_dir, began);
+        self.known.send_if_modified(|known| {
+            known.looked_at = known.looked_at.max(Some(began));
+            false
+        });
+        Ok(())
+    }
+
+    /// Reads the declarations in their files and in the beat of the other site. Returns whether that beat has any.
+    pub(super) async fn read_with_beat(&self, own: SiteNumber) -> Result<bool, String> {
+        let (mut read, beat) = tokio::join!(self.read_upwards(), self.read_beat(own.other()));
+        let Some(terms) = beat.ok().flatten().and_then(|beat| beat.terms) else {
+            return read.map(|()| false);
+        };
+        let before = self.terms();
+        self.learn(&terms).await;
+        if self.terms() != before {
+            read = self.read_upwards().await;
+        }
+        match read {
+            // The other site stores its declarations in each repository in which it stores its beat.
+            Err(error) if error.starts_with(PARTLY_READ) => Ok(true),
+            read => read.map(|()| true),
+        }
+    }
+
+    /// A missing declaration proves nothing in an archive that was emptied or exchanged.
+    pub(super) async fn check_is_shared(&self, own: SiteNumber) -> Result<(), String> {
+        let Some((term, site)) = self.terms().newest_file() else { return Ok(()) };
+        let file = DeclaredTerm::file(term, site);
+        if direct::fetch(self.gate, &file).await?.is_some() {
+            return Ok(());
+        }
+        // Only the beat of the other site would show a takeover now, so an error must not pass for its absence.
+        if let Some(terms) = self.read_beat(own.other()).await?.and_then(|beat| beat.terms) {
+            self.learn(&terms).await;
+        }
+        if direct::fetch(self.gate, &SiteBeat::file(own)).await?.is_some() {
+            return Ok(());
+        }
+        Err(format!(
+            "the archive has neither {file} nor a beat, so it is not the one that the sites share; if it is their new one, run `pgtandem site promote --new-archive --fenced` at the active site"
+        ))
+    }
+
+    /// Reads from the first unknown term on, until neither site has declared a term.
+    async fn read_upwards(&self) -> Result<(), String> {
         let known = self.terms();
         // Two void turns can end with the same term, and only one of these files may have existed at the last reading.
         let is_behind = |site| {
@@ -109,11 +161,6 @@ impl SiteKeeper<'_> {
         while self.read_pair(term).await? {
             term = term.next();
         }
-        look::save(&self.gate.state_dir, began);
-        self.known.send_if_modified(|known| {
-            known.looked_at = known.looked_at.max(Some(began));
-            false
-        });
         Ok(())
     }
 
@@ -121,23 +168,39 @@ impl SiteKeeper<'_> {
     pub(super) async fn read_pair(&self, term: SiteTerm) -> Result<bool, String> {
         let [first, second] = [SiteNumber::First, SiteNumber::Second];
         let found = tokio::join!(self.read_term(term, first), self.read_term(term, second));
-        let found = [(first, found.0?), (second, found.1?)];
-        // The looks and a claim read beside each other, so this adds to what is known, and replaces nothing.
-        let mut terms = self.terms();
-        for (site, declared) in &found {
-            if let Some(declared) = declared {
-                terms.learn(*site, declared);
+        let (mut terms, mut errors) = (SiteTerms::default(), Vec::new());
+        for (site, declared) in [(first, found.0), (second, found.1)] {
+            match declared {
+                Ok(Some(declared)) => terms.learn(site, &declared),
+                Ok(None) => {}
+                Err(error) => errors.push(error),
             }
         }
+        let has_found = terms != SiteTerms::default();
+        let worst = errors.into_iter().min_by_key(|error| error.starts_with(PARTLY_READ));
+        if worst.as_ref().is_none_or(|error| error.starts_with(PARTLY_READ)) {
+            self.learn(&terms).await;
+        }
+        match worst {
+            // Later terms are still to be read.
+            Some(error) if has_found => Err(format!("term {term}: {error}")),
+            Some(error) => Err(error),
+            None => Ok(has_found),
+        }
+    }
+
+    /// The looks and a claim read beside each other, so this adds to what is known, and replaces nothing.
+    async fn learn(&self, found: &SiteTerms) {
+        let mut terms = self.terms();
+        terms.merge(found);
         if self.known.borrow().report.terms != terms {
             self.known.send_modify(|known| known.report.terms.merge(&terms));
             self.gate.remember(|known| known.terms.merge(&terms)).await;
         }
-        Ok(found.iter().any(|(_, declared)| declared.is_some()))
     }
 
     /// Everything that this keeper and the monitor know.
-    fn terms(&self) -> SiteTerms {
+    pub(super) fn terms(&self) -> SiteTerms {
         let mut terms = self.known.borrow().report.terms.clone();
         let facts = self.gate.facts.borrow();
         let assigned = facts.as_ref().and_then(|facts| facts.persisted.assignment.site.as_deref());

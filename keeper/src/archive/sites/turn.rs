@@ -4,7 +4,7 @@ use super::super::gate::GateFacts;
 use super::super::{direct, rest_of_log};
 use super::{INTERVAL, SiteKeeper, SiteKnowledge, SiteWork};
 use crate::clock;
-use fsm::node::sites::{ClaimStep, claim_step, wait_ms};
+use fsm::node::sites::{BeatWatch, ClaimStep, claim_step, living_turn, wait_ms};
 use shared::site::{DeclaredTerm, LogEnd, SiteAssignment, SiteNumber};
 use std::time::Duration;
 
@@ -20,6 +20,8 @@ pub(super) struct TurnWork {
     claim: Option<DeclaredTerm>,
     /// The claim does not wait for the lease of the other site.
     fenced: bool,
+    /// The site serves already, and the archive may be a new one.
+    is_undeclared: bool,
 }
 
 impl SiteWork for TurnWork {
@@ -29,6 +31,7 @@ impl SiteWork for TurnWork {
             ends_at: facts.ends_at.filter(|_| site.hands_over),
             claim: site.claim.clone(),
             fenced: site.fenced,
+            is_undeclared: site.is_undeclared,
         }
     }
 
@@ -51,6 +54,22 @@ impl SiteWork for TurnWork {
 }
 
 impl TurnWork {
+    async fn check_other_is_lost(&self, keeper: &SiteKeeper<'_>) -> Result<(), String> {
+        if !keeper.read_with_beat(self.number).await? {
+            // That may have been an error.
+            keeper.read_beat(self.number.other()).await?;
+        }
+        let known = keeper.known.borrow();
+        let seen = known.other.as_ref().map(BeatWatch::report);
+        let Some(turn) = living_turn(self.number, &known.report.terms, seen.as_ref()) else {
+            return Ok(());
+        };
+        Err(format!(
+            "site {} is active in this archive, so this site archives nothing until its beats have ended: stop one of the two, or give this one another archive",
+            turn.site
+        ))
+    }
+
     async fn declare(&self, keeper: &SiteKeeper<'_>, claim: &DeclaredTerm) -> Result<(), String> {
         let is_done = |known: &SiteKnowledge| {
             known.report.declared.is_some_and(|result| result.term == claim.term)
@@ -62,8 +81,10 @@ impl TurnWork {
         while !is_done(&keeper.known.borrow()) {
             if has_declared {
                 keeper.read_pair(claim.term).await?;
+            } else if self.is_undeclared {
+                self.check_other_is_lost(keeper).await?;
             } else if !std::mem::take(&mut has_read) {
-                keeper.read_terms().await?;
+                keeper.read_terms(self.number).await?;
             }
             let terms = keeper.known.borrow().report.terms.clone();
             match claim_step(self.number, claim, &terms, has_declared) {

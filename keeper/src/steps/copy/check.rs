@@ -12,7 +12,7 @@ use postgres::instance::ServerInstance;
 use postgres::owner::SystemUser;
 use postgres::session::PostgresSession;
 use postgres::session::primary::OutsideTablespace;
-use postgres::{durable, storage, timelines};
+use postgres::{backup_label, durable, storage, timelines};
 use shared::goal::Assignment;
 use shared::history::{Lineage, ServerHistory};
 use shared::ids::{Epoch, SystemIdentifier, TimelineId};
@@ -140,7 +140,9 @@ pub(super) async fn check(
         major,
         system_identifier: control.system_identifier,
         timeline: control.timeline,
-        checkpoint: control.checkpoint,
+        // pgBackRest 2.51 and later put 0/DEAD into the control file.
+        checkpoint: backup_label::read(&copy.data_dir)
+            .map_or(control.checkpoint, |it| it.checkpoint),
         is_of_the_primary,
     };
     expected.why_not(&found).map_or(Ok(()), |why| Err(format!("its result was rejected: {why}")))

@@ -19,6 +19,10 @@ while [ -e "$here/control/hold" ] && echo "$call" | grep -qsEf "$here/control/ho
   : >"$here/control/held"
   sleep 0.2
 done
+if [ -e "$here/control/answer" ] && read -r code calls <"$here/control/answer" && echo "$call" | grep -qE "$calls"; then
+  echo "the test has answered with $code" >&2
+  exit "$code"
+fi
 if [ -e "$here/control/trouble" ]; then
   [ "$(od -An -N1 -tu1 /dev/urandom)" -lt 13 ] && exit 7
   sleep 2
@@ -102,6 +106,24 @@ impl ArchiveDirectory {
         // It exists if a call was held before.
         drop(fs::remove_file(self.control("held")));
         Ok(fs::write(self.control("hold"), calls)?)
+    }
+
+    /// Such calls do nothing and end with this exit code, until [`Self::mend`].
+    pub fn answer(&self, calls: &str, code: u8) -> Result<()> {
+        Ok(fs::write(self.control("answer"), format!("{code} {calls}\n"))?)
+    }
+
+    /// All calls work again.
+    pub fn mend(&self) -> Result<()> {
+        Ok(fs::remove_file(self.control("answer"))?)
+    }
+
+    /// Removes the files whose names begin so, as a lifecycle rule does.
+    pub fn expire(&self, prefix: &str) -> Result<()> {
+        for name in self.files()?.iter().filter(|name| name.starts_with(prefix)) {
+            fs::remove_file(self.path().join(name))?;
+        }
+        Ok(())
     }
 
     /// Waits until a call hangs.

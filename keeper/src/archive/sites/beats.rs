@@ -1,0 +1,108 @@
+//! The file that each site replaces regularly.
+//!
+//! What must hold: a site begins to write it only in an archive that is known to be the shared one. So a beat shows that
+//! too, after the declarations have expired (docs/internals/safety.md, rule 22).
+
+use super::super::direct;
+use super::SiteKeeper;
+use crate::clock;
+use fsm::node::sites::BeatWatch;
+use postgres::segment;
+use shared::site::{LogEnd, SiteBeat, SiteHost, SiteNumber};
+
+impl SiteKeeper<'_> {
+    /// A site writes a beat twice within the lease, or every 10 seconds.
+    pub(super) async fn write_beat(&self, lease_ms: Option<u64>) -> Result<(), String> {
+        let now = clock::now();
+        let interval = lease_ms.map_or(0, |ms| ms / 2 - ms / 8);
+        if self.known.borrow().beat_at.is_some_and(|at| now.since(at) < interval) {
+            return Ok(());
+        }
+        let Some((own, beat)) = self.next_beat() else { return Ok(()) };
+        let file = SiteBeat::file(own);
+        let store = async |beat: &SiteBeat| {
+            let text = serde_json::to_vec(beat).map_err(|error| error.to_string())?;
+            direct::store(self.gate, &file, text).await
+        };
+        let found = direct::fetch(self.gate, &file).await?;
+        if found.is_none() {
+            if self.read_beat(own.other()).await?.is_none() {
+                self.check_is_shared(own).await?;
+            }
+            store(&SiteBeat { is_first: true, ..beat.clone() }).await?;
+        }
+        store(&beat).await?;
+        if found.is_some() && found == self.known.borrow().replaced {
+            return Err(format!(
+                "the archive does not replace {file}, so the other site cannot tell whether this one runs: let the push command overwrite pgtandem.beat.*"
+            ));
+        }
+        self.known.send_if_modified(|known| {
+            (known.beat_at, known.replaced) = (Some(now), found);
+            false
+        });
+        Ok(())
+    }
+
+    /// `None` if this site writes nothing to the archive.
+    fn next_beat(&self) -> Option<(SiteNumber, SiteBeat)> {
+        let facts = self.gate.facts.borrow().clone()?;
+        let assignment = facts.persisted.assignment;
+        let site = assignment.site.filter(|site| !site.read_only && !site.is_undeclared)?;
+        let hosts =
+            assignment.members.into_iter().map(|it| SiteHost { host: it.host, port: it.port });
+        let archived = self.gate.condition.borrow().known.archived.segment;
+        let beat = SiteBeat {
+            site: site.name,
+            at: chrono::Utc::now(),
+            log: facts.position,
+            archived: archived.map(|it| LogEnd { timeline: it.timeline, lsn: it.end }),
+            hosts: hosts.collect(),
+            terms: Some(self.terms()),
+            is_first: false,
+        };
+        Some((site.number, beat))
+    }
+
+    pub(super) async fn read_beat(&self, other: SiteNumber) -> Result<Option<SiteBeat>, String> {
+        let file = SiteBeat::file(other);
+        let text = direct::fetch(self.gate, &file).await?;
+        let beat = text.map(|text| serde_json::from_slice::<SiteBeat>(&text)).transpose();
+        let beat = beat.map_err(|error| format!("{file} in the archive is damaged: {error}"))?;
+        if let Some(end) = beat.as_ref().and_then(|beat| beat.archived) {
+            self.gate.note_archived(end).await;
+        }
+        self.note_expired_wal();
+        let lease_ms = self.terms().open_turn(other).and_then(|turn| turn.lease_ms);
+        self.known.send_if_modified(|known| {
+            let before = known.other.take();
+            known.other =
+                beat.clone().map(|it| BeatWatch::after(before, it, lease_ms, clock::now()));
+            false
+        });
+        Ok(beat)
+    }
+
+    /// If the archive was asked for the next segment after the other site had reported a later one, the segment has
+    /// expired, and the node can only wait in vain.
+    fn note_expired_wal(&self) {
+        let facts = self.gate.facts.borrow();
+        let Some(facts) = facts.as_ref().filter(|facts| facts.replayed.is_some()) else { return };
+        let known = self.known.borrow();
+        let reported = known.other.as_ref().and_then(|it| Some((it.beat.archived?, it.since)));
+        let Some(((archived, since), own)) = reported.zip(facts.position) else { return };
+        let next = segment::name(own.timeline, own.lsn, facts.segment_size);
+        self.gate.condition.send_if_modified(|condition| {
+            let is_absent = !condition.fetched.fails && condition.fetched.no_at > Some(since);
+            let is_later = archived.lsn.0 >= own.lsn.0 + facts.segment_size;
+            let text = (is_absent && is_later).then(|| {
+                format!(
+                    "the archive no longer has {next}, which this node needs: `pgtandem reinit` copies its data again"
+                )
+            });
+            let is_new = condition.expired != text;
+            condition.expired = text;
+            is_new
+        });
+    }
+}
