@@ -73,7 +73,7 @@ pub fn apply(
             persisted.restored = false;
             view.upstream_lacks = view.upstream_lacks.filter(|lack| *lack != UpstreamMissing::Slot);
         }
-        PlanStep::CompareLogs { .. } => persisted.proof = LogProof::Proven,
+        PlanStep::CompareLogs { .. } => prove(view, persisted),
         PlanStep::CatchUp => {
             persisted.admitted = None;
             persisted.restored = true;
@@ -206,6 +206,13 @@ pub fn stop(view: &mut LocalView, fast: bool) {
     }
     view.process = PostmasterState::Stopped;
     forget_server(view);
+}
+
+fn prove(view: &LocalView, persisted: &mut PersistedState) {
+    match persisted.claimed_position(view) {
+        Some(end) => persisted.prove_log(end),
+        None => persisted.proof = LogProof::Refuted,
+    }
 }
 
 fn forget_server(view: &mut LocalView) {

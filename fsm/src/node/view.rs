@@ -81,6 +81,17 @@ impl PersistedState {
         self.admitted = None;
     }
 
+    /// A log that ends here is the primary's, as far as the history of the epoch includes it. What follows the fork was
+    /// not compared, so such a log has no position until it was rewound.
+    pub fn prove_log(&mut self, end: LogPosition) {
+        self.proof = LogProof::Proven;
+        let Assignment { lineage, epoch, .. } = &self.assignment;
+        if lineage.shared_part(end) != end {
+            self.min_position =
+                self.min_position.max(Some(LogPosition { epoch: *epoch, lsn: Lsn(0) }));
+        }
+    }
+
     /// A copy or a rewind begins: nothing that is known of the log holds afterwards.
     pub fn forget_log(&mut self) {
         self.proof = LogProof::Proven;

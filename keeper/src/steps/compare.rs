@@ -29,7 +29,8 @@ impl LocalNode {
         let own = postgres::timelines::own_history(&self.instance.data_dir, &control)?;
         let end = self.end_of_log().await?.ok_or(StepError::NotYet("the end of the local log"))?;
         let lineage = &self.assignment()?.lineage;
-        let shared = lineage.position(&own, end).map(|position| lineage.shared_part(position).lsn);
+        let position = lineage.position(&own, end);
+        let shared = position.map(|position| lineage.shared_part(position).lsn);
         let other = self.history_of(&upstream).await?;
         let redo = disk(|| ControlFile::read(&self.instance.data_dir));
         let redo = redo.map_err(|error| StepError::NotSo(error.to_string()))?.redo;
@@ -59,13 +60,17 @@ impl LocalNode {
             Some(_) | None => LogComparison::Different(end),
         };
         let ms = clock::now().since(began);
-        let proof = match outcome {
+        match outcome {
             LogComparison::Same => {
                 tracing::info!(
                     duration_ms = ms,
                     "the log matches the primary's up to its end, {end}"
                 );
-                LogProof::Proven
+                Ok(self.persist(|state| {
+                    if let Some((persisted, end)) = state.persisted.as_mut().zip(position) {
+                        persisted.prove_log(end);
+                    }
+                })?)
             }
             LogComparison::Different(at) | LogComparison::Missing(at) => {
                 tracing::warn!(
@@ -73,10 +78,9 @@ impl LocalNode {
                     "the log of node {} differs from the primary's from {at}, or one of them no longer has that part: making a new copy",
                     self.id
                 );
-                LogProof::Refuted
+                self.set_proof(LogProof::Refuted)
             }
-        };
-        self.set_proof(proof)
+        }
     }
 
     /// Whether the upstream has the end of this log. The upstream may have been reset to an older state and then have

@@ -103,10 +103,12 @@ async fn from_the_programs_of_the_last_release() -> Result<()> {
         workload.goes_on().await?;
         // The former programs could not read new passwords.
         cluster.make_leader(monitor).await?;
-        let refusal = cluster.pgtandem(&["passwords", "rotate"]).await?;
+        let mut rotate = ProgramBuild::Ours.command("pgtandem")?;
+        monitor.access().of_operator(&mut rotate);
+        let refusal = rotate.args(["--monitor", &monitor.url(), "passwords", "rotate"]).output()?;
         let remedy =
             if monitor.name() == leader { "upgrade it first" } else { "finish the upgrade" };
-        ensure!(refusal.text("message").contains(remedy), "{refusal:?}");
+        ensure!(String::from_utf8_lossy(&refusal.stderr).contains(remedy), "{refusal:?}");
         cluster.make_leader(cluster.monitor_named(leader)?).await?;
     }
     let [first, second] = cluster.standbys().await?[..] else { anyhow::bail!("not two standbys") };
