@@ -127,6 +127,7 @@ pub(crate) fn with_accepted_timelines(
         let parent = next.lineage.epoch_of(before.timeline);
         next.epoch = next.epoch.next();
         next.lineage.0.push(LineageEntry {
+            accepts_loss: true,
             start: Some(EpochStart { parent, lsn: before.end }),
             accepted: Some(candidate),
             ..LineageEntry::reserved(next.epoch, timeline)
