@@ -24,6 +24,11 @@ async fn find_the_new_primary() -> Result<()> {
     waits_are_cancelled(&cluster, &clients).await?;
 
     let (old, workload) = (cluster.primary().await?, cluster.workload().await?);
+    // psql connects for each row, and would not notice a failover between two of them.
+    let holder = old.sql().await?;
+    holder.run("begin; lock client_rows in share mode").await?;
+    let waiting = "pg_locks where relation = 'client_rows'::regclass and not granted";
+    holder.wait_until(&format!("select count(*) >= {} from {waiting}", ALL.len())).await?;
     let fault = now()?;
     old.kill_both()?;
     cluster.settled().await?;
