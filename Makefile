@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos calm first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
+.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -77,6 +77,7 @@ soak: setup build tools check-deep ## Run for hours: deep searches, random fault
 	target/debug/chaos --minutes $(MINUTES)
 	target/debug/chaos --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_NODE_TIMEOUT=1s target/debug/chaos --minutes $(MINUTES)
+	target/debug/chaos_sites --minutes $(MINUTES)
 	target/debug/chaos calm --minutes $(MINUTES)
 	target/debug/chaos calm --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_DIR=/tmp $(NEXTEST) --profile gate -E 'binary(suite)'
@@ -114,6 +115,9 @@ CHAOS_OPTIONS = --minutes $(MINUTES) $(addprefix --seed ,$(SEED)) $(if $(BUSY),-
 
 chaos: setup tools ## Inject random faults and check that no commit is lost: MINUTES=60 SEED=1 BUSY=1
 	target/debug/chaos $(CHAOS_OPTIONS)
+
+chaos-sites: setup tools ## Inject faults into two sites and their archive: MINUTES=30 SEED=1
+	target/debug/chaos_sites $(CHAOS_OPTIONS)
 
 calm: setup tools ## Inject faults shorter than node-timeout and check that none causes a failover: MINUTES=60 SEED=1 BUSY=1
 	target/debug/chaos calm $(CHAOS_OPTIONS)

@@ -23,11 +23,11 @@ pub use transport::ClientOptions;
 
 use reqwest::Method;
 use shared::api::{
-    AccessToken, AuthorityCertificate, AuthorityChange, CertificateRequest, CreateFormation,
-    CreateToken, FollowSite, FormationSettings, FormationSummary, GroupExplanation, GroupReadiness,
-    GroupStatus, GroupTimelines, HttpsRequired, IssuedCertificate, JoinAnswer, JoinRequest,
-    MemberAddresses, NodeIdentity, OperationResult, OperatorAction, PasswordChange, Prediction,
-    ReadyStatus, RotatePasswords,
+    AccessToken, AuthorityCertificate, AuthorityChange, BackupList, CertificateRequest,
+    CreateFormation, CreateToken, FollowSite, FormationSettings, FormationSummary,
+    GroupExplanation, GroupReadiness, GroupStatus, GroupTimelines, HttpsRequired,
+    IssuedCertificate, JoinAnswer, JoinRequest, MemberAddresses, NodeIdentity, OperationResult,
+    OperatorAction, PasswordChange, Prediction, ReadyStatus, RotatePasswords,
 };
 use shared::event::GroupEvent;
 use shared::ids::{FormationId, NodeName, Revision};
@@ -215,6 +215,12 @@ impl MonitorClient {
     ) -> Result<GroupReadiness, ClientError> {
         let path = ["v1", "formations", formation.as_str(), "checks"];
         self.send(ClientCall::new(Method::POST, &path)).await?.json()
+    }
+
+    /// The group's backups.
+    pub async fn backups(&self, formation: &FormationId) -> Result<BackupList, ClientError> {
+        let path = ["v1", "formations", formation.as_str(), "backups"];
+        self.send(ClientCall::new(Method::GET, &path)).await?.json()
     }
 
     /// The group's timelines.

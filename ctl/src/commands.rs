@@ -2,6 +2,8 @@
 //! runs it. A new command needs its `mod` and its line in the list.
 
 mod accept;
+mod backup;
+mod cancel;
 mod check;
 mod completions;
 mod config;
@@ -24,6 +26,7 @@ mod pause;
 mod promote;
 mod reinit;
 mod restart;
+mod restore;
 mod resume;
 mod secrets;
 mod set;
@@ -81,6 +84,9 @@ commands! {
     Resume(resume::ResumeCommand),
     Restart(restart::RestartCommand),
     Reinit(reinit::ReinitCommand),
+    Cancel(cancel::CancelCommand),
+    Backup(backup::BackupCommand),
+    Restore(restore::RestoreCommand),
     Accept(accept::AcceptCommand),
     Set(set::SetCommand),
     Get(get::GetCommand),

@@ -33,6 +33,38 @@ pub struct WaitOptions {
     pub timeout: u64,
 }
 
+/// The same for work that grows with the data.
+#[derive(Debug, clap::Args)]
+pub struct LongWait {
+    /// Does not wait for the result
+    #[arg(long)]
+    no_wait: bool,
+    /// Maximum time to wait for the result; the operation itself continues [default: no limit]
+    #[arg(long, env = "PGTANDEM_TIMEOUT", value_name = "SECONDS")]
+    timeout: Option<u64>,
+}
+
+impl From<LongWait> for WaitOptions {
+    fn from(wait: LongWait) -> Self {
+        Self { no_wait: wait.no_wait, timeout: wait.timeout.unwrap_or(u64::MAX) }
+    }
+}
+
+/// Performs the actions in turn, until one fails.
+pub async fn perform_all(
+    context: &CommandContext,
+    actions: impl IntoIterator<Item = OperatorAction>,
+    wait: &WaitOptions,
+) -> Result<CommandExit, CommandFailure> {
+    for action in actions {
+        let exit = perform(context, &action, wait).await?;
+        if exit != CommandExit::Done {
+            return Ok(exit);
+        }
+    }
+    Ok(CommandExit::Done)
+}
+
 /// Requests the action, waits, and prints the result.
 pub async fn perform(
     context: &CommandContext,

@@ -96,6 +96,36 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "WAL on {{ $labels.node }} of {{ $labels.formation }} is not archived: see pgtandem status."
+      - alert: PgtandemBackupOld
+        expr: time() - pgtandem_group_backup_timestamp_seconds > 8 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.formation }} has no backup of the last eight days: see pgtandem backup list."
+      - alert: PgtandemBackupFailed
+        expr: pgtandem_group_backup_failed == 1 or pgtandem_group_backup_verify_failed == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "A backup of {{ $labels.formation }} or its test has failed: see pgtandem backup list."
+      - alert: PgtandemBackupOverdue
+        expr: time() - pgtandem_group_backup_next_timestamp_seconds > 6 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A scheduled backup of {{ $labels.formation }} has not begun: see pgtandem status."
+      - alert: PgtandemSiteBehind
+        expr: pgtandem_group_site_lag_bytes > 2^30
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby site of {{ $labels.formation }} lacks more than 1 GB of WAL: see pgtandem status there."
+      - alert: PgtandemSiteSilent
+        expr: pgtandem_group_site_silent_seconds > 600
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The other site of {{ $labels.formation }} has written no beat for ten minutes: see pgtandem site status."
       - alert: PgtandemCertificateEnding
         expr: (pgtandem_node_certificate_end_timestamp_seconds or pgtandem_certificate_end_timestamp_seconds) - time() < 7 * 86400
         for: 1h

@@ -1,5 +1,6 @@
 //! Explains the state of a group: the facts, and the first problem that blocks progress. Predictions are in `whatif`.
 
+pub mod backups;
 mod blockers;
 mod checks;
 mod damage;

@@ -2,6 +2,7 @@
 //! only read; new records are made by [`crate::rules`], [`crate::requests`] and [`join`].
 
 pub(crate) mod accepted_timeline;
+mod backups;
 pub(crate) mod cascading;
 pub mod detector;
 pub mod election;

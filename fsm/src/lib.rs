@@ -8,6 +8,7 @@
 //! follows from it), [`recovery`] (rebuilding a lost record), [`rules`] (the state machine), [`explain`]
 //! (explanations for operators), [`requests`] (operators' requests), [`whatif`] (predictions).
 
+pub mod backups;
 pub mod explain;
 pub mod group;
 pub mod node;

@@ -7,6 +7,7 @@ pub mod crashes;
 pub mod health;
 mod history;
 pub mod lease;
+pub mod owner;
 pub mod pgsettings;
 pub mod plan;
 pub mod primary;

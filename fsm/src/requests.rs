@@ -15,6 +15,8 @@ use sites::TurnRequest;
 
 mod accept_timeline;
 mod access_rules;
+mod backups;
+mod cancel;
 mod drops;
 mod maintenance;
 mod orders;
@@ -26,6 +28,8 @@ mod settings;
 mod sites;
 mod standby_cluster;
 mod sync_demand;
+
+pub use backups::no_archive;
 
 /// The answer to a request that was accepted.
 #[derive(Clone, Debug)]
@@ -52,6 +56,10 @@ pub fn apply(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Result<Reque
     if let Some(why) = group.record.quarantine() {
         return request.in_quarantine(action, why);
     }
+    decide(&request, action)
+}
+
+fn decide(request: &RequestContext<'_>, action: &OperatorAction) -> Result<RequestReply, ApiError> {
     match action {
         OperatorAction::Switchover { to } => {
             request.change_primary(OperationKind::Switchover, to.as_ref())
@@ -85,19 +93,25 @@ pub fn apply(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Result<Reque
         OperatorAction::Drop { node, force, destroy, .. } => match (force, destroy) {
             (false, destroy) => request.drop_node(node, *destroy),
             (true, false) => request.drop_by_force(node),
-            (true, true) => Err(ApiError::about(
-                ErrorReason::ByForce,
-                format!(
-                    "a node that is dropped by force does not destroy its data; run `pgtandem-keeper drop --destroy` on the host of {node}"
-                ),
-                &[node],
-            )),
+            (true, true) => Err(destroyed_by_force(node)),
         },
         OperatorAction::AcceptTimeline { timeline, reason, fenced } => {
             request.accept_timeline(*timeline, reason.trim(), LossAccepted { fenced: *fenced })
         }
         OperatorAction::InitSite { name, lease_ms } => request.init_site(name, *lease_ms),
-        OperatorAction::DemoteSite => request.demote_site(),
+        OperatorAction::DemoteSite => request.demote_site(OperationKind::DemoteSite),
+        OperatorAction::SwitchSite => request.switch_site(),
+        OperatorAction::ShutDownSite => request.shut_down_site(),
+        OperatorAction::StartSite => request.start_site(),
+        OperatorAction::BeginDrill { node, port } => request.begin_drill(node.as_ref(), *port),
+        OperatorAction::EndDrill => Ok(request.end_drill()),
+        OperatorAction::Backup { kind } => request.back_up(*kind),
+        OperatorAction::VerifyBackup { node } => request.verify_backup(node.as_ref()),
+        OperatorAction::Restore { target, timeline, dry_run } => {
+            request.restore(target, *timeline, *dry_run)
+        }
+        OperatorAction::AcceptArchive => request.accept_archive(),
+        OperatorAction::Cancel { id } => request.cancel(*id),
         OperatorAction::SetSiteLink { hosts } => request.set_site_link(hosts),
         OperatorAction::SetSiteFailover { automatic } => request.set_site_failover(*automatic),
         OperatorAction::PromoteSite { allow_data_loss, fenced, lease_ms, new_archive } => request
@@ -112,6 +126,13 @@ pub fn apply(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Result<Reque
         OperatorAction::Pause => Ok(request.pause()),
         OperatorAction::Resume => Ok(request.resume()),
     }
+}
+
+fn destroyed_by_force(node: &NodeName) -> ApiError {
+    let message = format!(
+        "a node that is dropped by force does not destroy its data; run `pgtandem-keeper drop --destroy` on the host of {node}"
+    );
+    ApiError::about(ErrorReason::ByForce, message, &[node])
 }
 
 fn no_primary_yet() -> ApiError {
@@ -147,7 +168,9 @@ impl RequestContext<'_> {
         let record = self.group.record;
         if let Some(operation) = record.operation.as_ref().filter(|_| !self.group.is_stuck()) {
             let (id, kind) = (operation.id, operation.kind.name());
-            let message = format!("operation {id} ({kind}) is in progress; wait until it ends");
+            let message = format!(
+                "operation {id} ({kind}) is in progress; wait until it ends, or run `pgtandem cancel`"
+            );
             return Err(ApiError::new(ErrorReason::Busy, message));
         }
         match record.phase {

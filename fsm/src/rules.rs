@@ -1,6 +1,7 @@
 //! The rules of the group state machine, in order: the first rule that fires is applied. Each event carries the name
 //! of the rule that caused it. A rule only reads its context; its result is a complete new record.
 
+mod backups;
 mod cascading;
 mod in_force;
 mod leases;
@@ -8,6 +9,7 @@ pub(crate) mod operations;
 mod other_monitor;
 pub(crate) mod primary_change;
 mod quarantine;
+mod restore;
 mod serving;
 mod sites;
 mod standby_cluster;
@@ -146,6 +148,13 @@ pub const RULES: &[GroupRule] = &[
         fire: quarantine::latecomer,
     },
     GroupRule {
+        name: "archive-named",
+        phase: "any",
+        conditions: "a keeper reports an archive for the first time",
+        next: "the same; the group has a name as the owner of an archive",
+        fire: backups::archive_named,
+    },
+    GroupRule {
         name: "site-terms",
         phase: "any",
         conditions: "a keeper has read in the archive that a site has begun or ended its turn",
@@ -158,6 +167,13 @@ pub const RULES: &[GroupRule] = &[
         conditions: "failover to this site is automatic, and the active site has a lease and has written nothing to the archive for three beats",
         next: "forming; this site takes over",
         fire: sites::other_site_silent,
+    },
+    GroupRule {
+        name: "site-invited",
+        phase: "forming",
+        conditions: "the other site has ended its turn by `site switchover`",
+        next: "forming; this site takes over",
+        fire: sites::invited,
     },
     GroupRule {
         name: "site-claimed",
@@ -179,6 +195,13 @@ pub const RULES: &[GroupRule] = &[
         conditions: "the archive has a timeline of the other site that has no epoch",
         next: "forming; the timeline has an epoch",
         fire: sites::timelines_read,
+    },
+    GroupRule {
+        name: "site-restored",
+        phase: "forming",
+        conditions: "a timeline of the other site comes from a restore",
+        next: "forming; nodes with later WAL restore a backup",
+        fire: restore::other_site_restored,
     },
     GroupRule {
         name: "birth",
@@ -385,6 +408,13 @@ pub const RULES: &[GroupRule] = &[
         fire: operations::dropped,
     },
     GroupRule {
+        name: "site-archive-timeout",
+        phase: "serving",
+        conditions: "the primary of a site has no `archive_timeout`, and the formation sets none",
+        next: "serving; the formation sets 60 s",
+        fire: sites::archive_timeout,
+    },
+    GroupRule {
         name: "operation-done",
         phase: "serving",
         conditions: "the requested operation is done, or can no longer be done",
@@ -419,6 +449,34 @@ pub const RULES: &[GroupRule] = &[
         next: "the same",
         fire: in_force::repaired,
     },
+    GroupRule {
+        name: "backups-listed",
+        phase: "any",
+        conditions: "the archive has other backups than the record",
+        next: "the same",
+        fire: backups::backups_listed,
+    },
+    GroupRule {
+        name: "task-done",
+        phase: "any",
+        conditions: "a backup, a restore or a drill has a result, or can no longer have one",
+        next: "the same",
+        fire: backups::task_done,
+    },
+    GroupRule {
+        name: restore::PREPARED,
+        phase: "any",
+        conditions: "the copy of a restore is complete, and no other operation or election can end",
+        next: "electing on the timeline of the copy, draining the primary first",
+        fire: restore::prepared,
+    },
+    GroupRule {
+        name: "backup-due",
+        phase: "serving",
+        conditions: "a time of the formation's schedules has passed",
+        next: "serving; the primary takes a backup",
+        fire: backups::backup_due,
+    },
 ];
 
 /// Returns the next decision, if one is due. `tie_break` is a random number from the caller.
@@ -429,7 +487,7 @@ pub fn step(group: &GroupSnapshot<'_>, tie_break: u64) -> Option<GroupDecision> 
     for rule in rules.iter().filter(|rule| other_monitor::allows(record, rule.name)) {
         context.rule = rule.name;
         let Some(mut change) = (rule.fire)(&context) else { continue };
-        if is_withheld(record, &change) {
+        if rule.name != restore::PREPARED && is_withheld(record, &change) {
             // Only the first is reported: otherwise two rules would replace each other's event again and again.
             if std::mem::replace(&mut context.withheld, true) {
                 continue;

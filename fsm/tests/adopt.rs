@@ -107,6 +107,7 @@ fn keepsake() -> MonitorBackup {
 
 fn assignment(goal: NodeGoal) -> Assignment {
     Assignment {
+        archive: None,
         elected_at: None,
         order: AssignmentVersion { ticket: Ticket(20), generation: Gen(7) },
         epoch: Epoch(2),

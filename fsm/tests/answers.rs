@@ -162,6 +162,7 @@ fn the_progress_of_the_archive() {
     let segment = Some(ArchivedUpTo { timeline: TimelineId(3), end: Lsn(4000) });
     let error = "the disk is full".to_owned();
     report.archive = Some(ArchiveView {
+        backups: None,
         archived: ArchivedLog { segment, history: None },
         waiting: 2,
         oldest_ms: Some(9000),

@@ -139,6 +139,7 @@ impl Followers {
         let (site, term, served) = ("tokyo".to_owned(), SiteTerm(1), SiteTerm(0));
         let hosts = Vec::new();
         let beat = SiteBeat {
+            restores: Vec::new(),
             site: site.clone(),
             at: at(0).wall,
             log: None,
@@ -147,7 +148,15 @@ impl Followers {
             is_first: false,
             hosts,
         };
-        let first = Some(DeclaredTerm { term, site, active: true, end: None, lease_ms, served });
+        let first = Some(DeclaredTerm {
+            term,
+            site,
+            active: true,
+            end: None,
+            lease_ms,
+            served,
+            invites: false,
+        });
         let mut group = Self::new(&[500]);
         group.report(NodeId(1), |report| report.state = NodeState::StandbyLeader);
         group.read(|read| {

@@ -23,8 +23,9 @@ use crate::trace::KeeperTrace;
 use calm::WakeCause;
 use describe::room;
 use fsm::Millis;
+use fsm::node::archive::stores_after_stop;
 use fsm::node::plan::NextAction;
-use fsm::node::view::{LogProof, OutOfOrder, PersistedState};
+use fsm::node::view::{LogProof, OutOfOrder, PersistedState, PostmasterState};
 use fsm::node::{NodePlan, PlanStep, plan};
 use postgres::postmaster::ServerSignal;
 use postgres::storage::FreeSpace;
@@ -105,6 +106,8 @@ pub struct KeeperAgent {
     pub started_at: Millis,
     /// Since when a long recovery waits for a change of the primary.
     pub yields_since: Option<Millis>,
+    /// The node had the right to serve when its PostgreSQL was last seen running.
+    pub has_served: bool,
 }
 
 impl KeeperAgent {
@@ -142,6 +145,9 @@ impl KeeperAgent {
                 trace.looked(&look.view, self.node.persisted(), &plan, rebuilding);
             }
             let takes_writes = self.spec_in_force(&look).is_some();
+            if look.view.process != PostmasterState::Stopped {
+                self.has_served = self.lease.serves();
+            }
             self.hooks.note(&look.view, self.node.persisted(), takes_writes);
             self.node.look_for_damage(&look).await;
             self.report(&look, &plan);
@@ -152,6 +158,9 @@ impl KeeperAgent {
             self.reload();
             if let Some(ended) = Self::is_over(&plan, circumstances) {
                 self.node.await_exit().await;
+                if self.has_served && self.node.persisted().is_some_and(stores_after_stop) {
+                    self.store_rest_of_log().await;
+                }
                 return ended;
             }
             let pause = self.act(&plan, &look, rebuilding).await;
@@ -211,6 +220,9 @@ impl KeeperAgent {
         match PersistedState::accept(self.node.persisted(), &answer.assignment) {
             Ok(None) => {}
             Ok(Some(mut next)) => {
+                if let Err(error) = self.node.disown_for(&next.assignment) {
+                    return tracing::error!("cannot carry out the assignment: {}", error.in_full());
+                }
                 next.own = Some(self.node.id);
                 if self.node.persisted().is_none() && self.node.brings_data() {
                     next.proof = LogProof::Pending;
@@ -306,6 +318,16 @@ impl KeeperAgent {
             Err(error) => {
                 tracing::warn!("cannot reload PostgreSQL's configuration: {error}");
             }
+        }
+    }
+
+    /// A request for an immediate stop ends this.
+    async fn store_rest_of_log(&mut self) {
+        let Some(archive) = &self.archive else { return };
+        let mut ending = self.ending.clone();
+        tokio::select! {
+            () = self.line.alive_during(Duration::MAX, archive.store_rest()) => {}
+            Ok(_) = ending.wait_for(|ending| *ending == StopMode::Immediate) => {}
         }
     }
 

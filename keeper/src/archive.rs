@@ -5,26 +5,31 @@
 //! may be pushed and fetched. Not here: how copies are made from backups (`steps/copy.rs`).
 
 pub mod backups;
+pub(crate) mod catalog;
 mod client;
 pub mod condition;
 mod direct;
 mod engine;
 mod fetched;
 pub mod gate;
+mod probe;
 pub mod queue;
 mod rest_of_log;
 mod signposts;
 pub mod sites;
 mod store;
 mod talk;
+pub(crate) mod tasks;
 pub(crate) mod tool;
 
 pub use client::{ArchiveClient, OpenGate};
 pub use fetched::FetchedSegments;
 
 use crate::output::failure;
+use postgres::owner::SystemUser;
 use serde::{Deserialize, Serialize};
 use shared::api::ApiError;
+use shared::backup::BackupKind;
 use std::path::{Path, PathBuf};
 
 /// Searched in PATH.
@@ -144,6 +149,14 @@ impl ArchiveConfig {
         }
     }
 
+    pub fn is_pgbackrest(&self) -> bool {
+        matches!(self.engine, ArchiveEngine::PgBackRest { .. })
+    }
+
+    pub fn takes_backups(&self) -> bool {
+        !matches!(self.engine, ArchiveEngine::Commands { backup: None, .. })
+    }
+
     /// The value of `archive_command`.
     pub fn archive_command(&self, state_dir: &Path) -> String {
         self.gate_command("wal-push", state_dir, "%p")
@@ -200,41 +213,63 @@ impl ArchiveConfig {
         }
     }
 
-    /// Takes a backup of the running primary; `None` if no command is configured.
-    pub fn backup(&self, server: &ArchivedServer<'_>) -> Option<ArchiveCall> {
+    /// Takes a backup of the running primary; `None` if no command is configured. `retention`: the full backups to keep.
+    pub fn backup(
+        &self,
+        server: &ArchivedServer<'_>,
+        kind: BackupKind,
+        retention: Option<u32>,
+    ) -> Option<ArchiveCall> {
         match &self.engine {
             ArchiveEngine::PgBackRest { .. } => {
                 let mut call = self.of_running(server);
+                call.with([format!("--type={}", type_of(kind))]);
+                if let Some(count) = retention {
+                    call.with(["--expire-auto", "--repo1-retention-full-type=count"]);
+                    call.with([format!("--repo1-retention-full={count}")]);
+                }
                 // A standby also has `archive_mode = always`; its gate pushes nothing.
                 call.with(["--no-archive-mode-check", "--start-fast", "backup"]);
                 Some(call)
             }
             ArchiveEngine::Commands { backup, .. } => {
-                backup.as_ref().map(|command| shell(command, server, None))
-            }
-        }
-    }
-
-    /// Restores the newest backup into an empty directory; `None` if that needs a configured command
-    /// (`--create-replica`). The keeper removes the recovery settings afterwards; a type that writes none would
-    /// leave out all of `postgresql.auto.conf`.
-    pub fn restore(&self, target: &Path) -> Option<ArchiveCall> {
-        match &self.engine {
-            ArchiveEngine::PgBackRest { .. } => {
-                let mut call = self.pgbackrest(target);
-                call.with(["--type=standby", "restore"]);
+                let mut call = shell(backup.as_ref()?, server, None);
+                call.environment.push(("PGTANDEM_BACKUP_KIND".to_owned(), kind.to_string()));
+                let count = retention.map(|count| count.to_string()).unwrap_or_default();
+                call.environment.push(("PGTANDEM_BACKUP_RETENTION".to_owned(), count));
                 Some(call)
             }
-            ArchiveEngine::Commands { .. } => None,
         }
     }
 
-    fn pgbackrest(&self, pgdata: &Path) -> ArchiveCall {
+    /// Lets pgBackRest restore a backup, or its newest one, into an empty directory. The keeper removes the recovery
+    /// settings afterwards; a type that writes none would leave out all of `postgresql.auto.conf`.
+    pub fn restore(&self, target: &Path, label: Option<&str>) -> ArchiveCall {
+        let mut call = self.pgbackrest(target);
+        call.with(label.map(|label| format!("--set={label}")));
+        call.with(["--log-level-console=detail", "--type=standby", "restore"]);
+        call
+    }
+
+    /// Lets pgBackRest list its backups, or describe one.
+    fn info(&self, label: Option<&str>) -> ArchiveCall {
+        let mut call = self.of_stanza();
+        call.with(label.map(|label| format!("--set={label}")));
+        call.with(["--log-level-console=off", "--log-level-stderr=warn", "--output=json", "info"]);
+        call
+    }
+
+    fn of_stanza(&self) -> ArchiveCall {
         let mut call = ArchiveCall::of(PGBACKREST);
         if let ArchiveEngine::PgBackRest { stanza, config } = &self.engine {
             call.with([format!("--stanza={stanza}")]);
             call.with(config.iter().map(|path| format!("--config={}", path.display())));
         }
+        call
+    }
+
+    fn pgbackrest(&self, pgdata: &Path) -> ArchiveCall {
+        let mut call = self.of_stanza();
         call.with([format!("--pg1-path={}", pgdata.display())]);
         call
     }
@@ -251,7 +286,23 @@ impl ArchiveConfig {
     }
 }
 
+/// The name in pgBackRest.
+fn type_of(kind: BackupKind) -> &'static str {
+    match kind {
+        BackupKind::Full => "full",
+        BackupKind::Differential => "diff",
+        BackupKind::Incremental => "incr",
+    }
+}
+
 impl ArchiveCall {
+    /// The command, to be run as this user.
+    pub(crate) fn command(&self, user: &SystemUser) -> tokio::process::Command {
+        let mut command = user.command(&self.program);
+        command.args(&self.arguments).envs(self.environment.iter().cloned());
+        command
+    }
+
     fn of(program: &str) -> Self {
         Self { program: program.to_owned(), arguments: Vec::new(), environment: Vec::new() }
     }
@@ -312,7 +363,7 @@ fn filled_in(command: &str, path: &str, file: &str) -> String {
 }
 
 /// Quotes a path for the shell, and escapes what PostgreSQL would treat as a placeholder.
-fn quoted(path: &Path) -> String {
+pub(crate) fn quoted(path: &Path) -> String {
     let text = path.display().to_string().replace('\'', r"'\''").replace('%', "%%");
     format!("'{text}'")
 }
@@ -417,7 +468,7 @@ mod tests {
             "--stanza=main --config=/etc/pgb.conf --pg1-path=/data --no-archive-async --reset-archive-push-queue-max --no-archive-mode-check archive-push pg_wal/1"
         );
         assert_eq!(
-            line(archive.backup(&server).unwrap()),
+            line(archive.backup(&server, BackupKind::Full, None).unwrap()),
             "--stanza=main --config=/etc/pgb.conf --pg1-path=/data --pg1-port=5433 --pg1-socket-path=/run --pg1-user=pgtandem_keeper --no-archive-mode-check --start-fast backup"
         );
     }

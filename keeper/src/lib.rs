@@ -19,6 +19,7 @@ mod node;
 mod options;
 mod output;
 mod rest;
+mod restore;
 mod run;
 mod state;
 mod steps;

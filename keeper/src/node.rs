@@ -15,6 +15,7 @@ mod exiting;
 mod fetching;
 mod history;
 pub(crate) mod in_force;
+pub(crate) mod inherited;
 mod log_end;
 pub(crate) mod look;
 pub(crate) mod managed;
@@ -243,6 +244,8 @@ pub struct BackgroundJob {
 pub enum JobResult {
     /// The copy was taken from the primary, so its log is a prefix of the primary's.
     OfThePrimary,
+    /// A promoted copy of another cluster.
+    OfNewGroup,
     /// Older data, for example from a backup.
     Restored {
         /// The operator's name for the method.

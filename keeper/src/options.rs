@@ -2,6 +2,7 @@
 
 pub(crate) mod config;
 pub(crate) mod create;
+pub(crate) mod restore;
 pub(crate) mod values;
 
 use crate::archive;
@@ -119,7 +120,7 @@ pub(crate) struct KeeperOptions {
     /// Fetches the file %f of the archive to %p; exits with 1 if it does not exist.
     #[arg(long, env = "PGTANDEM_ARCHIVE_GET", value_name = "COMMAND")]
     pub(crate) archive_get: Option<String>,
-    /// Takes a backup, after each promotion.
+    /// Takes a backup: after each promotion, by the schedule, and for `pgtandem backup now`.
     #[arg(long, env = "PGTANDEM_ARCHIVE_BACKUP", value_name = "COMMAND")]
     pub(crate) archive_backup: Option<String>,
     /// Runs a command, or posts to an http:// or https:// URL, at an event of this node: `on_role_change`,
@@ -142,6 +143,8 @@ pub(crate) struct KeeperOptions {
     /// Seconds without progress after which the next of them is tried [default: 300].
     #[arg(long, env = "PGTANDEM_CREATE_REPLICA_TIMEOUT", value_name = "SECONDS", value_parser = values::seconds)]
     pub(crate) create_replica_timeout: Option<u64>,
+    #[command(flatten)]
+    pub(crate) restore: restore::RestoreOptions,
     /// As the file says; the flag is one of all commands.
     #[arg(skip)]
     pub(crate) log_format: Option<LogFormat>,
@@ -231,6 +234,7 @@ impl KeeperOptions {
                 own.create_replica
             },
             create_replica_timeout: own.create_replica_timeout.or(file.create_replica_timeout),
+            restore: own.restore.or(file.restore),
             log_format,
         })
     }
@@ -273,7 +277,7 @@ impl KeeperOptions {
             get: options.archive_get,
             backup: options.archive_backup,
         };
-        let archive = archive.validate()?;
+        let (origin, archive) = (options.restore.validate(&archive)?, archive.validate()?);
         let hooks = parse_hooks(&options.hook.unwrap_or_default())?;
         let hook_web = hooks::WebSender::new(&hooks, options.hook_ca_file.as_deref())
             .map_err(|error| failure(1, "bad_value", error.to_string()))?;
@@ -281,6 +285,7 @@ impl KeeperOptions {
             create_replica: create::ways(&options.create_replica, archive.as_ref())?,
             create_replica_patience: create::patience(options.create_replica_timeout)?,
             archive,
+            origin,
             protocol,
             monitors,
             formation: formation

@@ -477,8 +477,7 @@ async fn supervise(
     let Some(identity) = node.state.identity.clone() else { return ExitCode::from(8) };
     let attachment = watch::Sender::new(attachment);
     let lease = LeaseGuard::default();
-    let heard = watch::Sender::new(LinkNews::default());
-    let outgoing = watch::Sender::new(None);
+    let (heard, outgoing) = (watch::Sender::new(LinkNews::default()), watch::Sender::new(None));
     let (ending, reload) = (watch::Sender::new(StopMode::No), watch::Sender::new(()));
     doors.guarding.spawn(guard::run(lease.clone(), node.postmaster.subscribe()));
     node.watchdog.as_ref().inspect(|it| it.attach(lease.clone(), WatchedServer::of(&node)));
@@ -511,6 +510,7 @@ async fn supervise(
         returning: Some(crate::agent::PrimaryReturn::default()),
         started_at: crate::clock::now(),
         yields_since: None,
+        has_served: false,
     };
     let certified = (doors.listener, doors.certificates);
     answer_others(&agent, certified, health.subscribe(), (client.clone(), identity.clone()));

@@ -8,11 +8,13 @@ mod copy;
 mod process;
 mod promote;
 mod replay;
+mod restore;
 mod room;
 mod skipped;
 mod slots;
 mod sync;
 
+pub(crate) use copy::{beside, copy_all};
 pub(crate) use process::LONGEST_STOP;
 
 /// A step with a limit that runs longer hangs. The slowest is initdb, with up to five minutes.
@@ -101,6 +103,7 @@ pub(crate) fn limit(step: &PlanStep) -> Option<Duration> {
         | PlanStep::CompareLogs { .. }
         | PlanStep::Clone { .. }
         | PlanStep::Restore
+        | PlanStep::InstallRestored
         | PlanStep::Rewind { .. }
         | PlanStep::Adopt
         | PlanStep::Barrier(_) => None,
@@ -134,6 +137,7 @@ impl LocalNode {
             PlanStep::Admit { upstream, admission } => self.admit(*upstream, *admission).await,
             PlanStep::Clone { from } => self.begin_clone(*from).await,
             PlanStep::Restore => self.begin_restore().await,
+            PlanStep::InstallRestored => self.install_restored().await,
             PlanStep::CompareLogs { with } => self.compare_logs(*with).await,
             PlanStep::CatchUp => self.catch_up().await,
             PlanStep::Rewind { from } => self.begin_rewind(*from).await,

@@ -188,7 +188,7 @@ fn find<'a>(list: &'a [(String, String)], name: &str) -> Option<&'a str> {
 }
 
 /// Quotes a value for PostgreSQL's guc-file.l: `''` is a quote, and `\` starts an escape.
-pub(crate) fn quote(value: &str) -> String {
+pub fn quote(value: &str) -> String {
     let mut text = String::from("'");
     for c in value.chars() {
         match c {

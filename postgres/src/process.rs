@@ -226,6 +226,10 @@ pub fn tools_on(data_dir: &Path) -> Vec<i32> {
         let single = arguments.iter().any(|a| a == "--single");
         match name(&proc).as_deref() {
             Some("pg_basebackup" | "pg_rewind" | "initdb") => about_it,
+            Some("pgbackrest") => {
+                let target = format!("--pg1-path={}", data_dir.display());
+                [&target, "restore"].iter().all(|word| arguments.iter().any(|a| a == word))
+            }
             Some("postgres") => about_it && single,
             _ => false,
         }

@@ -3,6 +3,7 @@
 
 mod access;
 mod action;
+mod backups;
 mod explanation;
 mod formations;
 mod join;
@@ -18,6 +19,7 @@ pub use access::{
     HttpsRequired, IssuedCertificate, TokenRole,
 };
 pub use action::{OperationOutcome, OperationResult, OperatorAction};
+pub use backups::{BackupList, BackupStatus, ListedBackup, TaskStatus};
 pub use explanation::{
     FailedCheck, GroupExplanation, GroupReadiness, OutageEstimate, PredictedOutcome, PredictedStep,
     Prediction, RankedNode, Succession,
@@ -98,6 +100,9 @@ pub struct GroupStatus {
     /// Set if the group takes turns with one at another site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<SiteStatus>,
+    /// Set if the group has an archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<Box<BackupStatus>>,
     /// The synchronous standbys.
     pub sync: SyncStatus,
     /// The operation under way.

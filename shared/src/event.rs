@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 named! {
     /// What kind of thing happened.
     EventKind {
+        /// A backup, a restore or a drill began or ended.
+        Backup => "backup",
         /// Something about the monitor itself, or what it knows.
         Monitor => "monitor",
         /// A node joined, was dropped, died or returned.

@@ -1,5 +1,6 @@
 //! What the monitor assigns to a node: the goal with its parameters, and the version that orders assignments.
 
+use crate::backup::ArchiveAssignment;
 use crate::history::Lineage;
 use crate::ids::{Epoch, Gen, NodeId, NodeName, SystemIdentifier, Ticket, TimelineId, counter};
 use crate::lsn::LogPosition;
@@ -103,7 +104,9 @@ impl NodeGoal {
     /// Where a node with this goal takes a new copy of the data from.
     pub fn copies_from(&self) -> Option<CopyOrigin> {
         match self {
-            Self::FollowArchive { .. } => Some(CopyOrigin::Archive),
+            Self::FollowArchive { .. } | Self::Primary { timeline: None, .. } => {
+                Some(CopyOrigin::Archive)
+            }
             Self::Follow { upstream } => Some(CopyOrigin::Node(upstream.node())),
             Self::Wait
             | Self::Primary { .. }
@@ -244,6 +247,9 @@ pub struct PendingCommands {
     /// Remove the data directory, once the node has left.
     #[serde(deserialize_with = "counter")]
     pub destroy: u64,
+    /// Replace the data by the copy of a restore, while sealed.
+    #[serde(deserialize_with = "counter", skip_serializing_if = "is_zero")]
+    pub restore: u64,
 }
 
 /// A goal with everything that the keeper needs to reach it.
@@ -280,6 +286,9 @@ pub struct Assignment {
     /// For a group that takes turns with one at another site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<Box<SiteAssignment>>,
+    /// For a group with an archive; `None` from an older monitor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<Box<ArchiveAssignment>>,
     /// What the keeper stores for a monitor that loses its record; `None` from an older monitor.
     #[serde(rename = "keepsake", default)]
     pub backup: Option<Box<MonitorBackup>>,
@@ -305,6 +314,11 @@ pub struct MonitorBackup {
     /// The group is a standby cluster of this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby_of: Option<String>,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 fn yes() -> bool {

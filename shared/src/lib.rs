@@ -5,6 +5,7 @@
 //! defines the terms.
 
 pub mod api;
+pub mod backup;
 pub mod event;
 pub mod goal;
 pub mod history;

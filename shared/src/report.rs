@@ -20,6 +20,7 @@ pub use readiness::{
 };
 
 use crate::Timestamp;
+use crate::backup::BackupReport;
 use crate::goal::{Assignment, AssignmentVersion, PendingCommands};
 use crate::history::{HistorySegment, ServerHistory};
 use crate::ids::{Epoch, Gen, NodeId, Revision, SystemIdentifier, Ticket, TimelineId};
@@ -198,6 +199,9 @@ pub struct ArchiveView {
     pub backed_up: Epoch,
     /// The work that fails.
     pub failing: Vec<ArchiveFailure>,
+    /// Older keepers omit it, and get no tasks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backups: Option<Box<BackupReport>>,
 }
 
 /// Archive work that fails and is retried.

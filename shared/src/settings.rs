@@ -1,6 +1,7 @@
 //! The settings of a formation. Operators usually set only `node-timeout`; the other timers are derived from it
 //! unless they are set. The relations between timers that safety and stability require are checked here.
 
+use crate::backup::BackupSettings;
 use crate::named::named;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -22,6 +23,9 @@ macro_rules! timers {
             /// How long a node may be silent before it can be considered dead, in milliseconds.
             pub node_timeout_ms: u64,
             $(#[doc = $description] pub $field: Option<u64>,)*
+            /// The schedules and the retention of backups.
+            #[serde(skip_serializing_if = "BackupSettings::is_default")]
+            pub backups: BackupSettings,
         }
 
         /// The timers in force.
@@ -40,6 +44,12 @@ macro_rules! timers {
                 /// Silence after which a node may be considered gone; the other times follow from it
                 NodeTimeout => "node-timeout",
                 $(#[doc = $description] $key => $name,)*
+                /// When full backups are taken, as for cron and in UTC
+                BackupFull => "backup-full",
+                /// When incremental backups are taken, as for cron and in UTC
+                BackupIncremental => "backup-incremental",
+                /// How many full backups are kept; none: as pgBackRest is configured
+                BackupRetention => "backup-retention",
             }
         }
 
@@ -48,6 +58,7 @@ macro_rules! timers {
             pub const fn share(self) -> Option<(u64, u64)> {
                 match self {
                     Self::NumberSyncStandbys | Self::NodeTimeout => None,
+                    Self::BackupFull | Self::BackupIncremental | Self::BackupRetention => None,
                     $(Self::$key => Some(($times, $parts)),)*
                 }
             }
@@ -56,6 +67,7 @@ macro_rules! timers {
             const fn range(self) -> Option<(u64, u64)> {
                 match self {
                     Self::NumberSyncStandbys => None,
+                    Self::BackupFull | Self::BackupIncremental | Self::BackupRetention => None,
                     Self::NodeTimeout => Some((300, 3_600_000)),
                     $(Self::$key => Some(($least, $most)),)*
                 }
@@ -76,7 +88,10 @@ macro_rules! timers {
             /// Sets or resets a timer.
             pub fn set_timer(&mut self, key: FormationKey, ms: Option<u64>) {
                 match key {
-                    FormationKey::NumberSyncStandbys => {}
+                    FormationKey::NumberSyncStandbys
+                    | FormationKey::BackupFull
+                    | FormationKey::BackupIncremental
+                    | FormationKey::BackupRetention => {}
                     FormationKey::NodeTimeout => {
                         self.node_timeout_ms = ms.unwrap_or(DEFAULT_NODE_TIMEOUT_MS);
                     }
@@ -90,6 +105,9 @@ macro_rules! timers {
                     FormationKey::NumberSyncStandbys => self.number_sync_standbys.is_some(),
                     FormationKey::NodeTimeout => self.node_timeout_ms != DEFAULT_NODE_TIMEOUT_MS,
                     $(FormationKey::$key => self.$field.is_some(),)*
+                    FormationKey::BackupFull => self.backups.full.is_some(),
+                    FormationKey::BackupIncremental => self.backups.incremental.is_some(),
+                    FormationKey::BackupRetention => self.backups.retention.is_some(),
                 }
             }
         }
@@ -100,6 +118,7 @@ macro_rules! timers {
                     number_sync_standbys: None,
                     node_timeout_ms: DEFAULT_NODE_TIMEOUT_MS,
                     $($field: None,)*
+                    backups: BackupSettings::default(),
                 }
             }
         }
@@ -108,7 +127,10 @@ macro_rules! timers {
             /// The time in milliseconds; `None` if the setting is not a time.
             pub fn get(&self, key: FormationKey) -> Option<u64> {
                 match key {
-                    FormationKey::NumberSyncStandbys => None,
+                    FormationKey::NumberSyncStandbys
+                    | FormationKey::BackupFull
+                    | FormationKey::BackupIncremental
+                    | FormationKey::BackupRetention => None,
                     FormationKey::NodeTimeout => Some(self.node_timeout_ms),
                     $(FormationKey::$key => Some(self.$field),)*
                 }

@@ -84,6 +84,9 @@ pub struct DeclaredTerm {
     /// which may have missed it.
     #[serde(default)]
     pub served: SiteTerm,
+    /// The turn has ended, and an operator asks the other site to begin its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub invites: bool,
 }
 
 impl DeclaredTerm {
@@ -191,6 +194,9 @@ pub struct SiteBeat {
     /// It has replaced no other beat. If the archive replaces none, its age says nothing about the site.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_first: bool,
+    /// The timelines with which an operator has set the site back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restores: Vec<TimelineId>,
 }
 
 /// The address of a node at another site.
@@ -261,6 +267,9 @@ pub struct SiteAssignment {
     /// An operator has let the site serve before its turn is declared. Meanwhile it has no lease and archives nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_undeclared: bool,
+    /// An operator has stopped PostgreSQL on all nodes of the standby cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_shut_down: bool,
     /// Where the leader of a standby cluster also streams from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link: Vec<SiteHost>,
@@ -338,6 +347,7 @@ mod tests {
             active,
             end: None,
             lease_ms: None,
+            invites: false,
             served: SiteTerm(0),
         }
     }

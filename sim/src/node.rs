@@ -90,6 +90,8 @@ pub fn apply(
             view.due = view.due.filter(|due| *due != PendingCommand::Copy);
             view.broken = false;
         }
+        // A simulated keeper has no copy. The result of one is modelled as a promotion by hand.
+        PlanStep::InstallRestored => view.due = None,
         PlanStep::Promote { timeline } => promote(view, *timeline),
         PlanStep::ConfirmPromotion => {
             let assignment = &persisted.assignment;
@@ -127,6 +129,7 @@ pub(crate) fn is_visible(step: &PlanStep) -> bool {
         | PlanStep::Admit { .. }
         | PlanStep::Clone { .. }
         | PlanStep::Restore
+        | PlanStep::InstallRestored
         | PlanStep::Rewind { .. }
         | PlanStep::Promote { .. }
         | PlanStep::Block

@@ -74,6 +74,9 @@ fn kind(operation: &OperationRecord) -> Option<PendingCommand> {
         | OperationKind::InitSite
         | OperationKind::DemoteSite
         | OperationKind::PromoteSite
+        | OperationKind::SwitchSite
+        | OperationKind::ShutDownSite
+        | OperationKind::Restore
         | OperationKind::Drop => None,
     }
 }
@@ -82,6 +85,7 @@ fn number(orders: &mut PendingCommands, due: PendingCommand) -> &mut u64 {
     match due {
         PendingCommand::Restart => &mut orders.restart,
         PendingCommand::Copy => &mut orders.copy,
+        PendingCommand::Restore => &mut orders.restore,
     }
 }
 

@@ -499,6 +499,7 @@ impl TwoSites {
                 10..=12 => self.ask(site, &OperatorAction::DemoteSite),
                 13..=18 => self.promote(site),
                 19 => [0, 1].into_iter().for_each(|site| self.promote(site)),
+                20..=23 => self.ask(site, &OperatorAction::Cancel { id: None }),
                 _ => {}
             }
         }

@@ -8,6 +8,7 @@ mod busy;
 pub mod calm;
 mod episode;
 mod fault;
+pub mod sites;
 mod snapshots;
 mod tally;
 

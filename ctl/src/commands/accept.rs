@@ -16,6 +16,11 @@ pub struct AcceptCommand {
 
 #[derive(Debug, clap::Subcommand)]
 enum AcceptSubject {
+    /// Lets this formation write to an archive that another one has used, which must be gone for good
+    Archive {
+        #[command(flatten)]
+        wait: WaitOptions,
+    },
     /// Makes the timeline of a manually promoted node the group's; what the other nodes have is discarded
     Timeline {
         /// Its number, as `pgtandem timelines` shows it
@@ -33,13 +38,13 @@ enum AcceptSubject {
 
 impl AcceptCommand {
     pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
-        let AcceptSubject::Timeline { timeline, reason, fenced, wait } = self.what;
-        let timeline = TimelineId(timeline);
-        operation::perform(
-            context,
-            &OperatorAction::AcceptTimeline { timeline, reason, fenced },
-            &wait,
-        )
-        .await
+        let (action, wait) = match self.what {
+            AcceptSubject::Archive { wait } => (OperatorAction::AcceptArchive, wait),
+            AcceptSubject::Timeline { timeline, reason, fenced, wait } => (
+                OperatorAction::AcceptTimeline { timeline: TimelineId(timeline), reason, fenced },
+                wait,
+            ),
+        };
+        operation::perform(context, &action, &wait).await
     }
 }

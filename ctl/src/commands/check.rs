@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 /// Checks whether a failover would work, and exits with 3 if not
 ///
-/// Each keeper logs in at all other nodes, and checks its configuration, libraries, extensions and collations. The
+/// Each keeper logs in at all other nodes, and checks its configuration, libraries, extensions, collations and archive. The
 /// monitor compares settings, access rules and replication slots with those of the primary. Nothing is changed.
 #[derive(Debug, clap::Args)]
 pub struct CheckCommand {

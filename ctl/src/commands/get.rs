@@ -87,6 +87,9 @@ fn node_value(node: &NodeStatus, key: NodeKey) -> Value {
 
 /// The value in force, in the format of `pgtandem set`.
 pub fn formation_value(settings: &FormationSettings, key: FormationKey) -> Value {
+    if let Some(value) = settings.settings.backups.get(key) {
+        return json!(value);
+    }
     let time = settings.timers.get(key);
     time.map_or_else(|| json!(settings.number_sync_standbys), |ms| json!(text::duration(ms)))
 }

@@ -45,11 +45,5 @@ async fn restart_all(
     let hand_over = (!standbys.is_empty()).then_some(OperatorAction::Switchover { to: None });
     let restart = |node| OperatorAction::Restart { node };
     let steps = standbys.into_iter().map(restart).chain(hand_over).chain([restart(primary)]);
-    for step in steps {
-        let exit = operation::perform(context, &step, wait).await?;
-        if exit != CommandExit::Done {
-            return Ok(exit);
-        }
-    }
-    Ok(CommandExit::Done)
+    operation::perform_all(context, steps, wait).await
 }

@@ -5,9 +5,10 @@ mod status;
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
-use crate::operation::{WaitOptions, perform};
+use crate::operation::{LongWait, WaitOptions, perform, perform_all};
 use crate::output;
 use shared::api::{FollowSite, OperatorAction, SiteKey};
+use shared::ids::NodeName;
 use shared::settings::{InvalidDuration, parse_duration};
 use shared::site::SiteHost;
 use std::path::{Path, PathBuf};
@@ -63,12 +64,42 @@ enum SiteAction {
         #[command(flatten)]
         wait: WaitOptions,
     },
+    /// Hands over like demote, and lets the other site take over without a command there
+    Switchover {
+        #[command(flatten)]
+        wait: WaitOptions,
+    },
+    /// Stops PostgreSQL on all nodes of this site; an active site first hands over like demote
+    Shutdown {
+        /// Maximum time to wait for each of the two steps
+        #[arg(long, env = "PGTANDEM_TIMEOUT", value_name = "SECONDS", default_value_t = 60)]
+        timeout: u64,
+    },
+    /// Starts a site that was shut down, as a standby cluster
+    Start {
+        #[command(flatten)]
+        wait: WaitOptions,
+    },
+    /// Lets clients write to a restored copy at this standby site, which continues to follow the active one
+    Drill {
+        /// The port of the copy
+        #[arg(long, default_value_t = 5499)]
+        port: u16,
+        /// The node beside which it runs, with room for a second copy of the data [default: not the leader]
+        #[arg(long)]
+        node: Option<NodeName>,
+        /// Ends the drill, and removes the copy with all that was written to it
+        #[arg(long, conflicts_with_all = ["port", "node"])]
+        end: bool,
+        #[command(flatten)]
+        wait: LongWait,
+    },
     /// Makes this standby cluster the active site
     Promote {
         /// Accepts that commits are lost which the other site has not archived
         #[arg(long)]
         allow_data_loss: bool,
-        /// Confirms that no client can reach the other site. With --lease none, an active site goes on without its archive
+        /// Confirms that no client can reach the other site. With --lease none, an active site continues without its archive
         #[arg(long)]
         fenced: bool,
         #[command(flatten)]
@@ -122,6 +153,17 @@ impl SiteCommand {
                 let hosts = if is_none { Ok(Vec::new()) } else { parse_hosts(&hosts) };
                 (OperatorAction::SetSiteLink { hosts: hosts? }, wait)
             }
+            SiteAction::Shutdown { timeout } => {
+                let actions = [OperatorAction::DemoteSite, OperatorAction::ShutDownSite];
+                return perform_all(context, actions, &WaitOptions { no_wait: false, timeout })
+                    .await;
+            }
+            SiteAction::Start { wait } => (OperatorAction::StartSite, wait),
+            SiteAction::Drill { end: true, wait, .. } => (OperatorAction::EndDrill, wait.into()),
+            SiteAction::Drill { node, port, wait, .. } => {
+                (OperatorAction::BeginDrill { node, port }, wait.into())
+            }
+            SiteAction::Switchover { wait } => (OperatorAction::SwitchSite, wait),
             SiteAction::Demote { wait } => (OperatorAction::DemoteSite, wait),
             SiteAction::Promote { allow_data_loss, fenced, lease, new_archive, wait } => {
                 let lease_ms = lease.lease;

@@ -79,6 +79,9 @@ pub fn render(status: &GroupStatus) -> String {
     let mut notes: Vec<String> =
         status.nodes.iter().filter_map(|node| cascading(status, node)).collect();
     notes.extend(status.nodes.iter().filter_map(step));
+    if let Some((backups, now)) = status.backups.as_deref().zip(status.taken_at) {
+        notes.extend(super::backup::summary(backups, now));
+    }
     notes.extend(status.operation.iter().flat_map(operation));
     notes.extend(status.warnings.iter().map(|warning| format!("warning: {warning}")));
     for node in &status.nodes {

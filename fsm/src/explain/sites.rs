@@ -2,7 +2,7 @@
 
 use super::blockers::blocker;
 use crate::group::GroupSnapshot;
-use crate::group::record::SiteRecord;
+use crate::group::record::{OperationKind, SiteRecord};
 use crate::group::sites::ReplayWait;
 use crate::node::sites::wait_ms;
 use shared::api::{Blocker, SiteStatus};
@@ -14,12 +14,20 @@ const ARCHIVE_IS_LOST: &str = "if the archive is lost, `pgtandem site promote --
 pub(super) fn status(group: &GroupSnapshot<'_>) -> Option<SiteStatus> {
     let site = group.record.site.as_ref()?;
     let seen = group.site_reports().filter_map(|report| report.other.as_ref());
+    let other = seen.max_by_key(|other| other.beat.at);
+    let own = group.record.archiver().and_then(|id| group.end_of_log(id));
+    let lag_bytes = own.zip(other.and_then(|other| other.beat.log)).map(|(own, other)| {
+        let follows = group.record.standby_cluster.is_some();
+        if follows { other.lsn.bytes_since(own.lsn) } else { own.lsn.bytes_since(other.lsn) }
+    });
     Some(SiteStatus {
         name: site.name.clone(),
         number: site.number,
         terms: site.terms.clone(),
         automatic: site.automatic,
-        other: seen.max_by_key(|other| other.beat.at).cloned(),
+        other: other.cloned(),
+        shut_down: site.is_shut_down,
+        lag_bytes,
         read_only: site.read_only,
         warnings: warnings(group, site),
     })
@@ -69,9 +77,13 @@ pub(super) fn blocked_turn(group: &GroupSnapshot<'_>) -> Option<Blocker> {
     let record = group.record;
     let site = record.site.as_ref()?;
     let cluster = record.standby_cluster.as_ref();
-    let id = cluster.map_or(record.primary, |cluster| cluster.leader)?;
+    let id = record.archiver()?;
     let name = record.name_of(id);
     let (code, text) = match (cluster.and_then(|cluster| cluster.takeover), &site.claim) {
+        (None, None) if cluster.is_some() && record.operation.as_ref()?.kind == OperationKind::SwitchSite => (
+            "other_site",
+            "the other site has not taken over yet: see `pgtandem status` there; `pgtandem site promote` makes this one active again".to_owned(),
+        ),
         (None, None) => return None,
         (None, Some(claim)) => {
             ("archive", format!("{name} has not declared term {} in the archive yet", claim.term))

@@ -41,6 +41,7 @@ pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
             leader: cluster.leader.map(|id| record.name_of(id)),
         }),
         site: super::sites::status(group),
+        backups: super::backups::status(group).map(Box::new),
         sync: sync_status(record),
         operation: operation_status(group),
         lease_left: lease_left(group),
@@ -317,6 +318,10 @@ fn warnings(group: &GroupSnapshot<'_>) -> Vec<String> {
             "automation is paused since {}: no node is promoted automatically{withheld}; `pgtandem resume` ends the pause",
             pause.since.format("%Y-%m-%d %H:%M:%SZ")
         ));
+    }
+    warnings.extend(super::backups::warnings(group));
+    if record.site.as_ref().is_some_and(|site| site.is_shut_down) {
+        warnings.push("this site is shut down: `pgtandem site start` starts it".to_owned());
     }
     if let Some(why) = record.quarantine() {
         warnings.push(format!(

@@ -98,6 +98,9 @@ pub(super) fn choose(
     if report.accepted.is_none_or(|accepted| accepted.order.ticket != ticket) {
         return unanswered;
     }
+    if group.node(candidate)?.orders.restore > report.done.restore {
+        return unanswered;
+    }
     let diverged = group.diverged_timeline(candidate)?;
     if diverged.log.history.timeline != timeline || report.failed.is_some() {
         return None;

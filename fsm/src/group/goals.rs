@@ -3,6 +3,7 @@
 use super::eligibility::NodeJob;
 use super::record::{GroupPhase, GroupRecord, NodeRecord};
 use super::snapshot::GroupSnapshot;
+use shared::backup::{ArchiveAssignment, digest};
 use shared::goal::{Assignment, GroupMember, MonitorBackup, NodeGoal, NodePolicy, StandbyUpstream};
 use shared::history::Lineage;
 use shared::ids::NodeId;
@@ -84,6 +85,7 @@ impl ObservedTerms {
             orders: node.orders,
             settings: self.settings,
             site: site_assignment(record, id),
+            archive: archive_assignment(record, id),
             backup: Some(Box::new(backup(record))),
         })
     }
@@ -93,7 +95,7 @@ impl ObservedTerms {
 fn site_assignment(record: &GroupRecord, id: NodeId) -> Option<Box<SiteAssignment>> {
     let site = record.site.as_ref()?;
     let cluster = record.standby_cluster.as_ref();
-    let speaker = cluster.map_or(record.primary, |cluster| cluster.leader);
+    let speaker = record.archiver();
     let takeover = cluster.and_then(|cluster| cluster.takeover);
     let asked = takeover.filter(|it| !it.is_declared).map(|it| it.operation);
     let election = record.phase.election();
@@ -104,12 +106,25 @@ fn site_assignment(record: &GroupRecord, id: NodeId) -> Option<Box<SiteAssignmen
         automatic: site.automatic,
         read_only: site.read_only,
         is_undeclared: site.is_undeclared,
+        is_shut_down: site.is_shut_down,
         link: site.link.clone(),
         claim: site.claim.clone().filter(|_| speaker == Some(id)),
         question: asked.filter(|_| speaker == Some(id)),
         fenced: takeover.is_some_and(|takeover| takeover.fenced),
         hands_over: election.is_some_and(|it| it.ends_turn) && record.primary == Some(id),
         takes_over: takeover.is_some_and(|takeover| takeover.is_declared),
+    }))
+}
+
+fn archive_assignment(record: &GroupRecord, id: NodeId) -> Option<Box<ArchiveAssignment>> {
+    let archive = record.archive.as_ref()?;
+    let own = record.tasks().filter(|task| task.node == id);
+    Some(Box::new(ArchiveAssignment {
+        owner: archive.owner.clone(),
+        tasks: own.map(|task| (task.id, task.task.clone())).collect(),
+        listed: (record.archiver() == Some(id)).then(|| digest(&archive.catalog)),
+        retention: record.settings.backups.retention,
+        restores: archive.restores.clone(),
     }))
 }
 
@@ -182,7 +197,8 @@ pub fn goal_of(record: &GroupRecord, id: NodeId, node: &NodeRecord) -> (NodeGoal
         GroupPhase::Promoting => hold_still(node, sync_member, NodeState::JoinSecondary),
         GroupPhase::Electing(election) if election.drain => {
             if is_primary {
-                let state = if record.operation.as_ref().is_some_and(|o| o.target == Some(id)) {
+                let is_target = record.operation.as_ref().is_some_and(|it| it.target == Some(id));
+                let state = if is_target && election.timeline.is_none() {
                     NodeState::PrepareMaintenance
                 } else {
                     NodeState::Draining

@@ -2,6 +2,7 @@
 //!
 //! What the monitor observes of the nodes is in `view`.
 
+mod archive;
 mod decision;
 mod leases;
 mod node;
@@ -13,6 +14,7 @@ mod site;
 mod standby_cluster;
 mod standbys;
 
+pub use archive::{ArchiveRecord, TaskRecord};
 pub use decision::{ActionOrigin, EventNote, GroupDecision};
 pub use node::NodeRecord;
 pub use numbers::{SKIPPED_AT_START, SkippedNumbers};
@@ -118,6 +120,9 @@ pub struct GroupRecord {
     /// Set if the group takes turns with one at another site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<SiteRecord>,
+    /// Set once a keeper has reported an archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<Box<ArchiveRecord>>,
     /// See [`shared::report::MonitorRank::founded`].
     #[serde(default, skip_serializing_if = "is_zero")]
     pub founded: u64,
@@ -204,6 +209,7 @@ impl GroupRecord {
             other_monitors: BTreeMap::new(),
             standby_cluster: None,
             site: None,
+            archive: None,
             founded: 0,
             is_rescued: false,
         }
@@ -216,16 +222,7 @@ impl GroupRecord {
         Self {
             system_identifier: Some(key.system_identifier),
             standby_cluster: Some(StandbyCluster::of(key.site.clone())),
-            site: Some(SiteRecord {
-                name,
-                number,
-                terms,
-                claim: None,
-                automatic: false,
-                read_only: false,
-                is_undeclared: false,
-                link: Vec::new(),
-            }),
+            site: Some(SiteRecord { name, number, terms, ..SiteRecord::default() }),
             ..self
         }
     }

@@ -182,6 +182,14 @@ pub fn may_push(context: &ArchiveContext<'_>, file: WalFile) -> ArchivePush {
     }
 }
 
+/// Whether a primary that stops cleanly, and has no successor, stores its last segments afterwards. Its standbys may lack
+/// their end. Another site needs the commits in them nevertheless.
+pub fn stores_after_stop(persisted: &PersistedState) -> bool {
+    let assignment = &persisted.assignment;
+    let is_alone = assignment.goal.spec().is_some_and(SyncSpec::is_asynchronous);
+    is_confirmed_primary(persisted) && (is_alone || assignment.site.is_some())
+}
+
 /// Whether the archive is that of another cluster, from which this node has its WAL.
 fn follows_archive(context: &ArchiveContext<'_>) -> bool {
     matches!(context.persisted.assignment.goal, NodeGoal::FollowArchive { .. })
@@ -273,6 +281,8 @@ pub fn may_get(context: &ArchiveContext<'_>, file: WalFile) -> ArchiveGet {
     };
     match standing_in(lineage, epoch, timeline, end) {
         SegmentStanding::Ours | SegmentStanding::Before => ArchiveGet::Fetch,
+        // A rewind reads the WAL that it undoes.
+        SegmentStanding::Beyond if context.rebuilding => ArchiveGet::Fetch,
         SegmentStanding::Beyond | SegmentStanding::Unknown => ArchiveGet::Absent(BEYOND),
     }
 }

@@ -49,6 +49,8 @@ pub enum PlanStep {
     },
     /// Restore the newest backup from the archive.
     Restore,
+    /// Stop, and replace the data by the copy that a restore has prepared.
+    InstallRestored,
     /// Compare the local log with the primary's, byte by byte, as far as both exist.
     CompareLogs {
         /// The primary.
@@ -123,6 +125,7 @@ impl PlanStep {
             | Self::Admit { .. }
             | Self::Clone { .. }
             | Self::Restore
+            | Self::InstallRestored
             | Self::CompareLogs { .. }
             | Self::CatchUp
             | Self::Rewind { .. }
@@ -149,6 +152,7 @@ impl PlanStep {
             Self::Admit { .. } => ("admission", StepKind::Other),
             Self::Clone { .. } => ("clone", StepKind::Copy),
             Self::Restore => ("restore", StepKind::Copy),
+            Self::InstallRestored => ("install the restored copy", StepKind::Stop),
             Self::CompareLogs { .. } => ("compare logs", StepKind::Other),
             Self::CatchUp => ("catch up from the archive", StepKind::Configure),
             Self::Rewind { .. } => ("rewind", StepKind::Copy),
@@ -246,8 +250,17 @@ fn ordered(view: &LocalView, persisted: &PersistedState) -> Option<NodePlan> {
             let next = prepare_stop(view).unwrap_or(NextAction::Do(PlanStep::Restart));
             Some(NodePlan::new(assignment.goal_state, next))
         }
+        (PendingCommand::Restore, NodeGoal::Seal { drain: false }) => {
+            // The election may have ended while this keeper was down.
+            let next = if view.heard {
+                NextAction::Do(PlanStep::InstallRestored)
+            } else {
+                NextAction::Wait("the monitor's answer")
+            };
+            Some(NodePlan::new(assignment.goal_state, next))
+        }
         (
-            PendingCommand::Copy | PendingCommand::Restart,
+            PendingCommand::Copy | PendingCommand::Restart | PendingCommand::Restore,
             NodeGoal::Wait
             | NodeGoal::Primary { .. }
             | NodeGoal::Follow { .. }

@@ -3,6 +3,8 @@
 
 use super::lease::TurnRight;
 use crate::{Millis, with_drift};
+use shared::history::ServerHistory;
+use shared::ids::TimelineId;
 use shared::site::{
     ClaimResult, DeclaredTerm, OtherSite, SiteAssignment, SiteBeat, SiteNumber, SiteTerms,
 };
@@ -97,6 +99,25 @@ pub fn living_turn<'a>(
     (read.is_active(site.other()) && !is_silent(turn, seen?)).then_some(turn)
 }
 
+/// The newest timeline that a declared turn has written; `None` if the beats cannot show that. A copy of the cluster may
+/// have stored later ones. `before` is the last result.
+pub fn declared_timeline(
+    other: SiteNumber,
+    read: &SiteTerms,
+    beat: Option<&SiteBeat>,
+    before: Option<TimelineId>,
+) -> Option<TimelineId> {
+    read.of(other)?;
+    let beat = beat.filter(|beat| !beat.is_first)?;
+    let ends = [beat.log, beat.archived, read.end()].into_iter().flatten();
+    ends.map(|end| end.timeline).max().max(before)
+}
+
+/// Whether a lost site can have begun this timeline after its last beat. Each of its primaries has all archived WAL.
+pub fn may_follow_beat(history: &ServerHistory, beat: &SiteBeat) -> bool {
+    beat.archived.is_none_or(|end| history.timeline_at(end.lsn) == end.timeline)
+}
+
 /// The last beat of the other site, and for how long it was seen unchanged. Only time in which the archive has answered
 /// counts: while it does not, the other site may be unable to write, too.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,6 +158,7 @@ mod tests {
     fn silence_counts_only_while_the_archive_answers() {
         let (site, at) = ("tokyo".to_owned(), shared::Timestamp::default());
         let beat = SiteBeat {
+            restores: Vec::new(),
             site,
             at,
             log: None,

@@ -244,6 +244,14 @@ pub(super) fn follow_archive(
     if view.is_primary() {
         return NodePlan::step(NodeState::Demoted, PlanStep::StopImmediate);
     }
+    if persisted.assignment.site.as_ref().is_some_and(|site| site.is_shut_down) {
+        return match view.process {
+            PostmasterState::Stopped => NodePlan::new(NodeState::Maintenance, NextAction::Reached),
+            PostmasterState::Starting | PostmasterState::Running => {
+                NodePlan::step(state, PlanStep::StopFast)
+            }
+        };
+    }
     if view.archive == ArchiveState::None {
         return NodePlan::wait(state, "the archive options of the cluster that it is to follow");
     }
@@ -254,7 +262,11 @@ pub(super) fn follow_archive(
         LocalData::Unusable => return NodePlan::wait(state, "a data directory that can be used"),
         LocalData::Present { .. } => {}
     }
-    if is_ahead(view, &persisted.assignment) {
+    if let Some(position) = position_ahead(view, &persisted.assignment) {
+        // All of this log is from the other site, whose operator has given it up by a restore.
+        if persisted.restored && !persisted.assignment.lineage.has_lost(position) {
+            return NodePlan::step(state, PlanStep::Restore);
+        }
         return NodePlan::wait(state, DIVERGED);
     }
     if let Some(plan) = join_archive(view, persisted) {
@@ -284,17 +296,15 @@ pub(super) fn follow_archive(
     }
 }
 
-/// Whether a running server has replayed WAL that the other site has given up since: by a failover with accepted loss,
+/// The position of a running server that has replayed WAL that the other site has given up since: by a failover with accepted loss,
 /// or because its primary failed before it archived what it had sent over the link. PostgreSQL does not follow the new
 /// timeline then, and says so only in its log.
-fn is_ahead(view: &LocalView, assignment: &goal::Assignment) -> bool {
+fn position_ahead(view: &LocalView, assignment: &goal::Assignment) -> Option<LogPosition> {
     let lineage = &assignment.lineage;
-    let Some(server) = view.server.as_ref().filter(|server| server.in_recovery) else {
-        return false;
-    };
-    let position = server.end.and_then(|end| lineage.position(&server.history, end));
-    let is_known = lineage.entry(assignment.epoch).is_some_and(|entry| entry.start.is_some());
-    is_known && position.is_some_and(|position| !lineage.is_prefix(position, assignment.epoch))
+    let server = view.server.as_ref().filter(|server| server.in_recovery)?;
+    lineage.entry(assignment.epoch)?.start?;
+    let position = lineage.position(&server.history, server.end?);
+    position.filter(|position| !lineage.is_prefix(*position, assignment.epoch))
 }
 
 /// The log of a node that was in an active site must end before the other site has left it. `None` if that is known, or

@@ -26,6 +26,11 @@ pub const STEP_TABLE: &[StepRow] = &[
         "an operator asked for a restart, PostgreSQL responds",
         "restart",
     ),
+    row(
+        "seal",
+        "the copy of a restore is complete, and the primary has drained",
+        "install the restored copy",
+    ),
     row("maintenance", "PostgreSQL is writable", "stop (immediate)"),
     row("seal", "PostgreSQL is writable and draining", "checkpoint before the stop, once"),
     row(
@@ -76,6 +81,8 @@ pub const STEP_TABLE: &[StepRow] = &[
         "a copy or a rewind is needed, the upstream is a standby",
         "wait for the primary as its upstream",
     ),
+    row("follow_archive", "the site is shut down", "stop (fast)"),
+    row("follow_archive", "the other site has given up WAL of this node by a restore", "restore"),
     row("follow_archive", "empty or incomplete data directory", "restore"),
     row("follow_archive", "an operator asked for a new copy", "restore"),
     row("follow_archive", "PostgreSQL is writable", "stop (immediate)"),

@@ -312,13 +312,17 @@ pub enum PendingCommand {
     Restart,
     /// A new copy of the data.
     Copy,
+    /// The copy of a restore replaces the data.
+    Restore,
 }
 
 impl PendingCommand {
     /// The pending command, given the requested and the completed ones. A copy ends with a start, so it replaces a
     /// restart.
     pub fn of(orders: PendingCommands, done: PendingCommands) -> Option<Self> {
-        if orders.copy > done.copy {
+        if orders.restore > done.restore {
+            Some(Self::Restore)
+        } else if orders.copy > done.copy {
             Some(Self::Copy)
         } else {
             (orders.restart > done.restart).then_some(Self::Restart)

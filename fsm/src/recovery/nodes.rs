@@ -2,7 +2,9 @@
 
 use super::state::RecoveredState;
 use crate::Now;
-use crate::group::record::{AutomationPause, GroupRecord, NodeRecord, SiteRecord, StandbyCluster};
+use crate::group::record::{
+    ArchiveRecord, AutomationPause, GroupRecord, NodeRecord, SiteRecord, StandbyCluster,
+};
 use shared::goal::{CascadeState, GroupMember, NodeGoal, NodePolicy, PendingCommands};
 use shared::ids::NodeId;
 use shared::state::NodeState;
@@ -28,7 +30,13 @@ pub(super) fn restore_settings(next: &mut GroupRecord, state: &RecoveredState<'_
         automatic: site.automatic,
         read_only: site.read_only,
         is_undeclared: site.is_undeclared,
+        is_shut_down: site.is_shut_down,
+        invited: None,
         link: site.link.clone(),
+    });
+    next.archive = state.newest.archive.as_ref().map(|archive| {
+        let (owner, restores) = (archive.owner.clone(), archive.restores.clone());
+        Box::new(ArchiveRecord { owner, restores, ..ArchiveRecord::default() })
     });
     next.next_node = next.next_node.max(backup.next_node);
     if !backup.paused {

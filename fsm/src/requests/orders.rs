@@ -47,6 +47,7 @@ impl RequestContext<'_> {
     fn controlled(&self, name: &NodeName) -> Result<(NodeId, &NodeRecord), ApiError> {
         let (id, node) = self.named(name)?;
         self.free()?;
+        self.is_started()?;
         if self.group.is_dead(id) {
             let message = format!("{name} is dead; start its keeper first");
             return Err(ApiError::about(ErrorReason::NodeIsDead, message, &[name]));

@@ -30,6 +30,16 @@ pub(super) fn refusal(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Opt
         | OperatorAction::Failover { .. }
         | OperatorAction::Maintenance { .. }
         | OperatorAction::Drop { force: false, .. }
+        | OperatorAction::Backup { .. }
+        | OperatorAction::Restore { .. }
+        | OperatorAction::AcceptArchive
+        | OperatorAction::SwitchSite
+        | OperatorAction::ShutDownSite
+        | OperatorAction::StartSite
+        | OperatorAction::BeginDrill { .. }
+        | OperatorAction::EndDrill
+        | OperatorAction::VerifyBackup { .. }
+        | OperatorAction::Cancel { .. }
         | OperatorAction::AcceptTimeline { .. }
         | OperatorAction::InitSite { .. }
         | OperatorAction::DemoteSite

@@ -4,6 +4,7 @@ use super::{RequestContext, RequestReply};
 use crate::group::join::{check_zone, rest_at};
 use crate::group::record::{EventNote, GroupRecord, NodeRecord};
 use shared::api::{ApiError, ErrorReason};
+use shared::backup::BackupSettings;
 use shared::event::EventKind;
 use shared::host::HostAddress;
 use shared::ids::{NodeId, NodeName};
@@ -142,7 +143,13 @@ impl RequestContext<'_> {
         if settings == self.group.record.settings {
             return Ok(self.already(format!("{key} is {value} already")));
         }
-        let next = GroupRecord { settings, ..self.group.record.clone() };
+        let mut next = GroupRecord { settings, ..self.group.record.clone() };
+        if let Some(archive) = &mut next.archive {
+            let (before, after) = (&self.group.record.settings.backups, &next.settings.backups);
+            let kept: Vec<_> =
+                after.schedules().filter(|new| before.schedules().any(|old| old == *new)).collect();
+            archive.due.retain(|kind, _| kept.iter().any(|(same, _)| same == kind));
+        }
         self.keeps_writing(&next, "`pgtandem status` shows when they are")?;
         let note = EventNote::new(EventKind::Setting, "operator", format!("{key} is now {value}"))
             .change(formation_value(self.group.record, key), formation_value(&next, key));
@@ -155,6 +162,10 @@ impl RequestContext<'_> {
         key: FormationKey,
         value: &str,
     ) -> Result<(), ApiError> {
+        if BackupSettings::KEYS.contains(&key) {
+            let set = settings.backups.set(key, value);
+            return set.map_err(|error| ApiError::new(ErrorReason::BadValue, error.to_string()));
+        }
         let value = Some(value).filter(|value| value.trim() != "default");
         if key == FormationKey::NumberSyncStandbys {
             let number = value.map(|value| self.number_sync_standbys(value));
@@ -197,6 +208,9 @@ fn node_value(record: &GroupRecord, node: &NodeRecord, key: NodeKey) -> String {
 
 /// A setting of a formation as text, in force.
 fn formation_value(record: &GroupRecord, key: FormationKey) -> String {
+    if let Some(value) = record.settings.backups.get(key) {
+        return value;
+    }
     let time = record.settings.timers().get(key);
     time.map_or_else(|| record.number_sync_standbys().to_string(), |ms| format!("{ms}ms"))
 }

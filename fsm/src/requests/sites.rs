@@ -4,11 +4,12 @@ use super::{RequestContext, RequestReply};
 use crate::group::record::{
     EventNote, GroupPhase, GroupRecord, OperationKind, SiteRecord, SiteTakeover, StandbyCluster,
 };
+use crate::node::sites::is_silent;
 use crate::rules::primary_change::begin_draining;
 use shared::api::{ApiError, ErrorReason};
 use shared::event::EventKind;
 use shared::ids::FormationId;
-use shared::site::{SiteHost, SiteNumber, SiteTerms};
+use shared::site::{OtherSite, SiteHost};
 
 /// An archive that has taken nothing for this time is stalled.
 const STALLED_MS: u64 = 60_000;
@@ -46,16 +47,7 @@ impl RequestContext<'_> {
         }
         self.free()?;
         self.archives()?;
-        let site = SiteRecord {
-            name: name.to_string(),
-            number: SiteNumber::First,
-            terms: SiteTerms::default(),
-            claim: None,
-            automatic: false,
-            read_only: false,
-            is_undeclared: false,
-            link: Vec::new(),
-        };
+        let site = SiteRecord { name: name.to_string(), ..SiteRecord::default() };
         let claim = site.next_claim(true, lease_ms);
         let mut next = record.clone();
         next.site = Some(SiteRecord { claim: Some(claim), ..site });
@@ -97,7 +89,7 @@ impl RequestContext<'_> {
     }
 
     /// The primary stops like before a switchover. Then it stores the rest of its log.
-    pub(super) fn demote_site(&self) -> Result<RequestReply, ApiError> {
+    pub(super) fn demote_site(&self, kind: OperationKind) -> Result<RequestReply, ApiError> {
         let record = self.group.record;
         let site = self.site()?;
         if record.standby_cluster.is_some() {
@@ -106,13 +98,93 @@ impl RequestContext<'_> {
         self.free()?;
         self.has_primary()?;
         self.archives()?;
-        let mut next = begin_draining(record, OperationKind::DemoteSite.name(), None);
+        let mut next = begin_draining(record, kind.name(), None);
         if let GroupPhase::Electing(election) = &mut next.phase {
             election.ends_turn = true;
         }
         let reason = format!("the operator asked site {} to end its turn", site.name);
         let note = self.phase_note(&next, reason);
-        Ok(self.accepted(next, OperationKind::DemoteSite, None, note))
+        Ok(self.accepted(next, kind, None, note))
+    }
+
+    /// Writes stop until the other site has taken over, so that one must be following closely.
+    pub(super) fn switch_site(&self) -> Result<RequestReply, ApiError> {
+        let (group, site) = (&self.group, self.site()?);
+        let refused = |why: &str| Err(ApiError::new(ErrorReason::NoCandidate, why));
+        let Some(primary) = group.record.primary else {
+            return refused(&format!(
+                "site {} is not active: run this at the active site",
+                site.name
+            ));
+        };
+        self.needs_this_release()?;
+        let seen = group.site_report(primary).and_then(|report| report.other.as_ref());
+        let turn = site.terms.of(site.number);
+        let is_recent = |seen: &&OtherSite| turn.is_some_and(|turn| !is_silent(turn, seen));
+        let Some(other) = seen.filter(is_recent).and_then(|it| it.beat.log) else {
+            return refused(
+                "the other site has not been seen to follow lately; see `pgtandem site status` there",
+            );
+        };
+        let lineage = &group.record.lineage;
+        let position = lineage.position_on(other.timeline, other.lsn);
+        if position.is_none_or(|position| lineage.shared_part(position) != position) {
+            return refused(
+                "the other site has WAL that this one lacks; see `pgtandem status` there",
+            );
+        }
+        self.demote_site(OperationKind::SwitchSite)
+    }
+
+    pub(super) fn shut_down_site(&self) -> Result<RequestReply, ApiError> {
+        let (record, site) = (self.group.record, self.site()?);
+        if record.standby_cluster.is_none() {
+            let message = format!("site {} is active: end its turn first", site.name);
+            return Err(ApiError::new(ErrorReason::SiteIsActive, message));
+        }
+        self.free()?;
+        self.needs_this_release()?;
+        let note =
+            EventNote::new(EventKind::Site, "operator", format!("site {} is shut down", site.name));
+        let site = Some(SiteRecord { is_shut_down: true, ..site.clone() });
+        Ok(self.accepted(
+            GroupRecord { site, ..record.clone() },
+            OperationKind::ShutDownSite,
+            None,
+            note,
+        ))
+    }
+
+    pub(super) fn start_site(&self) -> Result<RequestReply, ApiError> {
+        let site = self.site()?;
+        if !site.is_shut_down {
+            return Ok(self.already(format!("site {} is not shut down", site.name)));
+        }
+        self.free()?;
+        let reason = format!(
+            "site {} starts as a standby cluster; `pgtandem site promote` makes it active",
+            site.name
+        );
+        let site = Some(SiteRecord { is_shut_down: false, ..site.clone() });
+        let next = GroupRecord { site, ..self.group.record.clone() };
+        Ok(self.done(next, EventNote::new(EventKind::Site, "operator", reason)))
+    }
+
+    pub(super) fn is_started(&self) -> Result<(), ApiError> {
+        if self.group.record.site.as_ref().is_some_and(|site| site.is_shut_down) {
+            let message = "this site is shut down: run `pgtandem site start` first";
+            return Err(ApiError::new(ErrorReason::InMaintenance, message));
+        }
+        Ok(())
+    }
+
+    fn needs_this_release(&self) -> Result<(), ApiError> {
+        let group = &self.group;
+        if group.ids().any(|id| group.is_reporting(id) && group.backup_report(id).is_none()) {
+            let message = "all keepers must be of this release, and have the archive options";
+            return Err(ApiError::new(ErrorReason::NoArchive, message));
+        }
+        Ok(())
     }
 
     pub(super) fn promote_site(&self, turn: &TurnRequest) -> Result<RequestReply, ApiError> {
@@ -140,6 +212,7 @@ impl RequestContext<'_> {
             );
             return Err(ApiError::new(ErrorReason::Busy, message));
         }
+        self.is_started()?;
         if cluster.leader.is_none() {
             let message = "no node replays the archive yet; see `pgtandem status`";
             return Err(ApiError::new(ErrorReason::NoCandidate, message));

@@ -9,6 +9,9 @@ pub(super) fn refusal(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Opt
         OperatorAction::Switchover { .. }
         | OperatorAction::Promote { .. }
         | OperatorAction::Failover { .. }
+        | OperatorAction::Backup { .. }
+        | OperatorAction::Restore { .. }
+        | OperatorAction::AcceptArchive
         | OperatorAction::AcceptTimeline { .. } => {
             let message = format!(
                 "formation {} is a standby cluster of {}, which has the primary",
@@ -29,6 +32,13 @@ pub(super) fn refusal(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Opt
         | OperatorAction::Drop { .. }
         | OperatorAction::Restart { .. }
         | OperatorAction::Reinit { .. }
+        | OperatorAction::SwitchSite
+        | OperatorAction::ShutDownSite
+        | OperatorAction::StartSite
+        | OperatorAction::BeginDrill { .. }
+        | OperatorAction::EndDrill
+        | OperatorAction::VerifyBackup { .. }
+        | OperatorAction::Cancel { .. }
         | OperatorAction::Pause
         | OperatorAction::Resume => None,
     }

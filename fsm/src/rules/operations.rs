@@ -60,6 +60,9 @@ pub(super) fn operation_continues(context: &RuleContext<'_>) -> Option<RuleChang
         | OperationKind::InitSite
         | OperationKind::DemoteSite
         | OperationKind::PromoteSite
+        | OperationKind::SwitchSite
+        | OperationKind::ShutDownSite
+        | OperationKind::Restore
         | OperationKind::Promote => return None,
     };
     Some(RuleChange { next, notes: vec![context.note(EventKind::Operation, reason).about(id)] })
@@ -146,7 +149,9 @@ fn end_of(context: &RuleContext<'_>, operation: &OperationRecord) -> Option<Oper
         | OperationKind::AcceptTimeline
         | OperationKind::Promote => end_of_primary_change(context, operation),
         OperationKind::InitSite | OperationKind::PromoteSite => has_begun_turn(context, operation),
-        OperationKind::DemoteSite => has_ended_turn(context, operation),
+        OperationKind::DemoteSite | OperationKind::SwitchSite => has_ended_turn(context, operation),
+        OperationKind::ShutDownSite => has_shut_down(&context.group),
+        OperationKind::Restore => end_of_restore(context, operation),
         OperationKind::Drop if target.is_none() => end_of_drop(context),
         OperationKind::MaintenanceOn
         | OperationKind::MaintenanceOff
@@ -236,6 +241,29 @@ fn end_of_primary_change(
     Some((OperationOutcome::Done, format!("{name} is the primary{rest}")))
 }
 
+/// A restore is complete when the group takes writes, for which a standby may need a new copy.
+fn end_of_restore(context: &RuleContext<'_>, operation: &OperationRecord) -> Option<OperationEnd> {
+    let record = context.group.record;
+    if record.epoch == operation.old_epoch || !is_settled(context) {
+        return None;
+    }
+    let name = record.primary_name()?;
+    Some(if super::restore::has_restored(record) {
+        (OperationOutcome::Done, format!("{name} is the primary, with the restored data"))
+    } else {
+        let reason =
+            format!("the restored copy was lost: {name} is the primary, with the data as before");
+        (OperationOutcome::Failed, reason)
+    })
+}
+
+fn has_shut_down(group: &GroupSnapshot<'_>) -> Option<OperationEnd> {
+    let mut nodes = group.record.nodes.iter().filter(|(id, _)| !group.is_dead(**id));
+    let text = "PostgreSQL is stopped on all nodes; `pgtandem site start` starts it again";
+    let is_done = nodes.all(|(_, node)| node.reported_state == NodeState::Maintenance);
+    is_done.then(|| (OperationOutcome::Done, text.to_owned()))
+}
+
 /// A site has begun its turn when its primary takes writes.
 fn has_begun_turn(context: &RuleContext<'_>, operation: &OperationRecord) -> Option<OperationEnd> {
     let record = context.group.record;
@@ -257,6 +285,13 @@ fn has_ended_turn(context: &RuleContext<'_>, operation: &OperationRecord) -> Opt
     let record = context.group.record;
     let site = record.site.as_ref().filter(|site| site.claim.is_none())?;
     let (name, term) = (&site.name, site.terms.newest());
+    if record.standby_cluster.is_some() && operation.kind == OperationKind::SwitchSite {
+        let other = &site.terms.open_turn(site.number.other())?.site;
+        return Some((
+            OperationOutcome::Done,
+            format!("site {other} has taken over (term {term})"),
+        ));
+    }
     if record.standby_cluster.is_some() {
         let text =
             format!("site {name} has ended its turn (term {term}); the other site can be promoted");

@@ -212,6 +212,8 @@ fn with_new_epoch(
     reserve_timeline(&mut next, group);
     for node in next.nodes.values_mut() {
         node.admission = next.ticket;
+        // A copy that has missed its election must not replace a witness of the next one.
+        node.orders.restore = 0;
         // At the start of an epoch all nodes stream from the primary. A node moves to a standby after its log was
         // proved there.
         node.cascade.upstream = None;

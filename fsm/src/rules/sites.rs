@@ -101,7 +101,41 @@ pub(super) fn other_site_silent(context: &RuleContext<'_>) -> Option<RuleChange>
     if !has_all || other.lease_ms.is_none() || seen.beat.is_first || !is_silent(other, seen) {
         return None;
     }
+    let next = taking_over(group, cluster, SiteTakeover { loss: true, ..SiteTakeover::default() });
+    let reason = format!(
+        "site {} has written nothing to the archive for {silent_ms} ms: site {} takes over",
+        other.site, site.name
+    );
+    let note = context.note(EventKind::Site, reason);
+    Some(RuleChange { next, notes: vec![note.evidence(json!({ "silent_ms": silent_ms }))] })
+}
+
+/// The other site has handed over, and its operator asks this one to take over. That is tried once, like `site promote`.
+pub(super) fn invited(context: &RuleContext<'_>) -> Option<RuleChange> {
+    let record = context.group.record;
+    let (site, cluster) = record.site.as_ref().zip(record.standby_cluster.as_ref())?;
+    let other = site.terms.of(site.number.other()).filter(|other| other.invites)?;
+    let is_new = other.term == site.terms.newest() && site.invited < Some(other.term);
+    let is_busy = cluster.takeover.is_some() || site.claim.is_some() || cluster.leader.is_none();
+    if !is_new || is_busy || site.read_only || site.is_shut_down {
+        return None;
+    }
+    let mut next = taking_over(&context.group, cluster, SiteTakeover::default());
+    next.site.as_mut()?.invited = Some(other.term);
+    let reason =
+        format!("the operator of site {} asked site {} to take over", other.site, site.name);
+    Some(RuleChange { next, notes: vec![context.note(EventKind::Site, reason)] })
+}
+
+/// The record with a takeover that no operator has requested here.
+fn taking_over(
+    group: &GroupSnapshot<'_>,
+    cluster: &StandbyCluster,
+    how: SiteTakeover,
+) -> GroupRecord {
+    let record = group.record;
     let mut next = record.clone();
+    next.finish(OperationOutcome::Failed, "given up for site promote", group.now);
     let operation = next.next_operation;
     next.next_operation += 1;
     next.operation = Some(OperationRecord {
@@ -113,14 +147,24 @@ pub(super) fn other_site_silent(context: &RuleContext<'_>) -> Option<RuleChange>
         old_epoch: record.epoch,
         refused: None,
     });
-    let takeover = SiteTakeover { loss: true, operation, ..SiteTakeover::default() };
-    next.standby_cluster = Some(StandbyCluster { takeover: Some(takeover), ..cluster.clone() });
-    let reason = format!(
-        "site {} has written nothing to the archive for {silent_ms} ms: site {} takes over",
-        other.site, site.name
-    );
-    let note = context.note(EventKind::Site, reason);
-    Some(RuleChange { next, notes: vec![note.evidence(json!({ "silent_ms": silent_ms }))] })
+    let takeover = Some(SiteTakeover { operation, ..how });
+    next.standby_cluster = Some(StandbyCluster { takeover, ..cluster.clone() });
+    next
+}
+
+/// Without a limit, the other site may lack the commits of days.
+pub(super) fn archive_timeout(context: &RuleContext<'_>) -> Option<RuleChange> {
+    let (record, name, value) = (context.group.record, "archive_timeout", "60s");
+    record.site.as_ref().filter(|site| site.claim.is_none())?;
+    let report = context.group.site_report(record.primary?)?;
+    if !report.lacks_archive_timeout || record.postgres.formation.contains_key(name) {
+        return None;
+    }
+    let mut next = record.clone();
+    next.postgres.formation.insert(name.to_owned(), value.to_owned());
+    next.postgres.revision = record.revision.next();
+    let reason = format!("{name} is now {value}, which limits what the other site lacks");
+    Some(RuleChange { next, notes: vec![context.note(EventKind::Site, reason)] })
 }
 
 /// A keeper has read the archive for an operator's request to take over.
@@ -273,7 +317,8 @@ pub(super) fn turn_ended(context: &RuleContext<'_>) -> Option<RuleChange> {
     let position = group.view.sealed_position(primary, record.ticket)?;
     let end = group.report(primary)?.site.as_ref()?.stored.filter(|end| end.lsn == position.lsn)?;
     let site = record.site.as_ref()?;
-    let claim = DeclaredTerm { end: Some(end), ..site.claim_after_serving(false, None) };
+    let invites = record.operation.as_ref().is_some_and(|it| it.kind == OperationKind::SwitchSite);
+    let claim = DeclaredTerm { end: Some(end), invites, ..site.claim_after_serving(false, None) };
     let mut next = record.clone();
     let beats = group.site_reports().filter_map(|report| report.other.as_ref());
     let seen = beats.map(|other| other.beat.site.as_str()).next();

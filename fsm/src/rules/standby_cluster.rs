@@ -12,6 +12,9 @@ pub(super) fn leader_appointed(context: &RuleContext<'_>) -> Option<RuleChange> 
     let group = &context.group;
     let record = group.record;
     let cluster = record.standby_cluster.as_ref()?;
+    if record.site.as_ref().is_some_and(|site| site.is_shut_down) {
+        return None;
+    }
     let former = cluster.leader.map(|id| (id, group.cannot_send(id)));
     if let Some((leader, None)) = former {
         let is_new = !cluster.is_replaying && group.replays_archive(leader);

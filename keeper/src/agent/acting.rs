@@ -120,6 +120,13 @@ impl KeeperAgent {
         if self.postpones(step, look) {
             return LOOK_AGAIN;
         }
+        // Another restore can then return to the commits that this one gives up.
+        if *step == PlanStep::InstallRestored
+            && self.node.running().is_none()
+            && !self.node.state.rebuilding
+        {
+            self.store_rest_of_log().await;
+        }
         let Some(result) = self.carry_out(step).await else { return Duration::ZERO };
         self.refused = matches!(result, Err(StepError::NoRoom { .. }));
         if let Some(trace) = &mut self.trace {
@@ -168,7 +175,11 @@ impl KeeperAgent {
         let mut ending = self.ending.clone();
         // A fast shutdown has its own limit for the time without progress; a rewind begins with one.
         // An adoption may begin with a crash recovery.
-        let grows = may_be_hurried || matches!(step, PlanStep::Rewind { .. } | PlanStep::Adopt);
+        let grows = may_be_hurried
+            || matches!(
+                step,
+                PlanStep::Rewind { .. } | PlanStep::Adopt | PlanStep::InstallRestored
+            );
         let limit = if grows { Duration::MAX } else { LONGEST_STEP };
         tokio::select! {
             result = self.line.alive_during(limit, self.node.carry_out(step)) => Some(result),

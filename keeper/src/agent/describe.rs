@@ -3,7 +3,6 @@
 
 use super::KeeperAgent;
 use crate::archive::ArchiveClient;
-use crate::archive::condition::ArchiveCondition;
 use crate::clock;
 use crate::node::look::LocalLook;
 use crate::watchdog::HostWatchdog;
@@ -18,7 +17,10 @@ use shared::site::SiteReport;
 impl KeeperAgent {
     /// The report for this look. The link adds the call counters.
     pub(super) fn describe(&mut self, look: &LocalLook, plan: &NodePlan) -> NodeReport {
-        let archive = self.archive.as_ref().map(ArchiveClient::condition);
+        let mut readiness = self.node.in_force.report(self.node.held_passwords());
+        if let Some(archive) = &self.archive {
+            archive.add_to(&mut readiness);
+        }
         let measured = NodeReport {
             protocol: self.node.config.protocol,
             postgres: look.postgres.clone(),
@@ -30,8 +32,8 @@ impl KeeperAgent {
             vetoes: self.hooks.vetoes(),
             damage: self.node.damage.clone(),
             step: self.node.step.borrow().clone().filter(|_| plan.next != NextAction::Reached),
-            warnings: self.warnings(archive.as_ref()),
-            archive: archive.map(|condition| condition.view()),
+            warnings: self.warnings(),
+            archive: self.archive.as_ref().map(ArchiveClient::view),
             keeper_version: env!("CARGO_PKG_VERSION").to_owned(),
             settings: self.settings(),
             saved: self.saved_state().map(Box::new),
@@ -41,7 +43,7 @@ impl KeeperAgent {
             retained_from: self.node.seen.retained_from,
             backlog: self.node.seen.replay.backlog,
             sync_overridden: self.node.seen.is_overridden,
-            readiness: Some(Box::new(self.node.in_force.report(self.node.held_passwords()))),
+            readiness: Some(Box::new(readiness)),
             ..NodeReport::of_new_node("")
         };
         report(&look.view, self.node.persisted(), plan, measured)
@@ -56,7 +58,7 @@ impl KeeperAgent {
         })
     }
 
-    fn warnings(&self, archive: Option<&ArchiveCondition>) -> Vec<String> {
+    fn warnings(&self) -> Vec<String> {
         let mut warnings: Vec<_> = self.node.warnings.values().cloned().collect();
         if let Some((step, error)) = &self.trouble {
             warnings.push(format!("{}: {error}", step.name()));
@@ -65,7 +67,7 @@ impl KeeperAgent {
         warnings.extend(self.node.sync_set_warning());
         warnings.extend(self.hooks.warnings());
         warnings.extend(self.node.watchdog.as_ref().and_then(HostWatchdog::warning));
-        warnings.extend(archive.into_iter().flat_map(ArchiveCondition::warnings));
+        warnings.extend(self.archive.iter().flat_map(|archive| archive.condition().warnings()));
         warnings
     }
 

@@ -1,17 +1,17 @@
-//! Takes a backup after each promotion, in the background; the plan of the node does not wait for it.
+//! Takes and lists backups. One follows each promotion, in the background; the plan of the node does not wait for it.
 //!
 //! The confirmed primary takes it after the first checkpoint since the promotion. Before that, the control file names
 //! the old timeline, and pgBackRest fails (docs/reference/archive.md). A failed backup is retried after increasing
 //! delays. It is cancelled if the node is no longer allowed to take it.
 
-use super::ArchiveCall;
 use super::condition::FailingWork;
 use super::gate::{ArchiveGate, GateFacts, passfile, server};
+use super::{ArchiveCall, catalog, probe};
 use crate::node::managed::KEEPER;
-use crate::node::passwords::KnownPasswords;
 use fsm::node::archive::{is_confirmed_primary, is_undeclared};
 use postgres::conninfo::write_passfile;
 use postgres::transfer::RunningTransfer;
+use shared::backup::{BackupKind, StoredBackup};
 use shared::ids::Epoch;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 const PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_mins(10));
 
 /// Runs until the keeper ends.
-pub async fn take(gate: Arc<ArchiveGate>, passwords: KnownPasswords) {
+pub async fn take(gate: Arc<ArchiveGate>) {
     let mut facts = gate.facts.clone();
     loop {
         let due = {
@@ -29,7 +29,7 @@ pub async fn take(gate: Arc<ArchiveGate>, passwords: KnownPasswords) {
         };
         if let Some(epoch) = due {
             tokio::select! {
-                () = insist(&gate, epoch, &passwords) => {}
+                () = insist(&gate, epoch) => {}
                 () = over(&gate, epoch) => {
                     tracing::warn!("cancelled the backup of epoch {epoch}: this node is no longer the primary");
                     gate.condition.send_modify(|condition| condition.backup = None);
@@ -64,12 +64,11 @@ pub(super) async fn over(gate: &ArchiveGate, epoch: Epoch) {
     drop(facts.wait_for(|facts| !goes_on(facts)).await);
 }
 
-async fn insist(gate: &ArchiveGate, epoch: Epoch, passwords: &KnownPasswords) {
+async fn insist(gate: &ArchiveGate, epoch: Epoch) {
     let (mut pause, most) = PAUSE;
     loop {
         let began = Instant::now();
-        let password = passwords.borrow().first().map(|set| set.keeper.clone());
-        match back_up(gate, password).await {
+        match back_up(gate, BackupKind::Incremental).await {
             Ok(taken) => {
                 let ms = began.elapsed().as_millis();
                 if taken {
@@ -103,8 +102,13 @@ async fn insist(gate: &ArchiveGate, epoch: Epoch, passwords: &KnownPasswords) {
     }
 }
 
-/// Takes a due backup; returns whether one was due.
-async fn back_up(gate: &ArchiveGate, password: Option<String>) -> Result<bool, String> {
+/// Takes a backup. Returns whether there is a program for it.
+pub(super) async fn back_up(gate: &ArchiveGate, kind: BackupKind) -> Result<bool, String> {
+    let is_ready =
+        |facts: &Option<GateFacts>| facts.as_ref().is_some_and(|it| can_be_backed_up(gate, it));
+    drop(gate.facts.clone().wait_for(is_ready).await);
+    let _backing_up = gate.backing_up.lock().await;
+    let password = gate.passwords.borrow().first().map(|set| set.keeper.clone());
     let path = passfile(&gate.state_dir);
     if let Some(password) = password {
         let (path, owner) = (path.clone(), gate.instance.owner.clone());
@@ -117,13 +121,36 @@ async fn back_up(gate: &ArchiveGate, password: Option<String>) -> Result<bool, S
     if let Some(prepare) = &prepared {
         run(gate, prepare, "stanza-create").await?;
     }
-    let Some(backup) = gate.archive.backup(&server) else { return Ok(false) };
+    let retention = gate.orders.borrow().as_ref().and_then(|orders| orders.assigned.retention);
+    let Some(backup) = gate.archive.backup(&server, kind, retention) else { return Ok(false) };
     // The declaration needs the stanza, so that comes first.
     let is_declared =
         |facts: &Option<GateFacts>| facts.as_ref().is_some_and(|it| !is_undeclared(&it.persisted));
     drop(gate.facts.clone().wait_for(is_declared).await);
+    // A backup also expires earlier ones.
+    probe::check_owner(gate).await?;
+    let started_at = chrono::Utc::now();
     run(gate, &backup, "the backup").await.map_err(with_remedy)?;
+    if !gate.archive.is_pgbackrest() {
+        let taken =
+            StoredBackup { started_at, finished_at: chrono::Utc::now(), ..StoredBackup::default() };
+        gate.condition.send_modify(|condition| condition.catalog = Some(vec![taken]));
+    } else if let Err(why) = list(gate).await {
+        tracing::warn!("{why}");
+    }
     Ok(true)
+}
+
+/// Reads the list of backups, if this node reports it. Commands have none.
+pub(super) async fn list(gate: &ArchiveGate) -> Result<(), String> {
+    let _listing = gate.listing.lock().await;
+    if gate.orders.borrow().as_ref().is_none_or(|orders| orders.assigned.listed.is_none()) {
+        gate.condition.send_modify(|condition| condition.catalog = None);
+    } else if gate.archive.is_pgbackrest() {
+        let listed = catalog::shortened(catalog::read(&gate.archive, &gate.instance.owner).await?);
+        gate.condition.send_modify(|condition| condition.catalog = Some(listed));
+    }
+    Ok(())
 }
 
 fn with_remedy(error: String) -> String {
@@ -143,8 +170,7 @@ async fn run(gate: &ArchiveGate, call: &ArchiveCall, what: &str) -> Result<(), S
 }
 
 fn begin(gate: &ArchiveGate, call: &ArchiveCall, what: &str) -> Result<RunningTransfer, String> {
-    let mut command = gate.instance.owner.command(&call.program);
-    command.args(&call.arguments).envs(call.environment.iter().cloned());
+    let mut command = call.command(&gate.instance.owner);
     command.current_dir(gate.instance.data_dir.path());
     let begun = RunningTransfer::start(command, what, |_| None);
     begun.map_err(|error| format!("{error}: {} is missing or cannot be run", call.program))

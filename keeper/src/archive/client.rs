@@ -3,14 +3,17 @@
 use super::condition::{self, ArchiveCondition, ArchiveMemory, MemoryFile};
 use super::gate::{self, ArchiveGate, GateError, GateFacts};
 use super::sites::{self, SiteKnowledge};
-use super::{ArchiveConfig, backups, signposts};
+use super::{ArchiveConfig, backups, probe, rest_of_log, signposts, tasks};
 use crate::guard::LeaseGuard;
 use crate::link::LinkNews;
 use crate::node::look::LocalLook;
 use crate::node::managed;
 use crate::node::{LocalNode, SQL_LIMIT};
+use crate::restore::BackupSource;
 use fsm::Millis;
+use shared::backup::{BackupReport, digest};
 use shared::lsn::Lsn;
+use shared::report::{ArchiveView, NodeReadiness, ReadyCondition};
 use shared::site::{LogEnd, SiteReport};
 use shared::spec::SyncSpec;
 use std::sync::Arc;
@@ -22,6 +25,7 @@ const ASK_MS: u64 = 5000;
 
 #[derive(Debug)]
 pub struct ArchiveClient {
+    gate: Arc<ArchiveGate>,
     facts: watch::Sender<Option<GateFacts>>,
     condition: watch::Receiver<ArchiveCondition>,
     /// What is known of the other site.
@@ -61,6 +65,12 @@ impl OpenGate {
         let start = ArchiveCondition { known: self.known, ..ArchiveCondition::default() };
         let (condition, seen) = watch::channel(start);
         let gate = Arc::new(ArchiveGate {
+            orders: watch::Sender::new(None),
+            passwords: node.passwords.subscribe(),
+            source: BackupSource::of(&self.archive, &node.config.create_replica),
+            backing_up: Mutex::default(),
+            listing: Mutex::default(),
+            naming: Mutex::default(),
             archive: self.archive,
             instance: node.instance.clone(),
             state_dir: node.config.state_dir.clone(),
@@ -79,14 +89,51 @@ impl OpenGate {
         tokio::spawn(signposts::keep(Arc::clone(&gate)));
         let (known, sites) = watch::channel(SiteKnowledge::default());
         tokio::spawn(sites::keep(Arc::clone(&gate), known));
-        tokio::spawn(backups::take(gate, node.passwords.subscribe()));
-        ArchiveClient { facts, condition: seen, sites, asked: None }
+        tokio::spawn(backups::take(Arc::clone(&gate)));
+        tokio::spawn(probe::keep(Arc::clone(&gate)));
+        tasks::spawn(&gate);
+        ArchiveClient { gate, facts, condition: seen, sites, asked: None }
     }
 }
 
 impl ArchiveClient {
-    pub fn condition(&self) -> ArchiveCondition {
-        self.condition.borrow().clone()
+    pub fn condition(&self) -> watch::Ref<'_, ArchiveCondition> {
+        self.condition.borrow()
+    }
+
+    /// The state for the report.
+    pub fn view(&self) -> ArchiveView {
+        let listed = self.gate.orders.borrow().as_ref().and_then(|orders| orders.assigned.listed);
+        let condition = self.condition.borrow();
+        let catalog = condition.catalog.as_ref();
+        let backups = BackupReport {
+            can_back_up: self.gate.archive.takes_backups(),
+            can_restore: self.gate.source.is_some(),
+            catalog: catalog
+                .filter(|own| listed.is_some_and(|known| known != digest(own)))
+                .cloned(),
+            tasks: condition.tasks.clone().into_iter().collect(),
+            archived_at: condition.known.archived_at,
+        };
+        ArchiveView { backups: Some(Box::new(backups)), ..condition.view() }
+    }
+
+    /// Adds the result of the probe.
+    pub fn add_to(&self, readiness: &mut NodeReadiness) {
+        if self.gate.orders.borrow().is_some() {
+            let condition = self.condition.borrow();
+            readiness.checked = readiness.checked.min(condition.checked);
+            readiness
+                .failed
+                .extend(condition.probe.as_ref().map(|why| ReadyCondition::Archive.fails(why)));
+        }
+    }
+
+    /// Stores the last segments of a primary that was stopped cleanly.
+    pub async fn store_rest(&self) {
+        if let Err(why) = rest_of_log::store_after_stop(&self.gate).await {
+            tracing::warn!("the last WAL of this node is not archived: {why}");
+        }
     }
 
     /// The report about the sites.

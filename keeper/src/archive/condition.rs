@@ -6,9 +6,12 @@ use crate::clock;
 use crate::state::{self, StateError};
 use fsm::Millis;
 use fsm::node::archive::is_late;
+use fsm::node::owner::ArchiveOwner;
 use postgres::owner::SystemUser;
 use serde::{Deserialize, Serialize};
-use shared::ids::Epoch;
+use shared::Timestamp;
+use shared::backup::{StoredBackup, TaskProgress};
+use shared::ids::{Epoch, TimelineId};
 use shared::report::{ArchiveFailure, ArchiveView, ArchiveWork, ArchivedLog, ArchivedUpTo};
 use shared::site::SiteTerms;
 use std::collections::BTreeMap;
@@ -30,6 +33,12 @@ pub struct ArchiveMemory {
     pub backed_up: Epoch,
     /// What the sites have declared. A later turn of the other site ends that of this one for good.
     pub terms: SiteTerms,
+    /// See [`fsm::node::sites::declared_timeline`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub declared_timeline: Option<TimelineId>,
+    /// When the newest segment that this node has stored was last written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archived_at: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,6 +66,17 @@ pub struct ArchiveCondition {
     pub fetched: FetchedSegments,
     /// The name of the last one.
     pub given: Option<String>,
+    pub owner: ArchiveOwner,
+    /// Set while the primary stores nothing because the archive is not known to be its group's.
+    pub unowned: Option<FailingWork>,
+    /// Why the last probe has failed.
+    pub probe: Option<String>,
+    /// The newest `pgtandem check` for which there was a probe.
+    pub checked: Option<u64>,
+    /// The backups, if this node lists them.
+    pub catalog: Option<Vec<StoredBackup>>,
+    /// The assigned tasks, by id.
+    pub tasks: BTreeMap<u64, TaskProgress>,
 }
 
 /// A failing operation that is retried.
@@ -77,7 +97,7 @@ impl FailingWork {
 impl ArchiveCondition {
     fn failures(&self) -> [(ArchiveWork, Option<&FailingWork>); 5] {
         [
-            (ArchiveWork::Push, self.push.as_ref()),
+            (ArchiveWork::Push, self.unowned.as_ref().or(self.push.as_ref())),
             (ArchiveWork::Push, self.signposts.as_ref()),
             (ArchiveWork::Get, self.get.as_ref()),
             // They usually have one cause.
@@ -100,6 +120,7 @@ impl ArchiveCondition {
             oldest_ms: oldest_ms.and_then(|ms| u64::try_from(ms).ok()),
             backed_up: self.known.backed_up,
             failing: failing.collect(),
+            backups: None,
         }
     }
 
@@ -114,7 +135,10 @@ impl ArchiveCondition {
             )
         });
         let failures = self.failures().into_iter().filter_map(|(_, failure)| failure);
-        let failures = failures.map(|failure| failure.error.clone());
+        // The result of the probe is reported as a failed condition.
+        let is_new =
+            |error: &String| self.probe.as_ref().is_none_or(|known| !error.contains(known));
+        let failures = failures.map(|failure| failure.error.clone()).filter(is_new);
         failures.chain(self.gap.clone()).chain(self.expired.clone()).chain(late).collect()
     }
 }

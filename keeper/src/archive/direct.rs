@@ -82,8 +82,7 @@ pub(super) async fn push(
 /// Runs an engine for a file of this size. Dropping the future ends the engine.
 async fn run(gate: &ArchiveGate, call: &ArchiveCall, bytes: u64) -> ArchiveOutcome {
     let failed = |message| ArchiveOutcome { message, ..ArchiveOutcome::default() };
-    let mut command = gate.instance.owner.command(&call.program);
-    command.args(&call.arguments).envs(call.environment.iter().cloned());
+    let mut command = call.command(&gate.instance.owner);
     command.current_dir(gate.instance.data_dir.path());
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let child = match command.spawn() {

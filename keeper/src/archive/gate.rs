@@ -10,11 +10,14 @@ use super::store::StoreComparison;
 use super::talk::{
     ArchiveOutcome, ArchiveQuestion, ArchiveReply, ArchiveVerb, HOLD, LINE_LIMIT, socket,
 };
+use super::tasks::ArchiveOrders;
 use super::{ArchiveConfig, ArchivedServer};
 use crate::clock;
 use crate::guard::LeaseGuard;
 use crate::link::LinkNews;
 use crate::node::managed;
+use crate::node::passwords::KnownPasswords;
+use crate::restore::BackupSource;
 use crate::state::StateError;
 use fsm::node::archive::{
     ArchiveContext, ArchiveGet, ArchivePush, WalFile, is_after, may_get, may_push, on_conflict,
@@ -38,7 +41,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// A request is one line and is sent immediately.
@@ -94,6 +97,17 @@ pub struct ArchiveGate {
     pub postmaster: watch::Receiver<Option<Postmaster>>,
     pub condition: watch::Sender<ArchiveCondition>,
     pub memory: MemoryFile,
+    /// `None` before the first answer, and with a monitor of an earlier release.
+    pub orders: watch::Sender<Option<ArchiveOrders>>,
+    pub passwords: KnownPasswords,
+    /// `None` if this keeper cannot restore backups.
+    pub source: Option<BackupSource>,
+    /// Held during a backup.
+    pub backing_up: Mutex<()>,
+    /// Held while the backups are listed, so that an older list never replaces a newer one.
+    pub listing: Mutex<()>,
+    /// The same for the name of the archive's owner.
+    pub naming: Mutex<()>,
 }
 
 /// Why the gate cannot be opened.
@@ -220,6 +234,9 @@ impl ArchiveGate {
         let context = self.context(&facts, stopping, question.bytes == 0);
         match question.verb {
             ArchiveVerb::Push => match may_push(&context, file) {
+                ArchivePush::Store if !self.condition.borrow().owner.admits(&facts.persisted) => {
+                    (no("the archive is not known to belong to this group"), false)
+                }
                 ArchivePush::Store => (self.to_push(question, file, &facts), true),
                 ArchivePush::Forget(why) => (ArchiveReply::Done { why: why.to_owned() }, true),
                 ArchivePush::Keep(why) => (no(why), false),
@@ -228,6 +245,9 @@ impl ArchiveGate {
             ArchiveVerb::Get => match may_get(&context, file) {
                 ArchiveGet::Fetch if self.has_given(&question.file, &facts) => {
                     (no("this server has it already"), true)
+                }
+                ArchiveGet::Fetch if !self.is_declared(file, &facts) => {
+                    (no("the other site has not declared this timeline"), true)
                 }
                 ArchiveGet::Fetch => (self.to_get(question, &facts), true),
                 ArchiveGet::Absent(why) => (no(why), true),
@@ -242,6 +262,19 @@ impl ArchiveGate {
         matches!(facts.persisted.assignment.goal, NodeGoal::FollowArchive { .. })
             && self.condition.borrow().given.as_deref() == Some(file)
             && self.instance.data_dir.wal_dir().join(file).exists()
+    }
+
+    /// PostgreSQL finds a timeline by its history file. A standby cluster follows only those of the other site.
+    fn is_declared(&self, file: WalFile, facts: &GateFacts) -> bool {
+        let WalFile::History(timeline) = file else { return true };
+        let known = facts.persisted.assignment.lineage.0.iter().map(|entry| entry.timeline);
+        let mut known = known.chain(facts.replayed.as_ref().map(|own| own.timeline));
+        let declared = self.condition.borrow().known.declared_timeline;
+        declared.is_none_or(|declared| timeline <= declared) || known.any(|known| timeline <= known)
+    }
+
+    pub(super) fn persisted(&self) -> Option<PersistedState> {
+        Some(self.facts.borrow().as_ref()?.persisted.clone())
     }
 
     fn context<'a>(&self, facts: &'a GateFacts, stopping: bool, empty: bool) -> ArchiveContext<'a> {
@@ -399,7 +432,10 @@ impl ArchiveGate {
                 }
                 let segment = Some(ArchivedUpTo { timeline: it.timeline, end: it.end });
                 let stored = ArchivedLog { segment, history: None };
+                let file = self.instance.data_dir.wal_dir().join(&question.file);
+                let written = tokio::fs::metadata(file).await.and_then(|file| file.modified());
                 self.remember(|known| {
+                    known.archived_at = written.ok().map(Into::into).or(known.archived_at);
                     known.archived = newest(known.archived, stored);
                     known.stored_in = known.stored_in.max(assignment.epoch);
                 })
@@ -434,10 +470,21 @@ impl ArchiveGate {
     async fn follow(self: Arc<Self>) {
         let mut heard = self.heard.clone();
         while heard.changed().await.is_ok() {
+            self.take_orders();
             let archived = self.archived();
             if archived != self.condition.borrow().known.archived {
                 self.remember(|known| known.archived = newest(known.archived, archived)).await;
             }
+        }
+    }
+
+    fn take_orders(&self) {
+        let orders = self.heard.borrow().answer.as_ref().and_then(|answer| {
+            let assigned = answer.assignment.archive.as_deref()?.clone();
+            Some(ArchiveOrders { assigned, check: answer.check })
+        });
+        if orders.is_some() && orders != *self.orders.borrow() {
+            self.orders.send_replace(orders);
         }
     }
 

@@ -8,26 +8,53 @@ use fsm::node::archive::{WalFile, is_of_history};
 use postgres::segment;
 use shared::site::LogEnd;
 use std::path::Path;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a stop waits for one file.
+const STOP_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Stores everything up to `end` that the archive does not have yet.
 pub(super) async fn store(gate: &ArchiveGate, end: LogEnd) -> Result<(), String> {
     let Some(facts) = gate.facts.borrow().clone() else { return Err("starting".to_owned()) };
-    let dir = gate.instance.data_dir.clone();
-    let waiting = tokio::task::spawn_blocking(move || queue::waiting(&dir)).await;
-    let waiting = waiting.map_err(|error| error.to_string())?;
-    let wal_dir = gate.instance.data_dir.wal_dir();
-    let mut waiting = waiting.map_err(|error| format!("cannot list the waiting WAL: {error}"))?;
-    waiting.retain(|name| is_needed(&facts, name));
-    let store_waiting = async {
-        for name in &waiting {
-            direct::push(gate, name, &wal_dir.join(name), facts.segment_size).await?;
-        }
-        signposts::complete(gate, &facts, end.timeline).await
-    };
     // The other site relies on this only after the declaration that the turn has ended, so the order does not matter.
-    tokio::try_join!(store_waiting, store_last(gate, &facts, end))?;
+    tokio::try_join!(
+        store_waiting(gate, &facts, end, Duration::MAX),
+        store_last(gate, &facts, end)
+    )?;
     gate.note_archived(end).await;
     Ok(())
+}
+
+/// Stores the complete segments of a primary that may continue its timeline later. PostgreSQL begins a new segment for
+/// the shutdown checkpoint, so they have all commits.
+pub(super) async fn store_after_stop(gate: &ArchiveGate) -> Result<(), String> {
+    let Some(facts) = gate.facts.borrow().clone() else { return Ok(()) };
+    let Some(end) = facts.ends_at else { return Ok(()) };
+    if !gate.condition.borrow().owner.admits(&facts.persisted) {
+        return Ok(());
+    }
+    store_waiting(gate, &facts, end, STOP_PATIENCE).await
+}
+
+/// `patience` is the limit for each file.
+async fn store_waiting(
+    gate: &ArchiveGate,
+    facts: &GateFacts,
+    end: LogEnd,
+    patience: Duration,
+) -> Result<(), String> {
+    let late = |_| format!("the archive has not answered for {} s", patience.as_secs());
+    let (dir, wal_dir) = (gate.instance.data_dir.clone(), gate.instance.data_dir.wal_dir());
+    let waiting = crate::node::disk_in_task(move || queue::waiting(&dir)).await;
+    let waiting = waiting.map_err(|error| format!("cannot list the waiting WAL: {error}"))?;
+    for name in waiting.iter().filter(|name| is_needed(facts, name)) {
+        let path = wal_dir.join(name);
+        timeout(patience, direct::push(gate, name, &path, facts.segment_size))
+            .await
+            .map_err(late)??;
+    }
+    timeout(patience, signposts::complete(gate, facts, end.timeline)).await.map_err(late)?
 }
 
 async fn store_last(gate: &ArchiveGate, facts: &GateFacts, end: LogEnd) -> Result<(), String> {

@@ -60,6 +60,8 @@ pub struct KeeperConfig {
     pub watchdog: Option<PathBuf>,
     /// `None` if WAL is not archived.
     pub archive: Option<ArchiveConfig>,
+    /// What a new group begins with; `None`: an empty cluster.
+    pub origin: Option<super::restore::GroupOrigin>,
     pub hooks: Vec<Hook>,
     /// The time limit of each hook.
     pub hook_timeout: Duration,

@@ -12,7 +12,6 @@ use postgres::instance::ServerInstance;
 use postgres::transfer::{ProgressReader, TransferProgress, parse_progress};
 use shared::api::ApiError;
 use std::fmt;
-use std::path::PathBuf;
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -29,6 +28,8 @@ pub struct CopyRequest {
     pub options: BackupOptions,
     /// The archive with the backups.
     pub archive: Option<ArchiveConfig>,
+    /// The label of the backup that pgBackRest restores; `None`: its newest.
+    pub backup: Option<String>,
     /// Environment variables for a command.
     pub environment: Vec<(&'static str, String)>,
 }
@@ -98,15 +99,11 @@ impl MakesCopies for CopyMethod {
                 Some(backup::command(&request.copy, source, &request.options))
             }
             Self::PgBackRest => {
-                let call = request.archive.as_ref()?.restore(target)?;
-                let mut command = request.copy.owner.command(&call.program);
-                command.envs(call.environment).args(&call.arguments);
-                command.arg("--log-level-console=detail");
-                Some(command)
+                let call = request.archive.as_ref()?.restore(target, request.backup.as_deref());
+                Some(call.command(&request.copy.owner))
             }
             Self::Command(text) => {
-                let mut command = request.copy.owner.command("/bin/sh");
-                command.args(["-c", &format!("{text} \"$1\""), "sh"]).arg(target);
+                let mut command = script(text, &request.copy);
                 for (name, value) in &request.environment {
                     command.env(name, value);
                 }
@@ -129,6 +126,16 @@ impl MakesCopies for CopyMethod {
             Self::Basebackup | Self::Command(_) => (state.done, state.total),
         }
     }
+}
+
+/// An operator's command that fills the data directory of `copy`.
+pub(crate) fn script(text: &str, copy: &ServerInstance) -> Command {
+    let (mut command, target) = (copy.owner.command("/bin/sh"), copy.data_dir.path());
+    command
+        .args(["-c", &format!("{text} \"$1\""), "sh"])
+        .arg(target)
+        .env("PGTANDEM_TARGET_DIR", target);
+    command
 }
 
 /// Reads `P01 DETAIL: restore file /pg/base/1/1247 (96KB, 27.41%) checksum ...`. The result is a fraction of the
@@ -168,7 +175,7 @@ pub(crate) fn ways(
         let way = match text {
             "basebackup" => CopyMethod::Basebackup,
             "pgbackrest" => {
-                if archive.and_then(|archive| archive.restore(&PathBuf::new())).is_none() {
+                if !archive.is_some_and(ArchiveConfig::is_pgbackrest) {
                     let why = "--create-replica pgbackrest needs --pgbackrest-stanza";
                     return Err(failure(2, "bad_create_replica", why));
                 }

@@ -39,6 +39,9 @@ impl LocalNode {
         }
         self.expect_any_server()?;
         self.persist(|state| state.rebuilding = true)?;
+        if let Some(origin) = self.config.origin.clone() {
+            return self.begin_from_origin(origin);
+        }
         let made = self.instance.initdb(&options).await;
         if made.is_ok() {
             self.instance.single_user(&self.roles()?, superuser::LIMIT).await?;

@@ -7,6 +7,8 @@ mod make;
 mod own_files;
 mod unarchived;
 
+pub(crate) use check::copy_all;
+
 use super::StepError;
 use crate::clock;
 use crate::node::managed;
@@ -82,6 +84,8 @@ impl LocalNode {
             bytes,
             patience: self.config.create_replica_patience,
             own_files: self.own_files(),
+            lineage: self.assignment()?.lineage.clone(),
+            epoch: self.assignment()?.epoch,
         };
         let (sender, progress) = watch::channel(None);
         let task = tokio::spawn(async move { plan.run(&sender).await });
@@ -110,9 +114,7 @@ impl LocalNode {
         let mut ways = self.ways();
         ways.retain(|way| !way.is_of_the_primary());
         let archive = self.config.archive.as_ref();
-        if ways.is_empty()
-            && archive.is_some_and(|archive| archive.restore(Path::new("")).is_some())
-        {
+        if ways.is_empty() && archive.is_some_and(crate::archive::ArchiveConfig::is_pgbackrest) {
             ways.push(CopyMethod::PgBackRest);
         }
         if ways.is_empty() {
@@ -139,6 +141,8 @@ impl LocalNode {
             bytes: 0,
             patience: self.config.create_replica_patience,
             own_files: self.own_files(),
+            lineage: self.assignment()?.lineage.clone(),
+            epoch: self.assignment()?.epoch,
         };
         let (sender, progress) = watch::channel(None);
         let task = tokio::spawn(async move { task.run(&sender).await });
@@ -190,12 +194,23 @@ impl LocalNode {
         self.begin_job(PlanStep::Rewind { from }, CopyOrigin::Node(from), progress, task)
     }
 
+    /// Gives the configuration and the logs of this host to a copy that replaces its data.
+    pub(super) async fn carry_over(&self, copy: &ServerInstance) -> Result<(), String> {
+        logs::keep(&self.instance).await;
+        self.own_files().bring_back(copy).await?;
+        logs::bring_back(copy, &self.instance.data_dir).await;
+        copy.data_dir.admit_group().map_err(|error| error.to_string())
+    }
+
     fn own_files(&self) -> SavedFiles {
         SavedFiles::of(&self.config.state_dir)
     }
 
     /// Marks the data directory as incomplete, and discards everything proved about its log.
-    fn begin_rebuilding(&mut self, min_position: Option<LogPosition>) -> Result<(), StepError> {
+    pub(super) fn begin_rebuilding(
+        &mut self,
+        min_position: Option<LogPosition>,
+    ) -> Result<(), StepError> {
         if !self.state.rebuilding {
             let (files, instance) = (self.own_files(), &self.instance);
             disk(|| files.save(&instance.data_dir, &instance.owner)).map_err(|error| {
@@ -260,6 +275,7 @@ impl LocalNode {
             options,
             archive: self.config.archive.clone(),
             environment,
+            backup: None,
         })
     }
 
@@ -285,7 +301,7 @@ impl LocalNode {
             .await
     }
 
-    fn begin_job(
+    pub(super) fn begin_job(
         &mut self,
         step: PlanStep,
         from: CopyOrigin,
@@ -373,6 +389,7 @@ impl LocalNode {
             (JobResult::OfThePrimary, CopyOrigin::Archive) => {
                 Err(StepError::NotYet("a backup from the archive"))
             }
+            (JobResult::OfNewGroup, _) => Ok(self.persist(|state| state.rebuilding = false)?),
             (JobResult::Restored { way }, _) => {
                 self.persist(|state| {
                     state.rebuilding = false;
@@ -444,7 +461,7 @@ fn prepare(dir: &DataDir, owner: &SystemUser) -> Result<(), postgres::durable::D
     Ok(())
 }
 
-pub(super) fn beside(path: &Path, what: &str) -> PathBuf {
+pub(crate) fn beside(path: &Path, what: &str) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".pgtandem-{what}"));
     path.with_file_name(name)

@@ -2,12 +2,21 @@
 
 use clap::builder::{TypedValueParser as _, ValueParser};
 use clap::{Arg, ArgMatches, Args, Command, Error, FromArgMatches, value_parser};
+use shared::backup::BackupSettings;
 use shared::settings::{FormationKey, GroupSettings, parse_duration};
 use std::collections::BTreeMap;
 
 /// The given settings. Later changes are made with `pgtandem set formation`.
 #[derive(Clone, Debug, Default)]
-pub struct FirstSettings(BTreeMap<FormationKey, u64>);
+pub struct FirstSettings(BTreeMap<FormationKey, FirstValue>);
+
+/// A value that was checked.
+#[derive(Clone, Debug)]
+enum FirstValue {
+    Standbys(u32),
+    Milliseconds(u64),
+    OfBackups(String),
+}
 
 impl FirstSettings {
     /// Takes missing settings from `file`.
@@ -22,10 +31,12 @@ impl FirstSettings {
     pub fn settings(&self) -> GroupSettings {
         let mut settings = GroupSettings::default();
         for (key, value) in &self.0 {
-            settings.set_timer(*key, Some(*value));
+            match value {
+                FirstValue::Standbys(number) => settings.number_sync_standbys = Some(*number),
+                FirstValue::Milliseconds(ms) => settings.set_timer(*key, Some(*ms)),
+                FirstValue::OfBackups(text) => drop(settings.backups.set(*key, text)),
+            }
         }
-        let number = self.0.get(&FormationKey::NumberSyncStandbys);
-        settings.number_sync_standbys = number.and_then(|number| u32::try_from(*number).ok());
         settings
     }
 }
@@ -42,9 +53,19 @@ impl Args for FirstSettings {
 
 fn option(key: FormationKey) -> Arg {
     let (value_name, parser) = if key == FormationKey::NumberSyncStandbys {
-        ("N", value_parser!(u32).map(u64::from).into())
+        ("N", value_parser!(u32).map(FirstValue::Standbys).into())
+    } else if BackupSettings::KEYS.contains(&key) {
+        let check = move |text: &str| {
+            BackupSettings::default()
+                .set(key, text)
+                .map(|()| FirstValue::OfBackups(text.to_owned()))
+        };
+        (
+            if key == FormationKey::BackupRetention { "N" } else { "SCHEDULE" },
+            ValueParser::new(check),
+        )
     } else {
-        ("TIME", ValueParser::new(parse_duration))
+        ("TIME", ValueParser::new(parse_duration.map(FirstValue::Milliseconds)))
     };
     Arg::new(key.as_str())
         .long(key.as_str())
@@ -63,7 +84,8 @@ fn default(key: FormationKey) -> String {
         (FormationKey::NumberSyncStandbys, _) => {
             "0, and 1 once two standbys have streamed at the same time".to_owned()
         }
-        (_, None) => "3s".to_owned(),
+        (FormationKey::NodeTimeout, _) => "3s".to_owned(),
+        (_, None) => "none".to_owned(),
         (_, Some((1, 1))) => "node-timeout".to_owned(),
         (_, Some((times, 1))) => format!("{times} times node-timeout"),
         (_, Some((times, parts))) => format!("{times}/{parts} of node-timeout"),
@@ -72,7 +94,8 @@ fn default(key: FormationKey) -> String {
 
 impl FromArgMatches for FirstSettings {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
-        let value = |key: &FormationKey| matches.get_one(key.as_str()).map(|value| (*key, *value));
+        let value =
+            |key: &FormationKey| matches.get_one(key.as_str()).cloned().map(|value| (*key, value));
         Ok(Self(FormationKey::ALL.iter().filter_map(value).collect()))
     }
 

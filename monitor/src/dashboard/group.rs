@@ -79,6 +79,11 @@ impl GroupPage {
                 }
                 @if let Some(bytes) = self.at_risk { (fact("At risk", format_bytes(bytes))) }
                 (fact("Failover checks", checks))
+                @if let Some((backups, now)) = status.backups.as_ref().zip(status.taken_at) {
+                    (fact("Last backup", backups.age(now).as_deref().unwrap_or("none")))
+                    @if let Some(span) = backups.span() { (fact("Restorable", span)) }
+                    @for task in &backups.tasks { (fact("Running", &task.kind)) }
+                }
                 (fact("Phase", &status.phase))
                 (fact("Epoch", status.epoch.0))
                 @if let Some(operation) = &status.operation { (fact("Running", &operation.kind)) }

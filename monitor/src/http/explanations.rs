@@ -11,8 +11,8 @@ use fsm::requests::unknown_node;
 use fsm::{explain as why, whatif};
 use serde::Deserialize;
 use shared::api::{
-    ApiError, Blocker, ErrorReason, FailedCheck, GroupExplanation, GroupReadiness, GroupTimelines,
-    MonitorList, MonitorRole, MonitorState, OperatorAction, Prediction,
+    ApiError, BackupList, Blocker, ErrorReason, FailedCheck, GroupExplanation, GroupReadiness,
+    GroupTimelines, MonitorList, MonitorRole, MonitorState, OperatorAction, Prediction,
 };
 use shared::ids::{FormationId, InvalidName, NodeId, NodeName};
 use std::collections::BTreeSet;
@@ -135,6 +135,12 @@ pub(super) async fn predict(
     let group = service.group(&path.parse("formation")?)?;
     let prediction = on_a_copy(&group, move |group| whatif::ask(group, &action));
     Ok(Json(prediction.await?))
+}
+
+/// `GET .../backups`.
+pub(super) async fn backups(service: HttpState, path: PathPart) -> HttpResult<Json<BackupList>> {
+    let group = service.group(&path.parse("formation")?)?;
+    Ok(Json(group.inspect(why::backups::list).await?.ok_or_else(fsm::requests::no_archive)?))
 }
 
 /// `GET .../timelines`.

@@ -111,6 +111,7 @@ fn of_formation() -> Vec<ApiRoute> {
         route(GET, "/explain", explanations::explain).needs(Viewer),
         route(GET, "/checks", explanations::checks).needs(Viewer),
         route(POST, "/checks", explanations::begin_check).needs(Viewer),
+        route(GET, "/backups", explanations::backups).needs(Viewer),
         route(GET, "/timelines", explanations::timelines).needs(Viewer),
         route(GET, "/events", events::list).needs(Viewer),
         route(GET, "/stream", stream::stream).needs(Viewer),

@@ -50,6 +50,7 @@ impl GroupGauges {
             (("formation", status.formation.as_str()), ("group", number.as_str()));
         self.groups.set_labels(&[formation, number]);
         of_group(&mut self.groups, group, &status);
+        of_archive(&mut self.groups, &status);
         for node in &status.nodes {
             self.nodes.set_labels(&[formation, number, ("node", node.name.as_str())]);
             of_node(&mut self.nodes, group, node);
@@ -89,6 +90,66 @@ fn of_group(text: &mut GaugeText, group: &GroupSnapshot<'_>, status: &GroupStatu
             seconds(ms),
         );
     }
+}
+
+fn of_archive(text: &mut GaugeText, status: &GroupStatus) {
+    if let Some(site) = &status.site {
+        text.add_known(
+            "site_lag_bytes",
+            "WAL of the active site that the other one lacks.",
+            site.lag_bytes,
+        );
+        // By the clock, so that it also grows while the archive cannot be read.
+        let both = status.taken_at.zip(site.other.as_ref());
+        let age = both.map(|(now, other)| (now - other.beat.at).num_seconds().max(0));
+        text.add_known("site_silent_seconds", "The age of the other site's last beat.", age);
+    }
+    let Some(backups) = &status.backups else { return };
+    let verified = backups.verification.as_ref();
+    for (name, help, time) in [
+        (
+            "backup_timestamp_seconds",
+            "The end of the last backup; 0: none.",
+            backups.last_backup_at.or(Some(shared::Timestamp::UNIX_EPOCH)),
+        ),
+        (
+            "backup_next_timestamp_seconds",
+            "When the next scheduled backup is due.",
+            backups.next.values().min().copied(),
+        ),
+        (
+            "backup_verify_timestamp_seconds",
+            "The end of the last backup verify.",
+            verified.map(|it| it.at),
+        ),
+        (
+            "restorable_from_timestamp_seconds",
+            "The earliest time that can be restored.",
+            backups.restorable_from,
+        ),
+        (
+            "restorable_until_timestamp_seconds",
+            "The latest time that the archive has.",
+            backups.restorable_until,
+        ),
+    ] {
+        text.add_known(name, help, time.map(|time| time.timestamp()));
+    }
+    text.add(
+        "backup_failed",
+        "Whether the last requested or scheduled backup has failed.",
+        u8::from(backups.failure.is_some()),
+    );
+    text.add_known(
+        "backup_verify_failed",
+        "Whether the last backup verify has failed.",
+        verified.map(|it| u8::from(!it.succeeded)),
+    );
+    text.add_known(
+        "backup_verify_duration_seconds",
+        "How long it took.",
+        verified.map(|it| seconds(it.duration_ms)),
+    );
 }
 
 fn of_node(text: &mut GaugeText, group: &GroupSnapshot<'_>, node: &NodeStatus) {

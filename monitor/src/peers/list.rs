@@ -35,7 +35,7 @@ impl PeersView {
                 format!("each monitor other than {others}")
             };
             warnings.push(format!(
-                "the data of {others} differ from this monitor's, since a majority was restored from snapshots. That majority goes on, and lacks all changes made after its snapshots: revoke again what was revoked since, then stop and replace {minority}"
+                "the data of {others} differ from this monitor's, since a majority was restored from snapshots. That majority continues, and lacks all changes made after its snapshots: revoke again what was revoked since, then stop and replace {minority}"
             ));
         } else if list.leader.is_none() {
             warnings.push(format!(

@@ -58,6 +58,7 @@ const ADMITTED: &[(&str, &str)] = &[
     ("GET /v1/formations/{formation}/explain", READERS),
     ("GET /v1/formations/{formation}/checks", READERS),
     ("POST /v1/formations/{formation}/checks", READERS),
+    ("GET /v1/formations/{formation}/backups", READERS),
     ("GET /v1/formations/{formation}/timelines", READERS),
     ("GET /v1/formations/{formation}/events", READERS),
     ("GET /v1/formations/{formation}/stream", READERS),

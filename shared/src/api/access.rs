@@ -39,12 +39,23 @@ impl OperatorAction {
             | Self::SetAccessRules { .. }
             | Self::SetSiteLink { .. }
             | Self::AcceptTimeline { .. }
+            | Self::AcceptArchive
+            | Self::Restore { dry_run: false, .. }
             | Self::Failover { allow_data_loss: true, .. }
             | Self::PromoteSite { allow_data_loss: true, .. } => TokenRole::Admin,
             Self::Switchover { .. }
             | Self::Failover { allow_data_loss: false, .. }
             | Self::InitSite { .. }
             | Self::DemoteSite
+            | Self::SwitchSite
+            | Self::ShutDownSite
+            | Self::StartSite
+            | Self::BeginDrill { .. }
+            | Self::EndDrill
+            | Self::Backup { .. }
+            | Self::VerifyBackup { .. }
+            | Self::Restore { dry_run: true, .. }
+            | Self::Cancel { .. }
             | Self::SetSiteFailover { .. }
             | Self::PromoteSite { allow_data_loss: false, .. }
             | Self::Promote { .. }

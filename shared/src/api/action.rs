@@ -1,6 +1,7 @@
 //! What operators can request, and the results.
 
 use crate::Timestamp;
+use crate::backup::{BackupKind, RestoreTarget};
 use crate::ids::{NodeName, Revision, TimelineId};
 use crate::site::SiteHost;
 use serde::{Deserialize, Serialize};
@@ -136,6 +137,52 @@ pub enum OperatorAction {
         /// The archive is lost: the turn begins without it, and is declared in the one that the keepers have.
         #[serde(default)]
         new_archive: bool,
+    },
+    /// Ends the turn of this site like `DemoteSite`, and asks the other site to begin its own.
+    SwitchSite,
+    /// Stops PostgreSQL on all nodes of a standby cluster.
+    ShutDownSite,
+    /// Starts it again.
+    StartSite,
+    /// Lets clients write to a restored copy at a standby site.
+    BeginDrill {
+        /// The node beside which the copy runs.
+        #[serde(default)]
+        node: Option<NodeName>,
+        /// The port of the copy.
+        port: u16,
+    },
+    /// Removes that copy.
+    EndDrill,
+    /// Takes a backup of the primary.
+    Backup {
+        /// What it contains.
+        kind: BackupKind,
+    },
+    /// Restores the newest backup beside a node, starts it and removes it.
+    VerifyBackup {
+        /// The node; `None`: a standby, if there is one.
+        #[serde(default)]
+        node: Option<NodeName>,
+    },
+    /// Sets the whole group back to an earlier state.
+    Restore {
+        /// That state.
+        target: RestoreTarget,
+        /// The timeline whose history has it; `None`: the one that the group had then.
+        #[serde(default)]
+        timeline: Option<TimelineId>,
+        /// Only describes what would be done.
+        #[serde(default)]
+        dry_run: bool,
+    },
+    /// Makes this group the owner of its archive, which another group has used.
+    AcceptArchive,
+    /// Ends an operation before it is complete.
+    Cancel {
+        /// Its id; `None`: the one that is in progress.
+        #[serde(default)]
+        id: Option<u64>,
     },
     /// Accepts the timeline of a manual promotion as the group's, whatever WAL the other nodes have.
     AcceptTimeline {

@@ -108,6 +108,10 @@ reasons! {
     NoSite => "no_site", 3;
     /// The WAL archive is missing, or fails.
     NoArchive => "no_archive", 3;
+    /// No backup can be restored to the target.
+    NoBackup => "no_backup", 3;
+    /// The operation can no longer be cancelled.
+    TooLate => "too_late", 3;
     /// The other site may be serving.
     SiteIsActive => "site_is_active", 3;
     /// The standby cluster only serves reads, and takes no turns.

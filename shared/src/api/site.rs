@@ -51,6 +51,12 @@ pub struct SiteStatus {
     pub other: Option<OtherSite>,
     /// Whether this is a further standby cluster, which is never promoted.
     pub read_only: bool,
+    /// Whether an operator has stopped PostgreSQL on all nodes.
+    #[serde(default)]
+    pub shut_down: bool,
+    /// How much WAL of the active site the other one lacks, by the last beat.
+    #[serde(default)]
+    pub lag_bytes: Option<u64>,
     /// What weakens or prevents a takeover, each with its remedy.
     pub warnings: Vec<String>,
 }

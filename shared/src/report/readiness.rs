@@ -26,6 +26,8 @@ named! {
         Settings => "settings",
         /// It has the access rules of the primary.
         AccessRules => "access-rules",
+        /// It can read and write the archive.
+        Archive => "archive",
     }
 }
 

@@ -37,6 +37,7 @@ impl SimWorld {
             }
             PlanStep::Set(_) => self.change_sync(id, step),
             PlanStep::Initialise
+            | PlanStep::InstallRestored
             | PlanStep::Adopt
             | PlanStep::Configure(_)
             | PlanStep::StartStandby

@@ -256,9 +256,35 @@ pub async fn following(cluster: &TestCluster) -> Result<String> {
     leader(cluster, &status).context("no leader")
 }
 
-/// Fills the present segment, so that it is archived.
-pub async fn fill_segment(primary: &ClusterNode) -> Result<()> {
+/// Fills the present segment, so that it is archived. Returns its name.
+pub async fn fill_segment(primary: &ClusterNode) -> Result<String> {
     let sql: SqlSession = primary.sql().await?;
     sql.run("select pg_logical_emit_message(true, 'test', 'a record')").await?;
-    sql.run("select pg_switch_wal()").await
+    sql.value("select pg_walfile_name(pg_switch_wal())", &[]).await
+}
+
+impl TestCluster {
+    /// Waits for the backup after the last promotion.
+    pub async fn backed_up(&self) -> Result<()> {
+        let is_done = |status: &GroupStatus| {
+            let mut archives = status.nodes.iter().filter_map(|node| node.archive.as_ref());
+            archives.any(|archive| archive.backed_up_epoch == Some(status.epoch))
+                && status.backups.as_ref().is_some_and(|backups| backups.last_backup_at.is_some())
+        };
+        self.wait_until("the backup after the promotion", is_done).await.map(drop)
+    }
+
+    /// Waits until the active site has read a new beat of the other one on its own timeline, and its archive works.
+    pub async fn sees_other_site(&self) -> Result<()> {
+        let since = self.monitor().status().await?.taken_at;
+        let sees = |status: &GroupStatus| {
+            let beat = status.site.as_ref().and_then(|site| Some(&site.other.as_ref()?.beat));
+            let log = beat.filter(|beat| Some(beat.at) > since).and_then(|beat| beat.log);
+            let mut archives = status.nodes.iter().filter_map(|node| node.archive.as_ref());
+            log.is_some_and(|log| {
+                status.nodes.iter().all(|node| node.timeline == Some(log.timeline))
+            }) && archives.all(|archive| archive.failing.is_empty())
+        };
+        self.wait_until("a beat of the other site", sees).await.map(drop)
+    }
 }

@@ -70,6 +70,9 @@ async fn settings_of_the_active_site_change() -> Result<()> {
     let warns = |status: &GroupStatus| {
         status.site.iter().flat_map(|site| &site.warnings).any(|it| it.contains("archive_timeout"))
     };
+    let sql = tokyo.primary().await?.sql().await?;
+    sql.wait_until("select current_setting('archive_timeout') = '1min'").await?;
+    ensure!(tokyo.pgtandem(&["config", "set", "archive_timeout=0"]).await?.code == 0);
     tokyo.wait_until("a warning", warns).await?;
     let set = ["config", "set", "max_connections=140", "archive_timeout=60s"];
     for arguments in [&set[..], &["restart", "--all"]] {

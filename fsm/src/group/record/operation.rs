@@ -59,6 +59,12 @@ pub enum OperationKind {
     DemoteSite,
     /// The site begins its turn.
     PromoteSite,
+    /// The site ends its turn, and the other one begins its own.
+    SwitchSite,
+    /// All nodes of a standby cluster stop.
+    ShutDownSite,
+    /// A restored copy replaces the data of the group.
+    Restore,
 }
 
 impl OperationKind {
@@ -77,13 +83,16 @@ impl OperationKind {
             Self::InitSite => "site init",
             Self::DemoteSite => "site demote",
             Self::PromoteSite => "site promote",
+            Self::SwitchSite => "site switchover",
+            Self::ShutDownSite => "site shutdown",
+            Self::Restore => "restore",
         }
     }
 
     /// Whether it is a one-shot command to a keeper.
     pub(crate) fn is_order(self) -> bool {
         match self {
-            Self::Restart | Self::Reinit => true,
+            Self::Restart | Self::Reinit | Self::Restore => true,
             Self::Switchover
             | Self::Failover
             | Self::Promote
@@ -93,6 +102,8 @@ impl OperationKind {
             | Self::AcceptTimeline
             | Self::InitSite
             | Self::DemoteSite
+            | Self::SwitchSite
+            | Self::ShutDownSite
             | Self::PromoteSite => false,
         }
     }
@@ -123,6 +134,9 @@ impl GroupRecord {
         if let Some(operation) = self.operation.as_ref().filter(|operation| operation.id == id) {
             return Some(self.result_of(operation, OperationOutcome::Accepted, "under way"));
         }
+        if let Some(task) = self.tasks().find(|task| task.id == id && !task.is_ready) {
+            return Some(self.result_of_task(task, OperationOutcome::Accepted, "under way"));
+        }
         self.finished.iter().find(|result| result.id == id).cloned()
     }
 
@@ -142,12 +156,17 @@ impl GroupRecord {
                 node.orders =
                     PendingCommands { destroy: node.orders.destroy, ..PendingCommands::default() };
             }
-            let mut result = self.result_of(&operation, outcome, reason);
-            result.finished_at = Some(now.wall);
-            self.finished.push(result);
-            if self.finished.len() > FINISHED_KEPT {
-                self.finished.remove(0);
+            if let Some(archive) = &mut self.archive {
+                archive.tasks.retain(|task| task.id != operation.id);
             }
+            self.keep_result(self.result_of(&operation, outcome, reason), now);
+        }
+    }
+
+    pub(super) fn keep_result(&mut self, result: OperationResult, now: Now) {
+        self.finished.push(OperationResult { finished_at: Some(now.wall), ..result });
+        if self.finished.len() > FINISHED_KEPT {
+            self.finished.remove(0);
         }
     }
 }

@@ -3,12 +3,13 @@
 use super::{GroupPhase, GroupRecord, StandbyCluster};
 use serde::{Deserialize, Serialize};
 use shared::history::{EpochStart, LineageEntry, ServerHistory};
-use shared::ids::{Epoch, NodeId, TimelineId};
+use shared::ids::{Epoch, NodeId, SiteTerm, TimelineId};
 use shared::lsn::Lsn;
 use shared::site::{DeclaredTerm, SiteHost, SiteNumber, SiteTerms};
 
 /// The site of a group.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, each named where it is used")]
 pub struct SiteRecord {
     /// Its name.
     pub name: String,
@@ -27,6 +28,12 @@ pub struct SiteRecord {
     /// An operator has let the site serve before its turn is declared. Meanwhile it has no lease and archives nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_undeclared: bool,
+    /// An operator has stopped PostgreSQL on all nodes of the standby cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_shut_down: bool,
+    /// The last term in which the other site has asked this one to take over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub invited: Option<SiteTerm>,
     /// Where the leader of a standby cluster also streams from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link: Vec<SiteHost>,
@@ -45,6 +52,7 @@ impl SiteRecord {
             end: self.terms.end(),
             lease_ms: lease_ms.filter(|ms| *ms > 0),
             served: self.terms.of(self.number).map(|own| own.served).unwrap_or_default(),
+            invites: false,
         }
     }
 

@@ -6,7 +6,7 @@
 use super::super::direct;
 use super::SiteKeeper;
 use crate::clock;
-use fsm::node::sites::BeatWatch;
+use fsm::node::sites::{BeatWatch, declared_timeline};
 use postgres::segment;
 use shared::site::{LogEnd, SiteBeat, SiteHost, SiteNumber};
 
@@ -60,6 +60,12 @@ impl SiteKeeper<'_> {
             hosts: hosts.collect(),
             terms: Some(self.terms()),
             is_first: false,
+            restores: assignment
+                .archive
+                .iter()
+                .flat_map(|it| &it.restores)
+                .map(|it| it.onto)
+                .collect(),
         };
         Some((site.number, beat))
     }
@@ -73,6 +79,7 @@ impl SiteKeeper<'_> {
             self.gate.note_archived(end).await;
         }
         self.note_expired_wal();
+        self.note_declared(other, beat.as_ref()).await;
         let lease_ms = self.terms().open_turn(other).and_then(|turn| turn.lease_ms);
         self.known.send_if_modified(|known| {
             let before = known.other.take();
@@ -81,6 +88,22 @@ impl SiteKeeper<'_> {
             false
         });
         Ok(beat)
+    }
+
+    async fn note_declared(&self, other: SiteNumber, beat: Option<&SiteBeat>) {
+        // A read-only site reads the beats of one site only, which may be the lost one.
+        let site = self.gate.persisted().and_then(|known| known.assignment.site);
+        if site.is_none_or(|site| site.read_only) {
+            return;
+        }
+        let terms = self.terms();
+        let after = |before| declared_timeline(other, &terms, beat, before);
+        let before = self.gate.condition.borrow().known.declared_timeline;
+        if after(before) != before {
+            self.gate
+                .remember(|known| known.declared_timeline = after(known.declared_timeline))
+                .await;
+        }
     }
 
     /// If the archive was asked for the next segment after the other site had reported a later one, the segment has

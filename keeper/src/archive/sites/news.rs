@@ -5,6 +5,7 @@ use super::super::gate::GateFacts;
 use super::{SiteKeeper, SiteWork, interval, lease_ms};
 use crate::clock;
 use fsm::node::archive::is_confirmed_primary;
+use fsm::node::sites::may_follow_beat;
 use shared::goal::{Assignment, NodeGoal};
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
@@ -59,7 +60,7 @@ impl SiteWork for NewsWork {
 impl NewsWork {
     async fn exchange(&self, keeper: &SiteKeeper<'_>) -> Result<(), String> {
         if self.follows {
-            keeper.read_timelines().await?;
+            keeper.read_timelines(self).await?;
         }
         // Only now, so that the monitor has the newest timeline before it elects.
         keeper.known.send_modify(|known| {
@@ -78,22 +79,60 @@ impl NewsWork {
 }
 
 impl SiteKeeper<'_> {
-    /// Finds the newest timeline in the archive like PostgreSQL: by counting up until a history file is missing.
-    async fn newest_after(
+    /// Finds the later timelines in the archive like PostgreSQL: by counting up until a history file is missing.
+    async fn timelines_after(
         &self,
         mut timeline: TimelineId,
-    ) -> Result<Option<ServerHistory>, String> {
-        let mut found = None;
+    ) -> Result<Vec<ServerHistory>, String> {
+        let mut found = Vec::new();
         loop {
             timeline = TimelineId(timeline.0.saturating_add(1));
             let file = format!("{:08X}.history", timeline.0);
             let Some(text) = direct::fetch(self.gate, &file).await? else { return Ok(found) };
             let history = ServerHistory::parse(timeline, &String::from_utf8_lossy(&text));
-            found = Some(history.map_err(|error| error.to_string())?);
+            found.push(history.map_err(|error| error.to_string())?);
         }
     }
 
-    async fn read_timelines(&self) -> Result<(), String> {
+    /// The newest of them that the other site has written.
+    async fn newest_after(
+        &self,
+        timeline: TimelineId,
+        work: &NewsWork,
+    ) -> Result<Option<ServerHistory>, String> {
+        let (mut found, other) = (self.timelines_after(timeline).await?, work.number.other());
+        if found.is_empty() {
+            return Ok(None);
+        }
+        let beat = self.read_beat(other).await?;
+        let declared = self.gate.condition.borrow().known.declared_timeline;
+        let Some((beat, declared)) = beat.zip(declared) else { return Ok(found.pop()) };
+        if !work.takes_over || self.terms().open_turn(other).is_none() {
+            return Ok(found.into_iter().find(|history| history.timeline == declared));
+        }
+        found.retain(|history| history.timeline == declared || may_follow_beat(history, &beat));
+        let Some(newest) = found.pop() else { return Ok(None) };
+        self.gate
+            .remember(|known| {
+                known.declared_timeline = known.declared_timeline.max(Some(newest.timeline));
+            })
+            .await;
+        self.await_search().await;
+        Ok(Some(newest))
+    }
+
+    /// Waits until PostgreSQL has looked for newer timelines, and has run out of WAL after that.
+    async fn await_search(&self) {
+        let searches = || self.gate.condition.borrow().fetched.dead_ends;
+        let replays = || self.gate.facts.borrow().as_ref().is_some_and(|facts| facts.restores);
+        let before = searches();
+        while replays() && searches() < before + 2 {
+            self.hurry();
+            tokio::time::sleep(super::PAUSE).await;
+        }
+    }
+
+    async fn read_timelines(&self, work: &NewsWork) -> Result<(), String> {
         let Some(facts) = self.gate.facts.borrow().clone() else { return Ok(()) };
         let Assignment { lineage, epoch, .. } = &facts.persisted.assignment;
         let present = lineage.entry(*epoch).map(|entry| entry.timeline);
@@ -105,7 +144,7 @@ impl SiteKeeper<'_> {
         };
         let mut found = facts.replayed;
         for start in starts {
-            if let Some(newest) = self.newest_after(start).await? {
+            if let Some(newest) = self.newest_after(start, work).await? {
                 found = Some(newest);
                 break;
             }

@@ -214,7 +214,7 @@ fn place_wal(own: &Path, wal_dir: &Path, owner: &SystemUser) -> io::Result<()> {
 }
 
 /// Copies into an existing directory, usually on another file system.
-fn copy_all(from: &Path, to: &Path, owner: &SystemUser) -> io::Result<()> {
+pub(crate) fn copy_all(from: &Path, to: &Path, owner: &SystemUser) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let target = to.join(entry.file_name());

@@ -6,9 +6,11 @@
 use super::check::{self, ExpectedCopy};
 use super::own_files::SavedFiles;
 use super::{beside, logs, prepare, sync, unarchived};
+use crate::archive::catalog;
 use crate::archive::queue::{ask_about_unmarked, ask_again};
 use crate::node::{JobResult, SQL_LIMIT};
 use crate::options::create::{CopyMethod, CopyRequest, MakesCopies as _};
+use fsm::backups::GroupHistory;
 use postgres::backup::BackupOptions;
 use postgres::datadir::{DataDir, DirectoryContents};
 use postgres::durable;
@@ -18,6 +20,8 @@ use postgres::session::{PostgresSession, SessionTarget};
 use postgres::storage;
 use postgres::transfer::{RunningTransfer, TransferProgress};
 use program::causes::in_full;
+use shared::history::Lineage;
+use shared::ids::Epoch;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -45,6 +49,9 @@ pub(super) struct CopyTask {
     /// How long a method may make no progress.
     pub(super) patience: Duration,
     pub(super) own_files: SavedFiles,
+    /// The history that a backup must belong to.
+    pub(super) lineage: Lineage,
+    pub(super) epoch: Epoch,
 }
 
 type ShownProgress = watch::Sender<Option<(u64, u64)>>;
@@ -82,6 +89,9 @@ impl CopyTask {
         let (old, request) = (self.data_dir.clone(), self.request.clone());
         blocking(move || make_way(&old, &request).map_err(|error| text(&error))).await?;
         tracing::info!("making a copy by {}", way.name());
+        if *way == CopyMethod::PgBackRest {
+            self.request.backup = self.newest_backup().await;
+        }
         self.fill(way, shown).await?;
         self.finish(way).await?;
         if empty {
@@ -96,6 +106,17 @@ impl CopyTask {
             )
         })?;
         remove(&old).await.map_err(|error| text(&error))
+    }
+
+    /// The archive's newest backup may be of data that were given up, or of another cluster. A standby cluster may know
+    /// no history yet.
+    async fn newest_backup(&self) -> Option<String> {
+        let history = GroupHistory {
+            lineage: &self.lineage,
+            timeline: self.lineage.entry(self.epoch)?.timeline,
+        };
+        let listed = catalog::read(self.request.archive.as_ref()?, &self.request.copy.owner).await;
+        listed.ok()?.into_iter().rfind(|backup| history.has(backup))?.label
     }
 
     /// Runs the program as long as it makes progress.

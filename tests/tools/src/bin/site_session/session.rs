@@ -2,8 +2,7 @@
 //! names are replaced by those of two sites with three data hosts each.
 
 use anyhow::{Result, ensure};
-use shared::api::{GroupStatus, NodeStatus};
-use shared::ids::TimelineId;
+use shared::api::GroupStatus;
 use tests::first_hour::normal::NormalText;
 use tests::harness::pair::{
     SharedArchive, SitePair, copy_key, fill_segment, following, has_diverged, start_keepers,
@@ -102,6 +101,11 @@ impl SiteSession<'_> {
         Ok(())
     }
 
+    async fn switch_from(&mut self, place: Place) -> Result<()> {
+        self.site(place).sees_other_site().await?;
+        self.ask(place, "site switchover").await
+    }
+
     /// Waits until all nodes of a standby cluster have the same WAL.
     async fn equal(&self, place: Place) -> Result<()> {
         let is_equal = |status: &GroupStatus| {
@@ -162,7 +166,6 @@ async fn create(play: &mut SiteSession<'_>) -> Result<()> {
     start_keepers(tokyo)?;
     tokyo.settled().await?;
     archive.has_backup(tokyo.primary().await?).await?;
-    play.ask(Place::Tokyo, "config set archive_timeout=10s").await?;
     play.ask(Place::Tokyo, "site init tokyo").await?;
     play.typed(Place::Tokyo, "pgtandem-keeper site-key > tokyo.key");
     copy_key(tokyo.primary().await?, osaka)?;
@@ -186,55 +189,43 @@ async fn look(play: &mut SiteSession<'_>) -> Result<()> {
 
 async fn hand_over(play: &mut SiteSession<'_>) -> Result<()> {
     play.chapter("Switchover", "No commit is lost, and no data is copied:");
-    play.ask(Place::Tokyo, "site demote").await?;
-    play.ask(Place::Osaka, "site promote").await?;
+    play.switch_from(Place::Tokyo).await?;
     play.write(Place::Osaka, "insert into t1 select generate_series(11, 20)").await?;
     play.count(Place::Tokyo, 20).await?;
     play.equal(Place::Tokyo).await?;
     play.ask(Place::Tokyo, "status").await?;
-    let names: Vec<_> = match &play.sites.archive {
-        SharedArchive::Directory(directory) => directory.files()?.into_iter().collect(),
-        SharedArchive::Repository(repository) => {
-            let node = play.sites.osaka.primary().await?;
-            let listed = repository.pgbackrest(node, &["repo-ls", "archive/main/15-1"])?;
-            listed.lines().map(str::to_owned).collect()
-        }
-    };
-    ensure!(names.iter().any(|name| name == "00000005.history"), "no new timeline: {names:?}");
-    play.typed(Place::Osaka, "pgbackrest --stanza=main repo-ls archive/main/15-1 | xargs -n 6");
-    let rows: Vec<_> = names.chunks(6).map(|row| row.join(" ")).collect();
-    play.tell(Place::Osaka, &rows.join("\n"));
-    Ok(())
+    play.chapter("And back", "The same at the other site:");
+    play.switch_from(Place::Osaka).await?;
+    play.sites.tokyo.settled().await?;
+    fill_segment(play.sites.tokyo.primary().await?).await?;
+    play.sites.tokyo.sees_other_site().await
 }
 
 async fn lose(play: &mut SiteSession<'_>) -> Result<()> {
     play.chapter("Disaster", "A takeover that may lose commits needs explicit options:");
     let statement = "insert into t1 select generate_series(-5, -1)";
-    play.sites.osaka.primary().await?.sql().await?.run(statement).await?;
-    play.typed(Place::Osaka, &format!("psql \"$(pgtandem uri)\" -c '{statement}'"));
-    play.typed(Place::Osaka, "pkill -KILL 'pgtandem-keeper|postgres'     # on each host");
-    for node in play.sites.osaka.nodes() {
+    play.sites.tokyo.primary().await?.sql().await?.run(statement).await?;
+    play.typed(Place::Tokyo, &format!("psql \"$(pgtandem uri)\" -c '{statement}'"));
+    play.typed(Place::Tokyo, "pkill -KILL 'pgtandem-keeper|postgres'     # on each host");
+    for node in play.sites.tokyo.nodes() {
         node.kill_all()?;
     }
-    play.run(Place::Tokyo, "site promote", 3).await?;
-    play.ask(Place::Tokyo, "site promote --allow-data-loss --fenced").await?;
-    play.write(Place::Tokyo, "insert into t1 select generate_series(21, 30)").await?;
+    play.run(Place::Osaka, "site promote", 3).await?;
+    play.ask(Place::Osaka, "site promote --allow-data-loss --fenced").await?;
+    play.write(Place::Osaka, "insert into t1 select generate_series(21, 30)").await?;
     play.chapter(
         "Return",
-        "The nodes of `osaka` start again, and do not serve. Each has WAL that `tokyo` lacks:",
+        "The nodes of `tokyo` start again, and do not serve. Each has WAL that `osaka` lacks:",
     );
-    for node in play.sites.osaka.nodes() {
+    for node in play.sites.tokyo.nodes() {
         node.start_keeper()?;
     }
-    let compares = |node: &NodeStatus| node.timeline == Some(TimelineId(15)) || has_diverged(node);
     let is_compared = |status: &GroupStatus| {
-        status.standby_cluster.is_some() && status.nodes.iter().all(compares)
+        status.standby_cluster.is_some() && status.nodes.iter().all(has_diverged)
     };
-    let status = play.sites.osaka.wait_until("compared logs", is_compared).await?;
-    play.ask(Place::Osaka, "status").await?;
-    for node in status.nodes.iter().filter(|node| has_diverged(node)) {
-        play.ask(Place::Osaka, &format!("reinit {}", node.name)).await?;
-    }
-    following(&play.sites.osaka).await?;
-    play.count(Place::Osaka, 30).await
+    play.sites.tokyo.wait_until("compared logs", is_compared).await?;
+    play.ask(Place::Tokyo, "status").await?;
+    play.ask(Place::Tokyo, "reinit --all --timeout 300").await?;
+    following(&play.sites.tokyo).await?;
+    play.count(Place::Tokyo, 30).await
 }

@@ -1,0 +1,82 @@
+//! The backups of a group in `status` and `backup list`.
+
+use crate::backups::GroupHistory;
+use crate::group::GroupSnapshot;
+use crate::group::record::TaskRecord;
+use shared::api::{BackupList, BackupStatus, ListedBackup, TaskStatus};
+use shared::backup::{StoredBackup, TaskProgress};
+
+/// All listed backups; `None` for a group without an archive.
+pub fn list(group: &GroupSnapshot<'_>) -> Option<BackupList> {
+    let catalog = group.record.archive.as_ref()?.catalog.iter();
+    let listed =
+        catalog.map(|it| ListedBackup { backup: it.clone(), is_of_history: counts(group, it) });
+    Some(BackupList { backups: listed.collect(), status: status(group)? })
+}
+
+pub(super) fn status(group: &GroupSnapshot<'_>) -> Option<BackupStatus> {
+    let record = group.record;
+    let archive = record.archive.as_ref()?;
+    let own = archive.catalog.iter().filter(|backup| counts(group, backup));
+    let ends = own.map(|backup| backup.finished_at);
+    let last_backup_at = ends.clone().max();
+    let archived_at = group.ids().filter_map(|id| group.backup_report(id)?.archived_at).max();
+    let mut next = archive.due.clone();
+    if record.standby_cluster.is_some() {
+        next.clear();
+    }
+    Some(BackupStatus {
+        last_backup_at,
+        restorable_from: ends.min(),
+        restorable_until: last_backup_at.and(last_backup_at.max(archived_at)),
+        next,
+        failure: archive.failure.clone(),
+        verification: archive.verification.clone(),
+        tasks: record.tasks().filter_map(|task| task_status(group, task)).collect(),
+    })
+}
+
+pub(super) fn warnings(group: &GroupSnapshot<'_>) -> Vec<String> {
+    let (record, mut warnings) = (group.record, Vec::new());
+    let settings = &record.settings.backups;
+    let primary = record.primary.filter(|id| group.report(*id).is_some());
+    let is_unable =
+        primary.is_some_and(|id| group.backup_report(id).is_none_or(|it| !it.can_back_up));
+    if is_unable && settings.schedules().next().is_some() {
+        warnings.push("backups are scheduled, but the primary's keeper takes none: give it --pgbackrest-stanza or --archive-backup".to_owned());
+    }
+    if settings.incremental.is_some() && settings.full.is_none() {
+        warnings.push("without new full backups nothing expires: run `pgtandem set formation backup-full @weekly`".to_owned());
+    }
+    let Some(archive) = &record.archive else { return warnings };
+    if let Some(why) = archive.failure.as_ref().filter(|_| record.standby_cluster.is_none()) {
+        warnings
+            .push(format!("the last backup has failed, `pgtandem backup now` repeats it: {why}"));
+    }
+    if let Some(failed) = archive.verification.as_ref().filter(|it| !it.succeeded) {
+        warnings.push(format!("the last `pgtandem backup verify` has failed: {}", failed.text));
+    }
+    warnings
+}
+
+fn counts(group: &GroupSnapshot<'_>, backup: &StoredBackup) -> bool {
+    GroupHistory::present(&group.record.lineage).is_some_and(|history| history.has(backup))
+}
+
+fn task_status(group: &GroupSnapshot<'_>, task: &TaskRecord) -> Option<TaskStatus> {
+    let step = match group.progress_of(task) {
+        Some(
+            TaskProgress::Running { text }
+            | TaskProgress::Done { text, .. }
+            | TaskProgress::Failed { text },
+        ) => text,
+        None => "waiting for the keeper",
+    };
+    Some(TaskStatus {
+        id: task.id,
+        kind: task.task.name().to_owned(),
+        node: group.node(task.node)?.name.clone(),
+        requested_at: task.requested_at,
+        step: step.to_owned(),
+    })
+}

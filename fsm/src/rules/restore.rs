@@ -1,0 +1,130 @@
+//! A restore sets the group back (docs/internals/safety.md, "Restores"). Its copy is on a timeline of its own, which an
+//! election accepts like that of a promotion by hand.
+
+use super::primary_change::begin;
+use super::{RuleChange, RuleContext};
+use crate::group::GroupSnapshot;
+use crate::group::record::{
+    ElectionState, GroupPhase, GroupRecord, LossAccepted, OperationKind, OperationRecord,
+    TaskRecord,
+};
+use serde_json::json;
+use shared::api::OperationOutcome;
+use shared::backup::{ArchiveTask, PastRestore, TaskProgress};
+use shared::event::EventKind;
+use shared::ids::TimelineId;
+use shared::lsn::{LogPosition, Lsn};
+use shared::size::format_bytes;
+
+/// So many restores are kept for later ones, and for the other site.
+const RESTORES_KEPT: usize = 16;
+
+/// The name of the rule that begins the election. An operator has requested it, so a pause does not withhold it.
+pub(super) const PREPARED: &str = "restore-prepared";
+
+pub(super) fn prepared(context: &RuleContext<'_>) -> Option<RuleChange> {
+    let (group, record) = (&context.group, context.group.record);
+    let (task, onto) = restore_of(record).filter(|(task, _)| !task.is_ready)?;
+    let TaskProgress::Done { text, history: Some(history) } = group.progress_of(task)? else {
+        return None;
+    };
+    let is_free = record.phase == GroupPhase::Serving && record.operation.is_none();
+    if !is_free && !group.is_stuck() {
+        return None;
+    }
+    if history.timeline != onto || record.lineage.strays(history).is_none() {
+        let reason = "the restored data are not of this group's history; nothing was changed";
+        let mut next = record.clone();
+        next.end_task(task, OperationOutcome::Failed, reason, group.now);
+        return Some(RuleChange { next, notes: vec![context.note(EventKind::Backup, reason)] });
+    }
+    let next = with_election(group, task, onto)?;
+    let (fork, left) = (*history.ancestors.last()?, record.present_timeline()?.timeline);
+    let end = group.ids().filter_map(|id| group.end_of_log(id)).max().map(|end| end.lsn);
+    let bytes = end.map(|end| end.bytes_since(fork.end)).unwrap_or_default();
+    let reason = format!(
+        "{text}; the group is set back to {} on timeline {}, and gives up all later commits: at least {} of WAL, up to now on timeline {left}",
+        fork.end,
+        fork.timeline,
+        format_bytes(bytes)
+    );
+    let mut note = context.phase_note(&next, reason).about(task.node).evidence(json!({
+        "continues": { "timeline": fork.timeline, "lsn": fork.end },
+        "given_up": { "timeline": left, "lsn": end, "bytes": bytes },
+    }));
+    (note.timeline, note.lsn) = (Some(onto), Some(fork.end));
+    Some(RuleChange { next, notes: vec![note] })
+}
+
+/// The task continues as an operation. A running primary drains first, so that its standbys have all commits if the
+/// copy cannot be used.
+fn with_election(
+    group: &GroupSnapshot<'_>,
+    task: &TaskRecord,
+    onto: TimelineId,
+) -> Option<GroupRecord> {
+    let (record, kind) = (group.record, OperationKind::Restore);
+    let election = ElectionState {
+        preferred: Some(task.node),
+        drain: crate::explain::status::is_writable(group),
+        loss: Some(LossAccepted { fenced: false }),
+        timeline: Some(onto),
+        ..ElectionState::because(kind.name())
+    };
+    let mut next = begin(record, election);
+    next.finish(OperationOutcome::Failed, "given up for restore", group.now);
+    next.operation = Some(OperationRecord {
+        id: task.id,
+        kind,
+        target: Some(task.node),
+        requested_at: task.requested_at,
+        old_primary: record.primary_name(),
+        old_epoch: record.epoch,
+        refused: None,
+    });
+    // An election without the copy must not use its number.
+    next.highest_timeline = next.highest_timeline.max(onto);
+    next.nodes.get_mut(&task.node)?.orders.restore = task.id;
+    let archive = next.archive.as_mut()?;
+    archive.tasks.iter_mut().find(|it| it.id == task.id)?.is_ready = true;
+    let left = record.present_timeline()?.timeline;
+    archive.restores.push(PastRestore { at: group.now.wall, left, onto });
+    if archive.restores.len() > RESTORES_KEPT {
+        archive.restores.remove(0);
+    }
+    Some(next)
+}
+
+/// The restore that is under way, and the timeline of its copy.
+fn restore_of(record: &GroupRecord) -> Option<(&TaskRecord, TimelineId)> {
+    record.tasks().find_map(|task| {
+        let ArchiveTask::Restore { onto, .. } = task.task else { return None };
+        Some((task, onto))
+    })
+}
+
+/// Whether the present epoch continues the copy of the restore that is under way.
+pub(super) fn has_restored(record: &GroupRecord) -> bool {
+    let epoch = restore_of(record).and_then(|(_, onto)| record.lineage.epoch_of(onto));
+    epoch.is_some_and(|epoch| {
+        record.lineage.is_prefix(LogPosition { epoch, lsn: Lsn(0) }, record.epoch)
+    })
+}
+
+/// The operator of the other site has set it back, so the nodes here give up their later WAL too.
+pub(super) fn other_site_restored(context: &RuleContext<'_>) -> Option<RuleChange> {
+    let record = context.group.record;
+    let cluster = record.standby_cluster.as_ref()?;
+    let beats = context.group.site_reports().filter_map(|report| report.other.as_ref());
+    let is_new = |timeline: &&TimelineId| {
+        record.lineage.0.iter().any(|entry| entry.timeline == **timeline && !entry.accepts_loss)
+    };
+    let timeline = *beats.flat_map(|other| &other.beat.restores).find(is_new)?;
+    let mut next = record.clone();
+    next.lineage.0.iter_mut().find(|entry| entry.timeline == timeline)?.accepts_loss = true;
+    let reason = format!(
+        "site {} was set back by a restore (timeline {timeline}): nodes with later WAL restore a backup",
+        cluster.of
+    );
+    Some(RuleChange { next, notes: vec![context.note(EventKind::Site, reason)] })
+}

@@ -1,0 +1,174 @@
+//! Tries regularly, and for `pgtandem check`, what this node needs of the archive as a primary: whose it is, and whether
+//! files can be stored and read back. `fsm::node::owner` decides what follows from the owner.
+
+use super::condition::FailingWork;
+use super::gate::ArchiveGate;
+use super::{backups, direct};
+use fsm::node::archive::{is_confirmed_primary, is_undeclared};
+use fsm::node::owner::ArchiveOwner;
+use fsm::node::view::PersistedState;
+use shared::ids::SiteTerm;
+use shared::site::{DeclaredTerm, SiteBeat, SiteNumber};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Has the name of the owner. Like the other files here it is named as a beat, since push commands replace those.
+const OWNER: &str = "pgtandem.beat.owner";
+/// The name of a WAL file that no archive has.
+const NO_FILE: &str = "FFFFFFFF.history";
+/// Each probe starts some programs.
+const INTERVAL: Duration = Duration::from_mins(5);
+/// The first and the longest pause after a failure. Archiving may wait for the next probe.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+/// So many failures in a row are reported. A new archive fails until the primary has created its stanza.
+const LASTING: u32 = 5;
+
+/// Runs until the keeper ends.
+pub(super) async fn keep(gate: Arc<ArchiveGate>) {
+    let mut failures = 0;
+    loop {
+        let occasion = occasion_of(&gate);
+        let check = gate.orders.borrow().as_ref().and_then(|orders| orders.check);
+        let result = probe(&gate).await;
+        failures = if result.is_ok() { 0 } else { LASTING.min(failures + 1) };
+        gate.condition.send_modify(|condition| {
+            let is_due =
+                failures == LASTING || condition.checked != check || condition.probe.is_some();
+            condition.probe = if is_due { result.err() } else { None };
+            condition.checked = check;
+        });
+        let pause = if failures == 0 { INTERVAL } else { PAUSE.1.min(PAUSE.0 * (1 << failures)) };
+        let (mut facts, mut orders) = (gate.facts.clone(), gate.orders.subscribe());
+        let changes = async {
+            while occasion_of(&gate) == occasion {
+                tokio::select! {
+                    Ok(()) = facts.changed() => {}
+                    _ = orders.changed() => {}
+                }
+            }
+        };
+        drop(tokio::time::timeout(pause, changes).await);
+    }
+}
+
+/// What causes a probe at once if it changes.
+fn occasion_of(gate: &ArchiveGate) -> impl PartialEq + use<> {
+    let role = gate.facts.borrow().as_ref().map(|facts| {
+        let assignment = &facts.persisted.assignment;
+        let names = (assignment.archive.is_some(), assignment.site.is_some());
+        (names, writes(&facts.persisted), facts.rebuilding)
+    });
+    let orders = gate.orders.borrow();
+    (role, orders.as_ref().map(|orders| (orders.check, orders.assigned.listed.is_some())))
+}
+
+fn writes(persisted: &PersistedState) -> bool {
+    is_confirmed_primary(persisted) && !is_undeclared(persisted)
+}
+
+async fn probe(gate: &ArchiveGate) -> Result<(), String> {
+    // pgBackRest needs the control file.
+    let facts = gate.facts.borrow().clone().filter(|facts| !facts.rebuilding);
+    let Some(persisted) = facts.map(|facts| facts.persisted) else { return Ok(()) };
+    check_owner(gate).await?;
+    let site = persisted.assignment.site.as_deref();
+    // Commands need to store other files than WAL only for sites.
+    let may_write =
+        site.map_or(gate.archive.is_pgbackrest(), |site| !site.read_only && !site.is_undeclared);
+    if may_write && persisted.assignment.archive.is_some() {
+        let number = site.map_or(0, |site| u8::from(site.number));
+        let file = format!("pgtandem.beat.probe.{number}.{}", persisted.own.unwrap_or_default());
+        store_checked(gate, &file, &chrono::Utc::now().to_rfc3339()).await?;
+    }
+    backups::list(gate).await
+}
+
+/// Reads whose archive it is, and fails if it is not this group's. The primary names its group there.
+pub(super) async fn check_owner(gate: &ArchiveGate) -> Result<(), String> {
+    let _naming = gate.naming.lock().await;
+    let Some(persisted) = gate.persisted() else { return Ok(()) };
+    let Some(own) = persisted.assignment.archive.as_ref().map(|it| &it.owner) else {
+        return Ok(());
+    };
+    let has_site = persisted.assignment.site.is_some();
+    if has_site && !writes(&persisted) {
+        return Ok(());
+    }
+    let mut result =
+        read_owner(gate).await.map(|owner| gate.condition.send_modify(|it| it.owner = owner));
+    let owner = gate.condition.borrow().owner.clone();
+    if result.is_ok() && !owner.admits(&persisted) {
+        let whose = if let ArchiveOwner::Named(name) = &owner { name } else { "a site" };
+        result = Err(format!(
+            "the archive belongs to another group ({whose}), so nothing is stored there: restart the keepers with another stanza or directory, or without an archive; if that group is gone for good, run `pgtandem accept archive`"
+        ));
+    } else if result.is_ok()
+        && writes(&persisted)
+        && gate.lease.serves()
+        && owner != ArchiveOwner::Named(own.clone())
+    {
+        let named = store_checked(gate, OWNER, own).await;
+        if gate.archive.is_pgbackrest() {
+            result = named;
+        }
+    }
+    let blocks = is_confirmed_primary(&persisted) && !owner.admits(&persisted);
+    gate.condition.send_modify(|condition| {
+        let error = if blocks { result.clone().err() } else { None };
+        condition.unowned =
+            error.map(|error| FailingWork::again(condition.unowned.as_ref(), error));
+    });
+    result
+}
+
+/// An operator has stated that the former owner is gone.
+pub(super) async fn claim(gate: &ArchiveGate, own: &str) -> Result<(), String> {
+    let naming = gate.naming.lock().await;
+    store_checked(gate, OWNER, own).await?;
+    drop(naming);
+    check_owner(gate).await
+}
+
+async fn read_owner(gate: &ArchiveGate) -> Result<ArchiveOwner, String> {
+    let unreadable = |why| format!("cannot read the archive: {why}");
+    let mut found = direct::fetch(gate, OWNER).await;
+    if found.is_err() && !gate.archive.is_pgbackrest() {
+        direct::fetch(gate, NO_FILE).await.map_err(unreadable)?;
+        found = direct::fetch(gate, OWNER).await;
+        if found.is_err() {
+            direct::fetch(gate, NO_FILE).await.map_err(unreadable)?;
+            // The command accepts only the names of WAL files, unless it has returned this one before.
+            let before = gate.condition.borrow().owner.clone();
+            return Ok(if before == ArchiveOwner::Unknown {
+                ArchiveOwner::Unnamed
+            } else {
+                before
+            });
+        }
+    }
+    if let Some(name) = found.map_err(unreadable)? {
+        return Ok(ArchiveOwner::Named(
+            String::from_utf8_lossy(&name).trim().chars().take(100).collect(),
+        ));
+    }
+    // Sites of an earlier release name no owner.
+    for file in
+        [SiteBeat::file(SiteNumber::First), DeclaredTerm::file(SiteTerm(1), SiteNumber::First)]
+    {
+        if direct::fetch(gate, &file).await.map_err(unreadable)?.is_some() {
+            return Ok(ArchiveOwner::Sites);
+        }
+    }
+    Ok(ArchiveOwner::Unnamed)
+}
+
+async fn store_checked(gate: &ArchiveGate, file: &str, line: &str) -> Result<(), String> {
+    let content = format!("{line}\n").into_bytes();
+    direct::store(gate, file, content.clone()).await?;
+    if direct::fetch(gate, file).await? == Some(content) {
+        return Ok(());
+    }
+    Err(format!(
+        "the archive does not return the {file} that was just stored: it must replace files named pgtandem.beat.*, without a cache"
+    ))
+}

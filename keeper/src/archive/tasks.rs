@@ -1,0 +1,236 @@
+//! Carries out the tasks in the assignment, beside the agent. A task runs as long as it is assigned; a keeper that
+//! restarts begins it again.
+
+use super::gate::ArchiveGate;
+use super::{backups, probe};
+use crate::node::{SQL_LIMIT, managed};
+use crate::restore::{CopyPurpose, RestoreJob, RestoredCopy, ScratchCopy};
+use fsm::backups::GroupHistory;
+use fsm::node::archive::is_confirmed_primary;
+use postgres::session::{PostgresSession, SessionError};
+use shared::backup::{ArchiveAssignment, ArchiveTask, RestoreTarget, TaskProgress};
+use shared::goal::Assignment;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// If nothing is archived for this time, a restore continues with what the archive has.
+const ARCHIVE_PATIENCE: Duration = Duration::from_secs(30);
+
+/// What the last answer of the monitor asks of the archive.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ArchiveOrders {
+    pub assigned: ArchiveAssignment,
+    /// The number of the newest `pgtandem check`.
+    pub check: Option<u64>,
+}
+
+/// Identifies a task, also among those of other groups.
+pub(crate) fn mark_of(assigned: &ArchiveAssignment, id: u64) -> String {
+    format!("{} {id}", assigned.owner)
+}
+
+/// Tasks with different copies run at the same time, and those without a copy one after the other.
+pub(super) fn spawn(gate: &Arc<ArchiveGate>) {
+    for purpose in
+        [None, Some(CopyPurpose::Restore), Some(CopyPurpose::Verify), Some(CopyPurpose::Drill)]
+    {
+        tokio::spawn(serve(Arc::clone(gate), purpose));
+    }
+}
+
+fn purpose_of(task: &ArchiveTask) -> Option<CopyPurpose> {
+    match task {
+        ArchiveTask::Backup { .. } | ArchiveTask::Claim => None,
+        ArchiveTask::Verify => Some(CopyPurpose::Verify),
+        ArchiveTask::Restore { .. } => Some(CopyPurpose::Restore),
+        ArchiveTask::Drill { .. } => Some(CopyPurpose::Drill),
+    }
+}
+
+/// Runs until the keeper ends.
+async fn serve(gate: Arc<ArchiveGate>, purpose: Option<CopyPurpose>) {
+    let wanted = |orders: &Option<ArchiveOrders>| {
+        let mut tasks = orders.as_ref()?.assigned.tasks.iter();
+        tasks.find(|(_, task)| purpose_of(task) == purpose).cloned()
+    };
+    let mut orders = gate.orders.subscribe();
+    drop(orders.wait_for(Option::is_some).await);
+    loop {
+        let present = wanted(&orders.borrow());
+        let changes = async { drop(orders.wait_for(|orders| wanted(orders) != present).await) };
+        let Some((id, task)) = &present else {
+            remove_copy(&gate, purpose).await;
+            changes.await;
+            continue;
+        };
+        let running = RunningTask { gate: &gate, id: *id };
+        let work = async {
+            if let Err(text) = Box::pin(running.perform(task)).await {
+                tracing::warn!("{} failed: {text}", task.name());
+                remove_copy(&gate, purpose).await;
+                running.report(TaskProgress::Failed { text });
+            }
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = work => {}
+            () = changes => {}
+        }
+        gate.condition.send_modify(|condition| drop(condition.tasks.remove(id)));
+    }
+}
+
+async fn remove_copy(gate: &ArchiveGate, purpose: Option<CopyPurpose>) {
+    let Some(copy) = purpose.map(|purpose| gate.copy_for(purpose)) else { return };
+    if let Err(error) = copy.remove().await {
+        tracing::warn!("cannot remove {}: {error}", copy.instance.data_dir.path().display());
+    }
+}
+
+impl ArchiveGate {
+    /// The programs may have been chosen before the node had data.
+    fn copy_for(&self, purpose: CopyPurpose) -> ScratchCopy {
+        let running = self.postmaster.borrow();
+        let instance = running.as_ref().map_or(&self.instance, |server| server.instance());
+        ScratchCopy::new(purpose, instance, &self.state_dir)
+    }
+}
+
+struct RunningTask<'a> {
+    gate: &'a ArchiveGate,
+    id: u64,
+}
+
+impl RunningTask<'_> {
+    async fn perform(&self, task: &ArchiveTask) -> Result<(), String> {
+        let (gate, assignment) = (self.gate, self.assignment()?);
+        let assigned = assignment.archive.clone().unwrap_or_default();
+        match task {
+            ArchiveTask::Backup { kind } => {
+                self.show(format!("taking a backup ({kind})"));
+                let began = Instant::now();
+                backups::back_up(gate, *kind).await?;
+                let newest = gate
+                    .condition
+                    .borrow()
+                    .catalog
+                    .as_ref()
+                    .and_then(|all| all.last()?.label.clone());
+                let name = newest
+                    .map_or_else(|| "the backup".to_owned(), |label| format!("backup {label}"));
+                self.done(format!("{name} is complete after {} s", began.elapsed().as_secs()));
+            }
+            ArchiveTask::Claim => {
+                probe::claim(gate, &assigned.owner).await?;
+                self.done(format!("the archive belongs to this group ({})", assigned.owner));
+            }
+            ArchiveTask::Verify => {
+                let restored = self.restore(&gate.copy_for(CopyPurpose::Verify), task).await?;
+                remove_copy(gate, Some(CopyPurpose::Verify)).await;
+                self.done(restored.text);
+            }
+            ArchiveTask::Restore { .. } => {
+                let (copy, mark) =
+                    (gate.copy_for(CopyPurpose::Restore), mark_of(&assigned, self.id));
+                let RestoredCopy { text, history } = if let Some(complete) =
+                    copy.of_task(&mark).await
+                {
+                    complete.result
+                } else {
+                    let restored = self.restore(&copy, task).await?;
+                    copy.mark(mark, restored.clone()).await.map_err(|error| error.to_string())?;
+                    restored
+                };
+                self.report(TaskProgress::Done { text, history: Some(history) });
+            }
+            ArchiveTask::Drill { port } => {
+                let copy = gate.copy_for(CopyPurpose::Drill);
+                let restored = self.restore(&copy, task).await?;
+                let server = copy.open(*port).await.map_err(|error| error.to_string())?;
+                let own = gate.persisted().and_then(|known| assignment.member(known.own?));
+                let host = own.map_or("localhost", |own| &own.host);
+                self.done(format!("a copy takes writes at host={host} port={port} until `pgtandem site drill --end`: {}", restored.text));
+                return Err(server.failure().await.to_string());
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore(
+        &self,
+        copy: &ScratchCopy,
+        task: &ArchiveTask,
+    ) -> Result<RestoredCopy, String> {
+        let (gate, assignment) = (self.gate, self.assignment()?);
+        let source = gate.source.as_ref().ok_or("this keeper has no program that restores")?;
+        if gate.persisted().is_some_and(|known| is_confirmed_primary(&known))
+            && let Err(error) = self.archive_newest().await
+        {
+            tracing::warn!("restoring without the newest WAL: {error}");
+        }
+        let mut history =
+            GroupHistory::present(&assignment.lineage).ok_or("the group has no data yet")?;
+        let (mut stop, mut timeline) = (&RestoreTarget::Latest, None);
+        if let ArchiveTask::Restore { target, from, onto } = task {
+            (stop, history.timeline, timeline) = (target, *from, Some(*onto));
+        }
+        let archived = gate.condition.borrow().known.archived.segment;
+        // The passwords may have been rotated since the target.
+        let sql = gate.passwords.borrow().first().map(managed::roles);
+        let job = RestoreJob {
+            source,
+            copy,
+            target: stop,
+            history: Some(history),
+            onto: timeline,
+            archived: archived.filter(|it| it.timeline == history.timeline).map(|it| it.end),
+            sql,
+            show: &|step| self.show(step),
+        };
+        job.run().await.map_err(|error| error.to_string())
+    }
+
+    /// The target may be in the present segment, and a replay finds a time only by a later commit.
+    async fn archive_newest(&self) -> Result<(), SessionError> {
+        self.show("waiting until the newest WAL is archived".to_owned());
+        let target = managed::keeper_at(&self.gate.instance, &self.gate.passwords.borrow());
+        let session = PostgresSession::connect(&target, SQL_LIMIT).await?;
+        session.write_record().await?;
+        let wanted = Some((session.current_timeline().await?, session.flush_lsn().await?));
+        session.switch_wal().await?;
+        let mut condition = self.gate.condition.subscribe();
+        loop {
+            let archived = condition.borrow().known.archived.segment;
+            let advances = condition.wait_for(|it| it.known.archived.segment != archived);
+            if archived.map(|it| (it.timeline, it.end)) >= wanted
+                || tokio::time::timeout(ARCHIVE_PATIENCE, advances).await.is_err()
+            {
+                return Ok(());
+            }
+        }
+    }
+
+    fn assignment(&self) -> Result<Assignment, &'static str> {
+        let heard = self.gate.heard.borrow();
+        heard
+            .answer
+            .as_ref()
+            .map(|answer| (*answer.assignment).clone())
+            .ok_or("the monitor has not answered")
+    }
+
+    fn show(&self, text: String) {
+        self.report(TaskProgress::Running { text });
+    }
+
+    fn done(&self, text: String) {
+        tracing::info!("{text}");
+        self.report(TaskProgress::Done { text, history: None });
+    }
+
+    fn report(&self, progress: TaskProgress) {
+        self.gate
+            .condition
+            .send_modify(|condition| drop(condition.tasks.insert(self.id, progress)));
+    }
+}

@@ -1,0 +1,215 @@
+//! Restores a backup beside the data directory, and replays WAL up to a target: for `restore`, `backup verify`, a drill,
+//! and the first node of a new group.
+//!
+//! What must hold: until it is installed, the copy changes no file of the node, and it never writes to an archive. Not
+//! here: standbys that are made from a backup (`steps/copy.rs`).
+
+mod install;
+mod replay;
+mod scratch;
+mod server;
+
+pub(crate) use scratch::{CopyPurpose, ScratchCopy};
+
+use crate::archive::{ArchiveConfig, catalog};
+use crate::node::disk_in_task;
+use crate::options::create::{CopyMethod, MakesCopies as _};
+use fsm::backups::{GroupHistory, starting_points};
+use postgres::instance::ServerInstance;
+use postgres::storage;
+use postgres::transfer::RunningTransfer;
+use program::causes::in_full;
+use shared::backup::{RestoreTarget, StoredBackup};
+use shared::history::ServerHistory;
+use shared::ids::TimelineId;
+use shared::lsn::Lsn;
+use shared::size::format_bytes;
+use std::time::{Duration, Instant};
+use tokio::process::Command;
+
+/// How often the progress and the free space are read.
+const POLL: Duration = Duration::from_millis(250);
+/// A copy leaves this much free for the node's own server, or a twentieth of a smaller disk.
+const RESERVE: u64 = 1 << 30;
+
+/// Where backups and their WAL come from.
+#[derive(Clone, Debug)]
+pub struct BackupSource {
+    pub archive: ArchiveConfig,
+    /// Restores a backup, for an archive without pgBackRest.
+    pub command: Option<String>,
+}
+
+impl BackupSource {
+    /// `None` if there is no program that restores.
+    pub(crate) fn of(archive: &ArchiveConfig, methods: &[CopyMethod]) -> Option<Self> {
+        let command = methods.iter().find(|method| matches!(method, CopyMethod::Command(_)));
+        let command = if archive.is_pgbackrest() { None } else { Some(command?.to_string()) };
+        Some(Self { archive: archive.clone(), command })
+    }
+}
+
+/// Why there is no copy.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoreError {
+    #[error("the archived WAL ends before {0}, or has a gap{1}")]
+    NotReached(RestoreTarget, String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl RestoreError {
+    fn of(error: impl std::error::Error) -> Self {
+        Self::Other(in_full(&error))
+    }
+}
+
+/// One restore.
+pub(crate) struct RestoreJob<'a> {
+    pub(crate) source: &'a BackupSource,
+    pub(crate) copy: &'a ScratchCopy,
+    pub(crate) target: &'a RestoreTarget,
+    /// `None` for a new group, which follows the newest timeline in the archive.
+    pub(crate) history: Option<GroupHistory<'a>>,
+    /// The timeline that the copy begins; `None`: the next free one.
+    pub(crate) onto: Option<TimelineId>,
+    /// Up to where the archive is known to have had WAL.
+    pub(crate) archived: Option<Lsn>,
+    /// Statements that the keeper's role runs in the promoted copy.
+    pub(crate) sql: Option<String>,
+    /// Receives the present step.
+    pub(crate) show: &'a (dyn Fn(String) + Sync),
+}
+
+/// A promoted copy that was stopped cleanly.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) struct RestoredCopy {
+    /// What was restored, for the operator.
+    pub(crate) text: String,
+    pub(crate) history: ServerHistory,
+}
+
+impl RestoreJob<'_> {
+    /// Dropping the future ends all programs. The caller removes the copy, also after an error.
+    pub(crate) async fn run(&self) -> Result<RestoredCopy, RestoreError> {
+        tokio::select! {
+            restored = Box::pin(self.try_backups()) => restored,
+            full = self.disk_fills() => Err(full),
+        }
+    }
+
+    async fn try_backups(&self) -> Result<RestoredCopy, RestoreError> {
+        if self.source.command.is_some() {
+            return self.begin_with(&StoredBackup::default()).await;
+        }
+        let listed = catalog::read(&self.source.archive, &self.node().owner).await;
+        let listed = listed.map_err(RestoreError::Other)?;
+        let backups = starting_points(&listed, self.history, self.target);
+        let mut result = Err(RestoreError::NotReached(self.target.clone(), String::new()));
+        for backup in backups.map_err(RestoreError::Other)? {
+            if matches!(result, Err(RestoreError::NotReached(..))) {
+                result = self.begin_with(backup).await;
+            }
+        }
+        result
+    }
+
+    async fn begin_with(&self, backup: &StoredBackup) -> Result<RestoredCopy, RestoreError> {
+        let began = Instant::now();
+        let name = backup
+            .label
+            .as_ref()
+            .map_or_else(|| "a backup".to_owned(), |it| format!("backup {it}"));
+        (self.show)(format!("restoring {name}"));
+        self.copy.remove().await.map_err(RestoreError::of)?;
+        let instance = self.copy.instance.clone();
+        disk_in_task(move || instance.data_dir.create(&instance.owner))
+            .await
+            .map_err(RestoreError::of)?;
+        let (method, command) = match &self.source.command {
+            Some(text) => (CopyMethod::Command(text.clone()), self.own_command(text)?),
+            None => (CopyMethod::PgBackRest, self.pgbackrest(backup).await?),
+        };
+        let transfer = RunningTransfer::start(command, method.name(), method.reader());
+        let mut transfer = transfer.map_err(RestoreError::of)?;
+        loop {
+            if let Ok(ended) = tokio::time::timeout(POLL, transfer.wait()).await {
+                ended.map_err(RestoreError::of)?;
+                break;
+            }
+            let progress = *transfer.progress().borrow();
+            if let Some(percent) = progress.done.saturating_mul(100).checked_div(progress.total) {
+                (self.show)(format!("restoring {name}, {percent}%"));
+            }
+        }
+        let (history, last_commit) = self.replay().await?;
+        let (end, seconds) = (history.start(), began.elapsed().as_secs());
+        let text =
+            format!("{name} was restored and replayed up to {end} in {seconds} s{last_commit}");
+        Ok(RestoredCopy { text, history })
+    }
+
+    /// Each tablespace goes into a subdirectory of its own location.
+    async fn pgbackrest(&self, backup: &StoredBackup) -> Result<Command, RestoreError> {
+        let (archive, ServerInstance { data_dir, owner, .. }) =
+            (&self.source.archive, &self.copy.instance);
+        let label = backup.label.as_deref().unwrap_or_default();
+        let spaces =
+            catalog::tablespaces(archive, owner, label).await.map_err(RestoreError::Other)?;
+        let (need, free) = (backup.data_bytes.unwrap_or_default(), data_dir.free_bytes());
+        if let Some(free) = free.ok().filter(|free| spaces.is_empty() && *free < need) {
+            let (need, free, dir) =
+                (format_bytes(need), format_bytes(free), data_dir.path().display());
+            return Err(RestoreError::Other(format!(
+                "the copy needs {need} in {dir}, and {free} are free"
+            )));
+        }
+        let mut command = archive.restore(data_dir.path(), Some(label)).command(owner);
+        for space in spaces {
+            let dir = self.copy.make_tablespace(&space.destination).map_err(RestoreError::of)?;
+            command.arg(format!("--tablespace-map={}={}", space.oid, dir.display()));
+        }
+        // Links of the backup lead to the files of its own server.
+        command.args(["--reset-link-all", "--reset-link-map"]);
+        Ok(command)
+    }
+
+    fn own_command(&self, text: &str) -> Result<Command, RestoreError> {
+        if !storage::tablespaces(&self.node().data_dir).is_empty() {
+            let why = "a command would restore the tablespaces over those of this node: use pgBackRest, or a new group on other hosts";
+            return Err(RestoreError::Other(why.to_owned()));
+        }
+        let mut command = crate::options::create::script(text, &self.copy.instance);
+        command.env("PGTANDEM_BIN_DIR", self.node().programs.dir());
+        match self.target {
+            RestoreTarget::Time(_) => command.env("PGTANDEM_TARGET_TIME", self.target.to_string()),
+            RestoreTarget::Lsn(lsn) => command.env("PGTANDEM_TARGET_LSN", lsn.to_string()),
+            RestoreTarget::Name(name) => command.env("PGTANDEM_TARGET_NAME", name),
+            RestoreTarget::Latest => &mut command,
+        };
+        Ok(command)
+    }
+
+    /// Ends when a disk that the copy writes to is nearly full.
+    async fn disk_fills(&self) -> RestoreError {
+        loop {
+            let dir = self.copy.instance.data_dir.clone();
+            let find = move || {
+                let places = storage::tablespaces(&dir).into_iter().chain([dir.path().to_owned()]);
+                let mut rooms = places.filter_map(|place| storage::room_in(place).ok());
+                rooms.find(|room| room.free < RESERVE.min(room.total / 20))
+            };
+            if let Some(room) = disk_in_task(find).await {
+                let (path, free) = (room.path.display(), format_bytes(room.free));
+                return RestoreError::Other(format!(
+                    "only {free} were left in {path}: free some space"
+                ));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    fn node(&self) -> &ServerInstance {
+        &self.copy.node
+    }
+}

@@ -1,0 +1,188 @@
+//! Replays archived WAL in a restored copy, promotes it at its target, and stops it.
+
+use super::server::CopyServer;
+use super::{CopyPurpose, RestoreError, RestoreJob};
+use crate::archive::{gate, quoted};
+use crate::node::{managed, superuser};
+use crate::steps::{LONGEST_STOP, auto_conf};
+use postgres::datadir::DirectoryContents;
+use postgres::instance::ServerInstance;
+use postgres::postmaster::ServerSignal;
+use postgres::{durable, timelines};
+use shared::backup::RestoreTarget;
+use shared::history::ServerHistory;
+use shared::ids::TimelineId;
+use std::path::{Path, PathBuf};
+
+const REPLAYING: &[&str] = &[
+    // Its first segments are kept for the archive.
+    "archive_mode=on",
+    "autovacuum=off",
+    "hot_standby=off",
+    "ssl=off",
+    "unix_socket_permissions=0700",
+    "ident_file=/dev/null",
+    "recovery_min_apply_delay=0",
+    "recovery_target_action=promote",
+    // An empty value also resets the other targets, so these come first.
+    "recovery_target=",
+    "recovery_target_lsn=",
+    "recovery_target_name=",
+    "recovery_target_time=",
+    "recovery_target_xid=",
+];
+
+/// Debian keeps the configuration outside the data directory, and so outside its backups.
+const MISSING_FILES: [(&str, &str); 3] =
+    [("postgresql.conf", ""), ("pg_ident.conf", ""), ("pg_hba.conf", "local all all peer\n")];
+
+const NEW_TABLESPACE: &str = "a tablespace was created after the backup, and its replay would write into that of this node: take a new backup, or restore this state as a new group on other hosts";
+
+impl RestoreJob<'_> {
+    /// Returns the history of the copy, and a clause with the time of its last commit.
+    pub(super) async fn replay(&self) -> Result<(ServerHistory, String), RestoreError> {
+        let copy = &self.copy.instance;
+        self.check_files()?;
+        self.prepare_files().map_err(RestoreError::of)?;
+        if let Some((history, onto)) = self.history.zip(self.onto) {
+            timelines::place_placeholders(&copy.data_dir, history.timeline, onto, &copy.owner)
+                .map_err(RestoreError::of)?;
+        }
+        // The record of a new tablespace has the path of the node's own files.
+        self.copy
+            .allow_tablespaces(self.copy.purpose == CopyPurpose::NewGroup)
+            .map_err(RestoreError::of)?;
+        let server = CopyServer::start(copy, self.settings()).await?;
+        let is_ready = server.becomes_ready(|file| (self.show)(format!("replaying {file}"))).await;
+        let log = server.log().await;
+        let last = log.lines().find_map(|line| line.split_once("transaction was at log time "));
+        let last_commit =
+            last.map(|(_, time)| format!("; the last commit is of {time}")).unwrap_or_default();
+        if log.contains("recovery ended before configured recovery target") {
+            return Err(RestoreError::NotReached(self.target.clone(), last_commit));
+        } else if !is_ready && log.contains("Tablespace/CREATE") && self.history.is_some() {
+            return Err(RestoreError::Other(NEW_TABLESPACE.to_owned()));
+        } else if !is_ready {
+            return Err(server.failure().await);
+        }
+        if let Some(sql) = &self.sql {
+            superuser::run(copy, managed::KEEPER, "postgres", sql)
+                .await
+                .map_err(RestoreError::Other)?;
+        }
+        server.0.stop(&[(ServerSignal::FastStop, LONGEST_STOP)]).await.map_err(RestoreError::of)?;
+        let control = copy.control_data().await.map_err(RestoreError::of)?;
+        let written = timelines::own_history(&copy.data_dir, &control).map_err(RestoreError::of)?;
+        let history = fsm::backups::up_to_fork(&written);
+        // PostgreSQL takes a missing segment for the end of the archive.
+        let is_short = |end: &_| {
+            shared::lsn::Lsn::bytes_since(*end, history.start()) >= control.wal_segment_size
+        };
+        if let Some(end) = self.archived.filter(is_short)
+            && *self.target == RestoreTarget::Latest
+        {
+            let rest = format!(": the replay has ended at {}{last_commit}", history.start());
+            return Err(RestoreError::NotReached(RestoreTarget::Lsn(end), rest));
+        }
+        // An adoption would take the access rules of this server from there.
+        durable::remove(&copy.data_dir.join("postmaster.opts")).map_err(RestoreError::of)?;
+        write_history(copy, &history).map_err(RestoreError::of)?;
+        Ok((history, last_commit))
+    }
+
+    fn check_files(&self) -> Result<(), RestoreError> {
+        let ServerInstance { data_dir, owner, programs, .. } = &self.copy.instance;
+        if data_dir.wal_dir().is_symlink() {
+            return Err(RestoreError::Other(
+                "pg_wal of the backup is a link; it must be a directory".to_owned(),
+            ));
+        }
+        durable::create_dir(&data_dir.wal_dir(), 0o700, owner).map_err(RestoreError::of)?;
+        let own = programs.version().map_err(RestoreError::of)?.major;
+        Err(RestoreError::Other(match data_dir.contents() {
+            DirectoryContents::Cluster { major } if major == own => return Ok(()),
+            DirectoryContents::Cluster { major } => {
+                format!(
+                    "the backup is of PostgreSQL {major}, and the programs are of {own}: name others with --bin-dir"
+                )
+            }
+            DirectoryContents::Unusable { reason } => {
+                format!("the backup is not a cluster: {reason}")
+            }
+            DirectoryContents::Missing | DirectoryContents::Empty => {
+                "the backup is empty".to_owned()
+            }
+        }))
+    }
+
+    fn prepare_files(&self) -> Result<(), durable::DurableError> {
+        let ServerInstance { data_dir, owner, .. } = &self.copy.instance;
+        for (name, text) in MISSING_FILES.iter().filter(|(name, _)| !data_dir.join(name).exists()) {
+            data_dir.write(name, text.as_bytes(), owner)?;
+        }
+        durable::remove(&data_dir.join("postmaster.pid"))?;
+        data_dir.clear_standby()?;
+        data_dir.write("recovery.signal", b"", owner)?;
+        auto_conf::forget(data_dir, owner, auto_conf::is_of_recovery)?;
+        // Only the owner can reach the socket.
+        durable::write(&self.file("hba"), b"local all all trust\n", 0o600, owner)?;
+        durable::write(&self.file("sh"), self.fetch_script().as_bytes(), 0o600, owner).map(drop)
+    }
+
+    /// A file in the state directory.
+    fn file(&self, extension: &str) -> PathBuf {
+        self.copy.instance.log_path.with_extension(extension)
+    }
+
+    /// Takes the arguments `%f %p`. PostgreSQL would end its replay at an error of the archive, and promote. After a code
+    /// above 125 it fails instead.
+    fn fetch_script(&self) -> String {
+        let (file, path) = ("\u{1}", "\u{2}");
+        let server = gate::server(&self.copy.instance, Path::new("/dev/null"));
+        let call = self.source.archive.get(&server, file, path);
+        let variables = call.environment.iter().map(|(name, value)| format!("{name}={value}"));
+        let words = variables.chain([call.program.clone()]).chain(call.arguments.clone());
+        let words: Vec<_> =
+            words.map(|word| format!("'{}'", word.replace('\'', r"'\''"))).collect();
+        let line = words.join(" ").replace(file, "'\"$1\"'").replace(path, "'\"$2\"'");
+        format!(
+            "for pause in 0 1 2 4 8 16; do\n  sleep $pause\n  env {line}\n  code=$?\n  [ $code -le 1 ] && exit $code\ndone\nexit 200\n"
+        )
+    }
+
+    fn settings(&self) -> Vec<String> {
+        let mut settings: Vec<_> = REPLAYING.iter().map(|it| (*it).to_owned()).collect();
+        let timeline =
+            self.history.map_or_else(|| "latest".to_owned(), |it| it.timeline.to_string());
+        settings.extend([
+            format!("hba_file={}", self.file("hba").display()),
+            format!("restore_command=/bin/sh {} %f %p", quoted(&self.file("sh"))),
+            format!("recovery_target_timeline={timeline}"),
+            format!("recovery_target_inclusive={}", !matches!(self.target, RestoreTarget::Lsn(_))),
+        ]);
+        settings.extend(match self.target {
+            RestoreTarget::Latest => None,
+            RestoreTarget::Time(_) => Some(format!("recovery_target_time={}", self.target)),
+            RestoreTarget::Lsn(lsn) => Some(format!("recovery_target_lsn={lsn}")),
+            RestoreTarget::Name(name) => Some(format!("recovery_target_name={name}")),
+        });
+        settings
+    }
+}
+
+/// Standbys fetch a history file for each number up to the present one.
+fn write_history(
+    copy: &ServerInstance,
+    history: &ServerHistory,
+) -> Result<(), timelines::TimelinesError> {
+    let mut text = String::new();
+    for segment in &history.ancestors {
+        text += &format!("{}\t{}\trestored\n", segment.timeline, segment.end);
+    }
+    timelines::write_histories(
+        &copy.data_dir,
+        TimelineId(1),
+        (history.timeline, &text),
+        &copy.owner,
+    )
+}

@@ -1,0 +1,80 @@
+//! The backups of a group, as operators see them.
+
+use crate::Timestamp;
+use crate::backup::{BackupKind, BackupVerification, StoredBackup};
+use crate::ids::NodeName;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The backups in the status of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupStatus {
+    /// The end of the newest backup of the group's history.
+    pub last_backup_at: Option<Timestamp>,
+    /// The earliest time that can be restored.
+    pub restorable_from: Option<Timestamp>,
+    /// The latest time that can be restored without the primary.
+    pub restorable_until: Option<Timestamp>,
+    /// When the next scheduled backups begin.
+    pub next: BTreeMap<BackupKind, Timestamp>,
+    /// Why the last requested or scheduled backup has failed.
+    pub failure: Option<String>,
+    /// The last `backup verify`.
+    pub verification: Option<BackupVerification>,
+    /// The running backups, restores and drills.
+    pub tasks: Vec<TaskStatus>,
+}
+
+/// A running task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskStatus {
+    /// Its id, as that of an operation.
+    pub id: u64,
+    /// The command that requests it.
+    pub kind: String,
+    /// The node that does it.
+    pub node: NodeName,
+    /// When it was requested.
+    pub requested_at: Timestamp,
+    /// Its present step.
+    pub step: String,
+}
+
+/// `GET /v1/formations/{f}/backups`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupList {
+    /// Oldest first.
+    pub backups: Vec<ListedBackup>,
+    /// As in the status.
+    #[serde(flatten)]
+    pub status: BackupStatus,
+}
+
+/// A backup in [`BackupList`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedBackup {
+    /// The backup.
+    #[serde(flatten)]
+    pub backup: StoredBackup,
+    /// False if the group has given up its data, or another cluster has taken it.
+    pub is_of_history: bool,
+}
+
+impl BackupStatus {
+    /// The span that can be restored, for display.
+    pub fn span(&self) -> Option<String> {
+        let time = |time: Timestamp| time.format("%Y-%m-%d %H:%M:%SZ");
+        Some(format!("{} to {}", time(self.restorable_from?), time(self.restorable_until?)))
+    }
+
+    /// The age of the last backup, for display.
+    pub fn age(&self, now: Timestamp) -> Option<String> {
+        Some(match (now - self.last_backup_at?).num_seconds().max(0) {
+            seconds @ ..120 => format!("{seconds} s ago"),
+            seconds @ ..7200 => format!("{} min ago", seconds / 60),
+            seconds @ ..172_800 => format!("{} h ago", seconds / 3600),
+            seconds => format!("{} days ago", seconds / 86_400),
+        })
+    }
+}
