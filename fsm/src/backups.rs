@@ -6,6 +6,9 @@ use shared::history::{Lineage, ServerHistory};
 use shared::ids::TimelineId;
 use shared::lsn::LogPosition;
 
+/// Each attempt transfers a whole backup.
+const MOST_TRIED: usize = 4;
+
 /// The history of a group up to one of its timelines.
 #[derive(Clone, Copy, Debug)]
 pub struct GroupHistory<'a> {
@@ -32,8 +35,9 @@ impl<'a> GroupHistory<'a> {
     }
 }
 
-/// The backups to try, in order, or why there is none. Only a replay shows where a restore point is, so the oldest backup
-/// follows the newest for it. A new group has no `history`.
+/// The backups to try, in order, or why there is none. The newest may be damaged, or of another history if that is unknown
+/// as for a new group. So the next ones differ from it in their full backup or their timeline. Only a replay shows where a
+/// restore point is, so the oldest backup comes last for it.
 pub fn starting_points<'a>(
     catalog: &'a [StoredBackup],
     history: Option<GroupHistory<'_>>,
@@ -48,15 +52,23 @@ pub fn starting_points<'a>(
         RestoreTarget::Lsn(lsn) => backup.end.is_none_or(|end| end.lsn <= *lsn),
         RestoreTarget::Latest | RestoreTarget::Name(_) => true,
     };
-    let Some(newest) = own.clone().rfind(is_before) else {
+    let mut backups: Vec<_> = own.rev().filter(is_before).collect();
+    if backups.is_empty() {
         let position = oldest.end.map(|end| format!(" ({})", end.lsn)).unwrap_or_default();
         let earliest = RestoreTarget::Time(oldest.finished_at);
         return Err(format!(
             "no backup ends before {target}: the oldest ends at {earliest}{position}"
         ));
-    };
-    let searches = matches!(target, RestoreTarget::Name(_)) && newest != oldest;
-    Ok(if searches { vec![newest, oldest] } else { vec![newest] })
+    }
+    backups.dedup_by_key(|backup| {
+        let full = backup.label.as_deref().and_then(|label| label.split('_').next());
+        (full, backup.end.filter(|_| history.is_none()).map(|end| end.timeline))
+    });
+    backups.truncate(MOST_TRIED);
+    if matches!(target, RestoreTarget::Name(_)) && !backups.contains(&oldest) {
+        backups.push(oldest);
+    }
+    Ok(backups)
 }
 
 /// The true history of a server that was promoted at its recovery target. PostgreSQL names the target timeline as the

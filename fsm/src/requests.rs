@@ -168,9 +168,10 @@ impl RequestContext<'_> {
         let record = self.group.record;
         if let Some(operation) = record.operation.as_ref().filter(|_| !self.group.is_stuck()) {
             let (id, kind) = (operation.id, operation.kind.name());
-            let message = format!(
-                "operation {id} ({kind}) is in progress; wait until it ends, or run `pgtandem cancel`"
-            );
+            let or_cancel =
+                if self.cancel(Some(id)).is_ok() { ", or run `pgtandem cancel`" } else { "" };
+            let message =
+                format!("operation {id} ({kind}) is in progress; wait until it ends{or_cancel}");
             return Err(ApiError::new(ErrorReason::Busy, message));
         }
         match record.phase {

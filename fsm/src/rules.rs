@@ -176,6 +176,13 @@ pub const RULES: &[GroupRule] = &[
         fire: sites::invited,
     },
     GroupRule {
+        name: "site-taken-back",
+        phase: "forming",
+        conditions: "this site has ended its turn by `site switchover`, and the other one cannot take over",
+        next: "forming; this site takes over",
+        fire: sites::taken_back,
+    },
+    GroupRule {
         name: "site-claimed",
         phase: "forming",
         conditions: "an operator asked this site to take over, and a keeper has read the archive since",

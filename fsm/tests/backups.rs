@@ -42,6 +42,8 @@ fn only_backups_of_the_history_count() {
     assert_eq!(chosen(1, RestoreTarget::Latest), [150]);
     assert_eq!(chosen(3, RestoreTarget::Time(minute(2))), [50]);
     assert_eq!(chosen(3, RestoreTarget::Name("some".to_owned())), [120, 50]);
+    let of_new_group = starting_points(&catalog, None, &RestoreTarget::Latest).unwrap();
+    assert_eq!(of_new_group, [&catalog[3], &catalog[2], &catalog[1]]);
     assert!(chosen(3, RestoreTarget::Lsn(Lsn(49))).is_empty());
 }
 

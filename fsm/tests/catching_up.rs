@@ -192,3 +192,27 @@ fn an_old_copy_is_no_witness_until_it_has_what_it_may_have_acknowledged() {
     later.persisted.min_position = Some(at(1, 900));
     assert_eq!(later.persisted.position(&later.view), Some(at(2, 600)), "of a later epoch");
 }
+
+#[test]
+fn a_backup_replaces_broken_data_only_if_they_never_served() {
+    let mut rig = restored(1, 100);
+    rig.persisted.assignment.goal = NodeGoal::FollowArchive { leader: Some(OWN) };
+    (rig.view.broken, rig.view.archive) = (true, ArchiveState::Unasked);
+    let restores = NextAction::Do(PlanStep::Restore);
+    assert_eq!(plan(&rig.view, Some(&rig.persisted)).next, restores);
+    rig.persisted.acknowledged = Some(at(1, 100));
+    assert_ne!(plan(&rig.view, Some(&rig.persisted)).next, restores);
+}
+
+#[test]
+fn a_node_that_was_down_during_a_restore_of_the_other_site_follows_it() {
+    let mut rig = restored(1, 100);
+    rig.persisted.assignment.goal = NodeGoal::FollowArchive { leader: Some(OWN) };
+    let timeline = rig.persisted.assignment.lineage.0[0].timeline;
+    rig.view.least_replayed = Some(shared::site::LogEnd { timeline, lsn: Lsn(9000) });
+    rig.view.archive = ArchiveState::Unasked;
+    let next = plan(&rig.view, Some(&rig.persisted)).next;
+    assert!(matches!(next, NextAction::Wait(what) if what.contains("reinit")), "{next:?}");
+    rig.persisted.assignment.lineage.0[1].accepts_loss = true;
+    assert_eq!(plan(&rig.view, Some(&rig.persisted)).next, NextAction::Do(PlanStep::Restore));
+}

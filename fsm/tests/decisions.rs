@@ -58,6 +58,15 @@ fn decisions_are_sound() {
     // lost record, a second monitor, an archive of another cluster, changes by other programs.
     let rare = [
         "leader-appointed",
+        "archive-named",
+        "backups-listed",
+        "backup-due",
+        "task-done",
+        "restore-prepared",
+        "site-invited",
+        "site-taken-back",
+        "site-restored",
+        "site-archive-timeout",
         "site-terms",
         "site-silent",
         "site-claimed",

@@ -140,6 +140,7 @@ impl Followers {
         let hosts = Vec::new();
         let beat = SiteBeat {
             restores: Vec::new(),
+            unable: None,
             site: site.clone(),
             at: at(0).wall,
             log: None,

@@ -36,6 +36,7 @@ fn action(command: &str) -> Option<OperatorAction> {
         ["switchover"] => OperatorAction::Switchover { to: None },
         ["restart", name] => OperatorAction::Restart { node: node(name) },
         ["reinit", name] => OperatorAction::Reinit { node: node(name) },
+        ["cancel"] => OperatorAction::Cancel { id: None },
         ["resume"] => OperatorAction::Resume,
         ["set", "node", name, key, value] => OperatorAction::SetNode {
             node: node(name),

@@ -247,6 +247,9 @@ impl KeeperAgent {
         let ending = *self.ending.borrow_and_update();
         if ending != StopMode::No {
             self.line.stopping();
+            if self.node.is_restoring_origin() {
+                return Some(AgentEnd::Requested);
+            }
         }
         match ending {
             StopMode::LeavePostgres => return Some(AgentEnd::Requested),

@@ -469,7 +469,7 @@ mod tests {
         );
         assert_eq!(
             line(archive.backup(&server, BackupKind::Full, None).unwrap()),
-            "--stanza=main --config=/etc/pgb.conf --pg1-path=/data --pg1-port=5433 --pg1-socket-path=/run --pg1-user=pgtandem_keeper --no-archive-mode-check --start-fast backup"
+            "--stanza=main --config=/etc/pgb.conf --pg1-path=/data --pg1-port=5433 --pg1-socket-path=/run --pg1-user=pgtandem_keeper --type=full --no-archive-mode-check --start-fast backup"
         );
     }
 }

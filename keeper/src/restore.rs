@@ -52,8 +52,11 @@ impl BackupSource {
 /// Why there is no copy.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoreError {
-    #[error("the archived WAL ends before {0}, or has a gap{1}")]
+    #[error("the replay has not found {0}: the archived WAL lacks it, or has a gap before it{1}")]
     NotReached(RestoreTarget, String),
+    /// Another backup may work.
+    #[error("{0}")]
+    Unusable(String),
     #[error("{0}")]
     Other(String),
 }
@@ -69,7 +72,9 @@ pub(crate) struct RestoreJob<'a> {
     pub(crate) source: &'a BackupSource,
     pub(crate) copy: &'a ScratchCopy,
     pub(crate) target: &'a RestoreTarget,
-    /// `None` for a new group, which follows the newest timeline in the archive.
+    /// The timeline whose history is replayed; `None`: the newest in the archive.
+    pub(crate) timeline: Option<TimelineId>,
+    /// `None` for a new group.
     pub(crate) history: Option<GroupHistory<'a>>,
     /// The timeline that the copy begins; `None`: the next free one.
     pub(crate) onto: Option<TimelineId>,
@@ -103,15 +108,29 @@ impl RestoreJob<'_> {
             return self.begin_with(&StoredBackup::default()).await;
         }
         let listed = catalog::read(&self.source.archive, &self.node().owner).await;
-        let listed = listed.map_err(RestoreError::Other)?;
+        let mut listed = listed.map_err(RestoreError::Other)?;
+        listed
+            .retain(|it| it.end.zip(self.timeline).is_none_or(|(end, last)| end.timeline <= last));
         let backups = starting_points(&listed, self.history, self.target);
-        let mut result = Err(RestoreError::NotReached(self.target.clone(), String::new()));
+        let mut first = None;
         for backup in backups.map_err(RestoreError::Other)? {
-            if matches!(result, Err(RestoreError::NotReached(..))) {
-                result = self.begin_with(backup).await;
-            }
+            let error = match self.begin_with(backup).await {
+                Err(error @ RestoreError::NotReached(RestoreTarget::Name(_), _)) => error,
+                // A verification is there to find that.
+                Err(error @ RestoreError::Unusable(_))
+                    if self.copy.purpose != CopyPurpose::Verify =>
+                {
+                    error
+                }
+                result => return result,
+            };
+            tracing::warn!(
+                "cannot use backup {}: {error}",
+                backup.label.as_deref().unwrap_or_default()
+            );
+            first.get_or_insert(error);
         }
-        result
+        Err(first.unwrap_or_else(|| RestoreError::Other("there is no backup".to_owned())))
     }
 
     async fn begin_with(&self, backup: &StoredBackup) -> Result<RestoredCopy, RestoreError> {
@@ -134,7 +153,11 @@ impl RestoreJob<'_> {
         let mut transfer = transfer.map_err(RestoreError::of)?;
         loop {
             if let Ok(ended) = tokio::time::timeout(POLL, transfer.wait()).await {
-                ended.map_err(RestoreError::of)?;
+                ended.map_err(|error| {
+                    let text = in_full(&error);
+                    let cause = text.split_once("ERROR: ").map_or(&*text, |(_, cause)| cause);
+                    RestoreError::Unusable(format!("cannot restore {name}: {cause}"))
+                })?;
                 break;
             }
             let progress = *transfer.progress().borrow();

@@ -22,7 +22,17 @@ pub fn unlike(program: &Command, command: &str, in_file: impl Fn(&str) -> bool) 
         let variable = format!("PGTANDEM_{}", name.replace('-', "_").to_uppercase());
         let varies = option.get_env().is_none_or(|given| given != variable.as_str());
         // Every option accepts at least one of these values.
-        let values = ["'manage'", "'none'", "'1s'", "'1GB'", "'json'", "1", "true"];
+        let values = [
+            "'manage'",
+            "'none'",
+            "'1s'",
+            "'1GB'",
+            "'json'",
+            "'0/1'",
+            "'2026-01-31 12:00Z'",
+            "1",
+            "true",
+        ];
         let lacks = name != "config" && !values.iter().any(|it| in_file(&format!("{name} = {it}")));
         match (varies, lacks) {
             (false, false) => None,

@@ -197,6 +197,9 @@ pub struct SiteBeat {
     /// The timelines with which an operator has set the site back.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restores: Vec<TimelineId>,
+    /// Why this standby site cannot take over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unable: Option<String>,
 }
 
 /// The address of a node at another site.

@@ -32,6 +32,7 @@ pub fn empty_view() -> LocalView {
         heard: false,
         may_write: false,
         awaits_archive: false,
+        least_replayed: None,
         returning: false,
         stopping: false,
         adopted: false,

@@ -5,6 +5,7 @@ use crate::group::GroupSnapshot;
 use crate::group::record::TaskRecord;
 use shared::api::{BackupList, BackupStatus, ListedBackup, TaskStatus};
 use shared::backup::{StoredBackup, TaskProgress};
+use shared::report::DataState;
 
 /// All listed backups; `None` for a group without an archive.
 pub fn list(group: &GroupSnapshot<'_>) -> Option<BackupList> {
@@ -49,6 +50,15 @@ pub(super) fn warnings(group: &GroupSnapshot<'_>) -> Vec<String> {
         warnings.push("without new full backups nothing expires: run `pgtandem set formation backup-full @weekly`".to_owned());
     }
     let Some(archive) = &record.archive else { return warnings };
+    let is_lost =
+        |id| group.is_dead(id) || group.report(id).is_some_and(|it| it.data == DataState::Empty);
+    if !archive.catalog.is_empty()
+        && record.standby_cluster.is_none()
+        && group.ids().all(is_lost)
+        && group.ids().any(|id| group.is_reporting(id))
+    {
+        warnings.push("no reporting node has data: unless a disk or a node returns, `pgtandem restore --to-latest` continues with what is archived".to_owned());
+    }
     if let Some(why) = archive.failure.as_ref().filter(|_| record.standby_cluster.is_none()) {
         warnings
             .push(format!("the last backup has failed, `pgtandem backup now` repeats it: {why}"));

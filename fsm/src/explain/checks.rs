@@ -30,6 +30,7 @@ const GROUP: &[GroupCheck] = &[
     ("has-one-monitor", |group| group.record.standstill()),
     ("record-is-current", old_record),
     ("has-primary", no_primary),
+    ("site-can-take-over", |group| group.unfit_log()),
     ("primary-lives", dead_primary),
     ("sync-set-confirmed", unsettled),
     ("enough-standbys", too_few_standbys),

@@ -44,8 +44,10 @@ fn warnings(group: &GroupSnapshot<'_>, site: &SiteRecord) -> Vec<String> {
                 other.site
             ));
         }
+        warnings.extend(group.unfit_log());
         return warnings;
     }
+    warnings.extend(group.other_site_unable());
     if site.is_undeclared {
         let remedy = if site.claim.is_some() {
             "`pgtandem status` has the cause"
@@ -55,7 +57,9 @@ fn warnings(group: &GroupSnapshot<'_>, site: &SiteRecord) -> Vec<String> {
         warnings.push(format!("this site archives nothing until its turn is declared: {remedy}"));
     }
     let primary = record.primary.and_then(|id| group.site_report(id));
-    if primary.is_some_and(|report| report.lacks_archive_timeout) {
+    let is_off =
+        record.postgres.formation.get("archive_timeout").is_some_and(|it| it.starts_with('0'));
+    if is_off && primary.is_some_and(|report| report.lacks_archive_timeout) {
         warnings.push(
             "archive_timeout is 0, so a commit is archived only when its segment is full: `pgtandem config set archive_timeout=60s` limits what the other site lacks".to_owned(),
         );

@@ -3,6 +3,7 @@
 use super::GroupSnapshot;
 use super::foreign_slots::SEGMENT_BYTES;
 use super::record::SiteTakeover;
+use crate::node::sites::is_silent;
 use shared::ids::NodeId;
 use shared::site::{LogEnd, SiteReport};
 use shared::state::NodeState;
@@ -44,6 +45,41 @@ impl<'a> GroupSnapshot<'a> {
             Some(handed_over) if end < handed_over => Err(ReplayWait::Handover(handed_over)),
             Some(_) | None => Ok(end),
         }
+    }
+
+    /// Why the leader can never replay what the archive has.
+    pub(crate) fn unfit_log(&self) -> Option<String> {
+        let leader = self.record.standby_cluster.as_ref()?.leader?;
+        let has_left = |end| self.record.lineage.shared_part(end) != end;
+        let why = if self.site_report(leader)?.has_expired {
+            "lacks archived commits, and the WAL before them has expired"
+        } else if !self.replays_archive(leader) && self.expected_end(leader).is_some_and(has_left) {
+            "has WAL that the other site has given up, and lacks its later commits"
+        } else {
+            return None;
+        };
+        let name = self.record.name_of(leader);
+        Some(format!("{name} {why}: first restore the newest backup with `pgtandem reinit {name}`"))
+    }
+
+    /// Why the other site could not take over from this one, by its last beat.
+    pub(crate) fn other_site_unable(&self) -> Option<String> {
+        let (site, lineage) = (self.record.site.as_ref()?, &self.record.lineage);
+        let seen = self.site_report(self.record.archiver()?)?.other.as_ref()?;
+        let position = seen.beat.log.and_then(|end| lineage.position_on(end.timeline, end.lsn));
+        let why = if let Some(why) = &seen.beat.unable {
+            why
+        } else if is_silent(site.terms.of(site.number)?, seen) {
+            "its beats have ended"
+        } else if position.is_some_and(|position| lineage.shared_part(position) != position) {
+            "it has WAL that this site has given up"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "site {} cannot take over: {why}; see `pgtandem status` there",
+            seen.beat.site
+        ))
     }
 
     /// Whether a node has not replayed a whole segment that is archived, by the beat of the other site.

@@ -3,8 +3,9 @@
 
 use super::lease::TurnRight;
 use crate::{Millis, with_drift};
+use serde::{Deserialize, Serialize};
 use shared::history::ServerHistory;
-use shared::ids::TimelineId;
+use shared::ids::{SiteTerm, TimelineId};
 use shared::site::{
     ClaimResult, DeclaredTerm, OtherSite, SiteAssignment, SiteBeat, SiteNumber, SiteTerms,
 };
@@ -43,8 +44,14 @@ pub fn claim_step(
             let term = read.newest().next();
             ClaimStep::Declare(DeclaredTerm { term, active: false, ..claim.clone() })
         }
-        false => done(false),
+        // The other site may begin its turn as soon as the end of this one is stored.
+        false => done(has_continued(site, claim, read)),
     }
+}
+
+/// Whether a claim ends a turn, is stored, and the other site has declared a later term.
+pub fn has_continued(site: SiteNumber, claim: &DeclaredTerm, read: &SiteTerms) -> bool {
+    !claim.active && read.of(site) == Some(claim) && read.newest() > claim.term
 }
 
 /// How long a claim waits between its declaration and the second reading. A site with a lease may have read the archive
@@ -99,18 +106,43 @@ pub fn living_turn<'a>(
     (read.is_active(site.other()) && !is_silent(turn, seen?)).then_some(turn)
 }
 
-/// The newest timeline that a declared turn has written; `None` if the beats cannot show that. A copy of the cluster may
-/// have stored later ones. `before` is the last result.
-pub fn declared_timeline(
-    other: SiteNumber,
-    read: &SiteTerms,
-    beat: Option<&SiteBeat>,
-    before: Option<TimelineId>,
-) -> Option<TimelineId> {
-    read.of(other)?;
-    let beat = beat.filter(|beat| !beat.is_first)?;
-    let ends = [beat.log, beat.archived, read.end()].into_iter().flatten();
-    ends.map(|end| end.timeline).max().max(before)
+/// The newest timeline that a declared turn of the other site has written. A copy of the cluster may have stored later
+/// ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DeclaredTimeline {
+    /// The newest term of the other site at that time.
+    pub term: SiteTerm,
+    /// The timeline.
+    pub timeline: TimelineId,
+}
+
+impl DeclaredTimeline {
+    /// What the archive says; `None` if the beats cannot show it.
+    pub fn read(other: SiteNumber, terms: &SiteTerms, beat: Option<&SiteBeat>) -> Option<Self> {
+        let term = terms.of(other)?.term;
+        let beat = beat.filter(|beat| !beat.is_first)?;
+        let turn = beat.terms.as_ref().unwrap_or(terms).of(other);
+        let mut ends = vec![terms.end()];
+        if turn.is_some_and(|turn| turn.active && !is_replaced(turn.term, other, terms)) {
+            ends.extend([beat.log, beat.archived]);
+        }
+        let timeline = ends.into_iter().flatten().map(|end| end.timeline).max()?;
+        Some(Self { term, timeline })
+    }
+
+    /// The highest timeline that a standby cluster follows. A turn that was replaced may have used numbers that a later
+    /// one skips, and PostgreSQL never leaves a skipped timeline once it has selected it.
+    pub fn limit(self, other: SiteNumber, terms: &SiteTerms) -> TimelineId {
+        match terms.end() {
+            Some(end) if is_replaced(self.term, other, terms) => end.timeline,
+            Some(_) | None => self.timeline,
+        }
+    }
+}
+
+/// Whether this site has served after that term of the other one.
+fn is_replaced(term: SiteTerm, other: SiteNumber, terms: &SiteTerms) -> bool {
+    terms.of(other.other()).is_some_and(|own| own.served > term)
 }
 
 /// Whether a lost site can have begun this timeline after its last beat. Each of its primaries has all archived WAL.
@@ -155,10 +187,47 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_quick_takeover_does_not_void_the_end_of_a_turn() {
+        let text = r#"{"first": {"term": 2, "site": "a", "active": false}, "second": {"term": 3, "site": "b", "active": true}}"#;
+        let read: SiteTerms = serde_json::from_str(text).unwrap();
+        let claim = read.first.clone().unwrap();
+        let valid = ClaimStep::Done(ClaimResult { term: claim.term, is_valid: true });
+        assert_eq!(claim_step(SiteNumber::First, &claim, &read, true), valid);
+    }
+
+    #[test]
+    fn a_timeline_of_a_replaced_turn_is_not_followed() {
+        use serde_json::{from_value, json};
+        let turn = |term| json!({"term": term, "site": "a", "active": true});
+        let end = |timeline| json!({"timeline": timeline, "lsn": "0/A0000A0"});
+        let beat = |term, timeline| -> SiteBeat {
+            let (at, terms) = (shared::Timestamp::default(), json!({"first": turn(term)}));
+            from_value(
+                json!({"site": "a", "at": at, "hosts": [], "log": end(timeline), "terms": terms}),
+            )
+            .unwrap()
+        };
+        let read =
+            |terms, beat| DeclaredTimeline::read(SiteNumber::First, terms, Some(&beat)).unwrap();
+        let early: SiteTerms = from_value(json!({"first": turn(1)})).unwrap();
+        let lost = read(&early, beat(1, 15));
+        assert_eq!(lost.limit(SiteNumber::First, &early), TimelineId(15));
+
+        let ended = json!({"term": 3, "site": "b", "active": false, "served": 2, "end": end(13)});
+        let late: SiteTerms = from_value(json!({"first": turn(4), "second": ended})).unwrap();
+        for (known, limit) in
+            [(lost, 13), (read(&late, beat(1, 15)), 13), (read(&late, beat(4, 23)), 23)]
+        {
+            assert_eq!(known.max(lost).limit(SiteNumber::First, &late), TimelineId(limit));
+        }
+    }
+
+    #[test]
     fn silence_counts_only_while_the_archive_answers() {
         let (site, at) = ("tokyo".to_owned(), shared::Timestamp::default());
         let beat = SiteBeat {
             restores: Vec::new(),
+            unable: None,
             site,
             at,
             log: None,

@@ -262,7 +262,7 @@ pub(super) fn follow_archive(
         LocalData::Unusable => return NodePlan::wait(state, "a data directory that can be used"),
         LocalData::Present { .. } => {}
     }
-    if let Some(position) = position_ahead(view, &persisted.assignment) {
+    if let Some(position) = position_ahead(view, persisted) {
         // All of this log is from the other site, whose operator has given it up by a restore.
         if persisted.restored && !persisted.assignment.lineage.has_lost(position) {
             return NodePlan::step(state, PlanStep::Restore);
@@ -296,14 +296,18 @@ pub(super) fn follow_archive(
     }
 }
 
-/// The position of a running server that has replayed WAL that the other site has given up since: by a failover with accepted loss,
+/// The position of a node that has replayed WAL that the other site has given up since: by a failover with accepted loss,
 /// or because its primary failed before it archived what it had sent over the link. PostgreSQL does not follow the new
 /// timeline then, and says so only in its log.
-fn position_ahead(view: &LocalView, assignment: &goal::Assignment) -> Option<LogPosition> {
-    let lineage = &assignment.lineage;
-    let server = view.server.as_ref().filter(|server| server.in_recovery)?;
+fn position_ahead(view: &LocalView, persisted: &PersistedState) -> Option<LogPosition> {
+    let (assignment, lineage) = (&persisted.assignment, &persisted.assignment.lineage);
     lineage.entry(assignment.epoch)?.start?;
-    let position = lineage.position(&server.history, server.end?);
+    let position = match (&view.server, view.least_replayed) {
+        (Some(server), _) if server.in_recovery => lineage.position(&server.history, server.end?),
+        // After a restart it never accepts connections.
+        (None, Some(end)) if persisted.restored => lineage.position_on(end.timeline, end.lsn),
+        (Some(_) | None, _) => None,
+    };
     position.filter(|position| !lineage.is_prefix(*position, assignment.epoch))
 }
 

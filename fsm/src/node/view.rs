@@ -278,6 +278,9 @@ pub struct LocalView {
     /// Whether an archive may have the next WAL for this node.
     #[serde(default)]
     pub archive: ArchiveState,
+    /// How far the data of a node in a standby cluster are at least, by its control file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub least_replayed: Option<shared::site::LogEnd>,
 }
 
 /// The checkpoint before a planned stop. It writes the dirty pages while clients still work, so that the shutdown

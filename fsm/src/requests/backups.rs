@@ -7,6 +7,7 @@ use shared::api::{ApiError, ErrorReason, OperationOutcome};
 use shared::backup::{ArchiveTask, BackupKind, BackupReport, RestoreTarget};
 use shared::event::EventKind;
 use shared::ids::{NodeId, NodeName, TimelineId};
+use shared::report::ArchiveWork;
 
 /// The error for a group whose keepers have reported no archive.
 pub fn no_archive() -> ApiError {
@@ -95,8 +96,13 @@ impl RequestContext<'_> {
         let backup =
             backup.map_or_else(|| "a backup".to_owned(), |label| format!("backup {label}"));
         let sites = if record.site.is_some() { " at both sites" } else { "" };
+        let view = group.report(id).and_then(|report| report.archive.as_ref());
+        let fails =
+            view.is_some_and(|view| view.failing.iter().any(|it| it.work == ArchiveWork::Push));
+        let failing =
+            if fails { ". Archiving fails, so the archive will not have them either" } else { "" };
         let plan = format!(
-            "restores {backup} beside its data, and replays timeline {} up to {target}. That copy then replaces the data of all nodes{sites}: all later commits are given up, also those that are made meanwhile",
+            "restores {backup} beside its data, and replays timeline {} up to {target}. That copy then replaces the data of all nodes{sites}: all later commits are given up, also those that are made meanwhile{failing}",
             history.timeline
         );
         let free = TimelineId(record.highest_timeline.0.saturating_add(2));
@@ -135,12 +141,24 @@ impl RequestContext<'_> {
     ) -> Result<(), ApiError> {
         let group = &self.group;
         let message = match target {
-            RestoreTarget::Time(time) if *time > group.now.wall => format!("{target} is in the future"),
-            RestoreTarget::Latest if timeline.is_none() && crate::explain::status::is_writable(group) && group.record.paused.is_none() => {
-                "the group takes writes, and a restore would only lose the newest ones; if its data are damaged, stop the applications and run `pgtandem pause` first".to_owned()
+            RestoreTarget::Time(time) if *time > group.now.wall => {
+                format!("{target} is in the future")
             }
-            RestoreTarget::Name(name) if let Err(error) = RestoreTarget::name(name) => error.to_string(),
-            RestoreTarget::Time(_) | RestoreTarget::Lsn(_) | RestoreTarget::Name(_) | RestoreTarget::Latest => return Ok(()),
+            RestoreTarget::Latest
+                if timeline.is_none()
+                    && crate::explain::status::is_writable(group)
+                    && group.record.paused.is_none() =>
+            {
+                let message = "the group takes writes, and a restore would only lose the newest ones; if its data are damaged, stop the applications and run `pgtandem pause` first";
+                return Err(ApiError::new(ErrorReason::IsPrimary, message));
+            }
+            RestoreTarget::Name(name) if let Err(error) = RestoreTarget::name(name) => {
+                error.to_string()
+            }
+            RestoreTarget::Time(_)
+            | RestoreTarget::Lsn(_)
+            | RestoreTarget::Name(_)
+            | RestoreTarget::Latest => return Ok(()),
         };
         Err(ApiError::new(ErrorReason::BadValue, message))
     }

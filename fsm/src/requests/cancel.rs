@@ -84,7 +84,10 @@ fn withdraw(
         {
             Err(DECLARED)
         }
-        OperationKind::PromoteSite | OperationKind::DemoteSite | OperationKind::SwitchSite
+        OperationKind::SwitchSite if next.standby_cluster.is_some() => Err(
+            "the other site may read the request at any time; `pgtandem site promote` makes this one active again",
+        ),
+        OperationKind::PromoteSite | OperationKind::DemoteSite
             if let Some(cluster) = &mut next.standby_cluster =>
         {
             cluster.takeover = None;

@@ -4,12 +4,11 @@ use super::{RequestContext, RequestReply};
 use crate::group::record::{
     EventNote, GroupPhase, GroupRecord, OperationKind, SiteRecord, SiteTakeover, StandbyCluster,
 };
-use crate::node::sites::is_silent;
 use crate::rules::primary_change::begin_draining;
-use shared::api::{ApiError, ErrorReason};
+use shared::api::{ApiError, ErrorReason, OperationOutcome};
 use shared::event::EventKind;
 use shared::ids::FormationId;
-use shared::site::{OtherSite, SiteHost};
+use shared::site::SiteHost;
 
 /// An archive that has taken nothing for this time is stalled.
 const STALLED_MS: u64 = 60_000;
@@ -119,18 +118,13 @@ impl RequestContext<'_> {
         };
         self.needs_this_release()?;
         let seen = group.site_report(primary).and_then(|report| report.other.as_ref());
-        let turn = site.terms.of(site.number);
-        let is_recent = |seen: &&OtherSite| turn.is_some_and(|turn| !is_silent(turn, seen));
-        let Some(other) = seen.filter(is_recent).and_then(|it| it.beat.log) else {
+        if let Some(why) = group.other_site_unable() {
+            return refused(&why);
+        }
+        let log = seen.and_then(|seen| seen.beat.log);
+        if log.is_none_or(|end| group.record.lineage.epoch_of(end.timeline).is_none()) {
             return refused(
-                "the other site has not been seen to follow lately; see `pgtandem site status` there",
-            );
-        };
-        let lineage = &group.record.lineage;
-        let position = lineage.position_on(other.timeline, other.lsn);
-        if position.is_none_or(|position| lineage.shared_part(position) != position) {
-            return refused(
-                "the other site has WAL that this one lacks; see `pgtandem status` there",
+                "no other site has been seen to follow this one yet; see `pgtandem site status`",
             );
         }
         self.demote_site(OperationKind::SwitchSite)
@@ -144,15 +138,14 @@ impl RequestContext<'_> {
         }
         self.free()?;
         self.needs_this_release()?;
+        let mut next = record.clone();
+        for task in record.tasks() {
+            next.end_task(task, OperationOutcome::Failed, "the site is shut down", self.group.now);
+        }
         let note =
             EventNote::new(EventKind::Site, "operator", format!("site {} is shut down", site.name));
         let site = Some(SiteRecord { is_shut_down: true, ..site.clone() });
-        Ok(self.accepted(
-            GroupRecord { site, ..record.clone() },
-            OperationKind::ShutDownSite,
-            None,
-            note,
-        ))
+        Ok(self.accepted(GroupRecord { site, ..next }, OperationKind::ShutDownSite, None, note))
     }
 
     pub(super) fn start_site(&self) -> Result<RequestReply, ApiError> {

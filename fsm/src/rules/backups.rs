@@ -33,7 +33,11 @@ pub(super) fn backups_listed(context: &RuleContext<'_>) -> Option<RuleChange> {
         return None;
     }
     let mut next = record.clone();
-    next.archive.as_mut()?.catalog.clone_from(listed);
+    let archive = next.archive.as_mut()?;
+    archive.catalog.clone_from(listed);
+    if listed.last().map(|it| it.finished_at) > known.last().map(|it| it.finished_at) {
+        archive.failure = None;
+    }
     let reason = listed.last().map_or_else(
         || "the archive has no backup".to_owned(),
         |last| {

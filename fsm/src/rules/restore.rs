@@ -42,11 +42,14 @@ pub(super) fn prepared(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (fork, left) = (*history.ancestors.last()?, record.present_timeline()?.timeline);
     let end = group.ids().filter_map(|id| group.end_of_log(id)).max().map(|end| end.lsn);
     let bytes = end.map(|end| end.bytes_since(fork.end)).unwrap_or_default();
+    let size = if bytes > 0 {
+        format!(", at least {} of WAL", format_bytes(bytes))
+    } else {
+        String::new()
+    };
     let reason = format!(
-        "{text}; the group is set back to {} on timeline {}, and gives up all later commits: at least {} of WAL, up to now on timeline {left}",
-        fork.end,
-        fork.timeline,
-        format_bytes(bytes)
+        "{text}; the group is set back to {} on timeline {}, and gives up all later commits up to now on timeline {left}{size}",
+        fork.end, fork.timeline,
     );
     let mut note = context.phase_note(&next, reason).about(task.node).evidence(json!({
         "continues": { "timeline": fork.timeline, "lsn": fork.end },

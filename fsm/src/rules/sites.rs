@@ -8,7 +8,7 @@ use crate::group::record::{
     ElectionState, GroupRecord, OperationKind, OperationRecord, SiteRecord, SiteTakeover,
     StandbyCluster,
 };
-use crate::node::sites::is_silent;
+use crate::node::sites::{has_continued, is_silent};
 use serde_json::json;
 use shared::api::OperationOutcome;
 use shared::event::EventKind;
@@ -31,7 +31,10 @@ pub(super) fn terms_read(context: &RuleContext<'_>) -> Option<RuleChange> {
         terms.merge(&read.terms);
     }
     // A declaration of this site counts only after the keeper has read the archive again.
-    if site.claim.is_some() && terms.of(site.number) == site.claim.as_ref() {
+    if let Some(claim) = &site.claim
+        && terms.of(site.number) == Some(claim)
+        && !has_continued(site.number, claim, &terms)
+    {
         terms = site.terms.clone();
         for read in context.group.site_reports() {
             if let Some(other) = read.terms.of(site.number.other()) {
@@ -127,6 +130,26 @@ pub(super) fn invited(context: &RuleContext<'_>) -> Option<RuleChange> {
     Some(RuleChange { next, notes: vec![context.note(EventKind::Site, reason)] })
 }
 
+/// No site would take writes until an operator acts. If the other site does take over at this moment, only one succeeds.
+pub(super) fn taken_back(context: &RuleContext<'_>) -> Option<RuleChange> {
+    let (group, record) = (&context.group, context.group.record);
+    record.operation.as_ref().filter(|operation| operation.kind == OperationKind::SwitchSite)?;
+    let (site, cluster) = record.site.as_ref().zip(record.standby_cluster.as_ref())?;
+    if site.claim.is_some() || site.terms.open_turn(site.number.other()).is_some() {
+        return None;
+    }
+    let reason =
+        format!("site {} becomes active again, since {}", site.name, group.other_site_unable()?);
+    let mut failed = record.clone();
+    failed.finish(OperationOutcome::Failed, &reason, group.now);
+    let next = taking_over(
+        &GroupSnapshot::new(&failed, group.view, group.now),
+        cluster,
+        SiteTakeover::default(),
+    );
+    Some(RuleChange { next, notes: vec![context.note(EventKind::Site, reason)] })
+}
+
 /// The record with a takeover that no operator has requested here.
 fn taking_over(
     group: &GroupSnapshot<'_>,
@@ -177,8 +200,7 @@ pub(super) fn turn_claimed(context: &RuleContext<'_>) -> Option<RuleChange> {
         return None;
     }
     let mut next = record.clone();
-    let refusal =
-        may_be_serving(site, cluster, &takeover).or_else(|| unfit_log(&context.group, cluster));
+    let refusal = may_be_serving(site, cluster, &takeover).or_else(|| context.group.unfit_log());
     // It may turn out that the rest has expired, and a declaration cannot be taken back.
     if refusal.is_none() && takeover.loss && context.group.lacks_archived_log(cluster.leader?) {
         return None;
@@ -194,21 +216,6 @@ pub(super) fn turn_claimed(context: &RuleContext<'_>) -> Option<RuleChange> {
         reason
     };
     Some(RuleChange { next, notes: vec![context.note(EventKind::Site, reason)] })
-}
-
-/// Why the leader can never replay what the archive has.
-fn unfit_log(group: &GroupSnapshot<'_>, cluster: &StandbyCluster) -> Option<String> {
-    let leader = cluster.leader?;
-    let has_left = |end| group.record.lineage.shared_part(end) != end;
-    let why = if group.site_report(leader)?.has_expired {
-        "lacks archived commits, and the WAL before them has expired"
-    } else if !group.replays_archive(leader) && group.expected_end(leader).is_some_and(has_left) {
-        "has WAL that the other site has given up, and lacks its later commits"
-    } else {
-        return None;
-    };
-    let name = group.record.name_of(leader);
-    Some(format!("{name} {why}: first restore the newest backup with `pgtandem reinit {name}`"))
 }
 
 /// Why the other site may still acknowledge commits, with the options that accept this. A lease ends by itself.
@@ -360,10 +367,7 @@ pub(super) fn turn_begun(context: &RuleContext<'_>) -> Option<RuleChange> {
             end.lsn, cluster.of
         )
     } else {
-        format!(
-            "{name} has replayed {}, where {} ended its turn: no commit is lost",
-            end.lsn, cluster.of
-        )
+        format!("{name} has replayed {}, where the last turn ended: no commit is lost", end.lsn)
     };
     let mut note = context.phase_note(&next, reason).about(leader);
     (note.lsn, note.timeline) = (Some(end.lsn), Some(end.timeline));

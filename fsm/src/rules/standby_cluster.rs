@@ -15,7 +15,13 @@ pub(super) fn leader_appointed(context: &RuleContext<'_>) -> Option<RuleChange> 
     if record.site.as_ref().is_some_and(|site| site.is_shut_down) {
         return None;
     }
-    let former = cluster.leader.map(|id| (id, group.cannot_send(id)));
+    let able = || group.ids().filter(|id| group.is_eligible(*id, NodeJob::Upstream));
+    let outdated = |id| {
+        let is_behind = able().any(|other| group.end_of_log(other) > group.end_of_log(id));
+        (is_behind && group.unfit_log().is_some())
+            .then(|| format!("{} needs a new copy", record.name_of(id)))
+    };
+    let former = cluster.leader.map(|id| (id, group.cannot_send(id).or_else(|| outdated(id))));
     if let Some((leader, None)) = former {
         let is_new = !cluster.is_replaying && group.replays_archive(leader);
         let mut next = record.clone();
@@ -25,8 +31,7 @@ pub(super) fn leader_appointed(context: &RuleContext<'_>) -> Option<RuleChange> 
         let note = context.note(EventKind::Upstream, reason).about(leader);
         return is_new.then_some(RuleChange { next, notes: vec![note] });
     }
-    let able = group.ids().filter(|id| group.is_eligible(*id, NodeJob::Upstream));
-    let leader = able.max_by_key(|id| (group.end_of_log(*id), Reverse(*id)))?;
+    let leader = able().max_by_key(|id| (group.end_of_log(*id), Reverse(*id)))?;
     let mut reason = format!("{} reads the archive for the other nodes", record.name_of(leader));
     if let Some((_, Some(why))) = &former {
         reason = format!("{reason}: {why}");

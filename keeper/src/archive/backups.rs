@@ -175,3 +175,12 @@ fn begin(gate: &ArchiveGate, call: &ArchiveCall, what: &str) -> Result<RunningTr
     let begun = RunningTransfer::start(command, what, |_| None);
     begun.map_err(|error| format!("{error}: {} is missing or cannot be run", call.program))
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_error_of_a_repository_host_names_the_version_that_helps() {
+        let error = "ERROR: [072]: backup command must be run on the repository host";
+        assert!(super::with_remedy(error.to_owned()).contains("2.55"));
+    }
+}

@@ -7,11 +7,12 @@ use crate::state::{self, StateError};
 use fsm::Millis;
 use fsm::node::archive::is_late;
 use fsm::node::owner::ArchiveOwner;
+use fsm::node::sites::DeclaredTimeline;
 use postgres::owner::SystemUser;
 use serde::{Deserialize, Serialize};
 use shared::Timestamp;
 use shared::backup::{StoredBackup, TaskProgress};
-use shared::ids::{Epoch, TimelineId};
+use shared::ids::Epoch;
 use shared::report::{ArchiveFailure, ArchiveView, ArchiveWork, ArchivedLog, ArchivedUpTo};
 use shared::site::SiteTerms;
 use std::collections::BTreeMap;
@@ -33,9 +34,9 @@ pub struct ArchiveMemory {
     pub backed_up: Epoch,
     /// What the sites have declared. A later turn of the other site ends that of this one for good.
     pub terms: SiteTerms,
-    /// See [`fsm::node::sites::declared_timeline`].
+    /// How far a standby cluster follows the other site.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub declared_timeline: Option<TimelineId>,
+    pub declared_timeline: Option<DeclaredTimeline>,
     /// When the newest segment that this node has stored was last written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archived_at: Option<Timestamp>,

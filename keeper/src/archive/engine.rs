@@ -72,7 +72,10 @@ pub(crate) fn outcome(output: &Output) -> ArchiveOutcome {
         return failure(format!("{PARTLY_READ}: {}", warning.trim()));
     }
     let (lines, bytes) = KEPT;
-    let message = last_lines(&message, lines);
+    // Those of pgBackRest would push out the cause.
+    let causes: Vec<_> =
+        message.lines().filter(|line| !line.trim_start().starts_with("HINT: ")).collect();
+    let message = last_lines(&causes.join("\n"), lines);
     // A single line may have any length.
     let mut from = message.len().saturating_sub(bytes);
     while !message.is_char_boundary(from) {

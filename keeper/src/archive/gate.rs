@@ -29,7 +29,7 @@ use postgres::pidfile::PidStatus;
 use postgres::postmaster::Postmaster;
 use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
-use shared::ids::NodeId;
+use shared::ids::{NodeId, TimelineId};
 use shared::lsn::Lsn;
 use shared::report::{ArchivedLog, ArchivedUpTo};
 use shared::site::LogEnd;
@@ -269,8 +269,16 @@ impl ArchiveGate {
         let WalFile::History(timeline) = file else { return true };
         let known = facts.persisted.assignment.lineage.0.iter().map(|entry| entry.timeline);
         let mut known = known.chain(facts.replayed.as_ref().map(|own| own.timeline));
-        let declared = self.condition.borrow().known.declared_timeline;
+        let declared = self.timeline_limit();
         declared.is_none_or(|declared| timeline <= declared) || known.any(|known| timeline <= known)
+    }
+
+    /// See [`fsm::node::sites::DeclaredTimeline::limit`].
+    pub(super) fn timeline_limit(&self) -> Option<TimelineId> {
+        let mut site = self.persisted()?.assignment.site?;
+        let known = &self.condition.borrow().known;
+        site.terms.merge(&known.terms);
+        Some(known.declared_timeline?.limit(site.number.other(), &site.terms))
     }
 
     pub(super) fn persisted(&self) -> Option<PersistedState> {

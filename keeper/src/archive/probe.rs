@@ -23,6 +23,9 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_
 /// So many failures in a row are reported. A new archive fails until the primary has created its stanza.
 const LASTING: u32 = 5;
 
+/// With the longest lease, a site writes two beats in this time.
+const LIVING_MINUTES: i64 = 10;
+
 /// Runs until the keeper ends.
 pub(super) async fn keep(gate: Arc<ArchiveGate>) {
     let mut failures = 0;
@@ -123,6 +126,17 @@ pub(super) async fn check_owner(gate: &ArchiveGate) -> Result<(), String> {
 
 /// An operator has stated that the former owner is gone.
 pub(super) async fn claim(gate: &ArchiveGate, own: &str) -> Result<(), String> {
+    for site in [SiteNumber::First, SiteNumber::Second] {
+        let text = direct::fetch(gate, &SiteBeat::file(site)).await?.unwrap_or_default();
+        if let Ok(beat) = serde_json::from_slice::<SiteBeat>(&text)
+            && (chrono::Utc::now() - beat.at).num_minutes() < LIVING_MINUTES
+        {
+            return Err(format!(
+                "site {} has written to this archive within the last {LIVING_MINUTES} minutes",
+                beat.site
+            ));
+        }
+    }
     let naming = gate.naming.lock().await;
     store_checked(gate, OWNER, own).await?;
     drop(naming);

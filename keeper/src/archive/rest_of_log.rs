@@ -6,6 +6,7 @@ use super::gate::{ArchiveGate, GateFacts};
 use super::{direct, queue, signposts};
 use fsm::node::archive::{WalFile, is_of_history};
 use postgres::segment;
+use shared::lsn::Lsn;
 use shared::site::LogEnd;
 use std::path::Path;
 use std::time::Duration;
@@ -34,7 +35,17 @@ pub(super) async fn store_after_stop(gate: &ArchiveGate) -> Result<(), String> {
     if !gate.condition.borrow().owner.admits(&facts.persisted) {
         return Ok(());
     }
-    store_waiting(gate, &facts, end, STOP_PATIENCE).await
+    // Without `archive_mode` no file waits, and none is archived.
+    if queue::look(&gate.instance.data_dir).is_ok_and(|queue| queue.waiting == 0) {
+        return Ok(());
+    }
+    store_waiting(gate, &facts, end, STOP_PATIENCE).await?;
+    let dir = gate.instance.data_dir.clone();
+    let mark = move || queue::waiting(&dir)?.iter().try_for_each(|name| queue::skip(&dir, name));
+    crate::node::disk_in_task(mark).await.map_err(|error| error.to_string())?;
+    let lsn = Lsn(end.lsn.0 - end.lsn.0.checked_rem(facts.segment_size).unwrap_or_default());
+    gate.note_archived(LogEnd { lsn, ..end }).await;
+    Ok(())
 }
 
 /// `patience` is the limit for each file.

@@ -181,6 +181,7 @@ impl RunningTask<'_> {
             source,
             copy,
             target: stop,
+            timeline: Some(history.timeline),
             history: Some(history),
             onto: timeline,
             archived: archived.filter(|it| it.timeline == history.timeline).map(|it| it.end),

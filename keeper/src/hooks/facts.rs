@@ -210,6 +210,7 @@ mod tests {
             heard: true,
             may_write: false,
             awaits_archive: false,
+            least_replayed: None,
             stopping: false,
             adopted: true,
             broken: false,

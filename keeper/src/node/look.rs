@@ -147,6 +147,7 @@ impl LocalNode {
             // Set by the agent, from the state of the hooks.
             hook: HookAnswer::Clear,
             archive,
+            least_replayed: self.least_replayed(),
         };
         LocalLook { view, postgres, walsenders, overview: answered }
     }

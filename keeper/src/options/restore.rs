@@ -7,6 +7,7 @@ use crate::restore::BackupSource;
 use clap::Args;
 use shared::api::ApiError;
 use shared::backup::RestoreTarget;
+use shared::ids::TimelineId;
 use std::path::PathBuf;
 
 /// The data with which a new group begins.
@@ -14,6 +15,7 @@ use std::path::PathBuf;
 pub struct GroupOrigin {
     pub source: BackupSource,
     pub target: RestoreTarget,
+    pub timeline: Option<TimelineId>,
 }
 
 #[derive(Clone, Debug, Default, Args)]
@@ -40,6 +42,9 @@ pub(crate) struct RestoreOptions {
     /// Stops it at this restore point.
     #[arg(long, env = "PGTANDEM_RESTORE_TO_NAME", value_name = "NAME", value_parser = RestoreTarget::name)]
     restore_to_name: Option<RestoreTarget>,
+    /// Follows the history of this timeline, such as one that a restore of the source has given up [default: the newest].
+    #[arg(long, env = "PGTANDEM_RESTORE_TIMELINE", value_name = "NUMBER")]
+    restore_timeline: Option<std::num::NonZeroU32>,
 }
 
 impl RestoreOptions {
@@ -49,6 +54,7 @@ impl RestoreOptions {
             restore_stanza: self.restore_stanza.or(file.restore_stanza),
             restore_config: self.restore_config.or(file.restore_config),
             restore_backup: self.restore_backup.or(file.restore_backup),
+            restore_timeline: self.restore_timeline.or(file.restore_timeline),
             restore_get: self.restore_get.or(file.restore_get),
             restore_to_time: self.restore_to_time.or(file.restore_to_time),
             restore_to_lsn: self.restore_to_lsn.or(file.restore_to_lsn),
@@ -68,7 +74,11 @@ impl RestoreOptions {
             ));
         }
         let options = match (self.restore_stanza, &self.restore_backup, self.restore_get) {
-            (None, None, None) if target.is_none() && config.is_none() => return Ok(None),
+            (None, None, None)
+                if target.is_none() && config.is_none() && self.restore_timeline.is_none() =>
+            {
+                return Ok(None);
+            }
             (stanza @ Some(_), None, None) => ArchiveOptions {
                 stanza,
                 config: config.or(own.config.clone()),
@@ -100,6 +110,7 @@ impl RestoreOptions {
         Ok(options.validate().map_err(renamed)?.map(|archive| GroupOrigin {
             source: BackupSource { archive, command: self.restore_backup },
             target: target.unwrap_or_default(),
+            timeline: self.restore_timeline.map(|number| TimelineId(number.get())),
         }))
     }
 }

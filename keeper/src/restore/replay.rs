@@ -36,7 +36,8 @@ const REPLAYING: &[&str] = &[
 const MISSING_FILES: [(&str, &str); 3] =
     [("postgresql.conf", ""), ("pg_ident.conf", ""), ("pg_hba.conf", "local all all peer\n")];
 
-const NEW_TABLESPACE: &str = "a tablespace was created after the backup, and its replay would write into that of this node: take a new backup, or restore this state as a new group on other hosts";
+/// The copy records these in its WAL, and the node and its standbys would need at least as much.
+const LIMITS: [&str; 3] = ["max_connections", "max_wal_senders", "max_locks_per_transaction"];
 
 impl RestoreJob<'_> {
     /// Returns the history of the copy, and a clause with the time of its last commit.
@@ -52,7 +53,7 @@ impl RestoreJob<'_> {
         self.copy
             .allow_tablespaces(self.copy.purpose == CopyPurpose::NewGroup)
             .map_err(RestoreError::of)?;
-        let server = CopyServer::start(copy, self.settings()).await?;
+        let server = CopyServer::start(copy, self.settings().await).await?;
         let is_ready = server.becomes_ready(|file| (self.show)(format!("replaying {file}"))).await;
         let log = server.log().await;
         let last = log.lines().find_map(|line| line.split_once("transaction was at log time "));
@@ -60,8 +61,14 @@ impl RestoreJob<'_> {
             last.map(|(_, time)| format!("; the last commit is of {time}")).unwrap_or_default();
         if log.contains("recovery ended before configured recovery target") {
             return Err(RestoreError::NotReached(self.target.clone(), last_commit));
-        } else if !is_ready && log.contains("Tablespace/CREATE") && self.history.is_some() {
-            return Err(RestoreError::Other(NEW_TABLESPACE.to_owned()));
+        } else if let Some((before, _)) = log.split_once(" for Tablespace/CREATE")
+            && !is_ready
+            && self.history.is_some()
+        {
+            let lsn = before.rsplit(' ').next().unwrap_or_default();
+            return Err(RestoreError::Other(format!(
+                "the replay of a new tablespace at {lsn} would write into that of this node. `pgtandem restore --to-lsn {lsn}` stops before it; for later states take a new backup, or restore as a new group on other hosts"
+            )));
         } else if !is_ready {
             return Err(server.failure().await);
         }
@@ -150,10 +157,14 @@ impl RestoreJob<'_> {
         )
     }
 
-    fn settings(&self) -> Vec<String> {
+    async fn settings(&self) -> Vec<String> {
         let mut settings: Vec<_> = REPLAYING.iter().map(|it| (*it).to_owned()).collect();
-        let timeline =
-            self.history.map_or_else(|| "latest".to_owned(), |it| it.timeline.to_string());
+        let timeline = self.timeline.map_or_else(|| "latest".to_owned(), |it| it.to_string());
+        for name in LIMITS {
+            // The node may have no data.
+            settings
+                .extend(self.node().configured(name).await.map(|value| format!("{name}={value}")));
+        }
         settings.extend([
             format!("hba_file={}", self.file("hba").display()),
             format!("restore_command=/bin/sh {} %f %p", quoted(&self.file("sh"))),

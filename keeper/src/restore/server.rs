@@ -80,7 +80,7 @@ impl CopyServer {
         let cause = |line| str::split_once(line, "FATAL:").or_else(|| line.split_once("PANIC:"));
         let cause = log.lines().find_map(cause).map_or("it has ended", |(_, cause)| cause.trim());
         let path = self.0.instance().log_path.display();
-        RestoreError::Other(format!("PostgreSQL cannot run the copy: {cause}; see {path}"))
+        RestoreError::Unusable(format!("PostgreSQL cannot run the copy: {cause}; see {path}"))
     }
 }
 

@@ -1,6 +1,7 @@
 //! The steps by which a restored copy becomes the data of this node.
 
 use super::{StepError, auto_conf};
+use crate::archive::queue;
 use crate::archive::tasks::mark_of;
 use crate::node::{JobResult, LocalNode, disk, inherited};
 use crate::options::restore::GroupOrigin;
@@ -28,6 +29,9 @@ impl LocalNode {
             self.stop(true).await?;
             self.crashes.forget();
             self.claim_wal_dir()?;
+            if !self.state.rebuilding {
+                self.keep_unarchived()?;
+            }
             self.begin_rebuilding(None)?;
             if !complete.is_installed {
                 self.give_own_files(&copy.instance).await?;
@@ -46,6 +50,36 @@ impl LocalNode {
         Ok(())
     }
 
+    /// Without this WAL no later restore could return to the commits that are given up.
+    fn keep_unarchived(&mut self) -> Result<(), StepError> {
+        let ServerInstance { data_dir, owner, .. } = &self.instance;
+        let (names, dir) = (
+            disk(|| queue::waiting(data_dir)).unwrap_or_default(),
+            super::beside(data_dir.path(), "unarchived"),
+        );
+        if names.is_empty() {
+            return Ok(());
+        }
+        let keep = |name: &String| {
+            let (from, to) = (data_dir.wal_dir().join(name), dir.join(name));
+            drop(std::fs::remove_file(&to));
+            std::fs::hard_link(&from, &to).or_else(|_| std::fs::copy(&from, &to).map(drop))?;
+            owner.chown(&to).map_err(std::io::Error::other)
+        };
+        disk(|| durable::create_dir(&dir, 0o700, owner))?;
+        let text = match disk(|| names.iter().try_for_each(keep)) {
+            Ok(()) => format!(
+                "are kept in {}: push them to the archive before a restore that needs them",
+                dir.display()
+            ),
+            Err(error) => format!("could not be kept: {error}"),
+        };
+        self.in_force.repaired(format!(
+            "WAL files of the data that were given up are not archived, and {text}"
+        ));
+        Ok(())
+    }
+
     /// A restore sets back the data, not the configuration.
     async fn give_own_files(&self, copy: &ServerInstance) -> Result<(), StepError> {
         let ServerInstance { data_dir, owner, .. } = copy;
@@ -59,6 +93,13 @@ impl LocalNode {
         self.carry_over(copy).await.map_err(StepError::NotSo)
     }
 
+    /// Whether the group has no data yet, so that nothing depends on this node.
+    pub(crate) fn is_restoring_origin(&self) -> bool {
+        let is_new =
+            self.persisted().is_some_and(|known| known.assignment.system_identifier.is_none());
+        self.config.origin.is_some() && self.state.rebuilding && is_new
+    }
+
     /// Begins the data of a new group with a backup. They are adopted afterwards like any existing cluster.
     pub(super) fn begin_from_origin(&mut self, origin: GroupOrigin) -> Result<(), StepError> {
         let copy = ScratchCopy::new(CopyPurpose::NewGroup, &self.instance, &self.config.state_dir);
@@ -70,7 +111,8 @@ impl LocalNode {
             made.and(copy.remove().await.map_err(|error| error.to_string()))
                 .map(|()| JobResult::OfNewGroup)
         });
-        self.begin_job(PlanStep::Restore, CopyOrigin::Archive, watch::channel(None).1, task)
+        self.begin_job(PlanStep::Restore, CopyOrigin::Archive, watch::channel(None).1, task)?;
+        Err(StepError::NotYet("the restore"))
     }
 }
 
@@ -85,11 +127,12 @@ async fn make(
             tracing::info!("{step}");
         }
     };
-    let GroupOrigin { source, target } = origin;
+    let GroupOrigin { source, target, timeline } = origin;
     let job = RestoreJob {
         source,
         copy,
         target,
+        timeline: *timeline,
         history: None,
         onto: None,
         archived: None,

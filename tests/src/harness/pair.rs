@@ -279,7 +279,9 @@ impl TestCluster {
         let since = self.monitor().status().await?.taken_at;
         let sees = |status: &GroupStatus| {
             let beat = status.site.as_ref().and_then(|site| Some(&site.other.as_ref()?.beat));
-            let log = beat.filter(|beat| Some(beat.at) > since).and_then(|beat| beat.log);
+            let log = beat
+                .filter(|beat| Some(beat.at) > since && beat.unable.is_none())
+                .and_then(|beat| beat.log);
             let mut archives = status.nodes.iter().filter_map(|node| node.archive.as_ref());
             log.is_some_and(|log| {
                 status.nodes.iter().all(|node| node.timeline == Some(log.timeline))

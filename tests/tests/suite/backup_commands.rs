@@ -55,8 +55,10 @@ async fn the_schedule_follows_the_primary_and_old_backups_expire() -> Result<()>
         other => Err(format!("{other:?}")),
     };
     cluster.wait_within("a scheduled backup", 3 * DEADLINE, has_expired).await?;
-    let at = cluster.monitor().metrics().await?.sum("group_backup_timestamp_seconds", "");
-    ensure!(at > Some(0.0), "{at:?}");
+    let metrics = cluster.monitor().metrics().await?;
+    ensure!(metrics.sum("group_backup_timestamp_seconds", "") > Some(0.0));
+    ensure!(metrics.sum("group_backup_next_timestamp_seconds", "") > Some(0.0));
+    ensure!(metrics.sum("group_backup_failed", "") == Some(0.0));
     cluster.checks().logs_only()
 }
 
@@ -82,6 +84,7 @@ async fn a_verification_finds_missing_wal_and_can_be_cancelled() -> Result<()> {
 
     archive.expire(&names[1])?;
     fails(&cluster, &["backup", "verify"], "has a gap").await?;
+    ensure!(cluster.monitor().metrics().await?.sum("group_backup_verify_failed", "") == Some(1.0));
     let status = cluster.monitor().status().await?;
     ensure!(status.warnings.iter().any(|it| it.contains("has a gap")), "{status:?}");
     cluster.perform(&["backup", "now"]).await?;

@@ -9,9 +9,18 @@ use tests::harness::TestCluster;
 use tests::harness::metrics::ScrapedMetrics;
 use tests::harness::wait::{DEADLINE, eventually};
 
-/// These exist only with an archive, or during a copy.
-const OCCASIONAL: [&str; 3] =
-    ["node_archive_oldest_seconds", "node_copy_done_bytes", "node_copy_size_bytes"];
+/// These exist only during a copy, or with an archive or sites, whose tests read them.
+const OCCASIONAL: &[&str] = &[
+    "group_backup_timestamp_seconds",
+    "group_backup_next_timestamp_seconds",
+    "group_backup_failed",
+    "group_backup_verify_failed",
+    "group_site_lag_bytes",
+    "group_site_silent_seconds",
+    "node_archive_oldest_seconds",
+    "node_copy_done_bytes",
+    "node_copy_size_bytes",
+];
 
 fn deployed(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring").join(name)

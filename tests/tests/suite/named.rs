@@ -70,9 +70,9 @@ fn words(command: &str) -> Vec<String> {
     let plain: String = command
         .chars()
         .filter_map(|letter| {
-            is_quoted ^= letter == '"';
+            is_quoted ^= matches!(letter, '"' | '\'');
             match letter {
-                '[' | ']' | '"' => None,
+                '[' | ']' | '"' | '\'' => None,
                 ' ' if is_quoted => Some('_'),
                 other => Some(other),
             }

@@ -16,24 +16,31 @@ const FAILS: &str = "echo 'there is no room in the box' >&2; exit 3";
 /// Reports its progress, and then hangs together with its child process.
 const HANGS: &str = "sleep 1000 & echo $! > BOX/child; echo $$ > BOX/pid; echo progress 5 20; wait";
 /// Creates a different cluster.
-const FOREIGN: &str = "\"$PGTANDEM_BIN_DIR/initdb\" -D \"$1\" -A trust -N > /dev/null";
+const FOREIGN: &str = "busy \"$PGTANDEM_BIN_DIR/initdb\" -D \"$1\" -A trust -N";
 /// Copies this cluster, with its WAL in an unexpected place.
-const LINKED: &str = "exec \"$PGTANDEM_BIN_DIR/pg_basebackup\" -h \"$PGTANDEM_PRIMARY_HOST\" \
+const LINKED: &str = "busy \"$PGTANDEM_BIN_DIR/pg_basebackup\" -h \"$PGTANDEM_PRIMARY_HOST\" \
 -p \"$PGTANDEM_PRIMARY_PORT\" -U \"$PGTANDEM_PRIMARY_USER\" -D \"$1\" -c fast --no-password --no-sync \
 --waldir=$(mktemp -d BOX/linked.XXXXXX)/wal";
 /// Copies an older state of this cluster, with files of a manual recovery, or a copy that is stored elsewhere.
 const OLD: &str = "set -e
 test ! -e BOX/kept || { mv BOX/kept/* \"$1\"; rm -r BOX/kept; exit 0; }
-\"$PGTANDEM_BIN_DIR/pg_basebackup\" -h \"$PGTANDEM_PRIMARY_HOST\" -p \"$PGTANDEM_PRIMARY_PORT\" \
+busy \"$PGTANDEM_BIN_DIR/pg_basebackup\" -h \"$PGTANDEM_PRIMARY_HOST\" -p \"$PGTANDEM_PRIMARY_PORT\" \
 -U \"$PGTANDEM_PRIMARY_USER\" -D \"$1\" -X fetch -c fast --no-password --no-sync
 test \"$1\" = \"$PGTANDEM_TARGET_DIR\" && test -n \"$PGTANDEM_SYSTEM_IDENTIFIER\"
 echo \"recovery_target_name = 'nowhere'\" >> \"$1/postgresql.auto.conf\"
 touch \"$1/recovery.signal\" BOX/made
 while [ ! -e BOX/go ]; do echo waiting; sleep 0.1; done";
 
+/// Runs a program and shows progress meanwhile, however slow the machine is.
+const BUSY: &str =
+    "busy() { \"$@\" & while kill -0 $! 2>/dev/null; do echo busy; sleep 0.1; done; wait $!; }";
+
 fn script(dir: &Path, name: &str, text: &str) -> Result<String> {
     let path = dir.join(name);
-    fs::write(&path, format!("#!/bin/sh\n{}\n", text.replace("BOX", &dir.display().to_string())))?;
+    fs::write(
+        &path,
+        format!("#!/bin/sh\n{BUSY}\n{}\n", text.replace("BOX", &dir.display().to_string())),
+    )?;
     fs::set_permissions(&path, Permissions::from_mode(0o755))?;
     Ok(path.display().to_string())
 }

@@ -88,7 +88,7 @@ async fn forth_and_back_with_a_tablespace() -> Result<()> {
     ))
     .await?;
     let twenty = rows_and_time(&cluster, 11).await?;
-    fails(&cluster, &["restore", "--to-lsn", "FF/0", "--yes"], "ends before FF/0").await?;
+    fails(&cluster, &["restore", "--to-lsn", "FF/0", "--yes"], "has not found FF/0").await?;
     write(&cluster, 21).await?;
     have_rows(&cluster, 30).await?;
 
@@ -104,6 +104,8 @@ async fn forth_and_back_with_a_tablespace() -> Result<()> {
     cluster
         .wait_until("the loss", |it| it.nodes.iter().all(|node| node.system_identifier.is_none()))
         .await?;
+    let warnings = cluster.monitor().status().await?.warnings;
+    ensure!(warnings.iter().any(|text| text.contains("--to-latest")), "{warnings:?}");
     cluster.perform(&["restore", "--to-latest", "--yes"]).await?;
     have_rows(&cluster, 20).await?;
     ensure!(fs::read_dir(place)?.count() == 1 && node.pgdata().join("pg_wal").is_symlink());
@@ -199,4 +201,24 @@ async fn a_copy_that_was_restored_by_hand_is_adopted() -> Result<()> {
     have_rows(&new, 20).await?;
     source.pass()?;
     new.checks().without_workload().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wal_that_the_archive_rejects_is_kept() -> Result<()> {
+    let archive = ArchiveDirectory::new()?;
+    let builder = TestCluster::builder().untraced().node(archive.options_with_backups()?);
+    let cluster = builder.start().await?;
+    cluster.backed_up().await?;
+    let (time, node) = (rows_and_time(&cluster, 1).await?, cluster.primary().await?);
+    ensure!(cluster.pgtandem(&["config", "set", "max_connections=60"]).await?.code == 0);
+    archive.hold("restore get")?;
+    let reject = async {
+        archive.holds_a_call().await?;
+        archive.answer("push 0", 7)?;
+        archive.release()
+    };
+    tokio::try_join!(restore_to(&cluster, &time), reject)?;
+    ensure!(fs::read_dir(node.pgdata().with_extension("pgtandem-unarchived"))?.count() == 1);
+    ensure!(node.sql().await?.value::<String>("show max_connections", &[]).await? == "60");
+    cluster.checks().logs_only()
 }

@@ -149,3 +149,27 @@ async fn a_site_that_was_created_after_a_switchover_takes_over() -> Result<()> {
     change(tokyo, osaka, 0).await?;
     sites.verdict(osaka, workload).await
 }
+
+/// Both sites have the same path for the tablespace, so the first one is gone before the second one starts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_is_restored_again_with_its_tablespace_and_its_settings() -> Result<()> {
+    let archive = SharedArchive::Repository(BackupRepository::new()?);
+    let sites = SitePair::monitors(TestCluster::builder, archive, 1).await?;
+    let (tokyo, osaka, place) = (&sites.tokyo, &sites.osaka, sites.tokyo.sandbox().dir("space")?);
+    start_keepers(tokyo)?;
+    tokyo.backed_up().await?;
+    let old = tokyo.primary().await?;
+    let sql = old.sql().await?;
+    sql.run(&format!("create tablespace there location '{}'", place.display())).await?;
+    sql.run("create table t1 tablespace there as select generate_series(1, 10)").await?;
+    sql.run("alter system set work_mem = '7MB'").await?;
+    tokyo.perform(&["backup", "now"]).await?;
+    old.stop_keeper().await?;
+    std::fs::read_dir(place)?.try_for_each(|entry| std::fs::remove_dir_all(entry?.path()))?;
+    follow(osaka, old, &["osaka"]).await?;
+    let leader = osaka.node(&following(osaka).await?)?;
+    osaka.perform(&["reinit", leader.name()]).await?;
+    have_rows(osaka, 10).await?;
+    ensure!(leader.sql().await?.value::<String>("show work_mem", &[]).await? == "7MB");
+    sites.pass()
+}

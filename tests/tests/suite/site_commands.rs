@@ -9,7 +9,7 @@ use crate::sites::have_rows;
 use anyhow::{Result, ensure};
 use std::time::Instant;
 use tests::chaos::sites::{SiteFault, episode};
-use tests::harness::pair::{SharedArchive, following};
+use tests::harness::pair::{SharedArchive, following, is_standby};
 use tests::harness::ports::TestPort;
 use tests::harness::repository::BackupRepository;
 
@@ -20,6 +20,13 @@ async fn a_drill_a_cancelled_takeover_and_a_shutdown() -> Result<()> {
     let (primary, leader, port) = (tokyo.primary().await?, osaka.node("node1")?, TestPort::take()?);
     fill(primary, 1).await?;
     have_rows(osaka, 10).await?;
+    let metrics = osaka.monitor().metrics().await?;
+    ensure!(
+        metrics
+            .sum("group_site_lag_bytes", "")
+            .and(metrics.sum("group_site_silent_seconds", ""))
+            .is_some()
+    );
     let began = Instant::now();
     osaka.perform(&["site", "drill", "--port", &port.number().to_string()]).await?;
     let drill = leader.sql_at(port.number()).await?;
@@ -75,4 +82,24 @@ async fn the_other_site_follows_a_restore() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_timeline_of_a_copy_is_not_followed() -> Result<()> {
     episode(1, &[SiteFault::TimelineAppears, SiteFault::Switchover]).await.map(drop)
+}
+
+/// The active site reads the beat that says so only after it has ended its turn.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_switchover_to_a_site_that_is_shut_down_is_taken_back() -> Result<()> {
+    let (sites, workload) = small_sites().await?;
+    let (tokyo, osaka, archive) = (&sites.tokyo, &sites.osaka, sites.archive.directory()?);
+    tokyo.sees_other_site().await?;
+    archive.hold(r"push pgtandem\.beat\.1")?;
+    ensure!(osaka.pgtandem(&["site", "shutdown"]).await?.code == 0);
+    let release = async {
+        tokyo.wait_until("the end of the turn", is_standby).await?;
+        archive.release()
+    };
+    tokio::try_join!(fails(tokyo, &["site", "switchover"], "becomes active again"), release)?;
+    tokyo.settled().await?;
+    fails(tokyo, &["site", "switchover"], "it is shut down").await?;
+    osaka.perform(&["site", "start"]).await?;
+    following(osaka).await?;
+    sites.verdict(tokyo, workload).await
 }

@@ -6,7 +6,7 @@
 use super::super::direct;
 use super::SiteKeeper;
 use crate::clock;
-use fsm::node::sites::{BeatWatch, declared_timeline};
+use fsm::node::sites::{BeatWatch, DeclaredTimeline};
 use postgres::segment;
 use shared::site::{LogEnd, SiteBeat, SiteHost, SiteNumber};
 
@@ -52,7 +52,18 @@ impl SiteKeeper<'_> {
         let hosts =
             assignment.members.into_iter().map(|it| SiteHost { host: it.host, port: it.port });
         let archived = self.gate.condition.borrow().known.archived.segment;
+        let unable = if site.is_shut_down {
+            Some("it is shut down")
+        } else {
+            self.gate
+                .condition
+                .borrow()
+                .expired
+                .as_ref()
+                .map(|_| "the archive no longer has WAL that it needs")
+        };
         let beat = SiteBeat {
+            unable: unable.map(str::to_owned),
             site: site.name,
             at: chrono::Utc::now(),
             log: facts.position,
@@ -96,12 +107,10 @@ impl SiteKeeper<'_> {
         if site.is_none_or(|site| site.read_only) {
             return;
         }
-        let terms = self.terms();
-        let after = |before| declared_timeline(other, &terms, beat, before);
-        let before = self.gate.condition.borrow().known.declared_timeline;
-        if after(before) != before {
+        let read = DeclaredTimeline::read(other, &self.terms(), beat);
+        if read > self.gate.condition.borrow().known.declared_timeline {
             self.gate
-                .remember(|known| known.declared_timeline = after(known.declared_timeline))
+                .remember(|known| known.declared_timeline = known.declared_timeline.max(read))
                 .await;
         }
     }
@@ -110,13 +119,18 @@ impl SiteKeeper<'_> {
     /// expired, and the node can only wait in vain.
     fn note_expired_wal(&self) {
         let facts = self.gate.facts.borrow();
-        let Some(facts) = facts.as_ref().filter(|facts| facts.replayed.is_some()) else { return };
+        let Some(facts) = facts.as_ref().filter(|facts| facts.replayed.is_some()) else {
+            self.gate.condition.send_if_modified(|condition| condition.expired.take().is_some());
+            return;
+        };
         let known = self.known.borrow();
         let reported = known.other.as_ref().and_then(|it| Some((it.beat.archived?, it.since)));
         let Some(((archived, since), own)) = reported.zip(facts.position) else { return };
         let next = segment::name(own.timeline, own.lsn, facts.segment_size);
         self.gate.condition.send_if_modified(|condition| {
-            let is_absent = !condition.fetched.fails && condition.fetched.no_at > Some(since);
+            // It stays missing until a segment arrives.
+            let is_absent = condition.expired.is_some()
+                || !condition.fetched.fails && condition.fetched.no_at > Some(since);
             let is_later = archived.lsn.0 >= own.lsn.0 + facts.segment_size;
             let text = (is_absent && is_later).then(|| {
                 format!(

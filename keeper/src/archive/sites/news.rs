@@ -105,7 +105,7 @@ impl SiteKeeper<'_> {
             return Ok(None);
         }
         let beat = self.read_beat(other).await?;
-        let declared = self.gate.condition.borrow().known.declared_timeline;
+        let declared = self.gate.timeline_limit();
         let Some((beat, declared)) = beat.zip(declared) else { return Ok(found.pop()) };
         if !work.takes_over || self.terms().open_turn(other).is_none() {
             return Ok(found.into_iter().find(|history| history.timeline == declared));
@@ -114,7 +114,9 @@ impl SiteKeeper<'_> {
         let Some(newest) = found.pop() else { return Ok(None) };
         self.gate
             .remember(|known| {
-                known.declared_timeline = known.declared_timeline.max(Some(newest.timeline));
+                if let Some(declared) = &mut known.declared_timeline {
+                    declared.timeline = declared.timeline.max(newest.timeline);
+                }
             })
             .await;
         self.await_search().await;

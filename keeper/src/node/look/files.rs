@@ -10,6 +10,7 @@ use postgres::session::overview::ServerRole;
 use postgres::timelines;
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
+use shared::site::LogEnd;
 
 /// How long an unreadable control file is not read again. Reading it starts a process.
 const READ_AGAIN_MS: u64 = 500;
@@ -66,6 +67,11 @@ impl LocalNode {
             Some(control) => Ok(control.clone()),
             None => Ok(self.instance.control_data().await?),
         }
+    }
+
+    pub(super) fn least_replayed(&self) -> Option<LogEnd> {
+        let control = self.seen.control.as_ref().filter(|_| self.follows_archive())?;
+        Some(LogEnd { timeline: control.min_recovery_timeline?, lsn: control.min_recovery_end? })
     }
 
     async fn read_control(&mut self) {
