@@ -14,6 +14,9 @@ use shared::api::ErrorReason;
 use shared::pgsettings::{KnownSetting, SettingCatalogue, is_required};
 use value::{check_value, kept, number};
 
+/// The limit of a setting on a primary without standbys.
+pub(crate) const NO_LIMIT: u64 = u64::MAX;
+
 /// Why a setting or its value is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]

@@ -6,6 +6,7 @@
 
 use super::record::{GroupRecord, NodeRecord};
 use super::snapshot::GroupSnapshot;
+use crate::pgsettings::NO_LIMIT;
 use crate::pgsettings::durability::harm;
 use shared::ids::NodeId;
 use shared::pgsettings::{
@@ -45,7 +46,7 @@ impl GroupSnapshot<'_> {
 
     /// The largest value that every standby of the primary has, both now and after a restart.
     fn ceiling(&self, primary: NodeId, name: &str) -> Option<u64> {
-        let mut least = u64::MAX;
+        let mut least = NO_LIMIT;
         for (id, _) in self.followers_of(primary) {
             let RequiredValue { running, next } = self.required(id, name)?;
             least = least.min(running).min(next?);

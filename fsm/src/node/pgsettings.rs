@@ -4,6 +4,7 @@
 //! a primary gets a higher value only after its standbys have it, and a standby gets a lower value only after its
 //! primary has it and its own log allows it. So every node can be started at any time, whichever node is the primary.
 
+use crate::pgsettings::NO_LIMIT;
 use shared::pgsettings::{NodeSettings, REQUIRED, SettingValues};
 use std::collections::BTreeMap;
 
@@ -76,7 +77,8 @@ fn required(
             }
         }
         ReplicationSide::Standby => {
-            let primary = limit.or(running.max(file));
+            // A primary that has just ended still gets the limit of its standbys.
+            let primary = limit.filter(|limit| *limit != NO_LIMIT).or(running.max(file));
             [target, primary, control].into_iter().flatten().max()?
         }
     };
@@ -136,6 +138,7 @@ mod tests {
         };
         assert_eq!(given(None, 100), Some(300));
         assert_eq!(given(Some(300), 100), Some(300));
+        assert_eq!(given(Some(NO_LIMIT), 100), Some(300));
         assert_eq!(given(Some(100), 300), Some(300));
         assert_eq!(given(Some(100), 100), Some(100));
         let raised = required(ReplicationSide::Standby, Some(300), None, local(100, 100, None));

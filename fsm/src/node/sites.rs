@@ -140,6 +140,20 @@ impl DeclaredTimeline {
     }
 }
 
+/// The limit on timelines for a node without a [`DeclaredTimeline`]. `lacks_beats`: it has found none that shows one.
+pub fn limit_by_terms(
+    other: SiteNumber,
+    terms: &SiteTerms,
+    lacks_beats: bool,
+) -> Option<TimelineId> {
+    if lacks_beats && terms.open_turn(other).is_some() {
+        return None;
+    }
+    // A site that is ending its first turn follows only the timelines of its own lineage.
+    let own = terms.of(other.other()).map(|_| TimelineId(0));
+    terms.end().map(|end| end.timeline).or(own)
+}
+
 /// Whether this site has served after that term of the other one.
 fn is_replaced(term: SiteTerm, other: SiteNumber, terms: &SiteTerms) -> bool {
     terms.of(other.other()).is_some_and(|own| own.served > term)
@@ -220,6 +234,23 @@ mod tests {
         {
             assert_eq!(known.max(lost).limit(SiteNumber::First, &late), TimelineId(limit));
         }
+    }
+
+    #[test]
+    fn no_timeline_follows_a_turn_before_the_next_one_is_declared() {
+        let ended = r#""first": {"term": 2, "site": "a", "active": false, "end": {"timeline": 1, "lsn": "0/A0"}}"#;
+        let limit = |more, lacks_beats| {
+            let terms = serde_json::from_str(&format!("{{{ended}{more}}}")).unwrap();
+            limit_by_terms(SiteNumber::Second, &terms, lacks_beats)
+        };
+        let next = r#", "second": {"term": 3, "site": "b", "active": true}"#;
+        assert_eq!([limit("", true), limit(next, false)], [Some(TimelineId(1)); 2]);
+        assert_eq!(limit(next, true), None);
+        let ending = serde_json::from_str(r#"{"first": {"term": 1, "site": "a", "active": true}}"#);
+        assert_eq!(
+            limit_by_terms(SiteNumber::Second, &ending.unwrap(), false),
+            Some(TimelineId(0))
+        );
     }
 
     #[test]

@@ -45,6 +45,8 @@ pub struct ArchiveMemory {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ArchiveCondition {
     pub known: ArchiveMemory,
+    /// The last reading found no beat of the other site that had replaced an earlier one.
+    pub lacks_beats: bool,
     /// The files that wait to be archived.
     pub queue: ArchiveQueue,
     /// Set if the last file could not be stored.

@@ -22,6 +22,7 @@ use crate::state::StateError;
 use fsm::node::archive::{
     ArchiveContext, ArchiveGet, ArchivePush, WalFile, is_after, may_get, may_push, on_conflict,
 };
+use fsm::node::sites::limit_by_terms;
 use fsm::node::view::PersistedState;
 use postgres::durable;
 use postgres::instance::ServerInstance;
@@ -275,10 +276,13 @@ impl ArchiveGate {
 
     /// See [`fsm::node::sites::DeclaredTimeline::limit`].
     pub(super) fn timeline_limit(&self) -> Option<TimelineId> {
-        let mut site = self.persisted()?.assignment.site?;
-        let known = &self.condition.borrow().known;
-        site.terms.merge(&known.terms);
-        Some(known.declared_timeline?.limit(site.number.other(), &site.terms))
+        let mut site = self.persisted()?.assignment.site.filter(|site| !site.read_only)?;
+        let (condition, other) = (self.condition.borrow(), site.number.other());
+        site.terms.merge(&condition.known.terms);
+        match condition.known.declared_timeline {
+            Some(declared) => Some(declared.limit(other, &site.terms)),
+            None => limit_by_terms(other, &site.terms, condition.lacks_beats),
+        }
     }
 
     pub(super) fn persisted(&self) -> Option<PersistedState> {

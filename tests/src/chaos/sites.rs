@@ -76,6 +76,7 @@ pub async fn episode(seed: u64, faults: &[SiteFault]) -> Result<String> {
     for site in [active, standby] {
         site.perform(&["site", "failover", "automatic"]).await?;
     }
+    active.sees_other_site().await?;
     let (workload, mut random) = (sites.workload().await?, StdRng::seed_from_u64(seed));
     for fault in faults {
         let span = Duration::from_secs(random.random_range(2..=2 * LEASE_S));

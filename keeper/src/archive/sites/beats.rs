@@ -107,6 +107,10 @@ impl SiteKeeper<'_> {
         if site.is_none_or(|site| site.read_only) {
             return;
         }
+        let lacks = beat.is_none_or(|beat| beat.is_first);
+        self.gate
+            .condition
+            .send_if_modified(|it| std::mem::replace(&mut it.lacks_beats, lacks) != lacks);
         let read = DeclaredTimeline::read(other, &self.terms(), beat);
         if read > self.gate.condition.borrow().known.declared_timeline {
             self.gate

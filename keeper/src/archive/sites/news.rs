@@ -5,7 +5,7 @@ use super::super::gate::GateFacts;
 use super::{SiteKeeper, SiteWork, interval, lease_ms};
 use crate::clock;
 use fsm::node::archive::is_confirmed_primary;
-use fsm::node::sites::may_follow_beat;
+use fsm::node::sites::{DeclaredTimeline, may_follow_beat};
 use shared::goal::{Assignment, NodeGoal};
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
@@ -105,19 +105,18 @@ impl SiteKeeper<'_> {
             return Ok(None);
         }
         let beat = self.read_beat(other).await?;
-        let declared = self.gate.timeline_limit();
-        let Some((beat, declared)) = beat.zip(declared) else { return Ok(found.pop()) };
-        if !work.takes_over || self.terms().open_turn(other).is_none() {
+        let Some(declared) = self.gate.timeline_limit() else { return Ok(found.pop()) };
+        let open = self.terms().open_turn(other).map(|turn| turn.term);
+        let (true, Some(term)) = (work.takes_over, open) else {
             return Ok(found.into_iter().find(|history| history.timeline == declared));
+        };
+        if let Some(beat) = beat {
+            found.retain(|history| history.timeline == declared || may_follow_beat(history, &beat));
         }
-        found.retain(|history| history.timeline == declared || may_follow_beat(history, &beat));
         let Some(newest) = found.pop() else { return Ok(None) };
+        let accepted = Some(DeclaredTimeline { term, timeline: newest.timeline });
         self.gate
-            .remember(|known| {
-                if let Some(declared) = &mut known.declared_timeline {
-                    declared.timeline = declared.timeline.max(newest.timeline);
-                }
-            })
+            .remember(|known| known.declared_timeline = known.declared_timeline.max(accepted))
             .await;
         self.await_search().await;
         Ok(Some(newest))
