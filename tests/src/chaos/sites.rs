@@ -109,6 +109,10 @@ impl<'a> FaultStep<'a, '_> {
         let mut needed: Vec<_> = read_rows(&primary.sql().await?).await?.into_keys().collect();
         self.archive_all(primary).await?;
         self.inject(fault, span, primary).await?;
+        if matches!(fault, SiteFault::ArchiveFails | SiteFault::ArchiveHangs) {
+            // The lease may still end before the next reading, and the primary then restarts.
+            tokio::time::sleep(Duration::from_secs(LEASE_S)).await;
+        }
         let loses = matches!(fault, SiteFault::ActiveIsCutOff | SiteFault::ActiveIsLost);
         let changes = loses || fault == SiteFault::Switchover;
         let (active, standby) =
