@@ -1,7 +1,7 @@
 //! The configuration file. It may belong to a keeper or the monitor, so unknown keys are ignored.
 
 use crate::context::CommonArgs;
-use ctl::client::MonitorUrl;
+use client::MonitorUrl;
 use program::file::{self, OtherKeys};
 use serde::Deserialize;
 use shared::api::NodeIdentity;

@@ -5,7 +5,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::login::{StoredLogin, StoredLogins};
 use clap::builder::FalseyValueParser;
-use ctl::client::{ClientCredentials, ClientOptions, MonitorClient, MonitorUrl};
+use client::{ClientCredentials, ClientOptions, MonitorClient, MonitorUrl};
 use program::logging::LogFormat;
 use shared::api::{MonitorList, NodeIdentity};
 use shared::ids::FormationId;
@@ -120,7 +120,7 @@ impl CommandContext {
         let mut monitors = self.monitors.clone();
         // The socket needs no encryption, whatever URL the monitor has for others.
         if self.socket.is_some() {
-            monitors = ctl::client::parse_monitor_urls("localhost").unwrap_or_default();
+            monitors = client::parse_monitor_urls("localhost").unwrap_or_default();
         }
         if monitors.is_empty() {
             let why = self.unusable_file.as_deref().unwrap_or("no monitor was given");

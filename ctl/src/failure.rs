@@ -1,7 +1,7 @@
 //! The errors of commands, and their form for users and programs.
 
 use crate::exit::CommandExit;
-use ctl::client::ClientError;
+use client::ClientError;
 use shared::api::ApiError;
 use std::io;
 

@@ -1,13 +1,6 @@
-//! The client of the monitor's HTTP API, which the keepers use too, and the operator's command `pgtandem`.
-//!
-//! The client sends requests, the command prints the answers. Neither makes decisions or stores anything; the monitor
-//! validates every request. The types of the messages are in `shared`.
-
-// So the command's modules can import the client by the same path as other crates.
-extern crate self as ctl;
+//! The operator's command `pgtandem`. It sends requests and prints the answers; the monitor validates every request.
 
 pub mod cli;
-pub mod client;
 
 mod commands;
 mod config;

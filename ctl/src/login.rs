@@ -1,6 +1,6 @@
 //! The monitors that a user has logged in to: URLs and tokens, in a file that only the user can read.
 
-use ctl::client::MonitorUrl;
+use client::MonitorUrl;
 use serde::{Deserialize, Serialize};
 use shared::api::MonitorList;
 use std::io::{self, ErrorKind, Write as _};

@@ -9,7 +9,7 @@ use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::{output, text};
-use ctl::client::{ClientError, MonitorClient, idempotency_key};
+use client::{ClientError, MonitorClient, idempotency_key};
 use shared::api::{ApiError, OperationOutcome, OperationResult, OperatorAction};
 use shared::ids::FormationId;
 use std::time::Duration;

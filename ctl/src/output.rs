@@ -55,11 +55,11 @@ pub fn error(error: &ApiError, as_json: bool) {
 
 /// Errors while a command follows changes: a repeated error is printed only once.
 #[derive(Debug, Default)]
-pub struct ReportedTroubles {
+pub struct ReportedErrors {
     reported: Option<String>,
 }
 
-impl ReportedTroubles {
+impl ReportedErrors {
     /// Prints an error unless it is the same as the last one.
     pub fn tell(&mut self, trouble: &impl ToString) {
         let trouble = Some(trouble.to_string());

@@ -5,7 +5,7 @@ use axum::extract::{Path, RawQuery};
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::{any, get, post};
 use axum::{Json, Router};
-use ctl::client::{
+use client::{
     ClientCredentials, ClientError, ClientOptions, MonitorClient, MonitorUrl, idempotency_key,
 };
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! A server with answers defined by the test.
 
 use axum::Router;
-use ctl::client::MonitorUrl;
+use client::MonitorUrl;
 use tokio::net::TcpListener;
 
 /// Serves on a free port of this host until the test's runtime ends.

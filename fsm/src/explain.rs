@@ -38,7 +38,7 @@ pub fn explain(group: &GroupSnapshot<'_>, node: Option<NodeId>) -> GroupExplanat
             sentences.push(format!("the monitor is in quarantine and assigns nothing: {why}"));
         }
         sentences.push(explain_phase(group.record));
-        if group.record.standby_cluster.is_none() {
+        if !group.record.is_following() {
             sentences.push(explain_sync(group.record));
         }
         sentences.push(explain_writable(group));
@@ -59,11 +59,9 @@ pub fn explain(group: &GroupSnapshot<'_>, node: Option<NodeId>) -> GroupExplanat
 }
 
 fn explain_phase(record: &GroupRecord) -> String {
-    if let Some(cluster) = &record.standby_cluster {
-        return explain_standby_cluster(record, cluster);
-    }
     let name = record.primary.map(|id| record.name_of(id)).unwrap_or_default();
     match &record.phase {
+        GroupPhase::Following(cluster) => explain_standby_cluster(record, cluster),
         GroupPhase::Forming if record.nodes.is_empty() => {
             "the group has no primary yet: no node has joined".to_owned()
         }
@@ -72,7 +70,7 @@ fn explain_phase(record: &GroupRecord) -> String {
                 .to_owned()
         }
         GroupPhase::Serving => format!("{name} is the primary of epoch {}", record.epoch),
-        GroupPhase::Electing(election) if election.drain => {
+        GroupPhase::Electing(election) if election.drains() => {
             format!("{name} is stopping so that another node can take over ({})", election.cause)
         }
         GroupPhase::Electing(election) => {

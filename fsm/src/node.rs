@@ -4,6 +4,7 @@ pub mod archive;
 pub mod consent;
 pub mod continuity;
 pub mod crashes;
+pub mod delay;
 pub mod health;
 mod history;
 pub mod lease;
@@ -25,5 +26,5 @@ pub use report::report;
 pub use seal::LogEnd;
 pub use view::{
     ArchiveState, ConfiguredUpstream, LocalData, LocalView, ManagedFile, PostmasterState,
-    ServerState, StopCheckpoint, SyncProgress,
+    ServerFault, ServerState, StopCheckpoint, SyncProgress,
 };

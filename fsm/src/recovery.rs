@@ -17,14 +17,16 @@ pub use state::{MissingEvidence, contradicts};
 pub use unknown::unknown_assignment;
 
 use crate::group::GroupSnapshot;
-use crate::group::record::{ElectionState, GroupPhase, GroupRecord, SKIPPED_AT_START};
+use crate::group::record::{
+    ElectionState, GroupPhase, GroupRecord, SKIPPED_AT_START, StandbyCluster,
+};
 use crate::{Millis, Now};
 use histories::TwoHistories;
 use serde_json::{Value, json};
 use shared::history::EpochStart;
 use shared::ids::{Epoch, NodeId};
 use shared::spec::SyncSpec;
-use state::{HeardKeeper, RecoveredState};
+use state::{RecoveredState, ReportingKeeper};
 use std::collections::BTreeSet;
 
 /// How far the new tickets and command numbers are above the highest accepted one. An answer of the lost monitor that
@@ -60,11 +62,14 @@ pub fn rebuild(group: &GroupSnapshot<'_>) -> Result<RebuiltRecord, Vec<MissingEv
     }
     let record = match state.primary() {
         // No node of a standby cluster serves, whatever it was before (rule 21).
-        _ if state.is_standby_cluster() => {
+        _ if let Some(of) = state.standby_of() => {
             if !absent.is_empty() {
                 return Err(vec![state.not_heard()]);
             }
-            GroupRecord { phase: GroupPhase::Forming, ..base(&state, group.now) }
+            GroupRecord {
+                phase: GroupPhase::Following(StandbyCluster::of(of)),
+                ..base(&state, group.now)
+            }
         }
         Some(primary) => {
             let missing = if absent.is_empty() { None } else { unproven(&state, primary, group) };
@@ -91,19 +96,19 @@ pub fn rebuild(group: &GroupSnapshot<'_>) -> Result<RebuiltRecord, Vec<MissingEv
 /// in "follow" under its own ticket.
 fn unproven(
     state: &RecoveredState<'_>,
-    primary: &HeardKeeper<'_>,
+    primary: &ReportingKeeper<'_>,
     group: &GroupSnapshot<'_>,
 ) -> Option<MissingEvidence> {
     let Some(spec) = primary.spec_in_force().filter(|spec| spec.required > 0) else {
         return Some(state.not_heard());
     };
     let timers = primary.saved.assignment.timers;
-    let is_fresh = |keeper: &HeardKeeper<'_>| {
+    let is_fresh = |keeper: &ReportingKeeper<'_>| {
         let evidence = group.view.nodes.get(&keeper.id);
         let reported_at = evidence.map_or(Millis(0), |evidence| evidence.reported_at);
         group.now.mono.since(reported_at) <= timers.fresh_report_ms()
     };
-    let follows = |keeper: &&HeardKeeper<'_>| {
+    let follows = |keeper: &&ReportingKeeper<'_>| {
         let assignment = &keeper.saved.assignment;
         spec.standbys.contains(&keeper.id)
             && assignment.epoch == state.epoch
@@ -125,7 +130,7 @@ fn unproven(
 /// standbys too, and later ones follow the same spec; the lost monitor would have confirmed it (rule 9, iv).
 /// Otherwise each member may have acknowledged commits alone, until the primary has applied the same spec under a new
 /// generation.
-fn serve(state: &RecoveredState<'_>, primary: &HeardKeeper<'_>, now: Now) -> GroupRecord {
+fn serve(state: &RecoveredState<'_>, primary: &ReportingKeeper<'_>, now: Now) -> GroupRecord {
     let mut next = base(state, now);
     next.primary = Some(primary.id);
     next.phase = GroupPhase::Promoting;

@@ -4,8 +4,8 @@ use crate::explain::{blockers, why_not_replaced};
 use crate::group::GroupSnapshot;
 use crate::group::eligibility::{Ineligible, NodeJob, has_data};
 use crate::group::record::{
-    ElectionState, EventNote, GroupDecision, GroupPhase, GroupRecord, LossAccepted, NodeRecord,
-    OperationKind, OperationRecord,
+    ElectionKind, ElectionState, EventNote, GroupDecision, GroupPhase, GroupRecord, LossAccepted,
+    NodeRecord, OperationKind, OperationRecord,
 };
 use crate::rules::primary_change::{begin, begin_draining};
 use shared::api::{ApiError, ErrorReason, OperationOutcome, OperationResult, OperatorAction};
@@ -175,13 +175,12 @@ impl RequestContext<'_> {
             return Err(ApiError::new(ErrorReason::Busy, message));
         }
         match record.phase {
-            GroupPhase::Serving => Ok(()),
-            GroupPhase::Forming if record.standby_cluster.is_some() => Ok(()),
+            GroupPhase::Serving | GroupPhase::Following(_) => Ok(()),
             GroupPhase::Forming => Err(no_primary_yet()),
             GroupPhase::Electing(_) | GroupPhase::Forwarding { .. } | GroupPhase::Promoting => {
                 self.has_primary()
                     .map_err(|refused| ApiError::new(ErrorReason::Busy, refused.message))?;
-                let phase = record.phase.name();
+                let phase = record.phase.stored_name();
                 Err(ApiError::new(
                     ErrorReason::Busy,
                     format!("the group is {phase}; wait until it serves"),
@@ -250,7 +249,7 @@ impl RequestContext<'_> {
 
     fn phase_note(&self, next: &GroupRecord, reason: impl Into<String>) -> EventNote {
         EventNote::new(EventKind::Phase, "operator", reason)
-            .change(self.group.record.phase.name(), next.phase.name())
+            .change(self.group.record.phase.stored_name(), next.phase.stored_name())
     }
 
     fn change_primary(
@@ -377,7 +376,7 @@ impl RequestContext<'_> {
         let kind = OperationKind::Failover;
         if let Some(election) = record.phase.election() {
             // The current election continues, with the data loss that the operator accepts.
-            let election = ElectionState { loss: Some(loss), timeline: None, ..election.clone() };
+            let election = ElectionState { kind: ElectionKind::WithLoss(loss), ..election.clone() };
             let next = GroupRecord { phase: GroupPhase::Electing(election), ..record.clone() };
             let reason = "the operator accepts data loss in this election";
             let note = EventNote::new(EventKind::Operation, "operator", reason);
@@ -394,7 +393,8 @@ impl RequestContext<'_> {
             self.free()?;
         }
         let election = ElectionState::because(kind.name());
-        let mut next = begin(record, ElectionState { loss: Some(loss), ..election });
+        let mut next =
+            begin(record, ElectionState { kind: ElectionKind::WithLoss(loss), ..election });
         // The operation may be waiting for the failed primary.
         let given_up = "given up for a failover with accepted loss";
         next.finish(OperationOutcome::Failed, given_up, self.group.now);

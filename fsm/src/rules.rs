@@ -17,24 +17,80 @@ mod upkeep;
 
 use crate::group::GroupSnapshot;
 use crate::group::election::{ElectionChoice, choose};
+use crate::group::record::PhaseKind::{
+    self, Electing, Following, Forming, Forwarding, Promoting, Serving,
+};
 use crate::group::record::{ElectionState, EventNote, GroupDecision, GroupPhase, GroupRecord};
+use RuleEffect::{Decides, Records, Requested};
+use RulePhases::{Always, Any, In, Quarantine};
+use serde::Serialize;
 use shared::event::EventKind;
 use shared::ids::NodeId;
 use shared::report::NodeReport;
 use std::cell::OnceCell;
 
 /// One rule of the group state machine.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize)]
 pub struct GroupRule {
     /// Its name, which is part of the events that it causes.
+    #[serde(rename = "rule")]
     pub name: &'static str,
     /// The phase in which it applies.
-    pub phase: &'static str,
+    pub phase: RulePhases,
+    #[serde(skip)]
+    effect: RuleEffect,
     /// When it fires.
     pub conditions: &'static str,
     /// The phase after it.
     pub next: &'static str,
+    #[serde(skip)]
     fire: fn(&RuleContext<'_>) -> Option<RuleChange>,
+}
+
+/// When a rule is tried.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(into = "String")]
+pub enum RulePhases {
+    /// In each phase, and in quarantine.
+    Always,
+    /// Only in quarantine.
+    Quarantine,
+    /// In each phase.
+    Any,
+    /// In these phases.
+    In(&'static [PhaseKind]),
+}
+
+impl From<RulePhases> for String {
+    fn from(phases: RulePhases) -> Self {
+        match phases {
+            Always | Any => "any".to_owned(),
+            Quarantine => "any, in quarantine".to_owned(),
+            In(kinds) => kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(", "),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RuleEffect {
+    /// It records what nodes have done, and so also runs while one reports to another monitor.
+    Records,
+    /// It decides what nodes do next.
+    Decides,
+    /// The same on a request of an operator, which a pause does not hold back.
+    Requested,
+}
+
+impl GroupRule {
+    fn applies(&self, record: &GroupRecord) -> bool {
+        let is_in_phase = match self.phase {
+            Always => true,
+            Quarantine => record.quarantined,
+            Any => !record.quarantined,
+            In(kinds) => !record.quarantined && kinds.contains(&record.phase.kind()),
+        };
+        is_in_phase && (self.effect == Records || record.may_decide())
+    }
 }
 
 #[derive(Debug)]
@@ -74,7 +130,7 @@ impl<'a> RuleContext<'a> {
     pub(crate) fn choice(&self) -> Option<&(ElectionState, ElectionChoice)> {
         let choice = self.choice.get_or_init(|| {
             let record = self.group.record;
-            let mut election = record.phase.election().filter(|it| !it.drain)?.clone();
+            let mut election = record.phase.election().filter(|it| !it.drains())?.clone();
             if let GroupPhase::Forwarding { candidate, .. } = &record.phase
                 && self.group.report(*candidate).is_some_and(|report| report.failed.is_some())
             {
@@ -98,247 +154,272 @@ impl<'a> RuleContext<'a> {
 
     pub(crate) fn phase_note(&self, next: &GroupRecord, reason: impl Into<String>) -> EventNote {
         self.note(EventKind::Phase, reason)
-            .change(self.group.record.phase.name(), next.phase.name())
+            .change(self.group.record.phase.stored_name(), next.phase.stored_name())
     }
 }
 
-const ADOPTED: GroupRule = GroupRule {
-    name: "adopted",
-    phase: "any, in quarantine",
-    conditions: "the keepers' saved state is consistent and rules out a later primary",
-    next: "serving or electing, under a ticket above all that keepers have accepted",
-    fire: quarantine::adopted,
-};
-
-const OTHER_MONITOR: GroupRule = GroupRule {
-    name: "other-monitor",
-    phase: "any",
-    conditions: "another monitor has answered a report of a node since the node last reported here",
-    next: "the same; no election begins and the sync set stays until all nodes report here",
-    fire: other_monitor::reports_elsewhere,
-};
-
-const ONE_MONITOR: GroupRule = GroupRule {
-    name: "one-monitor",
-    phase: "any",
-    conditions: "a node that reported to another monitor reports here, or was dropped",
-    next: "the same, under a higher ticket",
-    fire: other_monitor::reports_here,
-};
-
-const IN_QUARANTINE: &[GroupRule] = &[OTHER_MONITOR, ONE_MONITOR, ADOPTED];
-
-/// All rules in order; the first that fires is applied. In quarantine only the first three apply.
+/// All rules in order; the first that fires is applied.
 pub const RULES: &[GroupRule] = &[
-    OTHER_MONITOR,
-    ONE_MONITOR,
-    ADOPTED,
+    GroupRule {
+        name: "other-monitor",
+        phase: Always,
+        effect: Records,
+        conditions: "another monitor has answered a report of a node since the node last reported here",
+        next: "the same; no election begins and the sync set stays until all nodes report here",
+        fire: other_monitor::reports_elsewhere,
+    },
+    GroupRule {
+        name: "one-monitor",
+        phase: Always,
+        effect: Records,
+        conditions: "a node that reported to another monitor reports here, or was dropped",
+        next: "the same, under a higher ticket",
+        fire: other_monitor::reports_here,
+    },
+    GroupRule {
+        name: "adopted",
+        phase: Quarantine,
+        effect: Decides,
+        conditions: "the keepers' saved state is consistent and rules out a later primary",
+        next: "serving or electing, under a ticket above all that keepers have accepted",
+        fire: quarantine::adopted,
+    },
     GroupRule {
         name: "record-is-old",
-        phase: "any",
+        phase: Any,
+        effect: Records,
         conditions: "a keeper has accepted a ticket, generation or epoch above the record's",
         next: "the same, in quarantine",
         fire: quarantine::record_is_old,
     },
     GroupRule {
         name: "latecomer",
-        phase: "any",
+        phase: Any,
+        effect: Records,
         conditions: "a member that had not reported since the monitor lost its record has sent its saved state",
         next: "the same; the ticket is above the member's",
         fire: quarantine::latecomer,
     },
     GroupRule {
         name: "archive-named",
-        phase: "any",
+        phase: Any,
+        effect: Decides,
         conditions: "a keeper reports an archive for the first time",
         next: "the same; the group has a name as the owner of an archive",
         fire: backups::archive_named,
     },
     GroupRule {
         name: "site-terms",
-        phase: "any",
+        phase: Any,
+        effect: Records,
         conditions: "a keeper has read in the archive that a site has begun or ended its turn",
-        next: "the same; forming if the other site has taken over from this one",
+        next: "the same; following if the other site has taken over from this one",
         fire: sites::terms_read,
     },
     GroupRule {
         name: "site-silent",
-        phase: "forming",
+        phase: In(&[Following]),
+        effect: Decides,
         conditions: "failover to this site is automatic, and the active site has a lease and has written nothing to the archive for three beats",
-        next: "forming; this site takes over",
+        next: "following; this site takes over",
         fire: sites::other_site_silent,
     },
     GroupRule {
         name: "site-invited",
-        phase: "forming",
+        phase: In(&[Following]),
+        effect: Decides,
         conditions: "the other site has ended its turn by `site switchover`",
-        next: "forming; this site takes over",
+        next: "following; this site takes over",
         fire: sites::invited,
     },
     GroupRule {
         name: "site-taken-back",
-        phase: "forming",
+        phase: In(&[Following]),
+        effect: Decides,
         conditions: "this site has ended its turn by `site switchover`, and the other one cannot take over",
-        next: "forming; this site takes over",
+        next: "following; this site takes over",
         fire: sites::taken_back,
     },
     GroupRule {
         name: "site-claimed",
-        phase: "forming",
+        phase: In(&[Following]),
+        effect: Decides,
         conditions: "an operator asked this site to take over, and a keeper has read the archive since",
-        next: "forming; the turn is to be declared, or the request is refused if the other site may be serving",
+        next: "following; the turn is to be declared, or the request is refused if the other site may be serving",
         fire: sites::turn_claimed,
     },
     GroupRule {
         name: "site-declared",
-        phase: "any",
+        phase: Any,
+        effect: Records,
         conditions: "a keeper has declared the turn of this site in the archive, or has found a later declaration",
         next: "the same",
         fire: sites::term_declared,
     },
     GroupRule {
         name: "site-timelines",
-        phase: "forming",
+        phase: In(&[Following]),
+        effect: Decides,
         conditions: "the archive has a timeline of the other site that has no epoch",
-        next: "forming; the timeline has an epoch",
+        next: "following; the timeline has an epoch",
         fire: sites::timelines_read,
     },
     GroupRule {
         name: "site-restored",
-        phase: "forming",
+        phase: In(&[Following]),
+        effect: Decides,
         conditions: "a timeline of the other site comes from a restore",
-        next: "forming; nodes with later WAL restore a backup",
+        next: "following; nodes with later WAL restore a backup",
         fire: restore::other_site_restored,
     },
     GroupRule {
         name: "birth",
-        phase: "forming",
+        phase: In(&[Forming]),
+        effect: Decides,
         conditions: "a node that may become primary has reported an empty data directory, or a cluster that is not a standby",
         next: "promoting",
         fire: serving::birth,
     },
     GroupRule {
         name: "leader-appointed",
-        phase: "forming",
+        phase: In(&[Following]),
+        effect: Decides,
         conditions: "the group is a standby cluster, and the node from which the others stream cannot send WAL",
-        next: "forming; the nodes stream from another one",
+        next: "following; the nodes stream from another one",
         fire: standby_cluster::leader_appointed,
     },
     GroupRule {
         name: "site-promoted",
-        phase: "forming",
+        phase: In(&[Following]),
+        effect: Decides,
         conditions: "the turn of this site has begun, and the leader has replayed the log of the other one",
         next: "electing",
         fire: sites::turn_begun,
     },
     GroupRule {
         name: "promoted",
-        phase: "promoting",
+        phase: In(&[Promoting]),
+        effect: Records,
         conditions: "the candidate has verified its promotion on the reserved timeline",
         next: "serving",
         fire: primary_change::promoted,
     },
     GroupRule {
         name: "candidate-lost",
-        phase: "promoting",
+        phase: In(&[Promoting]),
+        effect: Decides,
         conditions: "the candidate is dead, has lost its data, or cannot run PostgreSQL; or its keeper is silent, and another node could be elected",
         next: "electing",
         fire: primary_change::candidate_lost,
     },
     GroupRule {
         name: "candidate-refused",
-        phase: "promoting",
+        phase: In(&[Promoting]),
+        effect: Decides,
         conditions: "the candidate's pre_promote hook rejects the promotion, and the other nodes could elect",
         next: "electing; the candidate remains a witness",
         fire: primary_change::candidate_refused,
     },
     GroupRule {
         name: "sync-overridden",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "the primary has run with a `synchronous_standby_names` that is not pgtandem's",
         next: "serving; an asynchronous spec is added, and the newest one again behind it",
         fire: in_force::sync_overridden,
     },
     GroupRule {
         name: "primary-lost-its-data",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "the primary's data directory is empty, and the others could elect",
         next: "electing",
         fire: serving::primary_lost_its_data,
     },
     GroupRule {
         name: "primary-set-back",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "the primary's log ends before what a standby had from it, and the others could elect",
         next: "electing",
         fire: serving::primary_set_back,
     },
     GroupRule {
         name: "primary-dead",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "the primary is dead, or its keeper is silent before it has taken any write; and the others could elect",
         next: "electing",
         fire: serving::primary_dead,
     },
     GroupRule {
         name: "primary-cannot-run",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "the primary's keeper cannot run PostgreSQL, and the others could elect",
         next: "electing",
         fire: serving::primary_cannot_run,
     },
     GroupRule {
         name: "primary-hands-over",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "the primary's keeper was asked to stop, and a standby could take over",
         next: "electing, draining the old primary first",
         fire: serving::primary_hands_over,
     },
     GroupRule {
         name: "site-ended",
-        phase: "electing",
+        phase: In(&[Electing]),
+        effect: Decides,
         conditions: "the site is to end its turn, the draining primary is sealed, and the archive has its whole log",
-        next: "forming, as a standby cluster of the other site",
+        next: "following the other site",
         fire: sites::turn_ended,
     },
     GroupRule {
         name: "drained",
-        phase: "electing",
+        phase: In(&[Electing]),
+        effect: Decides,
         conditions: "the draining primary is sealed, and another node is to take over",
         next: "electing, sealing the standbys",
         fire: primary_change::drained,
     },
     GroupRule {
         name: "drain-given-up",
-        phase: "electing",
+        phase: In(&[Electing]),
+        effect: Decides,
         conditions: "the draining primary is dead, or the drain timeout is over",
         next: "electing, sealing the standbys",
         fire: primary_change::drain_given_up,
     },
     GroupRule {
         name: "elected",
-        phase: "electing, forwarding",
+        phase: In(&[Electing, Forwarding]),
+        effect: Decides,
         conditions: "the best candidate holds every commit that may have been acknowledged",
         next: "promoting",
         fire: primary_change::elected,
     },
     GroupRule {
         name: "fast-forward",
-        phase: "electing, forwarding",
+        phase: In(&[Electing, Forwarding]),
+        effect: Decides,
         conditions: "the best candidate lacks what another sealed node has",
         next: "forwarding",
         fire: primary_change::fast_forward,
     },
     GroupRule {
         name: "fast-forward-given-up",
-        phase: "forwarding",
+        phase: In(&[Forwarding]),
+        effect: Decides,
         conditions: "the choice is no longer this candidate and this source",
         next: "electing",
         fire: primary_change::fast_forward_given_up,
     },
     GroupRule {
         name: "sync-confirmed",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Records,
         conditions: "the primary reports the newest spec in force",
         next: "serving; all older specs are dropped",
         fire: serving::sync_confirmed,
@@ -346,140 +427,160 @@ pub const RULES: &[GroupRule] = &[
     // Before the spec changes: commits can wait for a node that returns to the primary, so none becomes asynchronous.
     GroupRule {
         name: "reattached",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "a node streams from a standby that it is not to follow any more, or cannot stream from it, or commits need the node",
         next: "serving; the node follows the primary, under a higher ticket and a new admission",
         fire: cascading::reattached,
     },
     GroupRule {
         name: "two-standbys",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "two standbys are available at once for the first time, or fewer than two are left in the group",
         next: "serving; without `number-sync-standbys`, commits wait for one standby also when none is left, or no longer do",
         fire: serving::two_standbys,
     },
     GroupRule {
         name: "sync-change",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "the fit standbys or the settings ask for another spec than the newest",
         next: "serving; the new spec is added behind the others",
         fire: serving::sync_change,
     },
     GroupRule {
         name: "cascaded",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "a node is to stream from a standby that streams, and no commit waits for the node",
         next: "serving; the node follows that standby, under a higher ticket and a new admission",
         fire: cascading::cascaded,
     },
     GroupRule {
         name: "readmission",
-        phase: "any",
+        phase: In(&[Serving, Electing, Forwarding, Promoting]),
+        effect: Decides,
         conditions: "a keeper without state reports, a node is to get a new copy, or a standby has been away since the monitor started",
         next: "the same; a higher ticket, a new admission for the node",
         fire: upkeep::readmission,
     },
     GroupRule {
         name: "announced",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "the primary accepts a node that has joined",
         next: "serving; the node may follow",
         fire: upkeep::announced,
     },
     GroupRule {
         name: "operation-goes-on",
-        phase: "serving",
+        phase: In(&[Serving, Following]),
+        effect: Decides,
         conditions: "the node of the operation is no longer the primary, or, for a restart or a new copy, no commit needs to wait for it",
-        next: "serving; the node goes into maintenance, is being dropped, or gets its command",
+        next: "the same; the node goes into maintenance, is being dropped, or gets its command",
         fire: operations::operation_continues,
     },
     GroupRule {
         name: "withheld-is-over",
-        phase: "serving",
+        phase: Any,
+        effect: Records,
         conditions: "automation is paused, and the primary whose replacement was withheld serves again",
-        next: "serving",
+        next: "the same",
         fire: upkeep::withheld_is_over,
     },
     GroupRule {
         name: "longer-leases-ended",
-        phase: "any",
+        phase: Any,
+        effect: Decides,
         conditions: "the lease was shortened, and no primary can hold a longer one any more",
         next: "the same; a monitor that starts does not wait for the longer one",
         fire: leases::longer_leases_ended,
     },
     GroupRule {
         name: "dropped",
-        phase: "any",
+        phase: Any,
+        effect: Records,
         conditions: "a node that is being dropped reports that it has stopped for good",
         next: "the same, without the node",
         fire: operations::dropped,
     },
     GroupRule {
         name: "site-archive-timeout",
-        phase: "serving",
+        phase: Any,
+        effect: Decides,
         conditions: "the primary of a site has no `archive_timeout`, and the formation sets none",
-        next: "serving; the formation sets 60 s",
+        next: "the same; the formation sets 60 s",
         fire: sites::archive_timeout,
     },
     GroupRule {
         name: "operation-done",
-        phase: "serving",
+        phase: Any,
+        effect: Records,
         conditions: "the requested operation is done, or can no longer be done",
-        next: "serving",
+        next: "the same",
         fire: operations::operation_done,
     },
     GroupRule {
         name: "node-state",
-        phase: "any",
+        phase: Any,
+        effect: Records,
         conditions: "keepers report other states than before",
         next: "the same",
         fire: upkeep::node_state,
     },
     GroupRule {
         name: "certified",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "servers of a node answer with the node's certificate, or no longer do",
         next: "serving; the members verify these servers",
         fire: upkeep::certified,
     },
     GroupRule {
         name: "logins",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "a node cannot log in at another one that is up, or can again",
         next: "serving; an election prefers nodes at which all others can log in",
         fire: in_force::logins,
     },
     GroupRule {
         name: "repaired",
-        phase: "any",
+        phase: Any,
+        effect: Decides,
         conditions: "a keeper has put right what another program had changed",
         next: "the same",
         fire: in_force::repaired,
     },
     GroupRule {
         name: "backups-listed",
-        phase: "any",
+        phase: Any,
+        effect: Decides,
         conditions: "the archive has other backups than the record",
         next: "the same",
         fire: backups::backups_listed,
     },
     GroupRule {
         name: "task-done",
-        phase: "any",
+        phase: Any,
+        effect: Decides,
         conditions: "a backup, a restore or a drill has a result, or can no longer have one",
         next: "the same",
         fire: backups::task_done,
     },
     GroupRule {
-        name: restore::PREPARED,
-        phase: "any",
+        name: "restore-prepared",
+        phase: Any,
+        effect: Requested,
         conditions: "the copy of a restore is complete, and no other operation or election can end",
         next: "electing on the timeline of the copy, draining the primary first",
         fire: restore::prepared,
     },
     GroupRule {
         name: "backup-due",
-        phase: "serving",
+        phase: In(&[Serving]),
+        effect: Decides,
         conditions: "a time of the formation's schedules has passed",
         next: "serving; the primary takes a backup",
         fire: backups::backup_due,
@@ -490,11 +591,10 @@ pub const RULES: &[GroupRule] = &[
 pub fn step(group: &GroupSnapshot<'_>, tie_break: u64) -> Option<GroupDecision> {
     let record = group.record;
     let mut context = RuleContext::new(*group, tie_break);
-    let rules = if record.quarantined { IN_QUARANTINE } else { RULES };
-    for rule in rules.iter().filter(|rule| other_monitor::allows(record, rule.name)) {
+    for rule in RULES.iter().filter(|rule| rule.applies(record)) {
         context.rule = rule.name;
         let Some(mut change) = (rule.fire)(&context) else { continue };
-        if rule.name != restore::PREPARED && is_withheld(record, &change) {
+        if rule.effect != Requested && is_withheld(record, &change) {
             // Only the first is reported: otherwise two rules would replace each other's event again and again.
             if std::mem::replace(&mut context.withheld, true) {
                 continue;

@@ -55,7 +55,7 @@ fn agree(world: &SimWorld) {
         assert!(record.nodes.values().any(|node| node.name == *name), "{group:?}");
     }
     if let GroupPhase::Electing(election) = &record.phase
-        && !election.drain
+        && !election.drains()
     {
         let waits = matches!(
             choose(&GroupSnapshot::new(record, view, now), election, 0),

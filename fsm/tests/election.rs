@@ -5,7 +5,7 @@ use crate::group::node;
 use fsm::group::GroupSnapshot;
 use fsm::group::election::{ElectionChoice, ElectionWait, choose, covers};
 use fsm::group::goals::{goal_of, lease};
-use fsm::group::record::{ElectionState, NodeRecord};
+use fsm::group::record::{ElectionStage, ElectionState, NodeRecord};
 use fsm::group::view::{NodeEvidence, ProbeResult};
 use fsm::group::{GroupPhase, GroupRecord, GroupView};
 use fsm::{Millis, Now};
@@ -116,16 +116,7 @@ fn view(peers: &[TestNode]) -> GroupView {
 }
 
 fn election() -> ElectionState {
-    ElectionState {
-        cause: "primary-dead".to_owned(),
-        preferred: None,
-        planned: false,
-        cannot_fetch: BTreeSet::new(),
-        ends_turn: false,
-        drain: false,
-        loss: None,
-        timeline: None,
-    }
+    ElectionState::because("primary-dead")
 }
 
 /// A time long after the grace period.
@@ -503,9 +494,16 @@ fn a_primary_that_hands_over_keeps_its_lease_until_it_has_stopped() {
     let asynchronous = vec![spec(1, 0, BTreeSet::new())];
     let mut record = record(&peers(&[(5, 50), (5, 50)]), asynchronous);
     let leases = |record: &GroupRecord| [PRIMARY, NodeId(2)].map(|id| lease(record, id).is_some());
-    record.phase = GroupPhase::Electing(ElectionState { drain: true, planned: true, ..election() });
+    record.phase = GroupPhase::Electing(ElectionState {
+        stage: ElectionStage::Draining,
+        planned: true,
+        ..election()
+    });
     assert_eq!(leases(&record), [true, false]);
-    record.phase =
-        GroupPhase::Electing(ElectionState { drain: false, planned: true, ..election() });
+    record.phase = GroupPhase::Electing(ElectionState {
+        stage: ElectionStage::Sealing,
+        planned: true,
+        ..election()
+    });
     assert_eq!(leases(&record), [false, false]);
 }

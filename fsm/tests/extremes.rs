@@ -127,7 +127,7 @@ proptest! {
         let Some(report) = changed(report, &changes) else { return Ok(()) };
         let (mut world, now) = (world.clone(), world.monitor_now());
         world.monitor.decisions = Some(Vec::new());
-        world.monitor.take_report(*from, report, now);
+        world.monitor.handle_report(*from, report, now);
         world.monitor.advance(now, &mut world.random);
         let decisions = world.monitor.decisions.take().unwrap();
         prop_assert!(decisions.len() < MOST_DECISIONS, "{:?}", decisions.last().unwrap().1.events);

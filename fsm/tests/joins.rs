@@ -147,7 +147,7 @@ fn a_node_that_joins_is_alive() {
     view.nodes.insert(NodeId(1), gone);
     let timers = GroupSettings::default().timers();
     assert!(health(&view, NodeId(1), &timers, Millis(1000)).is_dead());
-    view.note_join(NodeId(1), Millis(1000));
+    view.record_join(NodeId(1), Millis(1000));
     view.nodes.get_mut(&NodeId(1)).unwrap().postgres = ProbeResult::Refused(Millis(1050));
     assert!(!health(&view, NodeId(1), &timers, Millis(1100)).is_dead());
 }
@@ -205,7 +205,7 @@ fn running() -> (GroupRecord, GroupView) {
     let (record, _) = joined(&record(), &process("a", 5));
     let mut view = GroupView::starting(Millis(0), 0);
     let report = NodeReport::of_new_node("a");
-    view.take_report(&record, NodeId(1), report, Millis(10_000));
+    view.handle_report(&record, NodeId(1), report, Millis(10_000));
     (record, view)
 }
 

@@ -7,11 +7,9 @@
     reason = "tests: a failure is a panic"
 )]
 
-mod accept;
-mod acceptance;
-mod adopt;
 mod answers;
 mod archive;
+mod assignment_order;
 mod backups;
 mod birth;
 mod cascades;
@@ -20,6 +18,7 @@ mod decisions;
 mod election;
 mod explain;
 mod extremes;
+mod foreign_timelines;
 mod group;
 mod joins;
 mod other_monitor;
@@ -27,6 +26,7 @@ mod pgsettings;
 mod plan;
 mod predictions;
 mod readiness;
+mod rebuilt_record;
 mod replay_lag;
 mod requests;
 mod rig;

@@ -312,7 +312,7 @@ fn loss_can_be_accepted_if_the_primary_has_lost_its_data() {
     done(&mut world, &OperatorAction::Failover { allow_data_loss: true, fenced: false });
     let record = &world.monitor.record;
     let election = record.phase.election().unwrap();
-    assert!(election.loss.is_some() && !election.drain, "{election:?}");
+    assert!(election.loss().is_some() && !election.drains(), "{election:?}");
     assert_eq!(record.finished.last().unwrap().outcome, OperationOutcome::Failed);
 }
 

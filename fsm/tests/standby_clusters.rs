@@ -78,7 +78,7 @@ impl Followers {
             self.record = decision.record;
         }
         assert_eq!(self.record.primary, None);
-        self.record.standby_cluster.as_ref().unwrap().leader
+        self.record.standby_cluster().unwrap().leader
     }
 }
 
@@ -229,7 +229,7 @@ fn a_takeover_that_waits_names_a_way_out() {
     group.ask(&promote(true, false));
     assert_eq!(group.waits_for(), ["archive"]);
     group.ask(&promote(true, true));
-    assert!(group.record.standby_cluster.unwrap().takeover.unwrap().is_declared);
+    assert!(group.record.standby_cluster().unwrap().takeover.unwrap().is_declared);
     assert_eq!(group.record.site.unwrap().claim, claim, "a term has one content");
 }
 
@@ -245,7 +245,7 @@ fn a_takeover_asks_the_archive_again_after_its_declaration() {
     assert_eq!(group.waits_for(), ["archive"]);
     group.report(NodeId(1), |report| report.site.as_mut().unwrap().takes_over = true);
     let next = step(&group.group(), 0).unwrap().record;
-    assert_eq!((next.standby_cluster, next.highest_timeline), (None, TimelineId(9)));
+    assert_eq!((next.standby_cluster(), next.highest_timeline), (None, TimelineId(9)));
 }
 
 #[test]

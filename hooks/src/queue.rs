@@ -4,15 +4,14 @@
 
 use crate::notice::HookNotice;
 use serde::{Deserialize, Serialize};
+use shared::backoff::RetryDelays;
 use std::time::Duration;
 
 /// The maximum number of pending notices per hook. A node changes its role a few times in an outage. More notices
 /// than this are only pending after a long failure of the receiver, and then the oldest are the least useful.
 const LONGEST: usize = 100;
 /// The delay after the first failure.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-/// The longest delay between two attempts, so a receiver gets its notices within a minute of its return.
-const LONGEST_PAUSE: Duration = Duration::from_mins(1);
+const RETRY: RetryDelays = RetryDelays::from_millis(1000, 60_000);
 
 /// A notice for one hook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,8 +75,7 @@ impl HookQueue {
 
 /// The delay after this number of consecutive failures.
 pub fn pause(failures: u32) -> Duration {
-    let doubled = 2u32.saturating_pow(failures.saturating_sub(1).min(16));
-    FIRST_PAUSE.saturating_mul(doubled).min(LONGEST_PAUSE)
+    RETRY.after(failures)
 }
 
 #[cfg(test)]

@@ -2,41 +2,42 @@
 //! only limits the wait.
 
 mod acting;
-mod calm;
+mod answers;
 mod describe;
+mod ending;
+mod idle;
 mod lease;
 mod returning;
-mod starting;
 
-pub use returning::PrimaryReturn;
-
-use crate::archive::ArchiveClient;
-use crate::attachment::MonitorAttachment;
-use crate::clock;
-use crate::guard::LeaseGuard;
-use crate::health::HealthFindings;
-use crate::hooks;
-use crate::link::{LinkNews, is_news};
+use crate::archive::{ArchiveClient, OpenGate, gate_facts};
+use crate::fencing::guard::LeaseGuard;
+use crate::fencing::watchdog::HostWatchdog;
+use crate::link::health::HealthFindings;
+use crate::link::is_urgent;
+use crate::link::state::LinkState;
 use crate::node::LocalNode;
-use crate::node::look::{LocalLook, LookContext};
+use crate::node::observe::ObservationContext;
+use crate::scope::ScopedValue;
+use crate::server::facts::NodeObservation;
+use crate::state::attachment::MonitorAttachment;
 use crate::trace::KeeperTrace;
-use calm::WakeCause;
-use describe::room;
+use crate::{clock, hooks};
+use describe::disk_space;
 use fsm::Millis;
-use fsm::node::archive::stores_after_stop;
+use fsm::node::delay::MonitorContact;
 use fsm::node::plan::NextAction;
-use fsm::node::view::{LogProof, OutOfOrder, PersistedState, PostmasterState};
-use fsm::node::{NodePlan, PlanStep, plan};
+use fsm::node::view::PostmasterState;
+use fsm::node::{LocalView, NodePlan};
+use idle::WakeCause;
 use postgres::postmaster::ServerSignal;
 use postgres::storage::FreeSpace;
 use program::notify::NotifyLine;
-use shared::report::NodeReport;
-use shared::state::NodeState;
+use shared::report::{NodeReport, StepView};
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// How long a planned stop waits for the monitor's consent. The checkpoint before a switchover does not count.
-pub(crate) const STOP_PATIENCE_MS: u64 = 30_000;
+pub(crate) const STOP_TIMEOUT_MS: u64 = 30_000;
 
 /// The requested way to stop the keeper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -64,278 +65,243 @@ pub enum AgentEnd {
     Destroyed,
 }
 
+/// The agent's ends of the channels to the other tasks.
 #[derive(Debug)]
-pub struct KeeperAgent {
-    pub node: LocalNode,
-    /// The latest answers of the monitor, from the link.
-    pub heard: watch::Receiver<LinkNews>,
+pub struct AgentChannels {
+    /// The latest answers of the monitor.
+    pub link: watch::Receiver<LinkState>,
     /// The monitor that the link calls.
     pub attachment: watch::Receiver<MonitorAttachment>,
     /// Reports for the link to send.
     pub outgoing: watch::Sender<Option<NodeReport>>,
-    /// Start time of the last look at the node. The REST interface uses it to detect a hanging keeper.
-    pub looked: watch::Sender<Millis>,
-    pub lease: LeaseGuard,
+    /// The start of the last observation. The REST interface uses it to detect a hanging keeper.
+    pub observed_at: watch::Sender<Millis>,
+    /// The step that is running, for the status.
+    pub step: watch::Sender<Option<StepView>>,
     /// Free space on the disks of the node.
-    pub room: watch::Receiver<Vec<FreeSpace>>,
+    pub disks: watch::Receiver<Vec<FreeSpace>>,
     /// Whether PostgreSQL accepts new sessions.
     pub health: watch::Receiver<HealthFindings>,
     /// The stop request, from the signal handler.
     pub ending: watch::Receiver<StopMode>,
-    /// The last failed step and its error.
-    pub trouble: Option<(PlanStep, String)>,
-    /// The last step was refused because a disk is full.
-    pub refused: bool,
-    /// The current step or wait, and its start time.
-    pub since: (String, Millis),
-    /// When this process last claimed a lease (rule 13).
-    pub claimed_at: Millis,
-    /// When a planned stop was requested, or its checkpoint last ran.
-    pub leaving_since: Option<Millis>,
-    /// Records the run for a replay; only in tests.
-    pub trace: Option<KeeperTrace>,
-    /// The connection to the service manager.
-    pub line: NotifyLine,
     /// Changes when PostgreSQL has to reload its configuration.
     pub reload: watch::Receiver<()>,
-    pub hooks: hooks::HookClient,
+}
+
+#[derive(Debug)]
+pub struct KeeperAgent {
+    node: LocalNode,
+    channels: AgentChannels,
+    lease: LeaseGuard,
+    /// Disarmed when the agent ends.
+    watchdog: Option<HostWatchdog>,
+    hooks: hooks::HookClient,
     /// `None` if WAL is not archived.
-    pub archive: Option<ArchiveClient>,
+    archive: Option<ArchiveClient>,
+    /// The connection to the service manager.
+    line: NotifyLine,
+    /// Records the run for a replay; only in tests.
+    trace: Option<KeeperTrace>,
+    action: acting::CurrentAction,
+    /// The last observed change of an idle server.
+    idle: ScopedValue<Option<idle::IdleServer>>,
     /// Set from the start, as long as this may be a primary whose log has to be confirmed.
-    pub returning: Option<PrimaryReturn>,
-    pub started_at: Millis,
-    /// Since when a long recovery waits for a change of the primary.
-    pub yields_since: Option<Millis>,
+    returning: Option<returning::PrimaryReturn>,
+    started_at: Millis,
+    /// When this process last claimed a lease (rule 13).
+    claimed_at: Millis,
+    /// When a planned stop was requested, or its checkpoint last ran.
+    leaving_since: Option<Millis>,
     /// The node had the right to serve when its PostgreSQL was last seen running.
-    pub has_served: bool,
+    has_served: bool,
 }
 
 impl KeeperAgent {
+    pub fn new(
+        node: LocalNode,
+        channels: AgentChannels,
+        lease: LeaseGuard,
+        watchdog: Option<HostWatchdog>,
+        gate: Option<OpenGate>,
+    ) -> Self {
+        let (local, server) = (node.local(), node.server());
+        Self {
+            trace: KeeperTrace::begin(local.id()),
+            hooks: hooks::HookClient::open(
+                local.id(),
+                local.config(),
+                &server.instance().owner,
+                lease.fences(),
+            ),
+            archive: gate
+                .map(|gate| gate.serve(local, server, channels.link.clone(), lease.clone())),
+            line: NotifyLine::open(),
+            action: acting::CurrentAction::default(),
+            idle: server.scopes().configuration.value(),
+            returning: Some(returning::PrimaryReturn::default()),
+            started_at: clock::now(),
+            claimed_at: Millis(0),
+            leaving_since: None,
+            has_served: false,
+            node,
+            channels,
+            lease,
+            watchdog,
+        }
+    }
+
+    pub fn hooks(&self) -> &hooks::HookClient {
+        &self.hooks
+    }
+
     /// Runs until a stop is requested or the node is dropped.
     pub async fn run(mut self) -> AgentEnd {
-        self.claim_lease(self.node.state.claimed);
+        self.claim_lease(self.node.local().state().claimed);
         loop {
             self.follow_attachment();
-            self.take_assignment();
+            self.accept_assignment();
             self.obey_site_without_archive();
             if let Some(ended) = self.should_end().await {
                 return ended;
             }
-            let rebuilding = self.node.look_after_job().await;
-            let circumstances = self.circumstances();
-            let crashes = self.node.crashes.newest();
-            let began = clock::now();
-            let mut look = self.node.look(circumstances).await;
-            self.node.check_continuity(&look.view);
-            let acknowledged = self.heard.borrow().answer.as_ref().and_then(|it| it.acknowledged);
-            self.node.note_acknowledged(&look.view, acknowledged);
-            self.node.report_other_history();
-            look.view.returning = self.is_returning(&look.view);
-            look.view.hook = self.hooks.asked(&look.view, self.node.persisted());
-            self.note_proofs(&look);
-            if let Some(archive) = &self.archive {
-                archive.show(&self.node, &look, self.spec_in_force(&look));
+            self.node.update().await;
+
+            let observed = self.observe().await;
+            let plan = self.plan(&observed.view);
+            self.report(&observed, &plan).await;
+            if observed.view.stopping && plan.next == NextAction::Reached {
+                self.complete_stop().await;
+                return AgentEnd::Requested;
             }
-            let plan = if rebuilding {
-                NodePlan { state: NodeState::Catchingup, next: NextAction::Wait("the copy") }
-            } else {
-                plan(&look.view, self.node.persisted())
-            };
-            if let Some(trace) = &mut self.trace {
-                trace.looked(&look.view, self.node.persisted(), &plan, rebuilding);
-            }
-            let takes_writes = self.spec_in_force(&look).is_some();
-            if look.view.process != PostmasterState::Stopped {
-                self.has_served = self.lease.serves();
-            }
-            self.hooks.note(&look.view, self.node.persisted(), takes_writes);
-            self.node.look_for_damage(&look).await;
-            self.report(&look, &plan);
-            self.claim_for_recovery(&look, self.node.crashes.newest() > crashes);
-            self.looked.send_replace(began);
-            self.line.ready(plan.state.as_str());
-            self.line.alive();
-            self.reload();
-            if let Some(ended) = Self::is_over(&plan, circumstances) {
-                self.node.await_exit().await;
-                if self.has_served && self.node.persisted().is_some_and(stores_after_stop) {
-                    self.store_rest_of_log().await;
-                }
-                return ended;
-            }
-            let pause = self.act(&plan, &look, rebuilding).await;
-            self.keep_in_force(&look).await;
-            if plan.next == NextAction::Reached && look.overview.is_some() && self.is_calm() {
-                self.rest(&look, &plan, pause).await;
-            } else {
-                self.wait(pause).await;
-            }
+            self.act(&observed, &plan).await;
         }
     }
 
-    /// Stores the configured monitor and whether the lease is suspended. An operator suspends the lease if the
-    /// monitor is lost; the suspension ends when another monitor has answered.
-    fn follow_attachment(&mut self) {
-        let attachment = self.attachment.borrow().clone();
-        let answered = self.heard.borrow().since_attached;
-        let suspended = match attachment.detached {
-            Some(_) => true,
-            None => self.node.state.suspended && !answered,
+    async fn observe(&mut self) -> NodeObservation {
+        let mut observed = self.node.observe(self.context()).await;
+        let acknowledged =
+            self.channels.link.borrow().answer.as_ref().and_then(|it| it.acknowledged);
+        self.node.store_findings(&observed.view, acknowledged);
+        observed.view.returning = self.is_returning(&observed.view);
+        observed.view.hook = self.hooks.asked(&observed.view, self.node.persisted());
+        observed
+    }
+
+    fn plan(&mut self, view: &LocalView) -> NodePlan {
+        let is_copying = self.node.job().is_some();
+        let plan = if is_copying {
+            NodePlan::COPYING
+        } else {
+            fsm::node::plan(view, self.node.persisted())
         };
-        if suspended && !self.node.state.suspended {
-            tracing::warn!(
-                "lease suspended: under an asynchronous spec this primary continues without one until a monitor answers"
-            );
+        if let Some(trace) = &mut self.trace {
+            trace.planned(view, self.node.persisted(), &plan, is_copying);
         }
-        let given: Vec<_> = self.node.config.monitors.iter().map(ToString::to_string).collect();
-        let listed = self.heard.borrow().listed.clone();
-        let rank = self.heard.borrow().answer.as_ref().and_then(|answer| answer.monitor_rank);
-        let stored = self.node.persist(|state| {
-            state.suspended = suspended;
-            state.take_up(&attachment, &given);
-            if let Some(urls) = listed.of(&attachment) {
-                state.monitors = urls.to_vec();
-                state.monitor_rank = rank.or(state.monitor_rank);
-                state.take_authority(listed.authority.clone());
-            }
-        });
-        if let Err(error) = stored {
-            tracing::error!("{error}");
+        plan
+    }
+
+    /// Passes the facts to the guard, the archive, the hooks, the monitor and the service manager.
+    async fn report(&mut self, observed: &NodeObservation, plan: &NodePlan) {
+        self.record_proofs(observed);
+        if observed.view.process != PostmasterState::Stopped {
+            self.has_served = self.lease.serves();
+        }
+        let in_force = self.spec_in_force(observed);
+        self.hooks.note(&observed.view, self.node.persisted(), in_force.is_some());
+        if let Some(archive) = &self.archive
+            && let Some(facts) = gate_facts(
+                self.node.local(),
+                self.node.server(),
+                observed,
+                in_force,
+                self.node.job().is_some(),
+            )
+        {
+            archive.show(facts);
+        }
+        if observed.view.server.is_some() {
+            self.node.observe_checksums().await;
+        }
+        if let Some(job) = self.node.job() {
+            self.show_step(job.step.name(), *job.progress.borrow(), job.began);
+        }
+        self.send_report(observed, plan);
+        self.claim_for_recovery(observed);
+        self.channels.observed_at.send_replace(observed.began);
+        self.line.ready(plan.state.as_str());
+        self.line.alive();
+    }
+
+    /// Ends when the next observation is due.
+    async fn act(&mut self, observed: &NodeObservation, plan: &NodePlan) {
+        self.reload();
+        let pause = self.follow_plan(plan, observed).await;
+        self.keep_in_force(observed).await;
+        if self.node.server().fault() != observed.view.fault {
+            return;
+        }
+        if plan.next == NextAction::Reached && observed.overview.is_some() && self.is_steady() {
+            self.wait_while_steady(observed, plan, pause).await;
+        } else {
+            self.wait(pause).await;
         }
     }
 
-    /// Accepts the newest assignment. It is stored before the keeper acts on it.
-    fn take_assignment(&mut self) {
-        let heard = self.heard.borrow_and_update().clone();
-        let Some(answer) = heard.answer else { return };
-        // A lease granted before the claim does not show the present state of the group.
-        let granted = answer.lease.is_some() && heard.at > Some(self.claimed_at);
-        if granted && let Err(error) = self.node.persist(|state| state.claimed = false) {
-            tracing::warn!("{error}");
-        }
-        if let Some(passwords) = &answer.passwords {
-            self.node.take_passwords(passwords);
-        }
-        self.node.backoff.assigned(&answer.assignment);
-        match PersistedState::accept(self.node.persisted(), &answer.assignment) {
-            Ok(None) => {}
-            Ok(Some(mut next)) => {
-                if let Err(error) = self.node.disown_for(&next.assignment) {
-                    return tracing::error!("cannot carry out the assignment: {}", error.in_full());
-                }
-                next.own = Some(self.node.id);
-                if self.node.persisted().is_none() && self.node.brings_data() {
-                    next.proof = LogProof::Pending;
-                }
-                let (goal, epoch) = (next.assignment.goal_state, next.assignment.epoch);
-                let before = self.node.persisted().map(|p| p.assignment.goal_state);
-                if let Err(error) = self.node.persist(|state| state.persisted = Some(next)) {
-                    tracing::error!("cannot carry out the assignment: {error}");
-                    return;
-                }
-                if before != Some(goal) {
-                    tracing::info!(node.id = self.node.id.0, epoch = epoch.0, "the goal is {goal}");
-                }
-            }
-            Err(OutOfOrder) => {
-                tracing::warn!("{OutOfOrder}: ticket {}", answer.assignment.order.ticket);
-            }
+    fn contact(&self) -> MonitorContact {
+        let (link_state, now) = (self.channels.link.borrow(), clock::now());
+        let is_first = link_state.answer.is_none() && link_state.unreachable.is_none();
+        let both = link_state.answer.as_ref().zip(self.node.persisted());
+        MonitorContact {
+            first_call_ms: is_first.then(|| now.since(self.started_at)),
+            answer_age_ms: link_state.at.map(|at| now.since(at)),
+            has_new_assignment: link_state.has_changed()
+                && both.is_some_and(|(answer, known)| *answer.assignment != known.assignment),
         }
     }
 
-    async fn should_end(&mut self) -> Option<AgentEnd> {
-        let ending = *self.ending.borrow_and_update();
-        if ending != StopMode::No {
-            self.line.stopping();
-            if self.node.is_restoring_origin() {
-                return Some(AgentEnd::Requested);
-            }
-        }
-        match ending {
-            StopMode::LeavePostgres => return Some(AgentEnd::Requested),
-            StopMode::Immediate => {
-                if self.node.managed().is_some() {
-                    // An interrupted stop may have lost track of the postmaster.
-                    self.node.find_postmaster(self.lease.fenced()).await;
-                    drop(self.node.carry_out(&PlanStep::StopImmediate).await);
-                }
-                self.hooks.note_end();
-                return Some(AgentEnd::Requested);
-            }
-            StopMode::Planned if self.node.is_preparing_stop() => {
-                self.leaving_since = Some(clock::now());
-            }
-            StopMode::Planned if self.leaving_since.is_none() => {
-                let seconds = STOP_PATIENCE_MS / 1000;
-                tracing::info!("waiting up to {seconds} s until no commit needs this node");
-                self.leaving_since = Some(clock::now());
-            }
-            StopMode::Planned | StopMode::No | StopMode::Fast => {}
-        }
-        if self.heard.borrow().dropped {
-            drop(self.node.carry_out(&PlanStep::StopFast).await);
-            self.hooks.note_end();
-            // The hooks may need files that are about to be deleted.
-            self.hooks.last_moments().await;
-            return Some(self.node.leave_for_good());
-        }
-        None
-    }
-
-    fn circumstances(&self) -> LookContext {
-        let heard = self.heard.borrow();
-        let ending = *self.ending.borrow();
-        let consent = heard.answer.as_ref().is_some_and(|answer| answer.assignment.may_stop);
+    fn context(&self) -> ObservationContext {
+        let link_state = self.channels.link.borrow();
+        let ending = *self.channels.ending.borrow();
+        let consent = link_state.answer.as_ref().is_some_and(|answer| answer.assignment.may_stop);
         let waited = self.leaving_since.map_or(0, |since| clock::now().since(since));
-        let alone = heard.unreachable.is_some() || heard.answer.is_none();
+        let alone = link_state.unreachable.is_some() || link_state.answer.is_none();
         let stopping = ending == StopMode::Fast
-            || self.leaving_since.is_some() && (consent || alone || waited > STOP_PATIENCE_MS);
-        LookContext {
-            heard: heard.answer.is_some(),
-            may_write: self.may_write(heard.answer.is_some() || self.is_suspended()),
+            || self.leaving_since.is_some() && (consent || alone || waited > STOP_TIMEOUT_MS);
+        ObservationContext {
+            has_answer: link_state.answer.is_some(),
+            may_write: self.may_write(link_state.answer.is_some() || self.is_suspended()),
             awaits_archive: self.lease.awaits_archive(),
             stopping,
-            full: self.room.borrow().iter().any(|found| !room(found).suffices()),
+            full: self.channels.disks.borrow().iter().any(|found| !disk_space(found).suffices()),
             fetched: self.archive.as_ref().map(|archive| archive.condition().fetched),
             fenced: self.lease.fenced(),
         }
     }
 
-    fn report(&mut self, look: &LocalLook, plan: &NodePlan) {
-        let report = self.describe(look, plan);
-        self.outgoing.send_if_modified(|before| {
-            let news = before.as_ref().is_none_or(|before| is_news(before, &report));
+    fn send_report(&mut self, observed: &NodeObservation, plan: &NodePlan) {
+        let report = self.describe(observed, plan);
+        self.channels.outgoing.send_if_modified(|before| {
+            let is_due = before.as_ref().is_none_or(|before| is_urgent(before, &report));
             *before = Some(report);
-            news
+            is_due
         });
     }
 
     fn reload(&mut self) {
-        let is_due = self.reload.has_changed().unwrap_or(false);
-        let Some(running) = self.node.running().filter(|_| is_due) else { return };
-        self.reload.mark_unchanged();
+        let is_due = self.channels.reload.has_changed().unwrap_or(false);
+        let Some(running) = self.node.server().running().filter(|_| is_due) else { return };
+        self.channels.reload.mark_unchanged();
         match running.signal(ServerSignal::Reload) {
             Ok(()) => {
-                tracing::info!(node.id = self.node.id.0, "PostgreSQL reloads its configuration");
+                tracing::info!(
+                    node.id = self.node.local().id().0,
+                    "PostgreSQL reloads its configuration"
+                );
             }
             Err(error) => {
                 tracing::warn!("cannot reload PostgreSQL's configuration: {error}");
             }
         }
-    }
-
-    /// A request for an immediate stop ends this.
-    async fn store_rest_of_log(&mut self) {
-        let Some(archive) = &self.archive else { return };
-        let mut ending = self.ending.clone();
-        tokio::select! {
-            () = self.line.alive_during(Duration::MAX, archive.store_rest()) => {}
-            Ok(_) = ending.wait_for(|ending| *ending == StopMode::Immediate) => {}
-        }
-    }
-
-    fn is_over(plan: &NodePlan, circumstances: LookContext) -> Option<AgentEnd> {
-        (circumstances.stopping && plan.next == NextAction::Reached).then_some(AgentEnd::Requested)
     }
 
     fn interval(&self) -> Duration {
@@ -348,33 +314,27 @@ impl KeeperAgent {
         if pause.is_zero() {
             return WakeCause::Event;
         }
-        let postmaster = self.node.running();
+        let postmaster = self.node.server().running();
         let ended = async {
             match &postmaster {
                 Some(postmaster) => drop(postmaster.exited().await),
                 None => std::future::pending().await,
             }
         };
-        let job = async {
-            match &mut self.node.job {
-                Some(job) => job.ended().await,
-                None => std::future::pending().await,
-            }
-        };
-        let site_news = async {
+        let site_changed = async {
             match &mut self.archive {
-                Some(archive) => archive.site_news().await,
+                Some(archive) => archive.site_changed().await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
             () = tokio::time::sleep(pause.min(self.line.pause())) => return WakeCause::Time,
-            () = site_news => {}
-            _ = self.heard.changed() => return WakeCause::Answer,
-            _ = self.attachment.changed() => {}
-            _ = self.ending.changed() => {}
+            () = site_changed => {}
+            _ = self.channels.link.changed() => return WakeCause::Answer,
+            _ = self.channels.attachment.changed() => {}
+            _ = self.channels.ending.changed() => {}
             () = ended => {}
-            () = job => {}
+            () = self.node.job_ended() => {}
             () = self.hooks.answered() => {}
         }
         WakeCause::Event

@@ -2,10 +2,11 @@
 //! soon, and faults that an operator has to repair last for minutes.
 //!
 //! Each step has its own counter, and a new assignment resets all of them. Not here: steps that only wait for a
-//! condition ([`crate::steps::StepError::NotYet`]).
+//! condition ([`crate::error::StepError::NotYet`]).
 
 use fsm::Millis;
 use fsm::node::{PlanStep, StepKind};
+use shared::backoff::RetryDelays;
 use shared::goal::Assignment;
 use shared::ids::Ticket;
 use shared::state::NodeState;
@@ -44,9 +45,9 @@ impl Backoff {
     pub fn failed(&mut self, step: &PlanStep, now: Millis) {
         let failures =
             self.failures.entry(step.name()).or_insert(FailureCount { count: 0, until: now });
-        let pause = FIRST_MS.saturating_mul(1 << failures.count.min(16)).min(longest(step));
-        *failures =
-            FailureCount { count: failures.count.saturating_add(1), until: now.plus(pause) };
+        failures.count = failures.count.saturating_add(1);
+        failures.until =
+            now.plus(RetryDelays::from_millis(FIRST_MS, longest(step)).after_ms(failures.count));
     }
 
     pub fn succeeded(&mut self, step: &PlanStep) {

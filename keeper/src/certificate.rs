@@ -2,25 +2,26 @@
 //! issues it for a key that stays on this host. It is renewed while the keeper runs, and stays valid if that is
 //! impossible for a long time.
 
-use crate::link::LinkNews;
-use crate::node::disk_in_task;
-use crate::state::{StateError, load_json, save_json};
-use ctl::client::{ClientError, MonitorClient};
+use crate::disk::disk_in_task;
+use crate::link::state::LinkState;
+use crate::roles::REPLICATOR;
+use crate::state::file::{StateError, load_json, save_json};
+use client::{ClientError, MonitorClient};
+use net::TlsError;
+use net::fingerprint::{Fingerprint, fingerprints};
+use net::node::{self, NodeKey, node_name};
+use net::server::ServerCertificate;
 use postgres::durable::{self, DurableError, WriteResult};
 use postgres::owner::SystemUser;
 use postgres::session::SessionTarget;
 use rustls::{ClientConfig, ServerConfig};
 use serde::{Deserialize, Serialize};
-use shared::api::{CertificateRequest, IssuedCertificate, NodeIdentity};
+use shared::api::{CertificateRequest, IssuedCertificate, NodeIdentity, RolePasswords};
 use shared::goal::GroupMember;
 use shared::ids::{FormationId, NodeId};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tls::TlsError;
-use tls::fingerprint::{Fingerprint, fingerprints};
-use tls::node::{self, NodeKey, node_name};
-use tls::server::ServerCertificate;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -44,6 +45,9 @@ struct StoredCertificate {
     #[serde(default)]
     former: String,
 }
+
+/// The present certificate, for all tasks.
+pub type CertificateWatch = watch::Receiver<Option<Arc<NodeCertificate>>>;
 
 /// A certificate that is ready for use.
 pub struct NodeCertificate {
@@ -204,15 +208,15 @@ impl CertificateHolder {
     }
 
     /// Gets a certificate when it is missing, old or out of date, until the keeper ends.
-    pub async fn keep_valid(
+    pub async fn run_renewal_loop(
         self,
         (client, identity): (MonitorClient, NodeIdentity),
-        mut heard: watch::Receiver<LinkNews>,
+        mut link_state: watch::Receiver<LinkState>,
     ) {
         let mut next = Instant::now();
-        let mut trouble = None;
+        let mut problem = None;
         loop {
-            let is_due = self.is_due(&heard.borrow_and_update());
+            let is_due = self.is_due(&link_state.borrow_and_update());
             if is_due && Instant::now() >= next {
                 let renewed = self.renew(&client, &identity).await;
                 let issues_none = matches!(
@@ -221,13 +225,13 @@ impl CertificateHolder {
                 );
                 next = Instant::now() + if issues_none { LONG_PAUSE } else { PAUSE };
                 let why = renewed.err().filter(|_| !issues_none).map(|error| error.to_string());
-                if let Some(why) = why.as_ref().filter(|why| trouble.as_ref() != Some(*why)) {
+                if let Some(why) = why.as_ref().filter(|why| problem.as_ref() != Some(*why)) {
                     tracing::warn!("this node gets no new certificate: {why}");
                 }
-                trouble = why;
+                problem = why;
             }
             tokio::select! {
-                changed = heard.changed() => if changed.is_err() {
+                changed = link_state.changed() => if changed.is_err() {
                     return;
                 },
                 () = sleep_until(next.max(Instant::now() + LONG_PAUSE)) => {}
@@ -235,8 +239,9 @@ impl CertificateHolder {
         }
     }
 
-    fn is_due(&self, heard: &LinkNews) -> bool {
-        let Some(answer) = heard.answer.as_ref().filter(|_| heard.unreachable.is_none()) else {
+    fn is_due(&self, link_state: &LinkState) -> bool {
+        let Some(answer) = link_state.answer.as_ref().filter(|_| link_state.unreachable.is_none())
+        else {
             return false;
         };
         let present = self.present.borrow();
@@ -271,6 +276,20 @@ enum RenewalError {
     Client(#[from] ClientError),
     #[error(transparent)]
     State(#[from] StateError),
+}
+
+/// The target for queries to a member over the network. With a certificate, this node can verify the member's server.
+pub fn replicator_at(
+    member: &GroupMember,
+    passwords: &[RolePasswords],
+    certificate: Option<&NodeCertificate>,
+) -> SessionTarget {
+    let target = SessionTarget::tcp(&member.host, member.port, REPLICATOR, "postgres")
+        .passwords(passwords.iter().map(|set| set.replicator.clone()));
+    match certificate.filter(|_| member.certified.postgres) {
+        Some(certificate) => certificate.verify(target, member),
+        None => target,
+    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! The command line: arguments in, exit code out.
 
-use crate::archive::tool;
-use crate::commands::{attach, leave, service, site_key, status};
+use crate::commands::{attach, drop_node, service, site_key, status, wal};
+use crate::failure::KeeperFailure;
 use crate::options::{KeeperOptions, missing};
-use crate::output::{complain, failure, say, wants_json};
+use crate::output::{complain, say, wants_json};
 use crate::run;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use program::logging::{self, LogFormat};
@@ -50,9 +50,9 @@ enum KeeperCommand {
     /// Prints the key with which a cluster at another site follows this one. It contains passwords.
     SiteKey(Box<SiteKeyOptions>),
     /// For `archive_command`: stores a WAL file in the archive, if the keeper allows it.
-    WalPush(tool::PushOptions),
+    WalPush(wal::PushOptions),
     /// For `restore_command`: fetches a WAL file from the archive, if the keeper allows it.
-    WalGet(tool::GetOptions),
+    WalGet(wal::GetOptions),
     /// Shows the steps of the keeper for each goal.
     Rules,
     /// Prints a systemd unit that runs the keeper with the same options, or with those of its file.
@@ -130,7 +130,7 @@ pub fn main(protocol: u32, arguments: impl Iterator<Item = OsString>) -> ExitCod
     let cli = match KeeperCli::try_parse_from(arguments) {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() && wants_json() => {
-            complain(&failure(1, "bad_arguments", program::arguments::wrong(&error)));
+            complain(&KeeperFailure::BadArguments.error(program::arguments::wrong(&error)));
             return ExitCode::from(1);
         }
         Err(error) => {
@@ -170,7 +170,8 @@ impl KeeperCli {
         logging::start(self.log_format.or(in_file).unwrap_or_default(), "info");
         match self.command {
             None => {
-                Err(failure(1, "no_command", "missing subcommand; see `pgtandem-keeper --help`"))
+                Err(KeeperFailure::NoCommand
+                    .error("missing subcommand; see `pgtandem-keeper --help`"))
             }
             Some(KeeperCommand::Check(options)) => {
                 run::check(&options.for_a_look()?.validate(protocol)?, self.json)
@@ -193,25 +194,25 @@ impl KeeperCli {
             }
             Some(KeeperCommand::Drop(drop)) => {
                 let local = drop.options.local()?;
-                leave::leave(&local, drop.destroy, self.json)
+                drop_node::leave(&local, drop.destroy, self.json)
             }
             Some(KeeperCommand::SiteKey(key)) => site_key::print(&key.options.local()?, key.site),
-            Some(KeeperCommand::WalPush(push)) => tool::push(&push),
-            Some(KeeperCommand::WalGet(get)) => tool::get(&get),
+            Some(KeeperCommand::WalPush(push)) => wal::push(&push),
+            Some(KeeperCommand::WalGet(get)) => wal::get(&get),
             Some(KeeperCommand::Rules) => Ok(shown(&status::rules(self.json))),
             Some(KeeperCommand::Systemd(unit)) => {
                 // Without a node, the unit is for the one that the host's file describes when it starts.
                 if unit.options.pgdata.is_some() || unit.options.config.is_some() {
                     unit.options.validate(protocol)?;
                 }
-                Ok(shown(&service::unit(unit.user)?))
+                Ok(shown(&service::unit(definition(), unit.user)?))
             }
             Some(KeeperCommand::Completions(wanted)) => {
                 Ok(shown(&manual::completions(definition(), wanted.shell)))
             }
             Some(KeeperCommand::Man(wanted)) => {
                 let text = wanted.make(definition(), self.json);
-                Ok(shown(&text.map_err(|error| failure(2, "directory", error.to_string()))?))
+                Ok(shown(&text.map_err(|error| KeeperFailure::Directory.error(error.to_string()))?))
             }
         }
     }

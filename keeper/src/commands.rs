@@ -1,14 +1,15 @@
 //! The commands that do not run a node.
 
 pub(crate) mod attach;
-pub(crate) mod leave;
+pub(crate) mod drop_node;
 pub(crate) mod service;
 pub(crate) mod site_key;
 pub(crate) mod status;
+pub(crate) mod wal;
 
 use crate::link::urls::in_order;
 use crate::state::KeeperState;
-use ctl::client::{ClientCredentials, ClientError, ClientOptions, MonitorClient, MonitorUrl};
+use client::{ClientCredentials, ClientError, ClientOptions, MonitorClient, MonitorUrl};
 use shared::api::NodeIdentity;
 
 /// A client that identifies itself as this node.

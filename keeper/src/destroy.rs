@@ -5,8 +5,6 @@
 //! interruption. Data of another cluster, other directories, and a directory with a running server are never touched.
 //! In a tablespace, only the directory of this PostgreSQL version is deleted.
 
-use crate::agent::AgentEnd;
-use crate::node::{LocalNode, disk};
 use crate::state::KeeperState;
 use postgres::datadir::{DataDir, DirectoryContents};
 use shared::goal::NodeGoal;
@@ -171,25 +169,6 @@ fn gone(path: &Path, remove: impl Fn(&Path) -> io::Result<()>) -> Result<(), Des
             Err(DestroyError::Remove { path: path.to_owned(), source })
         }
         Ok(()) | Err(_) => Ok(()),
-    }
-}
-
-impl LocalNode {
-    /// Handles the drop of this node by the monitor: stores it, and deletes the data if that was requested.
-    pub(crate) fn leave_for_good(&mut self) -> AgentEnd {
-        let ordered = is_ordered(&self.state);
-        if let Err(error) = self.persist(|state| state.dropped = true) {
-            tracing::error!("{error}");
-            return AgentEnd::Dropped;
-        }
-        if ordered {
-            let (data_dir, state_dir) = (&self.instance.data_dir, &self.config.state_dir);
-            match disk(|| everything(data_dir, state_dir, &self.state)) {
-                Ok(()) => return AgentEnd::Destroyed,
-                Err(error) => tracing::error!("{error}; the next start of the keeper retries"),
-            }
-        }
-        AgentEnd::Dropped
     }
 }
 

@@ -4,79 +4,40 @@
 //! It never waits for the agent: while the agent is busy, the last report is repeated, and the lease is renewed.
 
 mod copies;
-mod news;
+pub mod health;
 pub(crate) mod scripted;
+pub mod state;
+mod urgent_changes;
 pub(crate) mod urls;
 
-pub use news::is_news;
+pub use urgent_changes::is_urgent;
 
-use crate::attachment::MonitorAttachment;
 use crate::clock;
-use crate::guard::LeaseGuard;
-use crate::health::HealthFindings;
+use crate::fencing::guard::LeaseGuard;
+use crate::state::attachment::MonitorAttachment;
+use client::{ClientError, MonitorClient, MonitorUrl, parse_monitor_urls};
 use copies::{CallTimes, ReportCopies};
-use ctl::client::{ClientError, MonitorClient, MonitorUrl, parse_monitor_urls};
 use fsm::Millis;
 use fsm::node::lease::is_refused;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use news::is_returning;
+use health::HealthFindings;
 use shared::api::{JoinRequest, NodeIdentity};
-use shared::ids::{NodeId, Revision};
-use shared::lsn::Lsn;
+use shared::ids::Revision;
 use shared::report::{MonitorRank, NodeReport, ReportAnswer};
+use state::{LinkState, ListedUrls};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
+use urgent_changes::is_returning;
 
 /// A fraction of the report interval: the delay after a failed call, and the tolerance before an answer counts as
 /// overdue.
 const RETRY_SHARE: u32 = 4;
 /// News waits while so many calls are open: one that the monitor holds, and one with earlier news.
 const CALLS: usize = 2;
-
-/// The state of the link for the agent.
-#[derive(Clone, Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub struct LinkNews {
-    /// The newest answer.
-    pub answer: Option<ReportAnswer>,
-    /// When the report for this answer was sent.
-    pub at: Option<Millis>,
-    /// The monitor has checked the end of the log in the report for this answer (rule 11).
-    pub knows_end: bool,
-    /// Why the last call failed, if it did.
-    pub unreachable: Option<String>,
-    /// The monitor is in quarantine and needs the stored state of this node.
-    pub quarantined: bool,
-    /// The monitor has answered since an operator set it, or since the keeper was started.
-    pub since_attached: bool,
-    /// The monitor has answered that this node was dropped from the formation.
-    pub dropped: bool,
-    /// The monitor's URLs according to its last answer.
-    pub listed: Arc<ListedUrls>,
-}
-
-/// The monitor's own list of its URLs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ListedUrls {
-    pub urls: Vec<String>,
-    /// The certificate (PEM) of the monitor's authority.
-    pub authority: Option<String>,
-    /// The monitor that an operator had set when the list arrived.
-    attached: Vec<String>,
-}
-
-impl ListedUrls {
-    /// The list, if it belongs to the present monitor. After an `attach`, the list of the former monitor is invalid,
-    /// even if the link has not switched yet.
-    pub fn of(&self, attachment: &MonitorAttachment) -> Option<&[String]> {
-        let is_present = !self.urls.is_empty() && self.attached == attachment.monitors;
-        is_present.then_some(&self.urls)
-    }
-}
 
 #[derive(Debug)]
 pub struct MonitorLink {
@@ -92,7 +53,7 @@ pub struct MonitorLink {
     pub outgoing: watch::Receiver<Option<NodeReport>>,
     /// Whether PostgreSQL answers. The agent may be blocked and unable to report it.
     pub health: watch::Receiver<HealthFindings>,
-    pub heard: watch::Sender<LinkNews>,
+    pub link_state: watch::Sender<LinkState>,
     pub lease: LeaseGuard,
 }
 
@@ -106,23 +67,23 @@ struct OpenCalls {
     /// The `seq` of the last call.
     newest: u64,
     /// The last call failed or is overdue.
-    trouble: bool,
+    problem: bool,
 }
 
 impl OpenCalls {
     fn new(named: Vec<MonitorUrl>) -> Self {
         let (calls, copies) = (FuturesUnordered::new(), ReportCopies::default());
-        Self { calls, copies, named, due: Instant::now(), newest: 0, trouble: false }
+        Self { calls, copies, named, due: Instant::now(), newest: 0, problem: false }
     }
 }
 
 impl MonitorLink {
     /// Calls the monitor until the keeper ends. If an answer is overdue, a second call shows whether the network is at
-    /// fault (`tls::channel`). Further ones follow at the usual interval, so a late monitor gets no more reports than a
+    /// fault (`net::channel`). Further ones follow at the usual interval, so a late monitor gets no more reports than a
     /// punctual one.
     pub async fn run(mut self) {
         let mut open = OpenCalls::new(self.client.monitors());
-        let (mut seq, mut news) = (0, false);
+        let (mut seq, mut is_urgent_due) = (0, false);
         loop {
             tokio::select! {
                 changed = self.attachment.changed() => {
@@ -131,19 +92,19 @@ impl MonitorLink {
                     }
                     self.turn();
                     // Pending answers of the former monitor must not count for the new one.
-                    (open, news) = (OpenCalls::new(self.client.monitors()), true);
+                    (open, is_urgent_due) = (OpenCalls::new(self.client.monitors()), true);
                 }
                 changed = self.outgoing.changed() => {
                     if changed.is_err() {
                         return;
                     }
-                    news = true;
+                    is_urgent_due = true;
                 }
                 changed = self.health.changed() => {
                     if changed.is_err() {
                         return;
                     }
-                    news = true;
+                    is_urgent_due = true;
                 }
                 Some(called) = open.calls.next(), if !open.calls.is_empty() => {
                     self.end_call(&mut open, called);
@@ -158,10 +119,10 @@ impl MonitorLink {
                 () = sleep_until(open.due) => {}
             }
             if self.attachment.borrow().detached.is_some() {
-                (open.due, news) = (Instant::now() + self.interval(), false);
+                (open.due, is_urgent_due) = (Instant::now() + self.interval(), false);
                 continue;
             }
-            if Instant::now() >= open.due || (news && open.calls.len() < CALLS) {
+            if Instant::now() >= open.due || (is_urgent_due && open.calls.len() < CALLS) {
                 let Some(report) = self.newest(seq + 1) else {
                     if self.outgoing.changed().await.is_err() {
                         return;
@@ -169,7 +130,7 @@ impl MonitorLink {
                     continue;
                 };
                 seq += 1;
-                let serves_after = std::mem::take(&mut news) && is_returning(&report);
+                let serves_after = std::mem::take(&mut is_urgent_due) && is_returning(&report);
                 self.begin_call(&mut open, report, serves_after);
             }
         }
@@ -179,9 +140,9 @@ impl MonitorLink {
         let is_overdue = Instant::now() >= open.due && !open.calls.is_empty();
         // On the same channel, the second call releases the answer to the first, and simply is the next report.
         let is_held =
-            !open.trouble && !is_urgent && (!is_overdue || open.copies.monitors().is_empty());
+            !open.problem && !is_urgent && (!is_overdue || open.copies.monitors().is_empty());
         if is_overdue {
-            open.trouble = true;
+            open.problem = true;
             // The monitor may be overloaded, and this is by far the largest part.
             report.catalogue = None;
             if !open.copies.monitors().is_empty() {
@@ -194,18 +155,18 @@ impl MonitorLink {
         let wait = if is_held { usual } else { Duration::ZERO };
         report.stretched = usual > interval;
         let times = CallTimes { wait, interval: usual };
-        if !open.trouble || open.copies.are_older_than(interval) {
+        if !open.problem || open.copies.are_older_than(interval) {
             open.copies.send(&self.client, &self.identity, &report, times);
         }
         let (client, identity) = (self.client.clone(), self.identity.clone());
         open.newest = report.seq;
         open.calls.push(Box::pin(call(client, identity, Arc::clone(&self.join), report, times)));
-        let patience = if is_overdue && !is_held { usual } else { wait + usual / RETRY_SHARE };
-        open.due = Instant::now() + patience;
+        let max_wait = if is_overdue && !is_held { usual } else { wait + usual / RETRY_SHARE };
+        open.due = Instant::now() + max_wait;
     }
 
     fn end_call(&mut self, open: &mut OpenCalls, called: CallResult) {
-        let before = self.heard.borrow().quarantined;
+        let before = self.link_state.borrow().quarantined;
         let is_newest = called.seq == open.newest;
         let has_urls = called.outcome.as_ref().is_ok_and(|answer| {
             open.copies.set_monitors(&answer.report_to) || !answer.monitors.is_empty()
@@ -218,7 +179,7 @@ impl MonitorLink {
             // The older calls are lost, and must not count as overdue.
             open.calls.clear();
         }
-        if !before && self.heard.borrow().quarantined {
+        if !before && self.link_state.borrow().quarantined {
             // An answer of a lost monitor must be processed before this node sends its stored state, or not at all.
             open.calls.clear();
             open.copies = ReportCopies::default();
@@ -226,7 +187,7 @@ impl MonitorLink {
         if is_newest || open.calls.is_empty() {
             open.due = Instant::now() + pause;
         }
-        open.trouble = !pause.is_zero();
+        open.problem = !pause.is_zero();
     }
 
     /// Switches to the monitor that an operator has set, or to none.
@@ -245,21 +206,21 @@ impl MonitorLink {
         join.monitor_rank = None;
         let unreachable =
             attachment.detached.map(|_| "detached from the monitor by an operator".to_owned());
-        self.heard.send_modify(|heard| {
-            heard.unreachable = unreachable;
-            heard.quarantined = false;
-            heard.since_attached = false;
-            heard.listed = Arc::default();
+        self.link_state.send_modify(|link_state| {
+            link_state.unreachable = unreachable;
+            link_state.quarantined = false;
+            link_state.since_attached = false;
+            link_state.listed = Arc::default();
         });
     }
 
     /// Also calls the URLs that the monitor lists. The URLs from the operator come first and are kept: the monitor's
     /// own URLs may not work from this host.
     fn call_listed(&self, open: &OpenCalls) {
-        let heard = self.heard.borrow();
-        let Ok(listed) = parse_monitor_urls(&heard.listed.urls.join(",")) else { return };
-        let is_present = heard.listed.of(&self.attachment.borrow()).is_some();
-        if let Some(authority) = heard.listed.authority.as_deref().filter(|_| is_present)
+        let link_state = self.link_state.borrow();
+        let Ok(listed) = parse_monitor_urls(&link_state.listed.urls.join(",")) else { return };
+        let is_present = link_state.listed.of(&self.attachment.borrow()).is_some();
+        if let Some(authority) = link_state.listed.authority.as_deref().filter(|_| is_present)
             && let Err(error) = self.client.credentials().trust_only(authority)
         {
             tracing::warn!("the monitor has sent an authority that cannot be used: {error}");
@@ -281,21 +242,23 @@ impl MonitorLink {
         report.keeper.clone_from(&self.keeper);
         report.nonce = rand::random();
         report.monitor_rank = self.join.monitor_rank;
-        report.monitors = Some(self.heard.borrow().listed.urls.clone());
-        report.revision = self.heard.borrow().answer.as_ref().map_or(Revision(0), |a| a.revision);
+        report.monitors = Some(self.link_state.borrow().listed.urls.clone());
+        report.revision =
+            self.link_state.borrow().answer.as_ref().map_or(Revision(0), |a| a.revision);
         Some(report)
     }
 
     /// The longer interval that a monitor with many nodes requests of a standby.
     fn stretched(&self, report: &NodeReport) -> Option<Duration> {
-        let heard = self.heard.borrow();
-        let answer = heard.answer.as_ref().filter(|answer| answer.stretches && report.streaming)?;
+        let link_state = self.link_state.borrow();
+        let answer =
+            link_state.answer.as_ref().filter(|answer| answer.stretches && report.streaming)?;
         Some(Duration::from_millis(answer.assignment.timers.stretched_interval_ms()))
     }
 
     fn interval(&self) -> Duration {
-        let heard = self.heard.borrow();
-        let timers = heard.answer.as_ref().map(|answer| answer.assignment.timers);
+        let link_state = self.link_state.borrow();
+        let timers = link_state.answer.as_ref().map(|answer| answer.assignment.timers);
         timers.map_or(Duration::from_millis(500), |timers| timers.report_interval())
     }
 
@@ -303,12 +266,12 @@ impl MonitorLink {
     fn take(&mut self, CallResult { sent, says_end, outcome, .. }: CallResult) -> Duration {
         match outcome {
             Ok(answer) => {
-                if !self.take_rank(answer.monitor_rank) {
+                if !self.handle_rank(answer.monitor_rank) {
                     return self.interval() / RETRY_SHARE;
                 }
                 // The older answer may contain a lease without an end that the monitor has revoked since.
                 let known = |known: &ReportAnswer| answer.is_older_than(known);
-                if self.heard.borrow().answer.as_ref().is_some_and(known) {
+                if self.link_state.borrow().answer.as_ref().is_some_and(known) {
                     return Duration::ZERO;
                 }
                 let accepted = self.outgoing.borrow().as_ref().and_then(|report| report.accepted);
@@ -316,7 +279,7 @@ impl MonitorLink {
                     && is_refused(Some(accepted.order), &answer)
                 {
                     let (ticket, known) = (answer.assignment.order.ticket, accepted.order.ticket);
-                    self.note_trouble(format!(
+                    self.record_error(format!(
                         "its answer was rejected: the assignment of ticket {ticket} is older than that of ticket {known}, which this node has accepted; the monitor's database may be an old copy"
                     ));
                     return self.interval() / RETRY_SHARE;
@@ -326,13 +289,13 @@ impl MonitorLink {
                 }
                 self.lease.update(|lease| lease.grant(answer.lease, answer.assignment.order, sent));
                 let listed = if answer.monitors.is_empty() {
-                    Arc::clone(&self.heard.borrow().listed)
+                    Arc::clone(&self.link_state.borrow().listed)
                 } else {
                     let attached = self.attachment.borrow().monitors.clone();
                     let authority = answer.authority.clone();
                     Arc::new(ListedUrls { urls: answer.monitors.clone(), authority, attached })
                 };
-                self.heard.send_replace(LinkNews {
+                self.link_state.send_replace(LinkState {
                     knows_end: says_end && !answer.awaits_standbys,
                     answer: Some(answer),
                     at: Some(sent),
@@ -345,19 +308,19 @@ impl MonitorLink {
                 Duration::ZERO
             }
             Err(ClientError::Dropped) => {
-                self.heard.send_modify(|heard| heard.dropped = true);
+                self.link_state.send_modify(|link_state| link_state.dropped = true);
                 self.interval()
             }
             Err(error) => {
                 // With simultaneous calls, one may fail after a newer one was answered.
-                let answered = self.heard.borrow().at.is_some_and(|at| at > sent);
+                let answered = self.link_state.borrow().at.is_some_and(|at| at > sent);
                 let text = error.to_string();
                 let quarantined = is_about(&error, &["quarantine"]);
-                if quarantined != self.heard.borrow().quarantined && !answered {
-                    self.heard.send_modify(|heard| heard.quarantined = quarantined);
+                if quarantined != self.link_state.borrow().quarantined && !answered {
+                    self.link_state.send_modify(|link_state| link_state.quarantined = quarantined);
                 }
                 if !answered && !self.is_repeated(&error) {
-                    self.note_trouble(text);
+                    self.record_error(text);
                 }
                 self.interval() / RETRY_SHARE
             }
@@ -365,11 +328,11 @@ impl MonitorLink {
     }
 
     /// Whether an answer of this rank counts (rule 20). Monitors of earlier releases have none.
-    fn take_rank(&mut self, rank: Option<MonitorRank>) -> bool {
+    fn handle_rank(&mut self, rank: Option<MonitorRank>) -> bool {
         if rank > self.join.monitor_rank {
             Arc::make_mut(&mut self.join).monitor_rank = rank;
         } else if rank.is_some() && rank < self.join.monitor_rank {
-            self.note_trouble(
+            self.record_error(
                 "its answer was rejected: later monitors have replaced it".to_owned(),
             );
             self.client.prefer_next();
@@ -382,14 +345,16 @@ impl MonitorLink {
     fn is_repeated(&self, error: &ClientError) -> bool {
         let is_outage =
             matches!(error, ClientError::Unreachable { .. } | ClientError::Api { status: 503, .. });
-        is_outage && self.heard.borrow().unreachable.is_some() && self.client.monitors().len() > 1
+        is_outage
+            && self.link_state.borrow().unreachable.is_some()
+            && self.client.monitors().len() > 1
     }
 
     /// Logs a failure once until it changes.
-    fn note_trouble(&self, text: String) {
-        if self.heard.borrow().unreachable.as_ref() != Some(&text) {
+    fn record_error(&self, text: String) {
+        if self.link_state.borrow().unreachable.as_ref() != Some(&text) {
             tracing::warn!("a report to the monitor failed: {text}");
-            self.heard.send_modify(|heard| heard.unreachable = Some(text));
+            self.link_state.send_modify(|link_state| link_state.unreachable = Some(text));
         }
     }
 }
@@ -441,27 +406,6 @@ pub(crate) fn is_about(error: &ClientError, reasons: &[&str]) -> bool {
         | ClientError::Protocol { .. }
         | ClientError::BadToken(_)
         | ClientError::Setup(_) => false,
-    }
-}
-
-/// From where replication slots have to retain WAL, by the last answer.
-#[derive(Debug, Default)]
-pub struct SlotPositions {
-    /// How far the other members have flushed it.
-    pub flushed: Vec<(NodeId, Lsn)>,
-    /// The physical slots of other programs, if they are known.
-    pub shared: Option<Vec<(String, Lsn)>>,
-}
-
-impl LinkNews {
-    pub fn slot_positions(&self) -> SlotPositions {
-        let Some(answer) = &self.answer else { return SlotPositions::default() };
-        SlotPositions { flushed: answer.flushed.clone(), shared: answer.slots.clone() }
-    }
-
-    /// The number of the newest requested check.
-    pub fn check(&self) -> Option<u64> {
-        self.answer.as_ref()?.check
     }
 }
 

@@ -1,19 +1,18 @@
 //! The options of a node: by flag, by environment, and in a TOML file, in that order.
 
+pub(crate) mod address;
 pub(crate) mod config;
 pub(crate) mod create;
+pub mod hook_events;
 pub(crate) mod restore;
 pub(crate) mod values;
 
-use crate::archive;
-use crate::node::address;
-use crate::node::encryption::PostgresTls;
-use crate::node::managed::HbaOptions;
-use crate::output::failure;
+use crate::engine;
+use crate::failure::KeeperFailure;
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use config::KeeperConfig;
-use ctl::client::parse_monitor_urls;
+use client::parse_monitor_urls;
+use config::{HbaOptions, KeeperConfig, PostgresTls};
 use program::file::OtherKeys;
 use program::logging::LogFormat;
 use shared::api::ApiError;
@@ -191,7 +190,7 @@ impl KeeperOptions {
         let Some(path) = path else { return Ok(self.clone()) };
         let KeeperFile { options: file, log_format } =
             program::file::read(&path, OtherKeys::Rejected)
-                .map_err(|why| failure(2, "bad_configuration", why))?;
+                .map_err(|why| KeeperFailure::BadConfiguration.error(why))?;
         let own = self.clone();
         Ok(Self {
             config: None,
@@ -252,7 +251,7 @@ impl KeeperOptions {
 
     pub(crate) fn validate(&self, protocol: u32) -> Result<KeeperConfig, ApiError> {
         let options = self.merged()?;
-        let bad = |text: String| failure(1, "bad_value", text);
+        let bad = |text: String| KeeperFailure::BadValue.error(text);
         let monitor = options.monitor.ok_or_else(|| missing("--monitor"))?;
         let monitors = parse_monitor_urls(&monitor).map_err(|error| bad(error.to_string()))?;
         let pgdata = absolute(options.pgdata.ok_or_else(|| missing("--pgdata"))?)?;
@@ -270,7 +269,7 @@ impl KeeperOptions {
         let port = port.or_else(|| address::present_port(&pgdata, &state_dir)).unwrap_or(5432);
         let listen_addresses = options.listen_addresses.or_else(|| address::everywhere(&pgdata));
         let formation = options.formation.unwrap_or_else(|| "default".to_owned());
-        let archive = archive::ArchiveOptions {
+        let archive = engine::ArchiveOptions {
             stanza: options.pgbackrest_stanza,
             config: options.pgbackrest_config.map(absolute).transpose()?,
             push: options.archive_push,
@@ -280,10 +279,10 @@ impl KeeperOptions {
         let (origin, archive) = (options.restore.validate(&archive)?, archive.validate()?);
         let hooks = parse_hooks(&options.hook.unwrap_or_default())?;
         let hook_web = hooks::WebSender::new(&hooks, options.hook_ca_file.as_deref())
-            .map_err(|error| failure(1, "bad_value", error.to_string()))?;
+            .map_err(|error| KeeperFailure::BadValue.error(error.to_string()))?;
         Ok(KeeperConfig {
             create_replica: create::ways(&options.create_replica, archive.as_ref())?,
-            create_replica_patience: create::patience(options.create_replica_timeout)?,
+            create_replica_timeout: create::max_wait(options.create_replica_timeout)?,
             archive,
             origin,
             protocol,
@@ -325,43 +324,39 @@ fn candidate_priority(given: Option<u8>) -> Result<u8, ApiError> {
     match given.unwrap_or(50) {
         priority if priority > 100 => {
             let text = format!("candidate priority must be from 0 to 100, and is {priority}");
-            Err(failure(1, "bad_value", text))
+            Err(KeeperFailure::BadValue.error(text))
         }
         priority => Ok(priority),
     }
 }
 
 fn parse_hooks(texts: &[String]) -> Result<Vec<hooks::Hook>, ApiError> {
-    hooks::Hook::parse_all(texts, &crate::hooks::EVENTS)
-        .map_err(|error| failure(1, "bad_value", error.to_string()))
+    hooks::Hook::parse_all(texts, &hook_events::EVENTS)
+        .map_err(|error| KeeperFailure::BadValue.error(error.to_string()))
 }
 
 fn hook_timeout(seconds: Option<u64>) -> Result<Duration, ApiError> {
-    let Some(seconds) = seconds else { return Ok(crate::hooks::DEFAULT_LIMIT) };
+    let Some(seconds) = seconds else { return Ok(hook_events::DEFAULT_LIMIT) };
     let limit = Duration::from_secs(seconds);
-    if limit.is_zero() || limit > crate::hooks::LONGEST_LIMIT {
-        let longest = crate::hooks::LONGEST_LIMIT.as_secs();
+    if limit.is_zero() || limit > hook_events::LONGEST_LIMIT {
+        let longest = hook_events::LONGEST_LIMIT.as_secs();
         let text = format!("hook timeout must be from 1 to {longest} seconds, and is {seconds}");
-        return Err(failure(1, "bad_value", text));
+        return Err(KeeperFailure::BadValue.error(text));
     }
     Ok(limit)
 }
 
 pub(crate) fn missing(option: &str) -> ApiError {
     let variable = option.trim_start_matches('-').replace('-', "_").to_uppercase();
-    failure(
-        2,
-        "missing_option",
-        format!(
-            "{option} is missing (or PGTANDEM_{variable}, or its line in /etc/pgtandem/keeper.toml)"
-        ),
-    )
+    KeeperFailure::MissingOption.error(format!(
+        "{option} is missing (or PGTANDEM_{variable}, or its line in /etc/pgtandem/keeper.toml)"
+    ))
 }
 
 fn absolute(path: impl AsRef<Path>) -> Result<PathBuf, ApiError> {
     let path = path.as_ref();
     std::path::absolute(path).map_err(|error| {
-        failure(1, "bad_value", format!("'{}' is not a path: {error}", path.display()))
+        KeeperFailure::BadValue.error(format!("'{}' is not a path: {error}", path.display()))
     })
 }
 

@@ -3,10 +3,6 @@
 use shared::api::ApiError;
 use std::io::Write as _;
 
-pub(crate) fn failure(code: u8, reason: &str, message: impl Into<String>) -> ApiError {
-    ApiError { code, reason: reason.to_owned(), message: message.into(), nodes: Vec::new() }
-}
-
 /// Prints an error as one line on standard error, or as JSON on standard output if that was requested.
 pub(crate) fn complain(failure: &ApiError) {
     let line = failure.message.lines().collect::<Vec<_>>().join(" ");

@@ -8,22 +8,20 @@
 
 mod metrics;
 mod peers;
+mod query;
 mod role;
 mod show;
 mod snapshot;
 #[cfg(test)]
 mod tests;
-mod wanted;
 
-use crate::agent::KeeperAgent;
-use crate::attachment::{AttachedMonitor, MonitorAttachment};
 use crate::certificate::NodeCertificate;
-use crate::clock;
-use crate::guard::LeaseGuard;
-use crate::health::HealthFindings;
-use crate::link::LinkNews;
-use crate::node::passwords::KnownPasswords;
-use crate::run::identity;
+use crate::fencing::guard::LeaseGuard;
+use crate::link::health::HealthFindings;
+use crate::link::state::LinkState;
+use crate::roles::KnownPasswords;
+use crate::state::attachment::{AttachedMonitor, MonitorAttachment};
+use crate::{clock, identity};
 use axum::extract::{Query, State};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::middleware::map_response;
@@ -31,7 +29,9 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, get};
 use axum::{Json, Router};
 use fsm::Millis;
+use net::server::{ConnectionLimits, ServerCertificate, WebServer};
 use postgres::postmaster::Postmaster;
+use query::StandbyConditions;
 use role::RequestedRole;
 use serde_json::json;
 use shared::api::KeeperProcess;
@@ -41,10 +41,8 @@ use snapshot::NodeSnapshot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::server::{ConnectionLimits, ServerCertificate, WebServer};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use wanted::StandbyConditions;
 
 /// The sources of the answers.
 #[derive(Clone, Debug)]
@@ -54,14 +52,14 @@ pub struct RestInterface {
     /// The newest report.
     pub report: watch::Receiver<Option<NodeReport>>,
     /// When the agent started the look for this report.
-    pub looked: watch::Receiver<Millis>,
+    pub observed_at: watch::Receiver<Millis>,
     /// The step that is running.
     pub step: watch::Receiver<Option<StepView>>,
     /// The running postmaster; also `None` while it is being stopped.
     pub postmaster: watch::Receiver<Option<Postmaster>>,
     /// Whether PostgreSQL and its storage answer.
     pub health: watch::Receiver<HealthFindings>,
-    pub heard: watch::Receiver<LinkNews>,
+    pub link_state: watch::Receiver<LinkState>,
     pub lease: LeaseGuard,
     pub attachment: watch::Receiver<MonitorAttachment>,
     pub passwords: KnownPasswords,
@@ -71,25 +69,6 @@ pub struct RestInterface {
 }
 
 impl RestInterface {
-    /// Created from an agent before it runs.
-    pub fn of(agent: &KeeperAgent, health: watch::Receiver<HealthFindings>) -> Self {
-        Self {
-            id: agent.node.id,
-            name: agent.node.config.name.to_string(),
-            report: agent.outgoing.subscribe(),
-            looked: agent.looked.subscribe(),
-            step: agent.node.step.subscribe(),
-            postmaster: agent.node.postmaster.subscribe(),
-            health,
-            heard: agent.heard.clone(),
-            lease: agent.lease.clone(),
-            attachment: agent.attachment.clone(),
-            passwords: agent.node.passwords.subscribe(),
-            certificate: agent.node.encryption.watch(),
-            given: (given(agent), agent.node.state.attached.clone()),
-        }
-    }
-
     fn snapshot(&self) -> NodeSnapshot {
         NodeSnapshot {
             id: self.id,
@@ -97,7 +76,7 @@ impl RestInterface {
             has_server: self.postmaster.borrow().as_ref().is_some_and(Postmaster::is_alive),
             is_unhealthy: self.health.borrow().failure.is_some(),
             report: self.report.borrow().clone(),
-            heard: self.heard.borrow().clone(),
+            link_state: self.link_state.borrow().clone(),
             attachment: self
                 .attachment
                 .borrow()
@@ -106,7 +85,7 @@ impl RestInterface {
             passwords: self.passwords.clone(),
             certificate: self.certificate.borrow().clone(),
             step_limit_ms: self.step.borrow().as_ref().and_then(|step| step.limit_ms),
-            looked: *self.looked.borrow(),
+            observed_at: *self.observed_at.borrow(),
             now: clock::now(),
             granted: self.lease.is_granted() || self.lease.is_suspended(),
             lease_end: self.lease.until(),
@@ -115,15 +94,6 @@ impl RestInterface {
             primary_epoch: self.lease.primary_epoch(),
         }
     }
-}
-
-/// The monitor's URLs from the keeper's options, or from the answer to the join.
-fn given(agent: &KeeperAgent) -> Vec<String> {
-    let option = &agent.node.config.monitors;
-    if option.is_empty() {
-        return agent.node.state.monitors.clone();
-    }
-    option.iter().map(ToString::to_string).collect()
 }
 
 /// Creates the snapshot for an answer.

@@ -11,9 +11,10 @@ mod server;
 
 pub(crate) use scratch::{CopyPurpose, ScratchCopy};
 
-use crate::archive::{ArchiveConfig, catalog};
-use crate::node::disk_in_task;
+use crate::disk::disk_in_task;
+use crate::engine::catalog;
 use crate::options::create::{CopyMethod, MakesCopies as _};
+use crate::options::restore::BackupSource;
 use fsm::backups::{GroupHistory, starting_points};
 use postgres::instance::ServerInstance;
 use postgres::storage;
@@ -31,23 +32,6 @@ use tokio::process::Command;
 const POLL: Duration = Duration::from_millis(250);
 /// A copy leaves this much free for the node's own server, or a twentieth of a smaller disk.
 const RESERVE: u64 = 1 << 30;
-
-/// Where backups and their WAL come from.
-#[derive(Clone, Debug)]
-pub struct BackupSource {
-    pub archive: ArchiveConfig,
-    /// Restores a backup, for an archive without pgBackRest.
-    pub command: Option<String>,
-}
-
-impl BackupSource {
-    /// `None` if there is no program that restores.
-    pub(crate) fn of(archive: &ArchiveConfig, methods: &[CopyMethod]) -> Option<Self> {
-        let command = methods.iter().find(|method| matches!(method, CopyMethod::Command(_)));
-        let command = if archive.is_pgbackrest() { None } else { Some(command?.to_string()) };
-        Some(Self { archive: archive.clone(), command })
-    }
-}
 
 /// Why there is no copy.
 #[derive(Debug, thiserror::Error)]
@@ -219,11 +203,11 @@ impl RestoreJob<'_> {
             let dir = self.copy.instance.data_dir.clone();
             let find = move || {
                 let places = storage::tablespaces(&dir).into_iter().chain([dir.path().to_owned()]);
-                let mut rooms = places.filter_map(|place| storage::room_in(place).ok());
-                rooms.find(|room| room.free < RESERVE.min(room.total / 20))
+                let mut disks = places.filter_map(|place| storage::free_space_in(place).ok());
+                disks.find(|space| space.free < RESERVE.min(space.total / 20))
             };
-            if let Some(room) = disk_in_task(find).await {
-                let (path, free) = (room.path.display(), format_bytes(room.free));
+            if let Some(space) = disk_in_task(find).await {
+                let (path, free) = (space.path.display(), format_bytes(space.free));
                 return RestoreError::Other(format!(
                     "only {free} were left in {path}: free some space"
                 ));

@@ -4,12 +4,17 @@
 //!
 //! Without this file, the keeper is a new node for the monitor, whatever the data directory contains.
 
-use crate::attachment::{AttachedMonitor, MonitorAttachment};
+pub mod attachment;
+pub mod file;
+
+use attachment::{AttachedMonitor, MonitorAttachment};
+use file::{StateError, load_json, save_json};
 use fsm::node::continuity::{LastServer, LogLandmark};
 use fsm::node::view::PersistedState;
+use net::fingerprint::fingerprints;
+use net::token::TokenText;
 use postgres::durable;
 use postgres::owner::SystemUser;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shared::api::{NodeIdentity, RolePasswords};
 use shared::goal::PendingCommands;
@@ -17,13 +22,11 @@ use shared::ids::NodeName;
 use shared::report::MonitorRank;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
-use tls::fingerprint::fingerprints;
-use tls::token::TokenText;
 
 /// In the state directory.
 const FILE: &str = "keeper.json";
@@ -84,7 +87,7 @@ pub struct KeeperState {
     pub done: PendingCommands,
     /// The node's data in its last join request.
     pub announced: Option<AnnouncedNode>,
-    /// The content of [`crate::attachment`] that was last applied.
+    /// The content of [`crate::state::attachment`] that was last applied.
     pub attached: Option<AttachedMonitor>,
     /// An operator has declared the monitor lost, and no other one has answered since. If commits do not wait for
     /// standbys, no lease is needed.
@@ -107,8 +110,19 @@ pub struct AnnouncedNode {
 }
 
 impl KeeperState {
+    /// The newest first.
+    pub fn known_passwords(&self) -> Vec<RolePasswords> {
+        self.passwords.iter().chain(&self.former_passwords).cloned().collect()
+    }
+
+    pub fn set_passwords(&mut self, present: RolePasswords) {
+        self.former_passwords = self.known_passwords();
+        self.former_passwords.retain(|former| *former != present);
+        self.passwords = Some(present);
+    }
+
     /// Applies a change of the monitor. The URLs and the rank of the former one are discarded.
-    pub fn take_up(&mut self, attachment: &MonitorAttachment, given: &[String]) {
+    pub fn apply_attachment(&mut self, attachment: &MonitorAttachment, given: &[String]) {
         let known = self.attached.as_ref().map(|attached| &attached.to);
         if !attachment.monitors.is_empty() && known != Some(&attachment.monitors) {
             let (to, instead_of) = (attachment.monitors.clone(), given.to_vec());
@@ -119,7 +133,7 @@ impl KeeperState {
     }
 
     /// Stores the certificates (PEM) of the authorities, if the monitor has sent them.
-    pub fn take_authority(&mut self, sent: Option<String>) {
+    pub fn set_authority(&mut self, sent: Option<String>) {
         if sent.is_none() || sent == self.authority {
             return;
         }
@@ -139,25 +153,6 @@ impl KeeperState {
         let named = TokenText::authority_in(token).ok().flatten();
         named.is_some_and(|named| self.former_authorities.contains(&named.to_string()))
     }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum StateError {
-    #[error("cannot read {}", path.display())]
-    Read { path: PathBuf, source: io::Error },
-    /// The content is damaged or from a newer version.
-    #[error(
-        "cannot use {}: {source}; if a newer keeper wrote it, start that one again; if it is damaged, move it away to join as a new node",
-        path.display()
-    )]
-    Damaged { path: PathBuf, source: serde_json::Error },
-    #[error("cannot write the keeper's state: {0}")]
-    Write(#[from] durable::DurableError),
-    #[error("cannot write the keeper's state: {0}")]
-    Json(#[from] serde_json::Error),
-    /// Another keeper uses the directory.
-    #[error("another keeper is running on {}", .0.display())]
-    Locked(PathBuf),
 }
 
 /// The state directory, locked for this process.
@@ -254,17 +249,6 @@ impl Drop for StateDirectory {
     }
 }
 
-/// Replaces a file atomically and syncs it. Blocks on the disk.
-pub(crate) fn save_json(
-    path: &Path,
-    value: &impl Serialize,
-    owner: &SystemUser,
-) -> Result<(), StateError> {
-    let text = serde_json::to_vec_pretty(value)?;
-    durable::write(path, &text, 0o600, owner)?;
-    Ok(())
-}
-
 /// Whether a keeper is running with this state directory. Changes nothing, and accepts a missing directory.
 pub fn is_locked(dir: &Path) -> bool {
     let shared = rustix::fs::FlockOperation::NonBlockingLockShared;
@@ -274,16 +258,6 @@ pub fn is_locked(dir: &Path) -> bool {
 /// Reads the state without locking the directory.
 pub fn load(dir: &Path) -> Result<KeeperState, StateError> {
     load_json(&dir.join(FILE))
-}
-
-/// The content of a file; the default if it does not exist.
-pub(crate) fn load_json<T: DeserializeOwned + Default>(path: &Path) -> Result<T, StateError> {
-    match fs::read(path) {
-        Ok(text) => serde_json::from_slice(&text)
-            .map_err(|source| StateError::Damaged { path: path.to_owned(), source }),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
-        Err(source) => Err(StateError::Read { path: path.to_owned(), source }),
-    }
 }
 
 #[cfg(test)]
@@ -299,14 +273,14 @@ mod tests {
     #[test]
     fn a_token_does_not_bring_back_a_replaced_authority() {
         let [old, new] =
-            [(); 2].map(|()| tls::authority::StoredAuthority::create().unwrap().certificate);
+            [(); 2].map(|()| net::authority::StoredAuthority::create().unwrap().certificate);
         let token = |pem: &str| format!("pgt1.{}.id.secret", fingerprints(pem).unwrap()[0]);
         let mut state = KeeperState::default();
         for sent in [Some(old.clone()), Some(format!("{new}{old}")), None] {
-            state.take_authority(sent);
+            state.set_authority(sent);
             assert!(!state.has_replaced_authority_of(&token(&old)));
         }
-        state.take_authority(Some(new.clone()));
+        state.set_authority(Some(new.clone()));
         assert!(state.has_replaced_authority_of(&token(&old)));
         assert!(!state.has_replaced_authority_of(&token(&new)));
     }
@@ -325,5 +299,18 @@ mod tests {
             assert_eq!(persisted.proof, LogProof::Proven);
             assert_eq!(persisted.assignment.goal_state.as_str(), goal);
         }
+    }
+
+    #[test]
+    fn former_passwords_are_kept_once_each() {
+        let set = |number: u8| {
+            let text = number.to_string();
+            RolePasswords { replicator: text.clone(), monitor: text.clone(), keeper: text }
+        };
+        let mut state = KeeperState::default();
+        for number in [1, 1, 2, 3, 4, 5, 6, 4, 4] {
+            state.set_passwords(set(number));
+        }
+        assert_eq!(state.known_passwords(), [4, 6, 5, 3, 2, 1].map(set));
     }
 }

@@ -2,8 +2,8 @@
 //! environment variable names a file.
 
 use crate::clock;
-use crate::node::disk;
-use crate::steps::StepError;
+use crate::disk::disk;
+use crate::error::StepError;
 use fsm::node::view::PersistedState;
 use fsm::node::{LocalView, NodePlan, PlanStep};
 use fsm::trace::{KeeperDeed, KeeperLine, LoopPass, PlannedAction, StepOutcome};
@@ -37,7 +37,7 @@ impl KeeperTrace {
     }
 
     /// Records a pass of the loop: the observed state and the plan.
-    pub fn looked(
+    pub fn planned(
         &mut self,
         view: &LocalView,
         persisted: Option<&PersistedState>,

@@ -4,10 +4,13 @@
 //! token for operators. All tokens are in memory, so a request costs no query.
 
 use crate::clock;
-use crate::http::store_failed;
+use crate::error::store_failed;
 use crate::store::{RecordStore, StoreEntry, StoreError, StoredToken};
 use chrono::Datelike as _;
 use fsm::group::ActionOrigin;
+use net::fingerprint::Fingerprint;
+use net::server::{ClientConnection, ConnectedClient};
+use net::token::{TokenText, hash};
 use shared::Timestamp;
 use shared::api::{AccessToken, ApiError, CreateToken, ErrorReason, TokenRole};
 use shared::ids::{FormationId, NodeName};
@@ -15,9 +18,6 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tls::fingerprint::Fingerprint;
-use tls::server::{ClientConnection, ConnectedClient};
-use tls::token::{TokenText, hash};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -175,7 +175,7 @@ impl AccessControl {
             return Err(ApiError::new(ErrorReason::BadToken, message));
         };
         known.check_age(now)?;
-        self.note_use(known, now);
+        self.record_use(known, now);
         Ok(())
     }
 
@@ -190,7 +190,7 @@ impl AccessControl {
             return Err(ApiError::new(ErrorReason::BadToken, message));
         };
         known.check_age(now)?;
-        self.note_use(known, now);
+        self.record_use(known, now);
         Ok(())
     }
 
@@ -228,11 +228,11 @@ impl AccessControl {
             return Err(ApiError::new(ErrorReason::BadToken, message));
         };
         known.check_age(now)?;
-        self.note_use(known, now);
+        self.record_use(known, now);
         Ok((known.id.clone(), known.role))
     }
 
-    fn note_use(&self, token: &mut StoredToken, now: Timestamp) {
+    fn record_use(&self, token: &mut StoredToken, now: Timestamp) {
         if token.last_used_at.is_none_or(|last| now - last > USE_PRECISION) {
             token.last_used_at = Some(now);
             self.used.notify_one();
@@ -240,7 +240,7 @@ impl AccessControl {
     }
 
     /// Stores the uses of tokens, for as long as it is polled.
-    pub async fn keep_uses(&self, store: &RecordStore) {
+    pub async fn run_uses_loop(&self, store: &RecordStore) {
         let mut stored = clock::wall();
         loop {
             self.used.notified().await;

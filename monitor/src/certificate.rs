@@ -3,9 +3,16 @@
 
 use crate::clock;
 use crate::config::OwnCertificate;
-use crate::http::unavailable;
+use crate::error::unavailable;
 use crate::peers::client::PeerClient;
 use crate::store::{RecordStore, StoreError};
+use net::TlsError;
+use net::authority::{CertificateAuthority, RENEWAL_AGE, SERVER_AGE};
+use net::fingerprint::{Fingerprint, fingerprints};
+use net::monitor::{ForeignClients, OperatorCertificate};
+use net::node::node_name;
+use net::server::ServerCertificate;
+use net::trust::TrustedAuthorities;
 use rustls::ServerConfig;
 use shared::Timestamp;
 use shared::api::{ApiError, ErrorReason, IssuedCertificate};
@@ -13,13 +20,6 @@ use shared::ids::{FormationId, NodeId};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
-use tls::TlsError;
-use tls::authority::{CertificateAuthority, RENEWAL_AGE, SERVER_AGE};
-use tls::fingerprint::{Fingerprint, fingerprints};
-use tls::monitor::{ForeignClients, OperatorCertificate};
-use tls::node::node_name;
-use tls::server::ServerCertificate;
-use tls::trust::TrustedAuthorities;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, interval_at, sleep};
 
@@ -244,7 +244,7 @@ impl MonitorCertificate {
     }
 
     /// Replaces the certificate in time, for as long as it is polled.
-    pub async fn keep_valid(&self) {
+    pub async fn run_renewal_loop(&self) {
         let mut files = interval_at(Instant::now() + FILES_INTERVAL, FILES_INTERVAL);
         loop {
             let replaced = tokio::select! {

@@ -190,7 +190,7 @@ fn start(cli: MonitorCli, protocol: u32) -> Result<ExitCode, MonitorFailure> {
                 return Err(MonitorConfigError::Value(message.to_owned()).into());
             }
             let config = MonitorConfig { adopt: run.adopt, ..config };
-            if let Some(code) = program::first::serve()? {
+            if let Some(code) = program::pid1::serve()? {
                 return Ok(code);
             }
             runtime()?.block_on(run::run(config))?;
@@ -300,7 +300,13 @@ fn print_rules(as_json: bool) -> io::Result<ExitCode> {
         return print(&format!("{:#}", rules_json()));
     }
     let rules = fsm::rules::RULES.iter().map(|rule| {
-        format!("{} [{} -> {}]: {}", rule.name, rule.phase, rule.next, rule.conditions)
+        format!(
+            "{} [{} -> {}]: {}",
+            rule.name,
+            String::from(rule.phase),
+            rule.next,
+            rule.conditions
+        )
     });
     print(&rules.collect::<Vec<_>>().join("\n"))
 }

@@ -4,9 +4,9 @@
 use crate::access::AccessPolicy;
 use crate::hooks::{HookAudience, kinds};
 use access::AccessOptions;
-use first::FirstSettings;
+use formation::FirstSettings;
 use hooks::{Hook, WebSender};
-use several::{SeveralConfig, SeveralOptions};
+use peers::{SeveralConfig, SeveralOptions};
 use shared::settings::GroupSettings;
 use sqlx::postgres::PgConnectOptions;
 use std::fmt;
@@ -14,8 +14,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 pub mod access;
-pub mod first;
-pub mod several;
+pub mod formation;
+pub mod peers;
 
 pub use access::OwnCertificate;
 

@@ -9,14 +9,17 @@
 
 mod answers;
 mod command;
+mod commit;
 mod connection;
 mod feed;
 mod following;
 mod handle;
+pub mod hook_errors;
+pub mod passwords;
+pub mod probe;
 mod waking;
-mod work;
 
-pub use command::{GroupCommand, JoinReply, ReportHold, ReportRefused, ReportReply, WatchedGroup};
+pub use command::{GroupCommand, ReportHold, ReportRefused, WatchedGroup};
 pub use connection::{ChannelGuard, ClosedConnection};
 pub use feed::EventFeed;
 pub use following::GroupLoad;
@@ -27,15 +30,17 @@ use crate::clock;
 use crate::leadership::{LeadPeriod, Leadership};
 use crate::metrics::{MonitorMetrics, RunningChange};
 use crate::positions::StoredPositions;
-use crate::probe::{GroupProber, ProbeFinding, SharedProbes};
-use crate::service::GroupPasswords;
 use crate::store::{RecordStore, RequestReceipt};
 use crate::trace::MonitorTrace;
 use answers::HeldAnswers;
+use command::ProbeFinding;
+use commit::{DatabaseWork, DecisionRequest};
 use fsm::group::{GroupRecord, GroupSnapshot, GroupView, detector};
 use fsm::trace::DecisionCause;
 use fsm::{Millis, Now, rules};
 use futures::stream::{StreamExt as _, unfold};
+use passwords::GroupPasswords;
+use probe::{GroupProber, SharedProbes};
 use shared::api::{ApiError, ErrorReason};
 use shared::ids::NodeId;
 use shared::report::NodeReport;
@@ -45,7 +50,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use work::{DatabaseWork, DecisionRequest};
 
 /// Requests that wait for the previous decision; further ones are rejected and have to be retried.
 const REQUESTS_WAITING: usize = 256;
@@ -123,7 +127,7 @@ impl GroupTask {
             tokio::select! {
                 biased;
                 () = &mut stopped => break,
-                done = self.work.finished() => self.take_work(done, clock::now()),
+                done = self.work.finished() => self.handle_work(done, clock::now()),
                 _ = roles.next() => {}
                 () = following::confirmation(&leadership, unconfirmed) => {}
                 command = commands.recv() => match command {
@@ -202,18 +206,18 @@ impl GroupTask {
                     if is_direct {
                         self.direct.insert(node, now);
                     }
-                    self.take_report(node, *report, now);
+                    self.handle_report(node, *report, now);
                 }
             }
             GroupCommand::Closed(closed) => {
-                self.take_closed(&closed);
+                self.handle_closed(&closed);
                 self.show();
             }
             GroupCommand::Found(finding) => {
-                self.take_finding(finding);
+                self.handle_finding(finding);
                 self.show();
             }
-            GroupCommand::Inspect(look) => look(&self.snapshot(clock::now())),
+            GroupCommand::Inspect(query) => query(&self.snapshot(clock::now())),
             GroupCommand::Check(number) => {
                 self.answers.check = self.answers.check.max(Some(number));
             }
@@ -225,7 +229,7 @@ impl GroupTask {
                 self.queue(DecisionRequest::Join { request, reply });
             }
             GroupCommand::Stored { decision, receipt } => {
-                self.take_stored(*decision, receipt.map(|receipt| *receipt), clock::now());
+                self.handle_stored(*decision, receipt.map(|receipt| *receipt), clock::now());
                 // The leader's own decisions are no observations.
                 return;
             }
@@ -234,10 +238,10 @@ impl GroupTask {
         self.rounds = 0;
     }
 
-    fn take_report(&mut self, node: NodeId, report: NodeReport, now: Millis) {
+    fn handle_report(&mut self, node: NodeId, report: NodeReport, now: Millis) {
         self.context.metrics.reports.inc();
         let has_catalogue = report.catalogue.is_some();
-        if !self.view.take_report(&self.record, node, report, now) {
+        if !self.view.handle_report(&self.record, node, report, now) {
             tracing::debug!(node.id = node.0, "a late report of node {node} is ignored");
         }
         if has_catalogue {
@@ -260,7 +264,7 @@ impl GroupTask {
     }
 
     /// A keeper, or its host, has closed the connection of its newest report.
-    fn take_closed(&mut self, closed: &ClosedConnection) {
+    fn handle_closed(&mut self, closed: &ClosedConnection) {
         if let Some(evidence) = self.view.nodes.get_mut(&closed.node)
             && evidence.report.as_ref().is_some_and(|report| closed.is_of(report))
         {
@@ -274,7 +278,7 @@ impl GroupTask {
         }
     }
 
-    fn take_finding(&mut self, finding: ProbeFinding) {
+    fn handle_finding(&mut self, finding: ProbeFinding) {
         match finding {
             ProbeFinding::Keeper { node, probe } => {
                 if let Some(evidence) = self.view.nodes.get_mut(&node) {
@@ -310,7 +314,7 @@ impl GroupTask {
         if self.work.is_busy() {
             return;
         }
-        if self.work.is_away() {
+        if self.work.is_unavailable() {
             // A request is decided on the present state, not on that of the last attempt.
             if self.work.may_retry(now.mono) || !self.requests.is_empty() {
                 self.work.reload(&self.context, &self.record);

@@ -5,14 +5,14 @@
 //! other client, and nothing waits for them. Of several monitors, only the leader runs them.
 
 use crate::group::WatchedGroup;
+use crate::group::hook_errors::HookErrors;
 use crate::leadership::Leadership;
 use crate::store::{RecordStore, StoreError};
 use hooks::{Hook, HookNotice, RunOutcome, WebSender, queue};
 use serde_json::{Map, Value};
 use shared::event::{EventKind, GroupEvent};
 use shared::ids::FormationId;
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
@@ -65,29 +65,6 @@ impl HookAudience {
     }
 }
 
-/// The problems of one formation's hooks, by [`Hook::key`].
-#[derive(Clone, Debug, Default)]
-pub struct HookTroubles(Arc<Mutex<BTreeMap<String, String>>>);
-
-impl HookTroubles {
-    /// All problems, as sentences.
-    pub fn all(&self) -> Vec<String> {
-        self.lock().values().cloned().collect()
-    }
-
-    /// Sets the problem of a hook; `None` removes it.
-    fn note(&self, hook: &Hook, trouble: Option<String>) {
-        match trouble {
-            Some(trouble) => self.lock().insert(hook.key().to_owned(), trouble),
-            None => self.lock().remove(hook.key()),
-        };
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// Delivers the events of one formation to one hook.
 #[derive(Debug)]
 pub struct HookTeller {
@@ -100,7 +77,7 @@ pub struct HookTeller {
     /// Signals new events; closed when the formation is dropped.
     pub watched: watch::Receiver<WatchedGroup>,
     /// Where a failing hook is recorded.
-    pub troubles: HookTroubles,
+    pub errors: HookErrors,
     /// Becomes true when the process is shutting down.
     pub stopping: watch::Receiver<bool>,
     /// Whether this monitor leads.
@@ -121,7 +98,7 @@ impl HookTeller {
                 () = self.tell(), if is_leader => return,
                 _ = role.changed() => {}
             }
-            self.troubles.note(self.hook(), None);
+            self.errors.note(self.hook(), None);
         }
     }
 
@@ -173,7 +150,7 @@ impl HookTeller {
             let attempt = Map::from_iter([("attempt".to_owned(), Value::from(failures + 1))]);
             let why = match self.audience.hear(&notice.object(&attempt)).await {
                 RunOutcome::Done => {
-                    self.troubles.note(hook, None);
+                    self.errors.note(hook, None);
                     return;
                 }
                 RunOutcome::Refused(why) | RunOutcome::Failed(why) => why,
@@ -187,10 +164,10 @@ impl HookTeller {
                 "{hook}: event {id} was not delivered, retrying in {} s: {why}",
                 pause.as_secs()
             );
-            let trouble = format!(
+            let problem = format!(
                 "the monitor's hook {hook} failed for event {id}, and later events wait: {why}"
             );
-            self.troubles.note(hook, Some(trouble));
+            self.errors.note(hook, Some(problem));
             tokio::time::sleep(pause).await;
         }
     }

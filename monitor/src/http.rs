@@ -19,8 +19,6 @@ pub(crate) mod routes;
 mod stream;
 mod tokens;
 
-pub use error::{internal, not_leader, store_away, store_failed, unavailable};
-
 use crate::service::MonitorService;
 use axum::Router;
 use axum::middleware::from_fn_with_state;

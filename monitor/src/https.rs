@@ -123,7 +123,7 @@ impl HttpsMigration {
     }
 
     /// Records how a node has reported.
-    pub fn note_report(&self, formation: &FormationId, node: NodeId, is_private: bool) {
+    pub fn record_report(&self, formation: &FormationId, node: NodeId, is_private: bool) {
         if self.present() != HttpsUse::Offered {
             return;
         }
@@ -162,7 +162,7 @@ mod tests {
         let (formation, node) = ("default".parse().unwrap(), NodeId(1));
         migration.set(HttpsUse::Offered);
         for is_private in [false, true, false] {
-            migration.note_report(&formation, node, is_private);
+            migration.record_report(&formation, node, is_private);
             assert_eq!(migration.is_secure(&formation, node), is_private);
         }
     }

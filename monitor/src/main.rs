@@ -7,6 +7,6 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    monitor::stretch::use_huge_pages(false);
+    monitor::report_interval::use_huge_pages(false);
     monitor::cli::main(shared::PROTOCOL, std::env::args_os())
 }

@@ -106,7 +106,7 @@ impl MonitorMetrics {
         let outcome = match after.phase {
             GroupPhase::Serving if after.primary == change.former => "same_primary",
             GroupPhase::Serving => "new_primary",
-            GroupPhase::Forming => "other_site",
+            GroupPhase::Forming | GroupPhase::Following(_) => "other_site",
             GroupPhase::Electing(_) if before.phase == GroupPhase::Promoting => "abandoned",
             GroupPhase::Electing(_) | GroupPhase::Forwarding { .. } | GroupPhase::Promoting => {
                 return Some(change);

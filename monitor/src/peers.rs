@@ -6,7 +6,7 @@ pub(crate) mod client;
 mod list;
 pub(crate) mod shared_database;
 
-use crate::store::{MonitorAddress, StoreDoor, StoreEntry, StoreError};
+use crate::store::{MonitorAddress, StoreEntry, StoreError, StoreWriter};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use shared::api::{ApiError, MonitorState};
@@ -18,7 +18,7 @@ pub(crate) const PEER_PROTOCOL: u32 = 1;
 
 /// This monitor as one of several.
 #[async_trait]
-pub(crate) trait MonitorPeers: StoreDoor {
+pub(crate) trait MonitorPeers: StoreWriter {
     /// Leads or follows, for as long as it is polled.
     async fn run(self: Arc<Self>) -> ExcludedMonitor;
 

@@ -62,7 +62,7 @@ impl StoredPositions {
     }
 
     /// Stores changes, for as long as it is polled.
-    pub async fn keep_saving(&self, store: &RecordStore) {
+    pub async fn run_save_loop(&self, store: &RecordStore) {
         loop {
             self.changed.notified().await;
             tokio::time::sleep(COALESCE).await;

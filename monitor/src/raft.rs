@@ -24,11 +24,12 @@ pub(crate) use messages::{PeerNetwork, PeerRequest};
 use crate::leadership::Leadership;
 use crate::peers::{ExcludedMonitor, LocalMonitor, MonitorPeers, PeersView};
 use crate::store::replica::{LogChange, MonitorId, ReplicaDatabase, ReplicaStorage};
-use crate::store::{StoreDoor, StoreEntry, StoreError};
+use crate::store::{StoreEntry, StoreError, StoreWriter};
 use async_trait::async_trait;
 use engine::RaftEngine;
 use proposals::ProposalQueue;
 use shared::api::ApiError;
+use shared::backoff::RetryDelays;
 use state::ReplicaState;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -37,7 +38,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 /// The delay before the log is opened again after an error: initial and maximum.
-const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+const RETRY: RetryDelays = RetryDelays::from_millis(100, 2000);
 
 /// What a replica shares with the rest of the process.
 #[derive(Debug)]
@@ -92,7 +93,7 @@ impl RaftMonitor {
     }
 
     pub(crate) fn has_joined(&self) -> bool {
-        self.look(|state| state.applied.is_some())
+        self.with_state(|state| state.applied.is_some())
     }
 
     fn peer_timeout(&self) -> Duration {
@@ -107,8 +108,8 @@ impl RaftMonitor {
         });
     }
 
-    fn look<T>(&self, look: impl FnOnce(&ReplicaState) -> T) -> T {
-        look(&self.state.borrow())
+    fn with_state<T>(&self, read: impl FnOnce(&ReplicaState) -> T) -> T {
+        read(&self.state.borrow())
     }
 
     async fn until(&self, holds: impl FnMut(&ReplicaState) -> bool) {
@@ -116,12 +117,12 @@ impl RaftMonitor {
     }
 
     fn engine(&self) -> Result<RaftEngine, ApiError> {
-        self.look(|state| state.engine.clone()).ok_or_else(crate::http::store_away)
+        self.with_state(|state| state.engine.clone()).ok_or_else(crate::error::store_unavailable)
     }
 
     /// Every error of the database ends the engine. The next one begins with what is on disk, as after a crash.
-    async fn keep_engine(self: &Arc<Self>) -> Infallible {
-        let (mut wait, mut logged) = (RETRY.0, String::new());
+    async fn run_engine_loop(self: &Arc<Self>) -> Infallible {
+        let (mut failures, mut logged) = (0, String::new());
         loop {
             let begun = Instant::now();
             let error = match self.context.database.open_replica().await {
@@ -133,16 +134,15 @@ impl RaftMonitor {
                 }
                 Err(error) => error.into(),
             };
-            if begun.elapsed() > RETRY.1 * 5 {
-                (wait, logged) = (RETRY.0, String::new());
+            if begun.elapsed() > RETRY.longest() * 5 {
+                (failures, logged) = (0, String::new());
             }
             let why = format!("{error:#}");
             if why != logged {
                 tracing::warn!("cannot use the replicated log, and opening it again: {why}");
                 logged = why;
             }
-            tokio::time::sleep(wait).await;
-            wait = RETRY.1.min(wait * 2);
+            tokio::time::sleep(RETRY.next(&mut failures)).await;
         }
     }
 
@@ -157,10 +157,10 @@ impl RaftMonitor {
         tokio::select! {
             error = engine.failure(|| self.update(|_| ())) => Err(error),
             error = self.watch_disk(&engine) => Err(error.into()),
-            never = self.keep_electing(&engine) => match never {},
-            never = self.keep_heartbeats(&engine) => match never {},
-            never = self.keep_proposing(&engine) => match never {},
-            never = self.keep_members(&engine) => match never {},
+            never = self.run_election_loop(&engine) => match never {},
+            never = self.run_heartbeat_loop(&engine) => match never {},
+            never = self.run_proposal_loop(&engine) => match never {},
+            never = self.run_members_loop(&engine) => match never {},
         }
     }
 
@@ -173,11 +173,11 @@ impl RaftMonitor {
     }
 
     /// The role also changes when nothing happens, and a single voter confirms itself.
-    async fn keep_time(&self) -> ExcludedMonitor {
+    async fn run_clock_loop(&self) -> ExcludedMonitor {
         let mut changes = self.state.subscribe();
         loop {
             changes.mark_unchanged();
-            let (excluded, published) = self.look(|state| (state.excluded, state.published));
+            let (excluded, published) = self.with_state(|state| (state.excluded, state.published));
             if let Some(excluded) = excluded {
                 return excluded;
             }
@@ -193,7 +193,7 @@ impl RaftMonitor {
 }
 
 #[async_trait]
-impl StoreDoor for RaftMonitor {
+impl StoreWriter for RaftMonitor {
     async fn apply(&self, entry: &StoreEntry) -> Result<bool, StoreError> {
         self.propose(entry).await
     }
@@ -203,14 +203,14 @@ impl StoreDoor for RaftMonitor {
 impl MonitorPeers for RaftMonitor {
     async fn run(self: Arc<Self>) -> ExcludedMonitor {
         tokio::select! {
-            never = Box::pin(self.keep_engine()) => match never {},
-            excluded = self.keep_time() => excluded,
+            never = Box::pin(self.run_engine_loop()) => match never {},
+            excluded = self.run_clock_loop() => excluded,
         }
     }
 
     fn view(&self) -> PeersView {
         let own = self.own_report();
-        self.look(|state| state.view(&own, &self.context.leadership))
+        self.with_state(|state| state.view(&own, &self.context.leadership))
     }
 
     async fn transfer(&self, to: &str) -> Result<(), ApiError> {

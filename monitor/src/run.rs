@@ -14,14 +14,15 @@ use crate::http;
 use crate::service::{MonitorService, ProcessIdentity, TRANSFER_LIMIT};
 use crate::store::RecordStore;
 use error::cause;
+use net::server::{ConnectionLimits, WebServer};
 use postgres::embedded::EmbeddedServer;
 use program::notify::NotifyLine;
 use program::thread::OwnThread;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use shared::backoff::RetryDelays;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::server::{ConnectionLimits, WebServer};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -29,13 +30,13 @@ use tokio::sync::watch;
 /// How long open connections may take to close.
 const CLOSE_LIMIT: Duration = Duration::from_secs(5);
 /// The time limit for each stop mode of the embedded PostgreSQL, in a planned stop and in an immediate one.
-const STOP_PATIENCE: Duration = Duration::from_secs(10);
-const STOP_NOW_PATIENCE: Duration = Duration::from_millis(200);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const STOP_NOW_TIMEOUT: Duration = Duration::from_millis(200);
 /// The longest planned stop: a change of the leader, the connections, and three stop modes of the embedded PostgreSQL.
 pub(crate) const LONGEST_STOP: Duration =
-    TRANSFER_LIMIT.saturating_add(CLOSE_LIMIT).saturating_add(STOP_PATIENCE.saturating_mul(3));
+    TRANSFER_LIMIT.saturating_add(CLOSE_LIMIT).saturating_add(STOP_TIMEOUT.saturating_mul(3));
 /// The delay before an external database is tried again: initial and maximum.
-const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+const RETRY: RetryDelays = RetryDelays::from_millis(200, 5000);
 /// Longer than clients keep an idle connection, so that none is closed while a client begins to use it.
 const SILENCE: Duration = Duration::from_mins(2);
 /// The number of simultaneous connections, if the limit on open files allows as many.
@@ -79,7 +80,7 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
     });
     // Heartbeats and commits must not wait behind the work of thousands of groups.
     let thread = OwnThread::start("commits")?;
-    let mut peers = thread.spawn(Arc::clone(&service).keep_peers());
+    let mut peers = thread.spawn(Arc::clone(&service).run_peers_loop());
     let ended = tokio::select! {
         excluded = &mut peers => Err(excluded.map_or(MonitorRunError::Broken, Into::into)),
         ended = work(&config, &service, embedded.as_deref(), &thread, &mut line) => ended.map(|()| StopRequest::Planned),
@@ -103,7 +104,7 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
     peers.abort();
     if let Some(embedded) = embedded {
         let planned = matches!(ended, Ok(StopRequest::Planned));
-        embedded.stop(if planned { STOP_PATIENCE } else { STOP_NOW_PATIENCE }).await?;
+        embedded.stop(if planned { STOP_TIMEOUT } else { STOP_NOW_TIMEOUT }).await?;
     }
     if let Some(supervised) = supervised {
         supervised.abort();
@@ -183,9 +184,9 @@ async fn work(
     };
     tokio::select! {
         () = check => Err(MonitorRunError::Broken),
-        _ = thread.spawn(Arc::clone(service).keep_checking()) => Err(MonitorRunError::Broken),
-        () = service.keep_positions() => Err(MonitorRunError::Broken),
-        () = service.keep_access() => Err(MonitorRunError::Broken),
+        _ = thread.spawn(Arc::clone(service).run_check_loop()) => Err(MonitorRunError::Broken),
+        () = service.run_positions_loop() => Err(MonitorRunError::Broken),
+        () = service.run_access_loop() => Err(MonitorRunError::Broken),
     }
 }
 
@@ -195,7 +196,7 @@ async fn open(
     store: RecordStore,
     config: &MonitorConfig,
 ) -> Result<(), MonitorRunError> {
-    let (mut wait, longest) = RETRY;
+    let mut failures = 0;
     loop {
         let opened = async {
             store.find_primary().await;
@@ -211,10 +212,9 @@ async fn open(
             Ok(service.open(store.clone(), Some(config.settings.clone())).await?)
         };
         match opened.await {
-            Err(MonitorRunError::Store { source }) if source.is_away() => {
+            Err(MonitorRunError::Store { source }) if source.is_unavailable() => {
                 tracing::warn!("{source}{}: retrying", cause(&source));
-                tokio::time::sleep(wait).await;
-                wait = longest.min(wait * 2);
+                tokio::time::sleep(RETRY.next(&mut failures)).await;
             }
             result => return result,
         }

@@ -9,7 +9,7 @@ pub fn equal(given: &str, kept: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tls::token::new_secret;
+    use net::token::new_secret;
 
     #[test]
     fn secrets_differ_and_compare() {

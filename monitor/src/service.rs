@@ -14,24 +14,22 @@ mod rank;
 pub use formations::{create_first, summary};
 pub(crate) use joining::{JoinedMonitor, MonitorJoin};
 pub(crate) use monitors::TRANSFER_LIMIT;
-pub use passwords::GroupPasswords;
 pub(crate) use passwords::password_change;
-pub(crate) use rank::HigherRanks;
 
 use crate::access::{AccessControl, AccessPolicy, PlainHttp};
 use crate::catalogues::SharedCatalogues;
 use crate::certificate::MonitorCertificate;
 use crate::clock;
+use crate::error::unavailable;
 use crate::group::GroupHandle;
+use crate::group::probe::SharedProbes;
 use crate::hooks::HookAudience;
-use crate::http::unavailable;
 use crate::https::{HttpsMigration, HttpsUse};
 use crate::leadership::{ConfirmedLead, Leadership};
 use crate::metrics::MonitorMetrics;
 use crate::positions::StoredPositions;
-use crate::probe::SharedProbes;
+use crate::report_interval::ReportStretch;
 use crate::store::{RecordStore, StoreError};
-use crate::stretch::ReportStretch;
 use fsm::group::GroupSnapshot;
 use monitors::SeveralMonitors;
 use postgres::embedded::EmbeddedServer;
@@ -174,9 +172,9 @@ impl MonitorService {
     }
 
     /// Replaces the certificate in time, and stores the uses of tokens, for as long as it is polled.
-    pub async fn keep_access(&self) {
+    pub async fn run_access_loop(&self) {
         if let Some(store) = self.store.get() {
-            tokio::join!(self.certificate.keep_valid(), self.access.keep_uses(store));
+            tokio::join!(self.certificate.run_renewal_loop(), self.access.run_uses_loop(store));
         }
     }
 
@@ -191,9 +189,9 @@ impl MonitorService {
     }
 
     /// Stores the positions of the logs, for as long as it is polled.
-    pub async fn keep_positions(&self) {
+    pub async fn run_positions_loop(&self) {
         match self.store.get() {
-            Some(store) => self.positions.keep_saving(store).await,
+            Some(store) => self.positions.run_save_loop(store).await,
             None => std::future::pending().await,
         }
     }
@@ -206,7 +204,7 @@ impl MonitorService {
     }
 
     /// Regularly counts the groups, and checks the database for `/readyz`.
-    pub async fn keep_checking(self: Arc<Self>) {
+    pub async fn run_check_loop(self: Arc<Self>) {
         loop {
             tokio::time::sleep(PING_INTERVAL).await;
             self.count_groups();
@@ -326,12 +324,12 @@ impl MonitorService {
     /// Reads the state of each group, except of those that are dropped meanwhile.
     pub async fn inspect_all<T: Send + 'static>(
         &self,
-        look: impl Fn(&GroupSnapshot<'_>) -> T + Clone + Send + 'static,
+        query: impl Fn(&GroupSnapshot<'_>) -> T + Clone + Send + 'static,
     ) -> Result<Vec<T>, ApiError> {
         let mut all = Vec::new();
         for groups in self.groups()?.chunks(INSPECTED_AT_ONCE) {
-            let looks = groups.iter().map(|(_, group)| group.inspect(look.clone()));
-            all.extend(futures::future::join_all(looks).await.into_iter().flatten());
+            let queries = groups.iter().map(|(_, group)| group.inspect(query.clone()));
+            all.extend(futures::future::join_all(queries).await.into_iter().flatten());
         }
         Ok(all)
     }

@@ -20,10 +20,10 @@ mod sharing;
 
 pub use access::StoredToken;
 pub use decisions::{CommitError, RequestReceipt};
-pub(crate) use entry::{StoreDoor, StoreEntry};
+pub(crate) use entry::{StoreEntry, StoreWriter};
 pub use formations::StoredGroup;
 pub use hosts::parse_hosts;
-pub use positions::{AllReached, GroupPositions, ReachedPositions};
+pub use positions::{GroupPositions, ReachedPositions};
 pub(crate) use replica::MonitorAddress;
 pub(crate) use sharing::{LeaderRow, SharedMember};
 
@@ -57,7 +57,7 @@ const ACQUIRE_LIMIT: Duration = Duration::from_secs(2);
 pub enum StoreError {
     /// The database could not be reached, or did not answer in time: retry later.
     #[error("the monitor's database is unavailable")]
-    Away(#[source] Option<sqlx::Error>),
+    Unavailable(#[source] Option<sqlx::Error>),
     /// Only the leader writes. If this monitor has led until now, the outcome is unknown.
     #[error("this monitor is not the leader")]
     NotLeader,
@@ -90,9 +90,9 @@ pub enum StoreError {
 
 impl StoreError {
     /// Whether a retry may succeed.
-    pub fn is_away(&self) -> bool {
+    pub fn is_unavailable(&self) -> bool {
         match self {
-            Self::Away(_) | Self::NotLeader => true,
+            Self::Unavailable(_) | Self::NotLeader => true,
             Self::Login(_)
             | Self::Refused(_)
             | Self::Damaged { .. }
@@ -106,7 +106,7 @@ impl From<sqlx::Error> for StoreError {
     fn from(error: sqlx::Error) -> Self {
         // SQLSTATE classes: 08 connection, 53 resources, 57 intervention (shutdown, cancel, starting).
         let sqlstate = error.as_database_error().and_then(DatabaseError::code);
-        let away = sqlstate
+        let is_unavailable = sqlstate
             .is_some_and(|code| ["08", "53", "57"].iter().any(|class| code.starts_with(class)))
             || matches!(
                 error,
@@ -116,7 +116,7 @@ impl From<sqlx::Error> for StoreError {
                     | sqlx::Error::WorkerCrashed
                     | sqlx::Error::Protocol(_)
             );
-        if away { Self::Away(Some(error)) } else { Self::Refused(error) }
+        if is_unavailable { Self::Unavailable(Some(error)) } else { Self::Refused(error) }
     }
 }
 
@@ -126,7 +126,7 @@ pub struct RecordStore {
     pool: PgPool,
     hosts: Arc<[PgConnectOptions]>,
     /// `None`: this monitor is the only one, and writes directly.
-    door: Arc<RwLock<Option<Arc<dyn StoreDoor>>>>,
+    writer: Arc<RwLock<Option<Arc<dyn StoreWriter>>>>,
     direct: Arc<direct::DirectWrites>,
 }
 
@@ -164,7 +164,7 @@ impl RecordStore {
                 })
             })
             .connect_lazy_with(hosts.first().cloned().unwrap_or_default());
-        Self { pool, hosts, door: Arc::default(), direct: Arc::default() }
+        Self { pool, hosts, writer: Arc::default(), direct: Arc::default() }
     }
 
     /// Creates or migrates the schema. Returns the versions that were applied.
@@ -210,7 +210,7 @@ impl RecordStore {
         let pool = self.pool.clone();
         #[expect(clippy::disallowed_methods, reason = "nothing cancels this task")]
         let begun = tokio::spawn(async move { pool.begin().await });
-        Ok(begun.await.map_err(|_| StoreError::Away(None))??)
+        Ok(begun.await.map_err(|_| StoreError::Unavailable(None))??)
     }
 
     /// A connection outside of the pool, without time limits. It ends with the server, and is never replaced.
@@ -251,7 +251,9 @@ fn limited<T>(
     call: impl Future<Output = Result<T, StoreError>>,
 ) -> impl Future<Output = Result<T, StoreError>> {
     let call = Box::pin(call);
-    async { tokio::time::timeout(CALL_LIMIT, call).await.unwrap_or(Err(StoreError::Away(None))) }
+    async {
+        tokio::time::timeout(CALL_LIMIT, call).await.unwrap_or(Err(StoreError::Unavailable(None)))
+    }
 }
 
 fn bigint(number: u64) -> Result<i64, StoreError> {

@@ -39,7 +39,7 @@ impl WorkWatch {
     }
 
     /// Observes the process of this server.
-    pub async fn look(&mut self, postmaster: i32) -> ProcessWork {
+    pub async fn observe(&mut self, postmaster: i32) -> ProcessWork {
         let before = self.last.take().filter(|(pid, _)| process::parent(*pid) == Some(postmaster));
         let pid = if let Some((pid, _)) = before {
             Some(pid)

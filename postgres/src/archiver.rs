@@ -21,10 +21,10 @@ use tokio::time::Instant;
 const GRACE: Duration = Duration::from_secs(1);
 
 /// After this time, the archive command and the server should have ended.
-const TERM_PATIENCE: Duration = Duration::from_millis(500);
+const TERM_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How often the control file, and then the archive command, are checked; neither sends an event.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL: Duration = Duration::from_millis(100);
 
 /// Waits until a stopping server waits only for its archiver, and ends the archiver if it takes too long. Returns
 /// only if that did not help either: the caller waits for the end of the server at the same time.
@@ -40,7 +40,7 @@ pub(crate) async fn end_what_holds_up(instance: &ServerInstance, postmaster: i32
             tracing::warn!(pid = process.pid(), %error, "cannot terminate the archive command");
         }
     }
-    tokio::time::sleep(TERM_PATIENCE).await;
+    tokio::time::sleep(TERM_TIMEOUT).await;
 }
 
 /// Lets a working command finish within its limit. An archive library has no process of its own.
@@ -49,7 +49,7 @@ async fn allow(archiver: i32) {
     let is_stuck =
         |pid: &i32| *pid != archiver && process::age(*pid).is_some_and(|age| age > GRACE);
     while Instant::now() < deadline && !process::members_of(archiver).iter().any(is_stuck) {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL).await;
     }
 }
 
@@ -71,7 +71,7 @@ async fn last_one(instance: &ServerInstance, postmaster: i32) -> i32 {
         if instance.control_data().await.is_ok_and(|control| control.state.is_clean()) {
             return archiver.pid;
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL).await;
     }
 }
 

@@ -58,8 +58,8 @@ impl ServerChild {
     /// All children. Reading a title accesses the memory of its process, which can block.
     pub async fn all(postmaster: i32) -> Vec<Self> {
         let child = move |pid| Self { pid, role: ChildRole::of(pid), postmaster };
-        let look = move || process::children_of(postmaster).into_iter().map(child).collect();
-        tokio::task::spawn_blocking(look).await.unwrap_or_default()
+        let observe = move || process::children_of(postmaster).into_iter().map(child).collect();
+        tokio::task::spawn_blocking(observe).await.unwrap_or_default()
     }
 
     /// Ends the process like `pg_terminate_backend`.

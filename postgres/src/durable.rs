@@ -79,7 +79,7 @@ pub fn write_if(
             let file = File::open(path).map_err(DurableError::io("open", path))?;
             file.sync_all().map_err(DurableError::io("sync", path))?;
             sync_dir(dir)?;
-            note_synced(path, found);
+            record_synced(path, found);
         }
         return Ok(WriteResult::Unchanged);
     }
@@ -105,7 +105,7 @@ pub fn write_if(
     fs::rename(&temporary, path).map_err(DurableError::io("rename to", path))?;
     let written = FileVersion::of(path);
     sync_dir(dir)?;
-    note_synced(path, written);
+    record_synced(path, written);
     Ok(WriteResult::Changed)
 }
 
@@ -164,7 +164,7 @@ fn synced_files() -> MutexGuard<'static, BTreeMap<PathBuf, FileVersion>> {
     SYNCED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn note_synced(path: &Path, version: Option<FileVersion>) {
+fn record_synced(path: &Path, version: Option<FileVersion>) {
     let mut synced = synced_files();
     if synced.len() >= REMEMBERED_FILES {
         synced.clear();

@@ -15,6 +15,7 @@ use crate::postmaster::{self, Postmaster, PostmasterError, ServerSignal};
 use crate::programs::ProgramDirectory;
 use crate::session::{PostgresSession, SessionError, SessionTarget};
 use crate::{process, storage};
+use shared::backoff::RetryDelays;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -32,12 +33,11 @@ const PORT: u16 = 5432;
 const START_LIMIT: Duration = Duration::from_mins(5);
 
 /// For an initdb that an earlier monitor process has left running.
-const TOOLS_PATIENCE: Duration = Duration::from_secs(2);
+const TOOLS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The first delay between restarts. The delays grow, so that a server that cannot run does not fill the disk with
 /// its log.
-const FIRST_WAIT: Duration = Duration::from_millis(100);
-const LONGEST_WAIT: Duration = Duration::from_secs(5);
+const RETRY: RetryDelays = RetryDelays::from_millis(100, 5000);
 
 /// After this uptime, the delays start again from the first one.
 const LONG_RUN: Duration = Duration::from_secs(10);
@@ -167,7 +167,7 @@ impl EmbeddedServer {
     /// Restarts the server whenever it ends, until [`Self::stop`]. Runs as a separate task.
     pub async fn supervise(&self) {
         let mut stopping = self.stopping.subscribe();
-        let mut wait = FIRST_WAIT;
+        let mut failures = 0;
         loop {
             let current = self.postmaster.borrow().clone();
             let since = Instant::now();
@@ -176,7 +176,7 @@ impl EmbeddedServer {
                 _ = current.exited() => {}
             }
             if since.elapsed() > LONG_RUN {
-                wait = FIRST_WAIT;
+                failures = 0;
             }
             tracing::warn!(
                 pid = current.pid(),
@@ -187,23 +187,22 @@ impl EmbeddedServer {
                     return;
                 }
                 tracing::error!(%error, "cannot restart the monitor's own PostgreSQL");
-                let pause = tokio::time::sleep(wait);
+                let pause = tokio::time::sleep(RETRY.next(&mut failures));
                 tokio::select! {
                     _ = stopping.wait_for(|stop| *stop) => return,
                     () = pause => {}
                 }
-                wait = LONGEST_WAIT.min(wait * 2);
             }
         }
     }
 
     /// Ends the supervision and stops the server: with a fast shutdown, then an immediate one, then by SIGKILL.
-    pub async fn stop(&self, patience: Duration) -> Result<(), EmbeddedError> {
+    pub async fn stop(&self, max_wait: Duration) -> Result<(), EmbeddedError> {
         self.stopping.send_replace(true);
         let stages = [
-            (ServerSignal::FastStop, patience),
-            (ServerSignal::ImmediateStop, patience),
-            (ServerSignal::Kill, patience),
+            (ServerSignal::FastStop, max_wait),
+            (ServerSignal::ImmediateStop, max_wait),
+            (ServerSignal::Kill, max_wait),
         ];
         let _none_is_started = self.starting.lock().await;
         if let Some(running) = Postmaster::adopt(&self.instance).await? {
@@ -263,7 +262,7 @@ async fn prepare(instance: &ServerInstance) -> Result<(), EmbeddedError> {
 /// Creates the cluster beside its final place, so that a cluster in the final place is always complete.
 async fn create(instance: &ServerInstance, options: &InitOptions) -> Result<(), EmbeddedError> {
     let (place, draft) = (instance.data_dir.path(), instance.data_dir.path().with_extension("new"));
-    process::end_tools_on(&draft, TOOLS_PATIENCE).await;
+    process::end_tools_on(&draft, TOOLS_TIMEOUT).await;
     let failed = |action, path: &Path| {
         let path = path.to_owned();
         move |source| DurableError::Io { action, path, source }

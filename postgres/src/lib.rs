@@ -20,7 +20,7 @@ pub mod datadir;
 pub mod durable;
 pub mod embedded;
 pub mod hba;
-pub mod insist;
+pub mod hedged_request;
 pub mod instance;
 pub mod layout;
 pub mod log_file;

@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// How often the status line is read while the server starts.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL: Duration = Duration::from_millis(10);
 
 /// How much of the log is searched for an error message.
 const LOG_TAIL_BYTES: u64 = 8192;
@@ -37,7 +37,7 @@ const LOG_TAIL_BYTES: u64 = 8192;
 const CHILD_GETS_NAME: Duration = Duration::from_millis(50);
 
 /// How long the children of a killed postmaster may take to end by themselves.
-const CHILDREN_PATIENCE: Duration = Duration::from_millis(500);
+const CHILDREN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A signal to the postmaster (postgres(1)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -309,7 +309,7 @@ impl Postmaster {
                 Some(status @ (PidStatus::Ready | PidStatus::Standby)) => return Ok(status),
                 Some(PidStatus::Starting | PidStatus::Stopping) | None => {}
             }
-            if tokio::time::timeout(LOOK_AGAIN, self.process.exited()).await.is_ok() {
+            if tokio::time::timeout(POLL, self.process.exited()).await.is_ok() {
                 let status = self.exited().await;
                 let status = status.map_or("not our child".to_owned(), |s| s.to_string());
                 return Err(PostmasterError::Ended { status, log: self.log_tail().await });
@@ -331,9 +331,9 @@ impl Postmaster {
             self.clear_children().await?;
             return Ok(None);
         }
-        for (signal, patience) in stages {
+        for (signal, max_wait) in stages {
             self.signal(*signal)?;
-            if self.ends_within(*signal, *patience).await {
+            if self.ends_within(*signal, *max_wait).await {
                 if *signal == ServerSignal::Kill {
                     self.clear_children().await?;
                 }
@@ -345,11 +345,11 @@ impl Postmaster {
         Err(PostmasterError::StillRunning { pid: self.pid() })
     }
 
-    async fn ends_within(&self, signal: ServerSignal, patience: Duration) -> bool {
+    async fn ends_within(&self, signal: ServerSignal, max_wait: Duration) -> bool {
         if signal == ServerSignal::FastStop {
-            return self.ends_in_order(patience).await;
+            return self.ends_in_order(max_wait).await;
         }
-        tokio::time::timeout(patience, self.exited()).await.is_ok()
+        tokio::time::timeout(max_wait, self.exited()).await.is_ok()
     }
 
     /// Requests a promotion like `pg_ctl promote`, without SQL. PostgreSQL first replays all WAL that it has. A later
@@ -399,7 +399,7 @@ pub async fn end_children(instance: &ServerInstance) -> Result<(), PostmasterErr
     let path = instance.data_dir.canonical();
     let mut found = None;
     loop {
-        if !process::end_postgres_in(&path, CHILDREN_PATIENCE).await {
+        if !process::end_postgres_in(&path, CHILDREN_TIMEOUT).await {
             return Err(PostmasterError::ChildrenRemain { path });
         }
         match process::postmaster_in(&path) {

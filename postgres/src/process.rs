@@ -17,7 +17,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
 /// How often the process list is read again for processes without a pidfd.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL: Duration = Duration::from_millis(10);
 
 /// A process with an open pidfd. It need not be a child of this process.
 #[derive(Debug)]
@@ -104,13 +104,13 @@ fn working_dir(proc: &Path) -> io::Result<PathBuf> {
                 && rustix::process::geteuid().is_root() =>
         {
             let user = fs::metadata(proc)?;
-            let look = move || {
+            let observe = move || {
                 // Both calls change only this thread, which ends afterwards.
                 rustix::thread::set_thread_gid(Gid::from_raw(user.gid()))?;
                 rustix::thread::set_thread_uid(Uid::from_raw(user.uid()))?;
                 fs::read_link(path)
             };
-            std::thread::spawn(look).join().unwrap_or(Err(error))
+            std::thread::spawn(observe).join().unwrap_or(Err(error))
         }
         outcome => outcome,
     }
@@ -237,20 +237,20 @@ pub fn tools_on(data_dir: &Path) -> Vec<i32> {
     all().filter(is_tool).collect()
 }
 
-/// Ends the processes that a dead postmaster of a data directory (canonical path) has left: waits up to `patience`,
+/// Ends the processes that a dead postmaster of a data directory (canonical path) has left: waits up to `max_wait`,
 /// then kills them. Returns whether they have ended. A new postmaster does not start beside them. If there is already
 /// a new one, it and its children are not touched.
-pub async fn end_postgres_in(data_dir: &Path, patience: Duration) -> bool {
-    end_all(|| orphans_in(data_dir), patience).await
+pub async fn end_postgres_in(data_dir: &Path, max_wait: Duration) -> bool {
+    end_all(|| orphans_in(data_dir), max_wait).await
 }
 
 /// The same for [`tools_on`].
-pub async fn end_tools_on(data_dir: &Path, patience: Duration) -> bool {
-    end_all(|| tools_on(data_dir), patience).await
+pub async fn end_tools_on(data_dir: &Path, max_wait: Duration) -> bool {
+    end_all(|| tools_on(data_dir), max_wait).await
 }
 
-async fn end_all(find: impl Fn() -> Vec<i32>, patience: Duration) -> bool {
-    if wait_until_none(&find, patience).await {
+async fn end_all(find: impl Fn() -> Vec<i32>, max_wait: Duration) -> bool {
+    if wait_until_none(&find, max_wait).await {
         return true;
     }
     // A process may start another one before it is killed. And it still has to leave the kernel, which may take forever
@@ -270,20 +270,20 @@ async fn end_all(find: impl Fn() -> Vec<i32>, patience: Duration) -> bool {
                 killed.push(pid);
             }
         }
-        if wait_until_none(&find, LOOK_AGAIN).await {
+        if wait_until_none(&find, POLL).await {
             return true;
         }
     }
     false
 }
 
-async fn wait_until_none(find: &impl Fn() -> Vec<i32>, patience: Duration) -> bool {
-    let deadline = Instant::now() + patience;
+async fn wait_until_none(find: &impl Fn() -> Vec<i32>, max_wait: Duration) -> bool {
+    let deadline = Instant::now() + max_wait;
     while !find().is_empty() {
         if Instant::now() >= deadline {
             return false;
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL).await;
     }
     true
 }

@@ -103,8 +103,8 @@ impl RunningRewind {
     }
 
     /// Cancels the rewind.
-    pub async fn cancel(&mut self, patience: Duration) {
-        self.transfer.cancel(patience).await;
+    pub async fn cancel(&mut self, max_wait: Duration) {
+        self.transfer.cancel(max_wait).await;
     }
 }
 

@@ -23,6 +23,7 @@ use verified::VerifiedServer;
 
 pub mod conditions;
 pub mod files;
+pub mod identify;
 pub mod overview;
 pub mod primary;
 pub mod retention;
@@ -31,7 +32,6 @@ pub mod slots;
 pub mod standby;
 mod verified;
 mod wal_hash;
-pub mod who;
 
 /// The `application_name` of all sessions of pgtandem; no member has it.
 pub const APPLICATION_NAME: &str = "pgtandem";

@@ -55,12 +55,12 @@ pub fn is_mount_point(dir: &Path) -> bool {
 }
 
 /// The free space in each file system of a cluster.
-pub fn room(data_dir: &DataDir) -> io::Result<Vec<FreeSpace>> {
-    directories(data_dir).into_iter().chain(tablespaces(data_dir)).map(room_in).collect()
+pub fn free_space(data_dir: &DataDir) -> io::Result<Vec<FreeSpace>> {
+    directories(data_dir).into_iter().chain(tablespaces(data_dir)).map(free_space_in).collect()
 }
 
 /// The free space in the file system of a directory, or of its nearest existing parent.
-pub fn room_in(path: PathBuf) -> io::Result<FreeSpace> {
+pub fn free_space_in(path: PathBuf) -> io::Result<FreeSpace> {
     let existing = path.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("/"));
     let stat = rustix::fs::statvfs(existing)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
@@ -173,9 +173,9 @@ mod tests {
         probe(&data_dir, &SystemUser::current()).unwrap();
         probe(&data_dir, &SystemUser::current()).unwrap();
         assert!(data.join(PROBE).exists() && wal.join(PROBE).exists());
-        let room = room(&data_dir).unwrap();
-        assert_eq!(room.len(), 2);
-        assert!(room.iter().all(|room| room.free > 0 && room.total >= room.free));
+        let space = free_space(&data_dir).unwrap();
+        assert_eq!(space.len(), 2);
+        assert!(space.iter().all(|space| space.free > 0 && space.total >= space.free));
     }
 
     #[test]
@@ -233,8 +233,8 @@ mod tests {
         fs::create_dir_all(data.join("pg_tblspc")).unwrap();
         fs::create_dir(&space).unwrap();
         std::os::unix::fs::symlink(&space, data.join("pg_tblspc/16385")).unwrap();
-        let room = room(&DataDir::new(&data)).unwrap();
-        assert_eq!(room.iter().map(|room| &room.path).collect::<Vec<_>>(), [&data, &space]);
+        let disks = free_space(&DataDir::new(&data)).unwrap();
+        assert_eq!(disks.iter().map(|disk| &disk.path).collect::<Vec<_>>(), [&data, &space]);
     }
 
     #[test]

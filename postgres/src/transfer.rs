@@ -140,10 +140,10 @@ impl RunningTransfer {
         Err(TransferError::Failed { program, status, output: last_lines(&output, 10) })
     }
 
-    /// Ends the transfer with SIGTERM, and with SIGKILL after `patience`.
-    pub async fn cancel(&mut self, patience: Duration) {
+    /// Ends the transfer with SIGTERM, and with SIGKILL after `max_wait`.
+    pub async fn cancel(&mut self, max_wait: Duration) {
         self.signal(Signal::TERM);
-        if tokio::time::timeout(patience, self.child.wait()).await.is_err() {
+        if tokio::time::timeout(max_wait, self.child.wait()).await.is_err() {
             self.signal(Signal::KILL);
             drop(self.child.wait().await);
         }

@@ -7,10 +7,10 @@
 pub mod arguments;
 pub mod causes;
 pub mod file;
-pub mod first;
 pub mod gauges;
 pub mod logging;
 pub mod manual;
 pub mod notify;
+pub mod pid1;
 pub mod thread;
 pub mod unit;

@@ -5,6 +5,7 @@
 //! defines the terms.
 
 pub mod api;
+pub mod backoff;
 pub mod backup;
 pub mod event;
 pub mod goal;

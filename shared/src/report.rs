@@ -71,7 +71,7 @@ pub struct NodeReport {
     pub leaving: bool,
     /// The free space in each file system that PostgreSQL writes to.
     #[serde(default)]
-    pub room: Vec<DiskRoom>,
+    pub room: Vec<DiskSpace>,
     /// The step under way.
     pub step: Option<StepView>,
     /// Problems that need an operator's attention, one sentence each.
@@ -397,7 +397,7 @@ pub struct PostgresView {
 
 /// The free space in a file system.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct DiskRoom {
+pub struct DiskSpace {
     /// A directory in the file system.
     pub path: String,
     /// What PostgreSQL may still use, in bytes.
@@ -407,16 +407,16 @@ pub struct DiskRoom {
 }
 
 /// Below this, four WAL segments of the default size, a node is not promoted if another one can be.
-const ROOM_TO_SERVE: u64 = 64 << 20;
+const SPACE_TO_SERVE: u64 = 64 << 20;
 
-impl DiskRoom {
+impl DiskSpace {
     /// Whether there is enough space to accept writes for a while.
     pub fn suffices(&self) -> bool {
-        self.free >= ROOM_TO_SERVE
+        self.free >= SPACE_TO_SERVE
     }
 }
 
-impl std::fmt::Display for DiskRoom {
+impl std::fmt::Display for DiskSpace {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} MB of {} MB free", self.free >> 20, self.total >> 20)
     }

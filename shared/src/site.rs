@@ -325,7 +325,7 @@ pub struct SiteReport {
 impl SiteReport {
     /// The part of the report of which the monitor has to know at once.
     #[must_use]
-    pub fn news(&self) -> Self {
+    pub fn urgent_part(&self) -> Self {
         Self { other: None, ..self.clone() }
     }
 }

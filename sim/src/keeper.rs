@@ -17,7 +17,7 @@ use shared::ids::{Gen, NodeId};
 use shared::state::NodeState;
 
 /// How long a stopping keeper waits for the monitor's consent. Like all timers, this is shorter than the real one.
-const STOP_PATIENCE_MS: u64 = 3000;
+const STOP_TIMEOUT_MS: u64 = 3000;
 
 impl SimWorld {
     /// Runs one turn of a node's keeper, and returns the action that it found.
@@ -146,11 +146,11 @@ impl SimMachine {
         let consent = keeper.heard.as_ref().is_some_and(|answer| answer.assignment.may_stop);
         self.view.stopping = keeper
             .leaving_since
-            .is_some_and(|since| consent || !heard || now.saturating_sub(since) > STOP_PATIENCE_MS);
+            .is_some_and(|since| consent || !heard || now.saturating_sub(since) > STOP_TIMEOUT_MS);
         self.view.heard = heard;
         let conditions = WriteConditions {
             holds_lease: keeper.holds(in_force.as_ref(), lease_ms, now),
-            is_heard: heard,
+            has_answer: heard,
             is_running: running,
             written_spec: self.view.file.spec.as_ref(),
         };

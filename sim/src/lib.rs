@@ -5,7 +5,8 @@
 //! The details of a keeper's step (fsync, the order of the signs of rule 3) are not simulated; they are tested on
 //! real clusters. WAL is counted in whole records.
 
-pub mod blind;
+mod copied_monitor;
+pub mod copied_node;
 pub mod disturb;
 pub mod keeper;
 pub mod ledger;
@@ -14,11 +15,10 @@ pub mod machine;
 pub mod monitor;
 pub mod node;
 pub mod orders;
-mod part;
 pub mod random;
 pub mod search;
+mod shared_part;
 pub mod sites;
-pub mod twin;
 pub mod walk;
 pub mod world;
 
@@ -30,7 +30,6 @@ mod reload;
 pub mod replay;
 mod replication;
 mod requests;
-mod second;
 mod tamper;
 
 pub use walk::{WalkFailure, WalkPlan, WalkSummary};

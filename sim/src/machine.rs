@@ -2,8 +2,8 @@
 
 use crate::log::DiskLog;
 use crate::node::{self, empty_view};
-use crate::part::WorldPart;
 use crate::replay::SimReplay;
+use crate::shared_part::WorldPart;
 use fsm::Millis;
 use fsm::node::consent::{HookAnswer, RoleChange};
 use fsm::node::lease::PrimaryLease;

@@ -10,18 +10,17 @@ pub use invariants::check;
 pub use proposals::OpenProposals;
 
 use crate::at;
-use crate::blind::MissingRule;
 use crate::ledger::BrokenPromise;
+use crate::mutation::monitor::MissingRule;
 use crate::orders::OwedOrders;
-use crate::part::WorldPart;
 use crate::random::RandomSource;
+use crate::shared_part::WorldPart;
 use crate::world::Mutation;
 use fsm::group::{GroupDecision, GroupRecord, GroupSnapshot, GroupView, goals, positions};
 use fsm::recovery::unknown_assignment;
 use fsm::{Millis, rules};
 use shared::ids::{Epoch, NodeId};
-use shared::lsn::LogPosition;
-use shared::lsn::Lsn;
+use shared::lsn::{LogPosition, Lsn};
 use shared::report::{Lease, NodeReport, ReportAnswer};
 
 /// The maximum number of decisions without a new observation. More than that means that two rules undo each other.
@@ -144,7 +143,7 @@ impl SimMonitor {
     }
 
     /// Receives a report; `false` if it is refused, for example because it is from a second keeper process.
-    pub fn take_report(&mut self, id: NodeId, mut report: NodeReport, now: u64) -> bool {
+    pub fn handle_report(&mut self, id: NodeId, mut report: NodeReport, now: u64) -> bool {
         self.blind.hear(&self.record, id, &mut report);
         if is_rejected(&self.snapshot(now), id, &report) {
             return false;
@@ -154,7 +153,7 @@ impl SimMonitor {
         let forgets =
             matches!(self.blind.mutation, Mutation::ForgetsPositions | Mutation::TrustsBackups);
         let view = self.view_mut();
-        view.take_report(&record, id, report, Millis(now));
+        view.handle_report(&record, id, report, Millis(now));
         let furthest = view.reached.values().map(|reached| reached.lsn).max();
         if forgets {
             view.reached.clear();
@@ -249,7 +248,7 @@ impl SimMonitor {
         let (lease, revision) = (goals::lease(record, id), record.revision);
         let acknowledged = positions::acknowledged(record, &self.view);
         if lease.is_some() {
-            self.view_mut().note_lease(lease, Millis(now));
+            self.view_mut().record_lease(lease, Millis(now));
         }
         if self.forgets_leases() && matches!(lease, Some(Lease::For { .. })) {
             self.view_mut().unlimited_lease = false;

@@ -1,6 +1,8 @@
 //! Mutations: rules that can be switched off, to verify that the checks detect it. They change the simulation, never
 //! `fsm`.
 
+pub mod monitor;
+
 /// A rule that is switched off, or a known bug that is reintroduced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mutation {

@@ -34,6 +34,7 @@ pub fn empty_view() -> LocalView {
         awaits_archive: false,
         least_replayed: None,
         returning: false,
+        fault: None,
         stopping: false,
         adopted: false,
         broken: false,

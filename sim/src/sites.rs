@@ -7,18 +7,17 @@ use crate::ledger::BrokenPromise;
 use crate::log::DiskLog;
 use crate::machine::SimMachine;
 use crate::node::SYSTEM;
-use crate::part::WorldPart;
 use crate::random::RandomSource;
+use crate::shared_part::WorldPart;
 use crate::walk;
 use crate::world::{Mutation, SimWorld};
 use archive::SharedArchive;
 use fsm::Millis;
 use fsm::group::GroupRecord;
-use fsm::node::ArchiveState;
-use fsm::node::SyncProgress;
 use fsm::node::archive::is_confirmed_primary;
 use fsm::node::lease::TurnRight;
 use fsm::node::sites::{ClaimStep, claim_step, turn_right, wait_ms};
+use fsm::node::{ArchiveState, SyncProgress};
 use shared::api::{OperatorAction, RolePasswords, SiteKey};
 use shared::goal::NodeGoal;
 use shared::ids::{NodeId, SiteTerm};
@@ -161,7 +160,7 @@ impl TwoSites {
         self.world(site).is_some_and(|world| {
             let record = &world.monitor.record;
             let is_declared = record.site.as_ref().is_some_and(|it| it.terms.is_active(it.number));
-            is_declared && record.standby_cluster.is_none() && walk::settled(world).is_some()
+            is_declared && !record.is_following() && walk::settled(world).is_some()
         })
     }
 

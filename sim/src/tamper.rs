@@ -5,7 +5,7 @@ use crate::machine::{FrozenProcess, ReturningServer, ServerMemory, SimMachine};
 use crate::world::{Mutation, SimWorld};
 use fsm::node::returning::ReturnEvidence;
 use fsm::node::view::LogProof;
-use fsm::node::{PlanStep, PostmasterState, SyncProgress};
+use fsm::node::{PlanStep, SyncProgress};
 use shared::ids::NodeId;
 
 /// A snapshot of a machine's disk.
@@ -178,9 +178,9 @@ impl SimMachine {
     pub(crate) fn is_returning(&mut self, now: u64) -> bool {
         let is_known = self.view.established().is_some();
         let Some(keeper) = self.keeper.as_mut() else { return false };
-        let is_heard = keeper.heard.is_some();
-        let may_be_set_back = self.view.process == PostmasterState::Stopped
-            && self.persisted.as_ref().is_some_and(|it| it.may_be_set_back(is_heard));
+        let has_answer = keeper.heard.is_some();
+        let may_be_set_back =
+            self.persisted.as_ref().is_some_and(|it| it.may_be_set_back(&self.view, has_answer));
         keeper.returning = keeper.returning.filter(|_| may_be_set_back);
         if let Some(returning) = keeper.returning.as_mut().filter(|_| is_known) {
             returning.known_at.get_or_insert(now);

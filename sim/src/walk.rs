@@ -54,7 +54,7 @@ pub struct WalkPlan {
 /// The maximum number of rounds for a group without faults to converge: more than ten drain timeouts.
 const ROUNDS: usize = 3000;
 /// After this many rounds an operator checks whether the group can prove anything at all.
-const PATIENCE: usize = 400;
+const TIMEOUT: usize = 400;
 /// The limits of the search for a shorter trace: the number of walks, and the duration.
 const SHORTER: usize = 400;
 const SHORTENING: Duration = Duration::from_secs(20);
@@ -367,7 +367,7 @@ pub fn converge(world: &mut SimWorld) -> Result<usize, BrokenPromise> {
     for rounds in 0..ROUNDS {
         round(world);
         // A node that could be elected may have been in the middle of a copy.
-        let looks = rounds == PATIENCE || rounds == 3 * PATIENCE;
+        let looks = rounds == TIMEOUT || rounds == 3 * TIMEOUT;
         if looks && !is_provable(world) {
             // Convergence is not promised if a disk or a node with the only proof is lost permanently. An operator
             // can then accept the data loss, if any log of the group is left.
@@ -375,12 +375,12 @@ pub fn converge(world: &mut SimWorld) -> Result<usize, BrokenPromise> {
                 return Ok(rounds);
             }
             world.fail_over_with_loss(false);
-        } else if rounds == 2 * PATIENCE && world.monitor.record.phase.election().is_some() {
+        } else if rounds == 2 * TIMEOUT && world.monitor.record.phase.election().is_some() {
             // As the operator is advised, since the old primary could not be shown to be stopped.
             world.fail_over_with_loss(true);
             world.mend();
         }
-        if rounds > PATIENCE {
+        if rounds > TIMEOUT {
             world.give_up_the_gone();
             // The elected log may be one that was written to by hand.
             if world.ledger.has_losses() {

@@ -1,13 +1,13 @@
 //! The state of a simulation: hosts, a monitor, a network and a clock. Actions change it one after the other.
 
 use crate::at;
+use crate::copied_monitor::SecondMonitor;
 use crate::ledger::{BrokenPromise, CommitLedger};
 use crate::log::{DiskLog, RecordId};
 use crate::machine::{FrozenProcess, HostClock, SimMachine, SimMachines};
 use crate::monitor::SimMonitor;
 use crate::node::SYSTEM;
 use crate::random::RandomSource;
-use crate::second::SecondMonitor;
 use crate::tamper::DiskSnapshot;
 use fsm::Millis;
 use fsm::group::view::ProbeResult;
@@ -333,7 +333,7 @@ impl SimWorld {
             self.hear_stranger(from);
             return;
         }
-        if !self.monitor.take_report(from, report, self.monitor_now()) {
+        if !self.monitor.handle_report(from, report, self.monitor_now()) {
             return;
         }
         self.decide();
@@ -481,7 +481,7 @@ fn outline(record: &GroupRecord) -> String {
         record.specs.iter().map(|s| (s.generation.0, s.primary.0, s.to_string())).collect();
     format!(
         "monitor: {} epoch {} ticket {} primary {:?} specs {specs:?} confirmed {:?}",
-        record.phase.name(),
+        record.phase.stored_name(),
         record.epoch,
         record.ticket,
         record.primary.map(|id| id.0),

@@ -235,7 +235,7 @@ fn each_is_found_and_written_down() {
         include_str!("replay.rs"),
         include_str!("second.rs"),
         include_str!("monitors.rs"),
-        include_str!("../src/twin.rs"),
+        include_str!("../src/copied_node.rs"),
     ];
     let table = include_str!("../MUTATIONS.md");
     for mutation in Mutation::ALL.into_iter().filter(|mutation| *mutation != Mutation::None) {

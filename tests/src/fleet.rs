@@ -8,7 +8,7 @@ use crate::harness::ports::TestPort;
 use crate::harness::wait::DEADLINE;
 use anyhow::{Context as _, Result};
 use axum::{Json, Router};
-use ctl::client::{ClientCredentials, ClientOptions, MonitorClient, idempotency_key};
+use client::{ClientCredentials, ClientOptions, MonitorClient, idempotency_key};
 use futures::future::try_join_all;
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -158,7 +158,7 @@ impl KeeperFleet {
     }
 
     /// The times from an operator's request until a keeper has its result.
-    pub async fn news(&self, pairs: usize) -> Result<TimeDistribution> {
+    pub async fn urgent_part(&self, pairs: usize) -> Result<TimeDistribution> {
         let mut times = TimeDistribution::default();
         for [keeper, ..] in self.groups.iter().cycle().take(pairs) {
             for action in [OperatorAction::Pause, OperatorAction::Resume] {

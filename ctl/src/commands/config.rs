@@ -14,7 +14,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::{self, PAUSE, WaitOptions, deadline_after, is_passing};
 use crate::output;
-use ctl::client::MonitorClient;
+use client::MonitorClient;
 use shared::api::{OperationOutcome, OperationResult, OperatorAction};
 use shared::ids::{NodeName, Revision};
 use shared::pgsettings::{NodeConfig, PostgresConfig};

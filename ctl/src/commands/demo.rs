@@ -12,7 +12,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::output;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use ctl::client::{ClientCredentials, ClientOptions, MonitorClient, parse_monitor_urls};
+use client::{ClientCredentials, ClientOptions, MonitorClient, parse_monitor_urls};
 use serde_json::json;
 use shared::api::{CreateToken, GroupStatus, TokenRole};
 use shared::ids::{FormationId, NodeName};
@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// The time limit of each step on a slow machine.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 /// How long the writer runs before the kill, and after the recovery.
 const CALM: Duration = Duration::from_secs(3);
 
@@ -158,7 +158,7 @@ impl DemoCommand {
                 status.writable && status.primary.as_ref().is_some_and(|name| name.as_str() != old)
             })
             .await?;
-        writer.acknowledged_since(Instant::now(), PATIENCE).await.map_err(|e| fault(&e))?;
+        writer.acknowledged_since(Instant::now(), TIMEOUT).await.map_err(|e| fault(&e))?;
         let new = after.primary.as_ref().map(ToString::to_string).unwrap_or_default();
         output::note(&format!("\n{new} took over; restarting the keeper of {old}"));
         cluster.restart(&old)?;
@@ -227,7 +227,7 @@ impl DemoRun {
         let begun = Instant::now();
         let mut shown = Vec::new();
         let mut seen = None;
-        while begun.elapsed() < PATIENCE {
+        while begun.elapsed() < TIMEOUT {
             cluster.check_alive()?;
             // The monitor may still be starting.
             let answer = self.client.status(&self.formation, seen, 500).await;
@@ -247,6 +247,6 @@ impl DemoRun {
                 return Ok(status);
             }
         }
-        Err(fault(&format!("no {what} after {} s", PATIENCE.as_secs())))
+        Err(fault(&format!("no {what} after {} s", TIMEOUT.as_secs())))
     }
 }

@@ -4,9 +4,9 @@ use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::is_passing;
-use crate::output::{self, ReportedTroubles};
+use crate::output::{self, ReportedErrors};
 use crate::text;
-use ctl::client::MonitorClient;
+use client::MonitorClient;
 use shared::event::GroupEvent;
 use shared::ids::FormationId;
 use std::convert::Infallible;
@@ -91,7 +91,7 @@ async fn follow(
     last: u64,
 ) -> Result<CommandExit, CommandFailure> {
     let mut last = last;
-    let mut troubles = ReportedTroubles::default();
+    let mut troubles = ReportedErrors::default();
     loop {
         let started = Instant::now();
         let answer = client.events(&context.formation, Some(last), Some(PAGE), LONG_POLL_MS).await;

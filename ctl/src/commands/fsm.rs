@@ -26,22 +26,18 @@ impl FsmCommand {
 }
 
 fn as_json() -> Value {
-    let rules = RULES.iter().map(|rule| {
-        json!({
-            "rule": rule.name,
-            "phase": rule.phase,
-            "conditions": rule.conditions,
-            "next": rule.next,
-        })
-    });
     let states = NodeState::ALL.iter().map(|state| state.as_str());
-    json!({ "rules": rules.collect::<Vec<_>>(), "states": states.collect::<Vec<_>>() })
+    json!({ "rules": RULES, "states": states.collect::<Vec<_>>() })
 }
 
 fn render() -> String {
     let mut table = TextTable::new(&["Rule", "Phase", "Next", "Conditions"]);
     for rule in RULES {
-        table.row([rule.name, rule.phase, rule.next, rule.conditions].map(str::to_owned).to_vec());
+        table.row(
+            [rule.name, &String::from(rule.phase), rule.next, rule.conditions]
+                .map(str::to_owned)
+                .to_vec(),
+        );
     }
     let states: Vec<_> = NodeState::ALL.iter().map(|state| state.as_str()).collect();
     format!("{}\nStates of a node: {}\n", table.render(), states.join(", "))
@@ -65,7 +61,8 @@ mod tests {
         let document = std::fs::read_to_string(path).unwrap();
         let mut table = String::from("| | rule | phase | when | next |\n|---|---|---|---|---|\n");
         for (index, rule) in RULES.iter().enumerate() {
-            let (name, phase, when, next) = (rule.name, rule.phase, rule.conditions, rule.next);
+            let (name, phase, when, next) =
+                (rule.name, &String::from(rule.phase), rule.conditions, rule.next);
             table += &format!("| {} | `{name}` | {phase} | {when} | {next} |\n", index + 1);
         }
         assert!(document.contains(&table), "docs/internals/state-machine.md should have:\n{table}");

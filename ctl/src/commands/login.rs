@@ -5,7 +5,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::login::{StoredLogin, StoredLogins};
 use crate::output;
-use ctl::client::{ClientCredentials, ClientOptions, MonitorClient, MonitorUrl};
+use client::{ClientCredentials, ClientOptions, MonitorClient, MonitorUrl};
 use serde_json::json;
 use std::io::{self, IsTerminal as _};
 

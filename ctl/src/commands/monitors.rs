@@ -5,7 +5,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::output;
 use crate::text::{TextTable, or_dash};
-use ctl::client::{ClientError, MonitorClient};
+use client::{ClientError, MonitorClient};
 use shared::api::{ErrorReason, MonitorList};
 use shared::ids::NodeName;
 

@@ -4,12 +4,12 @@ use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::output;
+use net::secrets::NewSecrets;
 use serde_json::json;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use tls::secrets::NewSecrets;
 
 /// The name of each file, and who gets it.
 const FILES: [(&str, &str); 4] = [

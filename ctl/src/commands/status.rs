@@ -6,7 +6,7 @@ use crate::failure::CommandFailure;
 use crate::operation::deadline_after;
 use crate::output;
 use crate::text::{TextTable, blocker, bytes, duration, host_port, or_dash, replay_bytes, yes_no};
-use ctl::client::MonitorClient;
+use client::MonitorClient;
 use shared::api::{GroupStatus, NodeStatus, OperationStatus};
 use shared::ids::{NodeName, Revision};
 use std::time::Duration;

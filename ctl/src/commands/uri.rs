@@ -3,8 +3,8 @@
 //! [`client`] has what each client library accepts in a connection string; docs/guides/clients.md has what else it
 //! needs. Passwords are never printed.
 
-mod client;
 mod hosts;
+mod parameters;
 mod tls;
 
 use crate::context::CommandContext;
@@ -12,8 +12,8 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::output;
 use clap::builder::NonEmptyStringValueParser;
-use client::{ClientLibrary, ClientTimeouts, UriParameter};
 use hosts::{hosts, hosts_of_other_site};
+use parameters::{ClientLibrary, ClientTimeouts, UriParameter};
 use serde_json::json;
 use tls::TlsOptions;
 

@@ -23,7 +23,7 @@ pub(super) fn status(group: &GroupSnapshot<'_>) -> Option<BackupStatus> {
     let last_backup_at = ends.clone().max();
     let archived_at = group.ids().filter_map(|id| group.backup_report(id)?.archived_at).max();
     let mut next = archive.due.clone();
-    if record.standby_cluster.is_some() {
+    if record.is_following() {
         next.clear();
     }
     Some(BackupStatus {
@@ -53,13 +53,13 @@ pub(super) fn warnings(group: &GroupSnapshot<'_>) -> Vec<String> {
     let is_lost =
         |id| group.is_dead(id) || group.report(id).is_some_and(|it| it.data == DataState::Empty);
     if !archive.catalog.is_empty()
-        && record.standby_cluster.is_none()
+        && !record.is_following()
         && group.ids().all(is_lost)
         && group.ids().any(|id| group.is_reporting(id))
     {
         warnings.push("no reporting node has data: unless a disk or a node returns, `pgtandem restore --to-latest` continues with what is archived".to_owned());
     }
-    if let Some(why) = archive.failure.as_ref().filter(|_| record.standby_cluster.is_none()) {
+    if let Some(why) = archive.failure.as_ref().filter(|_| !record.is_following()) {
         warnings
             .push(format!("the last backup has failed, `pgtandem backup now` repeats it: {why}"));
     }

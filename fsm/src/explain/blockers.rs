@@ -45,14 +45,14 @@ fn awaited(group: &GroupSnapshot<'_>, blockers: &[Blocker]) -> BTreeSet<NodeId> 
     let record = group.record;
     let primary = record.primary.into_iter();
     match &record.phase {
-        GroupPhase::Forming => BTreeSet::new(),
+        GroupPhase::Forming | GroupPhase::Following(_) => BTreeSet::new(),
         GroupPhase::Serving if group.is_stuck() => group.ids().collect(),
         // A primary replays in crash recovery.
         GroupPhase::Serving => {
             let named = blockers.iter().flat_map(|blocker| &blocker.nodes);
             primary.chain(named.filter_map(|name| Some(record.node_named(name)?.0))).collect()
         }
-        GroupPhase::Electing(election) if election.drain => BTreeSet::new(),
+        GroupPhase::Electing(election) if election.drains() => BTreeSet::new(),
         GroupPhase::Electing(_) => group.ids().collect(),
         GroupPhase::Forwarding { candidate, .. } => BTreeSet::from([*candidate]),
         GroupPhase::Promoting => primary.collect(),
@@ -63,11 +63,11 @@ fn blocked_phase(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
     let record = group.record;
     let primary: BTreeSet<_> = record.primary.into_iter().collect();
     match &record.phase {
-        GroupPhase::Forming => Vec::new(),
+        GroupPhase::Forming | GroupPhase::Following(_) => Vec::new(),
         GroupPhase::Serving => blocked_serving(group).into_iter().collect(),
-        GroupPhase::Electing(election) if election.drain => {
+        GroupPhase::Electing(election) if election.drains() => {
             let is_sealed = |id: &NodeId| group.view.sealed_position(*id, record.ticket).is_some();
-            let is_storing = election.ends_turn && primary.iter().all(is_sealed);
+            let is_storing = election.ends_turn() && primary.iter().all(is_sealed);
             let what = if is_storing { "archived the rest of its log" } else { "stopped" };
             let text = format!("{} has not {what} yet", record.names_of(&primary));
             vec![blocker(record, "draining", &primary, text)]
@@ -173,7 +173,10 @@ fn lacks_witnesses(record: &GroupRecord, ids: &BTreeSet<NodeId>) -> String {
 }
 
 fn not_fenced(record: &GroupRecord, ids: &BTreeSet<NodeId>) -> String {
-    let accepted = record.phase.election().and_then(|election| election.timeline);
+    let accepted = record
+        .phase
+        .election()
+        .and_then(super::super::group::record::phase::ElectionState::timeline);
     let command = match accepted {
         Some(timeline) => format!("accept timeline {timeline} --reason TEXT"),
         None => "failover --allow-data-loss".to_owned(),
@@ -249,7 +252,7 @@ pub(crate) fn why_not_replaced(group: &GroupSnapshot<'_>, primary: NodeId) -> Bl
     if !missing.is_empty() {
         return explain_waiting(record, &ElectionWait::Witnesses(missing));
     }
-    if group.is_primary_short_of_room() {
+    if group.is_primary_short_of_space() {
         return disks_full(group);
     }
     set_back::lacking(group).unwrap_or_else(|| no_candidate(group))

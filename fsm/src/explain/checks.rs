@@ -101,8 +101,8 @@ fn old_record(group: &GroupSnapshot<'_>) -> Option<String> {
 
 fn no_primary(group: &GroupSnapshot<'_>) -> Option<String> {
     let phase = &group.record.phase;
-    (*phase != GroupPhase::Serving && group.record.standby_cluster.is_none())
-        .then(|| format!("there is no primary: the group is {}", phase.name()))
+    (*phase != GroupPhase::Serving && !group.record.is_following())
+        .then(|| format!("there is no primary: the group is {}", phase.kind().name()))
 }
 
 fn dead_primary(group: &GroupSnapshot<'_>) -> Option<String> {

@@ -17,7 +17,7 @@ pub(super) fn status(group: &GroupSnapshot<'_>) -> Option<SiteStatus> {
     let other = seen.max_by_key(|other| other.beat.at);
     let own = group.record.archiver().and_then(|id| group.end_of_log(id));
     let lag_bytes = own.zip(other.and_then(|other| other.beat.log)).map(|(own, other)| {
-        let follows = group.record.standby_cluster.is_some();
+        let follows = group.record.is_following();
         if follows { other.lsn.bytes_since(own.lsn) } else { own.lsn.bytes_since(other.lsn) }
     });
     Some(SiteStatus {
@@ -36,7 +36,7 @@ pub(super) fn status(group: &GroupSnapshot<'_>) -> Option<SiteStatus> {
 fn warnings(group: &GroupSnapshot<'_>, site: &SiteRecord) -> Vec<String> {
     let record = group.record;
     let mut warnings = Vec::new();
-    if record.standby_cluster.is_some() {
+    if record.is_following() {
         let other = site.terms.open_turn(site.number.other());
         if let Some(other) = other.filter(|other| site.automatic && other.lease_ms.is_none()) {
             warnings.push(format!(
@@ -80,7 +80,7 @@ fn warnings(group: &GroupSnapshot<'_>, site: &SiteRecord) -> Vec<String> {
 pub(super) fn blocked_turn(group: &GroupSnapshot<'_>) -> Option<Blocker> {
     let record = group.record;
     let site = record.site.as_ref()?;
-    let cluster = record.standby_cluster.as_ref();
+    let cluster = record.standby_cluster();
     let id = record.archiver()?;
     let name = record.name_of(id);
     let (code, text) = match (cluster.and_then(|cluster| cluster.takeover), &site.claim) {

@@ -31,12 +31,12 @@ pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
         revision: record.revision,
         epoch: record.epoch,
         ticket: record.ticket,
-        phase: record.phase_name().to_owned(),
+        phase: record.phase.kind().name().to_owned(),
         paused: record.paused.is_some(),
         number_sync_standbys: u32::try_from(record.number_sync_standbys()).unwrap_or(u32::MAX),
         primary: if is_serving { record.primary_name() } else { None },
         writable: is_writable(group),
-        standby_cluster: record.standby_cluster.as_ref().map(|cluster| StandbyClusterStatus {
+        standby_cluster: record.standby_cluster().map(|cluster| StandbyClusterStatus {
             of: cluster.of.clone(),
             leader: cluster.leader.map(|id| record.name_of(id)),
         }),
@@ -104,7 +104,7 @@ fn operation_status(group: &GroupSnapshot<'_>) -> Option<OperationStatus> {
         kind: operation.kind.name().to_owned(),
         target: target.map(|node| node.name.clone()),
         requested_at: operation.requested_at,
-        phase: group.record.phase_name().to_owned(),
+        phase: group.record.phase.kind().name().to_owned(),
         blocked_by: blockers(group),
     })
 }
@@ -230,7 +230,7 @@ fn lag_bytes(group: &GroupSnapshot<'_>, id: NodeId, mut own: Lsn) -> Option<u64>
         // The primary's report is newer.
         own = own.max(group.replica(id).and_then(|row| row.flushed).unwrap_or(own));
     }
-    let leader = group.record.standby_cluster.as_ref().and_then(|cluster| cluster.leader);
+    let leader = group.record.standby_cluster().and_then(|cluster| cluster.leader);
     let ahead = group.report(group.record.primary.or(leader)?)?;
     Some(ahead.postgres.lsn?.bytes_since(own))
 }

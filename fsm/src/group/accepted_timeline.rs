@@ -6,7 +6,7 @@
 //! each of its unknown timelines an epoch, so the next elections, proofs of rule 10 and rewinds need no special case.
 
 use super::election::{ElectionChoice, ElectionWait, choose_with_loss};
-use super::record::{ElectionState, GroupRecord};
+use super::record::{ElectionKind, ElectionState, GroupRecord};
 use super::snapshot::GroupSnapshot;
 use shared::history::{EpochStart, HistorySegment, LineageEntry};
 use shared::ids::{NodeId, NodeName, TimelineId};
@@ -86,8 +86,8 @@ pub(super) fn choose(
     election: &ElectionState,
     witnesses: &BTreeMap<NodeId, LogPosition>,
 ) -> Option<ElectionChoice> {
-    let timeline = election.timeline?;
-    let (candidate, loss) = (election.preferred?, election.loss?);
+    let ElectionKind::OnTimeline(timeline, loss) = election.kind else { return None };
+    let candidate = election.preferred?;
     if group.is_dead(candidate) {
         return None;
     }

@@ -31,14 +31,14 @@ impl GroupSnapshot<'_> {
         }
         let node_timeout_ms = self.timers.node_timeout_ms;
         let doublings = u32::from(node.cascade.failed_attempts.min(MOST_DOUBLINGS));
-        let own_patience_ms = match node.cascade.failed_attempts {
+        let own_timeout_ms = match node.cascade.failed_attempts {
             0 => 0,
             _ => node_timeout_ms.saturating_mul(1 << doublings),
         };
         let is_ready = self.is_reporting(upstream)
             && self.is_reporting(id)
             && self.streaming_for(upstream) >= Some(node_timeout_ms)
-            && self.streaming_for(id) >= Some(own_patience_ms)
+            && self.streaming_for(id) >= Some(own_timeout_ms)
             && self.is_close(id);
         is_ready.then_some(upstream)
     }

@@ -5,7 +5,7 @@ use super::accepted_timeline;
 use super::eligibility::{NodeJob, disk_full, has_data};
 use super::positions::is_set_back;
 use super::ranking::{CandidateRank, candidacy, rank};
-use super::record::{ElectionState, GroupRecord};
+use super::record::{ElectionKind, ElectionState, GroupRecord};
 use super::snapshot::GroupSnapshot;
 use super::view::{GroupView, ProbeResult};
 use shared::ids::NodeId;
@@ -101,10 +101,10 @@ impl GroupSnapshot<'_> {
     pub(crate) fn could_elect(&self, preferred: Option<NodeId>) -> bool {
         let successors = self.successors();
         // With a full disk the next primary would fail for the same reason and be replaced as well.
-        let needs_room = self.is_primary_short_of_room();
+        let needs_space = self.is_primary_short_of_space();
         let has_candidate = successors.keys().any(|id| {
             let is_asked_for = preferred.is_none_or(|wanted| wanted == *id);
-            let is_of_use = !needs_room || disk_full(self, *id).is_none();
+            let is_of_use = !needs_space || disk_full(self, *id).is_none();
             is_asked_for && is_of_use && self.is_eligible(*id, candidacy(*id, preferred))
         });
         has_candidate && covers(&self.record.specs, &successors)
@@ -121,7 +121,7 @@ impl GroupSnapshot<'_> {
     }
 
     /// Whether the primary is alive but has no disk space for writes.
-    pub(crate) fn is_primary_short_of_room(&self) -> bool {
+    pub(crate) fn is_primary_short_of_space(&self) -> bool {
         let is_short = |id| !self.is_dead(id) && disk_full(self, id).is_some();
         self.record.primary.is_some_and(is_short)
     }
@@ -301,7 +301,7 @@ fn recovering_sources(
     witnesses: &BTreeMap<NodeId, LogPosition>,
     proof: &CandidateProof,
 ) -> BTreeSet<NodeId> {
-    let may_wait = election.loss.is_none() && !election.cannot_fetch.contains(&proof.candidate);
+    let may_wait = election.loss().is_none() && !election.cannot_fetch.contains(&proof.candidate);
     let own = witnesses.get(&proof.candidate).filter(|_| may_wait);
     let is_source = |(id, ahead): &(&NodeId, &LogPosition)| {
         let is_able = !group.is_dead(**id) && group.report(**id).is_some_and(has_data);
@@ -335,7 +335,7 @@ fn best_with_loss(
     without_proof: Option<CandidateProof>,
     tie_break: u64,
 ) -> Option<ElectionChoice> {
-    let loss = election.loss.filter(|_| election.timeline.is_none())?;
+    let ElectionKind::WithLoss(loss) = election.kind else { return None };
     if let Some(CandidateProof { candidate, witnesses }) = without_proof {
         return Some(choose_with_loss(group, loss.fenced, candidate, witnesses));
     }

@@ -49,7 +49,7 @@ impl GroupSnapshot<'_> {
             return !self.record.is_sync_member(id);
         }
         match self.record.phase {
-            GroupPhase::Forming => true,
+            GroupPhase::Forming | GroupPhase::Following(_) => true,
             GroupPhase::Serving => {
                 self.record.paused.is_some() || !self.has_standby_for(NodeJob::Successor)
             }
@@ -94,7 +94,7 @@ impl ObservedTerms {
 /// What the node does for its site. The primary or the leader reads and declares for it.
 fn site_assignment(record: &GroupRecord, id: NodeId) -> Option<Box<SiteAssignment>> {
     let site = record.site.as_ref()?;
-    let cluster = record.standby_cluster.as_ref();
+    let cluster = record.standby_cluster();
     let speaker = record.archiver();
     let takeover = cluster.and_then(|cluster| cluster.takeover);
     let asked = takeover.filter(|it| !it.is_declared).map(|it| it.operation);
@@ -111,7 +111,8 @@ fn site_assignment(record: &GroupRecord, id: NodeId) -> Option<Box<SiteAssignmen
         claim: site.claim.clone().filter(|_| speaker == Some(id)),
         question: asked.filter(|_| speaker == Some(id)),
         fenced: takeover.is_some_and(|takeover| takeover.fenced),
-        hands_over: election.is_some_and(|it| it.ends_turn) && record.primary == Some(id),
+        hands_over: election.is_some_and(super::record::phase::ElectionState::ends_turn)
+            && record.primary == Some(id),
         takes_over: takeover.is_some_and(|takeover| takeover.is_declared),
     }))
 }
@@ -145,7 +146,7 @@ fn backup(record: &GroupRecord) -> MonitorBackup {
         nodes: record.nodes.iter().map(|(id, node)| (*id, policy(node))).collect(),
         next_node: record.next_node,
         demands_standby: record.demands_standby,
-        standby_of: record.standby_cluster.as_ref().map(|cluster| cluster.of.clone()),
+        standby_of: record.standby_cluster().map(|cluster| cluster.of.clone()),
     }
 }
 
@@ -179,14 +180,11 @@ pub fn goal_of(record: &GroupRecord, id: NodeId, node: &NodeRecord) -> (NodeGoal
     if node.dropping && !is_primary && !sync_member {
         return (NodeGoal::Dropped, NodeState::Dropped);
     }
-    if let Some(cluster) = &record.standby_cluster {
-        return if node.maintenance {
-            (NodeGoal::Maintenance, NodeState::Maintenance)
-        } else {
-            cluster.goal_of(id)
-        };
-    }
     match &record.phase {
+        GroupPhase::Following(_) if node.maintenance => {
+            (NodeGoal::Maintenance, NodeState::Maintenance)
+        }
+        GroupPhase::Following(cluster) => cluster.goal_of(id),
         GroupPhase::Forming => (NodeGoal::Wait, NodeState::Init),
         GroupPhase::Serving if is_primary => primary_goal(record, node),
         GroupPhase::Serving => standby_goal(record, node, sync_member),
@@ -195,10 +193,10 @@ pub fn goal_of(record: &GroupRecord, id: NodeId, node: &NodeRecord) -> (NodeGoal
             (goal, NodeState::PreparePromotion)
         }
         GroupPhase::Promoting => hold_still(node, sync_member, NodeState::JoinSecondary),
-        GroupPhase::Electing(election) if election.drain => {
+        GroupPhase::Electing(election) if election.drains() => {
             if is_primary {
                 let is_target = record.operation.as_ref().is_some_and(|it| it.target == Some(id));
-                let state = if is_target && election.timeline.is_none() {
+                let state = if is_target && election.timeline().is_none() {
                     NodeState::PrepareMaintenance
                 } else {
                     NodeState::Draining
@@ -286,8 +284,8 @@ pub fn lease(record: &GroupRecord, id: NodeId) -> Option<Lease> {
     let serving = match &record.phase {
         GroupPhase::Serving | GroupPhase::Promoting => true,
         // The primary serves until it has stopped, however long its hooks take: no other node is elected before that.
-        GroupPhase::Electing(election) => election.drain,
-        GroupPhase::Forming | GroupPhase::Forwarding { .. } => false,
+        GroupPhase::Electing(election) => election.drains(),
+        GroupPhase::Forming | GroupPhase::Following(_) | GroupPhase::Forwarding { .. } => false,
     };
     if !serving || record.primary != Some(id) || record.quarantined || record.is_superseded() {
         return None;

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 impl NodeEvidence {
     /// Updates whether the node streams, from its newest report.
-    pub(crate) fn note_stream(&mut self, now: Millis) {
+    pub(crate) fn record_stream(&mut self, now: Millis) {
         if self.report.as_ref().is_some_and(|report| report.streaming) {
             self.streaming_since.get_or_insert(now);
             self.idle_since = None;
@@ -28,7 +28,7 @@ impl NodeEvidence {
 
 impl GroupView {
     /// Stores a report; `false` if it is older than the stored one.
-    pub fn take_report(
+    pub fn handle_report(
         &mut self,
         record: &GroupRecord,
         id: NodeId,
@@ -46,11 +46,11 @@ impl GroupView {
         evidence.saved = report.saved.take();
         let catalogue = report.catalogue.take();
         evidence.report = Some(report);
-        evidence.note_stream(now);
+        evidence.record_stream(now);
         if let Some(catalogue) = catalogue {
             self.take_catalogue(*catalogue);
         }
-        positions::note_positions(self, record, id, last_end, now);
+        positions::record_positions(self, record, id, last_end, now);
         true
     }
 
@@ -72,7 +72,7 @@ impl GroupView {
 
     /// The keeper of a node has started, perhaps at another address. The node is alive, and earlier observations of
     /// it, including those of its peers, no longer count.
-    pub fn note_join(&mut self, id: NodeId, now: Millis) {
+    pub fn record_join(&mut self, id: NodeId, now: Millis) {
         let Some(evidence) = self.nodes.get_mut(&id) else { return };
         evidence.keeper = ProbeResult::Answered(now);
         evidence.postgres = ProbeResult::Unknown;
@@ -97,7 +97,7 @@ impl GroupView {
 
     /// Stores the end of a granted lease: no node is promoted with data loss before it (rule 12). A limited lease
     /// that was sent to the primary may not have arrived: see `follow_leases`.
-    pub fn note_lease(&mut self, lease: Option<Lease>, now: Millis) {
+    pub fn record_lease(&mut self, lease: Option<Lease>, now: Millis) {
         match lease {
             Some(Lease::For { ms }) => {
                 self.leases_end = self.leases_end.max(now.plus(with_drift(ms)));
@@ -115,7 +115,7 @@ impl GroupView {
     /// Assumes that the previous monitor process granted the longest possible lease just before this instant (rule
     /// 17).
     pub fn assume_leases(&mut self, record: &GroupRecord, now: Millis) {
-        self.note_lease(Some(Lease::For { ms: record.longest_lease_ms() }), now);
+        self.record_lease(Some(Lease::For { ms: record.longest_lease_ms() }), now);
         self.follow_leases(record);
     }
 
@@ -162,7 +162,9 @@ impl GroupView {
     pub fn follow_failover(&mut self, record: &GroupRecord, now: Millis) {
         let mut progress = self.progress;
         match &record.phase {
-            GroupPhase::Forming => progress = FailoverProgress::default(),
+            GroupPhase::Forming | GroupPhase::Following(_) => {
+                progress = FailoverProgress::default();
+            }
             GroupPhase::Electing(election) | GroupPhase::Forwarding { election, .. } => {
                 if progress.begun_at.is_none() && election.planned {
                     progress.ran_at = Some(now);

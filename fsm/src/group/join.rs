@@ -280,7 +280,7 @@ fn entered(
     let note = EventNote::new(EventKind::Node, "joined", reason);
     let mut next = record.clone();
     if let DataState::Present { system_identifier } = request.data
-        && next.phase == GroupPhase::Forming
+        && matches!(next.phase, GroupPhase::Forming | GroupPhase::Following(_))
     {
         next.system_identifier = Some(system_identifier);
     }

@@ -31,7 +31,7 @@ impl GroupSnapshot<'_> {
         let is_primary = self.record.primary == Some(id);
         let limit = |name: &str| if is_primary { self.ceiling(id, name) } else { self.floor(name) };
         // The log of another cluster may need higher values than the restored configuration has.
-        let limited = match self.record.standby_cluster {
+        let limited = match self.record.standby_cluster() {
             Some(_) => REQUIRED.into_iter().collect(),
             None => settings.in_play(),
         };

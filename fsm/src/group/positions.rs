@@ -14,7 +14,7 @@ use shared::lsn::LogPosition;
 /// Updates the positions from the report of a node. Only complete records count, replayed or not:
 /// what a standby has received, and what a primary has flushed, may end within a record, and may be less after a
 /// crash. `last_end` is the end of the log by the previous report.
-pub(super) fn note_positions(
+pub(super) fn record_positions(
     view: &mut GroupView,
     record: &GroupRecord,
     id: NodeId,

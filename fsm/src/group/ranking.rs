@@ -28,7 +28,7 @@ pub(crate) struct CandidateRank {
     /// No page of its data is known to be damaged.
     pub(crate) is_sound: bool,
     /// Its disks have free space.
-    pub(crate) has_room: bool,
+    pub(crate) has_space: bool,
     /// It can be promoted and followed, as far as its conditions show.
     pub(crate) is_usable: bool,
     /// It meets all conditions of a failover.
@@ -83,7 +83,7 @@ impl CandidateRank {
             remains,
             replaces,
             is_sound,
-            has_room,
+            has_space,
             is_usable,
             is_ready,
             overdue_ms,
@@ -102,7 +102,7 @@ impl CandidateRank {
             RankReason::Replaces
         } else if is_sound != next.is_sound {
             RankReason::Sound
-        } else if has_room != next.has_room {
+        } else if has_space != next.has_space {
             RankReason::Room
         } else if is_usable != next.is_usable || is_ready != next.is_ready {
             RankReason::Ready
@@ -175,7 +175,7 @@ pub(crate) fn rank(
             remains: !node.dropping,
             replaces: !is_replaced,
             is_sound: group.report(*id).is_none_or(|report| report.damage.is_sound()),
-            has_room: disk_full(group, *id).is_none(),
+            has_space: disk_full(group, *id).is_none(),
             is_usable: group.blocking_condition(*id).is_none() && node.failed_logins.is_empty(),
             is_ready: group.failed_conditions(*id).is_empty(),
             overdue_ms: Reverse(if is_overdue { replay_ms } else { 0 }),
@@ -196,6 +196,7 @@ fn is_fetching(phase: &GroupPhase, id: NodeId) -> bool {
     match phase {
         GroupPhase::Forwarding { candidate, .. } => *candidate == id,
         GroupPhase::Forming
+        | GroupPhase::Following(_)
         | GroupPhase::Serving
         | GroupPhase::Electing(_)
         | GroupPhase::Promoting => false,

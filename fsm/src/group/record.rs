@@ -9,7 +9,7 @@ mod node;
 mod numbers;
 mod operation;
 mod other_monitor;
-mod phase;
+pub mod phase;
 mod site;
 mod standby_cluster;
 mod standbys;
@@ -20,7 +20,7 @@ pub use node::NodeRecord;
 pub use numbers::{SKIPPED_AT_START, SkippedNumbers};
 pub use operation::{OperationKind, OperationRecord};
 pub use other_monitor::OtherMonitor;
-pub use phase::{ElectionState, GroupPhase, LossAccepted};
+pub use phase::{ElectionKind, ElectionStage, ElectionState, GroupPhase, LossAccepted, PhaseKind};
 pub use site::SiteRecord;
 pub use standby_cluster::{SiteTakeover, StandbyCluster};
 
@@ -71,6 +71,7 @@ pub struct GroupRecord {
     /// The PostgreSQL cluster of this group.
     pub system_identifier: Option<SystemIdentifier>,
     /// The phase of the state machine.
+    #[serde(flatten, with = "phase::stored")]
     pub phase: GroupPhase,
     /// The nodes.
     pub nodes: BTreeMap<NodeId, NodeRecord>,
@@ -114,9 +115,6 @@ pub struct GroupRecord {
     /// The nodes that report to another monitor and have not reported to this one since.
     #[serde(default)]
     pub other_monitors: BTreeMap<NodeId, OtherMonitor>,
-    /// Set if the group replays the archive of another cluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub standby_cluster: Option<StandbyCluster>,
     /// Set if the group takes turns with one at another site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<SiteRecord>,
@@ -207,7 +205,6 @@ impl GroupRecord {
             skipped: Vec::new(),
             demands_standby: false,
             other_monitors: BTreeMap::new(),
-            standby_cluster: None,
             site: None,
             archive: None,
             founded: 0,
@@ -221,10 +218,24 @@ impl GroupRecord {
         let (number, terms) = (key.number.other(), key.terms.clone());
         Self {
             system_identifier: Some(key.system_identifier),
-            standby_cluster: Some(StandbyCluster::of(key.site.clone())),
+            phase: GroupPhase::Following(StandbyCluster::of(key.site.clone())),
             site: Some(SiteRecord { name, number, terms, ..SiteRecord::default() }),
             ..self
         }
+    }
+
+    /// Set if the group replays the archive of another cluster.
+    pub fn standby_cluster(&self) -> Option<&StandbyCluster> {
+        if let GroupPhase::Following(cluster) = &self.phase { Some(cluster) } else { None }
+    }
+
+    pub(crate) fn standby_cluster_mut(&mut self) -> Option<&mut StandbyCluster> {
+        if let GroupPhase::Following(cluster) = &mut self.phase { Some(cluster) } else { None }
+    }
+
+    /// Whether it does.
+    pub fn is_following(&self) -> bool {
+        self.standby_cluster().is_some()
     }
 
     /// The record of a group whose record was lost. It stays in quarantine until enough keepers have reported.
@@ -269,9 +280,10 @@ impl GroupRecord {
         }
         match self.phase {
             GroupPhase::Serving | GroupPhase::Promoting if self.primary.is_none() => {
-                return Err(InvalidRecord::NoPrimary(self.phase.name()));
+                return Err(InvalidRecord::NoPrimary(self.phase.stored_name()));
             }
             GroupPhase::Forming
+            | GroupPhase::Following(_)
             | GroupPhase::Serving
             | GroupPhase::Promoting
             | GroupPhase::Electing(_)

@@ -49,7 +49,7 @@ impl<'a> GroupSnapshot<'a> {
 
     /// Why the leader can never replay what the archive has.
     pub(crate) fn unfit_log(&self) -> Option<String> {
-        let leader = self.record.standby_cluster.as_ref()?.leader?;
+        let leader = self.record.standby_cluster()?.leader?;
         let has_left = |end| self.record.lineage.shared_part(end) != end;
         let why = if self.site_report(leader)?.has_expired {
             "lacks archived commits, and the WAL before them has expired"

@@ -11,11 +11,11 @@ impl GroupSnapshot<'_> {
     /// Whether the group needs an operator, or a node that returns, to get a primary.
     pub(crate) fn is_stuck(&self) -> bool {
         match &self.record.phase {
-            GroupPhase::Forming | GroupPhase::Forwarding { .. } => false,
+            GroupPhase::Forming | GroupPhase::Following(_) | GroupPhase::Forwarding { .. } => false,
             GroupPhase::Serving | GroupPhase::Promoting => {
                 self.is_primary_lost() && !self.could_replace_primary()
             }
-            GroupPhase::Electing(election) if election.drain => false,
+            GroupPhase::Electing(election) if election.drains() => false,
             GroupPhase::Electing(election) => match choose(self, election, 0) {
                 ElectionChoice::Wait(
                     ElectionWait::Witnesses(_) | ElectionWait::Candidate | ElectionWait::Fencing(_),

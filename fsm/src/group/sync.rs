@@ -39,7 +39,7 @@ impl<'a> GroupSnapshot<'a> {
     /// Whether commits can wait for a standby: it is alive, has all its files, streams through its current admission
     /// slot, and neither lags far behind nor stalls. A current member is removed only after the stall timeout.
     pub(crate) fn is_fit(&self, id: NodeId) -> bool {
-        if !self.is_eligible(id, NodeJob::SyncStandby) || self.record.is_to_be_away(id) {
+        if !self.is_eligible(id, NodeJob::SyncStandby) || self.record.is_to_stop(id) {
             return false;
         }
         // The node leaves the sync set before it moves, so that no commit waits for it meanwhile.
@@ -102,7 +102,7 @@ impl<'a> GroupSnapshot<'a> {
     /// Whether a standby has reached its goal: it streams, or replays the archive in a standby cluster.
     pub(crate) fn follows(&self, id: NodeId) -> bool {
         let state = self.report(id).map(|report| report.state);
-        match self.record.standby_cluster {
+        match self.record.standby_cluster() {
             Some(_) => matches!(state, Some(NodeState::Secondary | NodeState::StandbyLeader)),
             None => state == Some(NodeState::Secondary) && self.streams(id),
         }

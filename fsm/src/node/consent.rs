@@ -6,6 +6,7 @@
 
 use super::view::{LocalView, PersistedState, StopCheckpoint};
 use serde::{Deserialize, Serialize};
+use shared::backoff::RetryDelays;
 use shared::goal::NodeGoal;
 
 /// How long the first refusal of a promotion counts before the hook is run again: long enough to elect another node
@@ -69,8 +70,7 @@ pub fn still_in_a_row(refusals: u32, over_for_ms: u64) -> u32 {
 
 /// How long a refusal counts, after this many refusals in a row.
 pub fn hold_ms(refusals: u32) -> u64 {
-    let doubled = 2_u64.saturating_pow(refusals.saturating_sub(1).min(16));
-    FIRST_HOLD_MS.saturating_mul(doubled).min(LONGEST_HOLD_MS)
+    RetryDelays::from_millis(FIRST_HOLD_MS, LONGEST_HOLD_MS).after_ms(refusals)
 }
 
 #[cfg(test)]

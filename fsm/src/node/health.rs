@@ -30,9 +30,9 @@ impl HealthCheck {
         self.error = Some(error);
     }
 
-    fn silence(&self, now: Millis, patience_ms: u64) -> Option<u64> {
+    fn silence(&self, now: Millis, timeout_ms: u64) -> Option<u64> {
         let silence = now.since(self.began?);
-        (silence >= patience_ms).then_some(silence)
+        (silence >= timeout_ms).then_some(silence)
     }
 }
 
@@ -59,17 +59,17 @@ impl LocalHealth {
     }
 
     /// Why PostgreSQL cannot serve on this node, if so.
-    pub fn failure(&self, now: Millis, patience_ms: u64) -> Option<String> {
+    pub fn failure(&self, now: Millis, timeout_ms: u64) -> Option<String> {
         let because = |check: &HealthCheck| {
             let error = check.error.as_ref();
             error.map(|error| format!(": {error}")).unwrap_or_default()
         };
         // If the disk hangs, PostgreSQL hangs too, so the disk is reported first.
-        if let Some(ms) = self.storage.silence(now, patience_ms) {
+        if let Some(ms) = self.storage.silence(now, timeout_ms) {
             let why = because(&self.storage);
             return Some(format!("its storage has not finished a write for {ms} ms{why}"));
         }
-        let ms = self.postgres.silence(now, patience_ms)?;
+        let ms = self.postgres.silence(now, timeout_ms)?;
         let why = because(&self.postgres);
         Some(format!("PostgreSQL has not accepted a new connection for {ms} ms{why}"))
     }

@@ -92,7 +92,7 @@ pub struct WriteConditions<'a> {
     /// It holds a lease, or its standbys prove that it is the primary.
     pub holds_lease: bool,
     /// The monitor has answered this keeper process, or an operator has declared the monitor lost.
-    pub is_heard: bool,
+    pub has_answer: bool,
     /// Its PostgreSQL runs.
     pub is_running: bool,
     /// The spec in its managed configuration file.
@@ -104,7 +104,7 @@ impl WriteConditions<'_> {
     /// under which no commit is acknowledged without one (rule 13).
     pub fn allow(&self) -> bool {
         let needs_standbys = self.written_spec.is_some_and(|spec| !spec.is_asynchronous());
-        self.holds_lease && (self.is_heard || self.is_running || needs_standbys)
+        self.holds_lease && (self.has_answer || self.is_running || needs_standbys)
     }
 }
 

@@ -4,7 +4,7 @@
 use super::consent::HookAnswer;
 use super::view::{
     ConfiguredUpstream, LocalData, LocalView, ManagedFile, PendingCommand, PersistedState,
-    PostmasterState, StopCheckpoint,
+    PostmasterState, ServerFault, StopCheckpoint,
 };
 use super::{primary, seal, standby};
 use serde::{Deserialize, Serialize};
@@ -189,6 +189,10 @@ pub struct NodePlan {
 }
 
 impl NodePlan {
+    /// The plan while a copy or a rewind runs.
+    pub const COPYING: Self =
+        Self { state: NodeState::Catchingup, next: NextAction::Wait("the copy") };
+
     pub(crate) fn new(state: NodeState, next: NextAction) -> Self {
         Self { state, next }
     }
@@ -210,6 +214,41 @@ pub fn plan(view: &LocalView, persisted: Option<&PersistedState>) -> NodePlan {
     let Some(persisted) = persisted else {
         return NodePlan::wait(NodeState::Init, "the monitor's first answer");
     };
+    let plan = for_goal(view, persisted);
+    let stop = view.fault.and_then(|fault| fault.stop(&persisted.assignment.goal));
+    match stop {
+        // A primary without a lease must not get a slower stop.
+        Some(stop)
+            if view.process != PostmasterState::Stopped
+                && plan.next != NextAction::Do(PlanStep::StopImmediate) =>
+        {
+            NodePlan::step(plan.state, stop)
+        }
+        Some(_) | None => plan,
+    }
+}
+
+impl ServerFault {
+    /// The stop that ends it; `None` if the goal leaves the server alone.
+    pub fn stop(self, goal: &NodeGoal) -> Option<PlanStep> {
+        let follows = matches!(goal, NodeGoal::Follow { .. } | NodeGoal::FollowArchive { .. });
+        let (applies, step) = match self {
+            Self::LowSettings => (follows, PlanStep::StopFast),
+            Self::SkippedTimeline => {
+                (follows || matches!(goal, NodeGoal::FastForward { .. }), PlanStep::StopFast)
+            }
+            Self::BrokenSessions => {
+                (follows || matches!(goal, NodeGoal::Primary { .. }), PlanStep::StopFast)
+            }
+            Self::ReplacedTablespace | Self::Inconsistent => {
+                (*goal != NodeGoal::Maintenance, PlanStep::StopImmediate)
+            }
+        };
+        applies.then_some(step)
+    }
+}
+
+fn for_goal(view: &LocalView, persisted: &PersistedState) -> NodePlan {
     if let Some(plan) = ordered(view, persisted) {
         return plan;
     }
@@ -295,11 +334,6 @@ fn drop_out(view: &LocalView) -> NodePlan {
             NodePlan::step(NodeState::Secondary, PlanStep::StopFast)
         }
     }
-}
-
-/// The managed file of a node that connects to no upstream and blocks all commits.
-pub(crate) fn sealed_file() -> ManagedFile {
-    ManagedFile { upstream: None, spec: None, current: true, restore: false }
 }
 
 /// Whether the file has this upstream and is up to date otherwise.

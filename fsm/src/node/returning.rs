@@ -3,7 +3,7 @@
 //!
 //! What must hold: it starts only after an answer that confirms the end of its log. No time replaces that answer.
 
-use super::view::PersistedState;
+use super::view::{LocalView, PersistedState, PostmasterState};
 use shared::ids::NodeId;
 use shared::lsn::Lsn;
 use shared::spec::SyncSpec;
@@ -44,8 +44,8 @@ impl ReturnEvidence<'_> {
 impl PersistedState {
     /// Whether another node may have more of the log that this primary wrote. A node that was alone in its snapshot
     /// learns of others with the answer that it needs for its lease.
-    pub fn may_be_set_back(&self, is_heard: bool) -> bool {
-        let is_alone = is_heard && self.assignment.members.len() == 1;
-        self.is_primary() && !is_alone
+    pub fn may_be_set_back(&self, view: &LocalView, has_answer: bool) -> bool {
+        let is_alone = has_answer && self.assignment.members.len() == 1;
+        view.process == PostmasterState::Stopped && self.is_primary() && !is_alone
     }
 }

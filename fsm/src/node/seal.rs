@@ -3,8 +3,8 @@
 //!
 //! What must hold: a replay that advances is never interrupted, since a start begins again at the last restart point.
 
-use super::plan::{NextAction, NodePlan, PlanStep, file_is, sealed_file};
-use super::view::{LocalData, LocalView, PostmasterState};
+use super::plan::{NextAction, NodePlan, PlanStep, file_is};
+use super::view::{LocalData, LocalView, ManagedFile, PostmasterState};
 use serde::{Deserialize, Serialize};
 use shared::lsn::Lsn;
 use shared::report::StepView;
@@ -75,7 +75,7 @@ pub(super) fn sealed_standby(view: &LocalView, state: NodeState) -> Option<NodeP
     let next = if lacks_roles(view) {
         NextAction::Wait("pgtandem's roles, which come from the server that it follows")
     } else if !file_is(view, None) {
-        NextAction::Do(PlanStep::Configure(sealed_file()))
+        NextAction::Do(PlanStep::Configure(ManagedFile::SEALED))
     } else {
         match (view.process, view.end) {
             (PostmasterState::Stopped, _) => NextAction::Do(PlanStep::StartStandby),

@@ -1,6 +1,6 @@
 //! The steps of a standby: sealed, fetching WAL, or following. Its PostgreSQL is never writable.
 
-use super::plan::{NextAction, NodePlan, PlanStep, file_is, sealed_file};
+use super::plan::{NextAction, NodePlan, PlanStep, file_is};
 use super::seal::{NEEDED_STALL_MS, StallLimits, sealed_standby};
 use super::view::{
     ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogProof, ManagedFile, PersistedState,
@@ -51,7 +51,7 @@ pub(super) fn fast_forward(
     if file_is(view, Some(&fetching)) && view.process != PostmasterState::Stopped {
         return match end {
             Some(end) if end >= target.lsn => {
-                NodePlan::step(state, PlanStep::Configure(sealed_file()))
+                NodePlan::step(state, PlanStep::Configure(ManagedFile::SEALED))
             }
             Some(_) | None => NodePlan::wait(state, "WAL from the source"),
         };
@@ -69,7 +69,7 @@ pub(super) fn fast_forward(
     if end >= target.lsn {
         return NodePlan::wait(state, "a log that the source's continues");
     }
-    let file = ManagedFile { upstream: Some(fetching), ..sealed_file() };
+    let file = ManagedFile { upstream: Some(fetching), ..ManagedFile::SEALED };
     NodePlan::step(state, PlanStep::Configure(file))
 }
 
@@ -156,7 +156,7 @@ fn stream(
     let member =
         ConfiguredUpstream::Member { node: admitted.upstream, admission: admitted.admission };
     if !file_is(view, Some(&member)) {
-        let file = ManagedFile { upstream: Some(member), ..sealed_file() };
+        let file = ManagedFile { upstream: Some(member), ..ManagedFile::SEALED };
         return NodePlan::step(state, PlanStep::Configure(file));
     }
     match (view.process, &view.server) {
@@ -204,10 +204,10 @@ pub(super) fn is_known(lineage: &Lineage, history: &ServerHistory, epoch: Epoch)
 /// from the archive before the end of its log is established, since the WAL from there is not proved.
 fn from_archive(view: &LocalView, upstream: &goal::StandbyUpstream) -> NodePlan {
     let state = NodeState::Catchingup;
-    let file = ManagedFile { restore: true, ..sealed_file() };
+    let file = ManagedFile::RESTORING;
     if view.archive == ArchiveState::None {
         // The archive was removed from the keeper's configuration.
-        return NodePlan::step(state, PlanStep::Configure(sealed_file()));
+        return NodePlan::step(state, PlanStep::Configure(ManagedFile::SEALED));
     }
     if view.file != file {
         return NodePlan::step(state, PlanStep::Configure(file));
@@ -223,7 +223,7 @@ fn from_archive(view: &LocalView, upstream: &goal::StandbyUpstream) -> NodePlan 
         (PostmasterState::Starting | PostmasterState::Running, Some(_))
             if view.archive == ArchiveState::Exhausted =>
         {
-            NodePlan::step(state, PlanStep::Configure(sealed_file()))
+            NodePlan::step(state, PlanStep::Configure(ManagedFile::SEALED))
         }
         (PostmasterState::Starting | PostmasterState::Running, _) => {
             let step = view.stall.remedy(ARCHIVE_STALL).filter(|_| view.server.is_some());
@@ -281,7 +281,7 @@ pub(super) fn follow_archive(
     }
     let other = leader.filter(|leader| Some(*leader) != persisted.own);
     let upstream = other.map(|node| ConfiguredUpstream::Fetch { node });
-    let file = ManagedFile { upstream, restore: true, ..sealed_file() };
+    let file = ManagedFile { upstream, restore: true, ..ManagedFile::SEALED };
     if view.file != file {
         return NodePlan::step(state, PlanStep::Configure(file));
     }

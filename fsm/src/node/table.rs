@@ -18,6 +18,16 @@ const fn row(goal: &'static str, observation: &'static str, step: &'static str) 
 
 /// The first row whose goal and observation match applies.
 pub const STEP_TABLE: &[StepRow] = &[
+    row(
+        "all but maintenance",
+        "a standby would replay into the wrong directory, or cannot become consistent",
+        "stop (immediate)",
+    ),
+    row(
+        "primary, follow, follow_archive, fast_forward",
+        "PostgreSQL has a fault that a restart ends",
+        "stop (fast)",
+    ),
     row("wait", "any", "nothing"),
     row("dropped", "PostgreSQL runs", "stop (fast)"),
     row("follow", "an operator asked for a new copy", "clone"),

@@ -267,6 +267,9 @@ pub struct LocalView {
     pub adopted: bool,
     /// PostgreSQL has crashed more often than its restart budget allows.
     pub broken: bool,
+    /// A fault of the running server that only a stop ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<ServerFault>,
     /// Why it cannot stream from its upstream in the current state.
     pub upstream_lacks: Option<UpstreamMissing>,
     /// The operator's one-shot command that has not been carried out yet.
@@ -281,6 +284,21 @@ pub struct LocalView {
     /// How far the data of a node in a standby cluster are at least, by its control file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub least_replayed: Option<shared::site::LogEnd>,
+}
+
+/// Why a running server has to be stopped. The plans after that start it again, or replace its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ServerFault {
+    /// A standby runs with lower settings than its WAL requires.
+    LowSettings,
+    /// A standby waits for a timeline that was never written.
+    SkippedTimeline,
+    /// Each new session ends with an error.
+    BrokenSessions,
+    /// A standby would replay into an empty directory in the place of a tablespace.
+    ReplacedTablespace,
+    /// The WAL of a standby without an upstream ends before it is consistent.
+    Inconsistent,
 }
 
 /// The checkpoint before a planned stop. It writes the dirty pages while clients still work, so that the shutdown
@@ -404,6 +422,13 @@ pub struct ManagedFile {
     pub restore: bool,
 }
 
+impl ManagedFile {
+    /// That of a node that connects to no upstream and blocks all commits.
+    pub const SEALED: Self = Self { upstream: None, spec: None, current: true, restore: false };
+    /// The same, with WAL from the archive.
+    pub const RESTORING: Self = Self { upstream: None, spec: None, current: true, restore: true };
+}
+
 /// The upstream in a standby's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ConfiguredUpstream {
@@ -423,9 +448,10 @@ pub enum ConfiguredUpstream {
 
 /// The progress of rule 9 on a running primary. Each value has been *observed*; a restart of PostgreSQL or of the
 /// keeper begins at `Unknown`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum SyncProgress {
     /// It is unknown whether the content of the file is in effect.
+    #[default]
     Unknown,
     /// The server has another value than the file, from a source outside pgtandem.
     Overridden,

@@ -1,7 +1,7 @@
 //! Machines that were set back together with their monitors continue an epoch that has ended (C39). Both histories may
 //! have acknowledged commits then, so an operator chooses one.
 
-use super::state::{HeardKeeper, MissingEvidence, RecoveredState};
+use super::state::{MissingEvidence, RecoveredState, ReportingKeeper};
 use crate::group::GroupSnapshot;
 use shared::ids::{Epoch, NodeId};
 use shared::report::DataState;
@@ -18,7 +18,7 @@ pub(super) struct TwoHistories {
 impl TwoHistories {
     /// Positions prove nothing here: a log that was set back has other records at the same ones.
     pub(super) fn find(state: &RecoveredState<'_>) -> Option<Self> {
-        let epoch_of = |keeper: &HeardKeeper<'_>| keeper.saved.assignment.epoch;
+        let epoch_of = |keeper: &ReportingKeeper<'_>| keeper.saved.assignment.epoch;
         // A record of a later epoch has decided how this one ended.
         let has_ended = |epoch| (state.record.epoch..state.newest.epoch).contains(&epoch);
         let mut keepers = state.keepers.values();
@@ -44,7 +44,7 @@ impl TwoHistories {
 }
 
 /// Whether this is a primary with enough standbys that follow it. An election without accepted loss seals one of them.
-fn can_acknowledge(state: &RecoveredState<'_>, primary: &HeardKeeper<'_>) -> bool {
+fn can_acknowledge(state: &RecoveredState<'_>, primary: &ReportingKeeper<'_>) -> bool {
     let (saved, epoch) = (primary.saved, primary.saved.assignment.epoch);
     let follows = |id: &&NodeId| {
         let assignment = state.keepers.get(id).map(|keeper| &keeper.saved.assignment);

@@ -2,9 +2,7 @@
 
 use super::state::RecoveredState;
 use crate::Now;
-use crate::group::record::{
-    ArchiveRecord, AutomationPause, GroupRecord, NodeRecord, SiteRecord, StandbyCluster,
-};
+use crate::group::record::{ArchiveRecord, AutomationPause, GroupRecord, NodeRecord, SiteRecord};
 use shared::goal::{CascadeState, GroupMember, NodeGoal, NodePolicy, PendingCommands};
 use shared::ids::NodeId;
 use shared::state::NodeState;
@@ -20,7 +18,6 @@ pub(super) fn restore_settings(next: &mut GroupRecord, state: &RecoveredState<'_
     next.settings = backup.settings.clone();
     next.postgres = backup.postgres.clone();
     next.demands_standby = backup.demands_standby;
-    next.standby_cluster = backup.standby_of.clone().map(StandbyCluster::of);
     // A change of the site that was under way is cancelled together with its operation.
     next.site = state.newest.site.as_ref().map(|site| SiteRecord {
         name: site.name.clone(),

@@ -35,13 +35,13 @@ impl MissingEvidence {
 
 /// A keeper that has sent its saved state.
 #[derive(Debug)]
-pub(super) struct HeardKeeper<'a> {
+pub(super) struct ReportingKeeper<'a> {
     pub(super) id: NodeId,
     pub(super) report: &'a NodeReport,
     pub(super) saved: &'a SavedState,
 }
 
-impl<'a> HeardKeeper<'a> {
+impl<'a> ReportingKeeper<'a> {
     /// Returns the keeper if its newest report and its saved state have the same assignment.
     fn of(view: &'a GroupView, id: NodeId) -> Option<Self> {
         let (report, saved) = view.saved(id)?;
@@ -74,7 +74,7 @@ impl<'a> HeardKeeper<'a> {
 #[derive(Debug)]
 pub(super) struct RecoveredState<'a> {
     pub(super) record: &'a GroupRecord,
-    pub(super) keepers: BTreeMap<NodeId, HeardKeeper<'a>>,
+    pub(super) keepers: BTreeMap<NodeId, ReportingKeeper<'a>>,
     /// The newest epoch that a keeper has accepted or the record contains.
     pub(super) epoch: Epoch,
     /// The newest assignment that a keeper has accepted.
@@ -93,7 +93,7 @@ impl<'a> RecoveredState<'a> {
     /// Merges the saved state of the keepers.
     pub(super) fn merge(group: &GroupSnapshot<'a>) -> Result<Self, Vec<MissingEvidence>> {
         let (record, view) = (group.record, group.view);
-        let heard = group.ids().filter_map(|id| Some((id, HeardKeeper::of(view, id)?)));
+        let heard = group.ids().filter_map(|id| Some((id, ReportingKeeper::of(view, id)?)));
         let mut keepers: BTreeMap<_, _> = heard.collect();
         let assignments = keepers.values().map(|keeper| &keeper.saved.assignment);
         let Some(newest) = assignments.max_by_key(|it| (it.epoch, it.order)) else {
@@ -119,9 +119,9 @@ impl<'a> RecoveredState<'a> {
         if contradictions.is_empty() { Ok(state) } else { Err(contradictions) }
     }
 
-    /// Whether the group replays the archive of another cluster, by the newest assignment.
-    pub(super) fn is_standby_cluster(&self) -> bool {
-        self.newest.backup.as_ref().is_some_and(|backup| backup.standby_of.is_some())
+    /// The cluster whose archive the group replays, by the newest assignment.
+    pub(super) fn standby_of(&self) -> Option<String> {
+        self.newest.backup.as_ref()?.standby_of.clone()
     }
 
     /// The members whose keepers have not reported.
@@ -132,7 +132,7 @@ impl<'a> RecoveredState<'a> {
 
     /// The primary of the newest epoch: promoted, not sealed, and with its data. It need not be running. The first
     /// primary of a group may not be promoted yet, since no other node has any data.
-    pub(super) fn primary(&self) -> Option<&HeardKeeper<'a>> {
+    pub(super) fn primary(&self) -> Option<&ReportingKeeper<'a>> {
         let is_first = self.lineage.0.first().is_some_and(|entry| entry.epoch == self.epoch);
         self.keepers.values().find(|keeper| {
             let SavedState { assignment, sealed, promoted } = keeper.saved;
@@ -298,7 +298,7 @@ impl<'a> RecoveredState<'a> {
 /// older than a join. A node that an operator has given up is not a member.
 fn members<'a>(
     record: &GroupRecord,
-    keepers: &BTreeMap<NodeId, HeardKeeper<'a>>,
+    keepers: &BTreeMap<NodeId, ReportingKeeper<'a>>,
     newest: &'a Assignment,
     dropped: &BTreeSet<NodeId>,
 ) -> BTreeMap<NodeId, Option<&'a GroupMember>> {
@@ -312,7 +312,7 @@ fn members<'a>(
 
 /// The members in the newest assignments.
 fn newest_members<'a>(
-    keepers: &BTreeMap<NodeId, HeardKeeper<'a>>,
+    keepers: &BTreeMap<NodeId, ReportingKeeper<'a>>,
     newest: &'a Assignment,
 ) -> impl Iterator<Item = &'a GroupMember> {
     let numbers = (newest.epoch, newest.order);
@@ -325,14 +325,14 @@ fn newest_members<'a>(
 /// accepted older ones. Members leave only by being dropped.
 fn dropped<'a>(
     record: &GroupRecord,
-    keepers: &BTreeMap<NodeId, HeardKeeper<'a>>,
+    keepers: &BTreeMap<NodeId, ReportingKeeper<'a>>,
     newest: &'a Assignment,
 ) -> BTreeSet<NodeId> {
     if record.epoch != Epoch(0) {
         return BTreeSet::new();
     }
     let named: BTreeSet<_> = newest_members(keepers, newest).map(|member| member.id).collect();
-    let is_older = |keeper: &&HeardKeeper<'_>| {
+    let is_older = |keeper: &&ReportingKeeper<'_>| {
         let assignment = &keeper.saved.assignment;
         (assignment.epoch, assignment.order) < (newest.epoch, newest.order)
     };

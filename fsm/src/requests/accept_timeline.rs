@@ -3,7 +3,7 @@
 use super::{RequestContext, RequestReply};
 use crate::group::accepted_timeline::DivergedTimeline;
 use crate::group::record::{
-    ElectionState, EventNote, GroupPhase, GroupRecord, LossAccepted, OperationKind,
+    ElectionKind, ElectionState, EventNote, GroupPhase, GroupRecord, LossAccepted, OperationKind,
 };
 use crate::rules::primary_change::begin;
 use serde_json::json;
@@ -44,7 +44,9 @@ impl RequestContext<'_> {
         let diverged = self.only_node_on(timeline, &all)?;
         match record.phase {
             GroupPhase::Serving | GroupPhase::Electing(_) | GroupPhase::Forwarding { .. } => {}
-            GroupPhase::Forming | GroupPhase::Promoting => self.free()?,
+            GroupPhase::Forming | GroupPhase::Following(_) | GroupPhase::Promoting => {
+                self.free()?;
+            }
         }
         let Some(fork) = diverged.fork() else {
             return Err(ApiError::about(
@@ -60,14 +62,15 @@ impl RequestContext<'_> {
     /// be new.
     fn is_being_accepted(&self, timeline: TimelineId, loss: LossAccepted) -> Option<RequestReply> {
         let record = self.group.record;
-        let election = record.phase.election().filter(|it| it.timeline == Some(timeline))?;
+        let election = record.phase.election().filter(|it| it.timeline() == Some(timeline))?;
         let id = record.operation.as_ref()?.id;
         let reason = format!("the operator accepts timeline {timeline}, as before");
-        if election.loss == Some(loss) {
+        if election.loss() == Some(loss) {
             let result = self.result(id, OperationOutcome::Accepted, reason);
             return Some(RequestReply::Already(result));
         }
-        let election = ElectionState { loss: Some(loss), ..election.clone() };
+        let election =
+            ElectionState { kind: ElectionKind::OnTimeline(timeline, loss), ..election.clone() };
         let next = GroupRecord { phase: GroupPhase::Electing(election), ..record.clone() };
         let fenced = if loss.fenced { "" } else { " not" };
         let reason = format!("{reason}, and says that the old primary is{fenced} fenced");
@@ -120,8 +123,7 @@ impl RequestContext<'_> {
         let kind = OperationKind::AcceptTimeline;
         let election = ElectionState {
             preferred: Some(id),
-            loss: Some(loss),
-            timeline: Some(timeline),
+            kind: ElectionKind::OnTimeline(timeline, loss),
             ..ElectionState::because(kind.name())
         };
         let mut next = begin(record, election);

@@ -43,7 +43,7 @@ impl RequestContext<'_> {
         node: Option<&NodeName>,
         port: u16,
     ) -> Result<RequestReply, ApiError> {
-        if self.group.record.standby_cluster.is_none() {
+        if !self.group.record.is_following() {
             let message =
                 "a drill runs at the standby site; here `pgtandem backup verify` tests a restore";
             return Err(ApiError::new(ErrorReason::SiteIsActive, message));

@@ -1,7 +1,9 @@
 //! `cancel`: ends an operation or a task. A seal or a declaration is never taken back.
 
 use super::{RequestContext, RequestReply};
-use crate::group::record::{EventNote, GroupPhase, GroupRecord, OperationKind, OperationRecord};
+use crate::group::record::{
+    ElectionKind, ElectionStage, EventNote, GroupPhase, GroupRecord, OperationKind, OperationRecord,
+};
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
 use shared::event::EventKind;
 
@@ -63,7 +65,7 @@ fn withdraw(
     operation: &OperationRecord,
 ) -> Result<&'static str, &'static str> {
     const DECLARED: &str = "the other site may have read its declaration; `pgtandem explain` shows the ways to continue";
-    let takeover = next.standby_cluster.as_ref().and_then(|cluster| cluster.takeover);
+    let takeover = next.standby_cluster().and_then(|cluster| cluster.takeover);
     let has_claimed = next.site.as_ref().is_some_and(|site| site.claim.is_some())
         || takeover.is_some_and(|takeover| takeover.is_declared);
     match operation.kind {
@@ -84,11 +86,11 @@ fn withdraw(
         {
             Err(DECLARED)
         }
-        OperationKind::SwitchSite if next.standby_cluster.is_some() => Err(
+        OperationKind::SwitchSite if next.is_following() => Err(
             "the other site may read the request at any time; `pgtandem site promote` makes this one active again",
         ),
         OperationKind::PromoteSite | OperationKind::DemoteSite
-            if let Some(cluster) = &mut next.standby_cluster =>
+            if let Some(cluster) = next.standby_cluster_mut() =>
         {
             cluster.takeover = None;
             Ok(
@@ -120,6 +122,9 @@ fn withdraw_election(next: &mut GroupRecord) -> &'static str {
         return "what it has changed stays: see `pgtandem status`";
     };
     election.preferred = if election.planned { next.primary } else { None };
-    (election.planned, election.ends_turn, election.loss) = (false, false, None);
+    (election.planned, election.kind) = (false, ElectionKind::Lossless);
+    if election.ends_turn() {
+        election.stage = ElectionStage::Draining;
+    }
     "the election continues without its options, and the former primary can win it"
 }

@@ -34,7 +34,7 @@ impl RequestContext<'_> {
         if node.dropping {
             return Ok(self.already(format!("{name} is being dropped already")));
         }
-        if self.group.record.phase != GroupPhase::Forming {
+        if !matches!(self.group.record.phase, GroupPhase::Forming | GroupPhase::Following(_)) {
             self.free()?;
         }
         if self.group.is_dead(id) {
@@ -56,7 +56,7 @@ impl RequestContext<'_> {
                 format!("{name} hands over before it is dropped"),
             )
             .about(id)
-            .change(self.group.record.phase.name(), next.phase.name());
+            .change(self.group.record.phase.stored_name(), next.phase.stored_name());
             return Ok(self.accepted(next, OperationKind::Drop, Some(id), note));
         }
         self.has_primary()?;

@@ -32,7 +32,7 @@ impl RequestContext<'_> {
         let nodes = if view.report(id).is_some() {
             given_up_with(&self.group, id).ok_or_else(|| {
                 let message = format!("{name} reports: there is no need to give up its data");
-                ApiError::about(ErrorReason::NodeIsHeard, message, &[name])
+                ApiError::about(ErrorReason::NodeIsReporting, message, &[name])
             })?
         } else if record.is_rescued && !is_fenced {
             let message = format!(

@@ -2,7 +2,8 @@
 
 use super::{RequestContext, RequestReply};
 use crate::group::record::{
-    EventNote, GroupPhase, GroupRecord, OperationKind, SiteRecord, SiteTakeover, StandbyCluster,
+    ElectionStage, EventNote, GroupPhase, GroupRecord, OperationKind, SiteRecord, SiteTakeover,
+    StandbyCluster,
 };
 use crate::rules::primary_change::begin_draining;
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
@@ -38,7 +39,7 @@ impl RequestContext<'_> {
             .parse()
             .map_err(|error| ApiError::new(ErrorReason::BadValue, format!("{error}")))?;
         if let Some(site) = &record.site {
-            if site.name == name.as_str() && record.standby_cluster.is_none() {
+            if site.name == name.as_str() && !record.is_following() {
                 return Ok(self.already(format!("site {name} is active already")));
             }
             let message = format!("formation {} is site {} already", record.formation, site.name);
@@ -91,7 +92,7 @@ impl RequestContext<'_> {
     pub(super) fn demote_site(&self, kind: OperationKind) -> Result<RequestReply, ApiError> {
         let record = self.group.record;
         let site = self.site()?;
-        if record.standby_cluster.is_some() {
+        if record.is_following() {
             return Ok(self.already(format!("site {} is not active", site.name)));
         }
         self.free()?;
@@ -99,7 +100,7 @@ impl RequestContext<'_> {
         self.archives()?;
         let mut next = begin_draining(record, kind.name(), None);
         if let GroupPhase::Electing(election) = &mut next.phase {
-            election.ends_turn = true;
+            election.stage = ElectionStage::EndingTurn;
         }
         let reason = format!("the operator asked site {} to end its turn", site.name);
         let note = self.phase_note(&next, reason);
@@ -132,7 +133,7 @@ impl RequestContext<'_> {
 
     pub(super) fn shut_down_site(&self) -> Result<RequestReply, ApiError> {
         let (record, site) = (self.group.record, self.site()?);
-        if record.standby_cluster.is_none() {
+        if !record.is_following() {
             let message = format!("site {} is active: end its turn first", site.name);
             return Err(ApiError::new(ErrorReason::SiteIsActive, message));
         }
@@ -185,7 +186,7 @@ impl RequestContext<'_> {
         check_lease(lease_ms)?;
         let record = self.group.record;
         let site = self.site_with_turns()?;
-        let Some(cluster) = &record.standby_cluster else {
+        let Some(cluster) = record.standby_cluster() else {
             let waives_lease = fenced && (new_archive || lease_ms == Some(0));
             return if waives_lease {
                 self.serve_without_archive(site)
@@ -222,7 +223,7 @@ impl RequestContext<'_> {
         let operation = record.next_operation;
         let takeover =
             Some(SiteTakeover { is_declared, loss, fenced, new_archive, lease_ms, operation });
-        next.standby_cluster = Some(StandbyCluster { takeover, ..cluster.clone() });
+        next.phase = GroupPhase::Following(StandbyCluster { takeover, ..cluster.clone() });
         let loss = if loss { ", and accepts data loss" } else { "" };
         let reason = format!("the operator asked site {} to begin its turn{loss}", site.name);
         let note = EventNote::new(EventKind::Site, "operator", reason);

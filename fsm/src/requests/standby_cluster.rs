@@ -4,7 +4,7 @@ use crate::group::GroupSnapshot;
 use shared::api::{ApiError, ErrorReason, OperatorAction};
 
 pub(super) fn refusal(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Option<ApiError> {
-    let cluster = group.record.standby_cluster.as_ref()?;
+    let cluster = group.record.standby_cluster()?;
     match action {
         OperatorAction::Switchover { .. }
         | OperatorAction::Promote { .. }

@@ -131,7 +131,7 @@ fn end_of(group: &GroupSnapshot<'_>, task: &TaskRecord) -> Option<Result<String,
         }
         Some(TaskProgress::Done { .. } | TaskProgress::Running { .. }) | None => {}
     }
-    let has_changed = record.epoch != task.epoch || record.standby_cluster.is_some();
+    let has_changed = record.epoch != task.epoch || record.is_following();
     let needs_epoch = !matches!(task.task, ArchiveTask::Verify | ArchiveTask::Drill { .. });
     let name = record.name_of(id);
     Some(Err(if needs_epoch && has_changed {

@@ -3,7 +3,7 @@
 
 use super::{RuleChange, RuleContext};
 use crate::group::GroupSnapshot;
-use crate::group::record::{GroupPhase, GroupRecord, NodeRecord, OperationKind};
+use crate::group::record::{GroupRecord, NodeRecord, OperationKind};
 use shared::event::EventKind;
 use shared::goal::CascadeState;
 use shared::ids::NodeId;
@@ -24,9 +24,6 @@ impl ReattachReason {
 /// streamed for the node timeout. Nothing is copied, since the primary keeps WAL for every node.
 pub(super) fn reattached(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
-    if record.phase != GroupPhase::Serving {
-        return None;
-    }
     if let Some(change) = upstream_has_left(context) {
         return Some(change);
     }
@@ -114,9 +111,6 @@ fn why_reattach(
 pub(super) fn cascaded(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;
     let record = group.record;
-    if record.phase != GroupPhase::Serving {
-        return None;
-    }
     let mut free = group.ids().filter(|id| !record.is_sync_member(*id));
     let (id, upstream) = free.find_map(|id| Some((id, group.next_upstream(id)?)))?;
     let next = with_upstream(record, id, Some(upstream));

@@ -1,7 +1,6 @@
 //! What other programs have changed on the nodes: an overridden sync set, repairs, and logins that fail.
 
 use super::{RuleChange, RuleContext};
-use crate::group::record::GroupPhase;
 use shared::event::EventKind;
 use shared::spec::SyncSpec;
 use std::collections::BTreeSet;
@@ -12,10 +11,7 @@ pub(super) fn sync_overridden(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
     let (primary, report) = context.fresh_primary()?;
     let is_alone = |spec: &SyncSpec| spec.epoch == record.epoch && spec.is_asynchronous();
-    if record.phase != GroupPhase::Serving
-        || !report.sync_overridden
-        || record.specs.iter().any(is_alone)
-    {
+    if !report.sync_overridden || record.specs.iter().any(is_alone) {
         return None;
     }
     let newest = record.newest_spec()?;
@@ -52,7 +48,7 @@ pub(super) fn logins(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (group, record) = (&context.group, context.group.record);
     let is_reported = |id| group.readiness(id).is_some_and(|it| !it.logins.is_empty());
     let is_recorded = record.nodes.values().any(|node| !node.failed_logins.is_empty());
-    if record.phase != GroupPhase::Serving || !(is_recorded || group.ids().any(is_reported)) {
+    if !(is_recorded || group.ids().any(is_reported)) {
         return None;
     }
     let id = group.ids().find(|id| group.logins_have_changed(*id))?;

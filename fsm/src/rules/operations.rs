@@ -23,11 +23,8 @@ pub(super) fn operation_continues(context: &RuleContext<'_>) -> Option<RuleChang
     let operation = record.operation.as_ref()?;
     let id = operation.target?;
     let node = record.nodes.get(&id)?;
-    if record.phase != GroupPhase::Serving && record.standby_cluster.is_none() {
-        return None;
-    }
     let is_primary = record.primary == Some(id);
-    let may_be_away = || may_be_away(&context.group, id);
+    let may_be_down = || may_be_down(&context.group, id);
     let mut next = record.clone();
     let changed = next.nodes.get_mut(&id)?;
     let reason = match operation.kind {
@@ -39,12 +36,12 @@ pub(super) fn operation_continues(context: &RuleContext<'_>) -> Option<RuleChang
             changed.dropping = true;
             format!("{} is being dropped", node.name)
         }
-        OperationKind::Restart if node.orders.restart != operation.id && may_be_away() => {
+        OperationKind::Restart if node.orders.restart != operation.id && may_be_down() => {
             changed.orders.restart = operation.id;
             format!("{} restarts PostgreSQL", node.name)
         }
         OperationKind::Reinit
-            if !is_primary && node.orders.copy != operation.id && may_be_away() =>
+            if !is_primary && node.orders.copy != operation.id && may_be_down() =>
         {
             changed.orders.copy = operation.id;
             format!("{} makes a new copy of the data", node.name)
@@ -70,7 +67,7 @@ pub(super) fn operation_continues(context: &RuleContext<'_>) -> Option<RuleChang
 
 /// Whether a node can be stopped: no commit waits for it, or too few other standbys could replace it in the sync set.
 /// If commits wait anyway, no change of the sync set can end, and the node may be the one to mend.
-fn may_be_away(group: &GroupSnapshot<'_>, id: NodeId) -> bool {
+fn may_be_down(group: &GroupSnapshot<'_>, id: NodeId) -> bool {
     let required = group.record.newest_spec().map_or(0, |spec| spec.required);
     group.record.primary == Some(id)
         || !group.record.is_sync_member(id)
@@ -102,13 +99,9 @@ pub(crate) fn without_node(record: &GroupRecord, id: NodeId) -> GroupRecord {
         next.primary = None;
         next.specs.clear();
         next.confirmed = None;
-        next.phase = GroupPhase::Forming;
-    }
-    if next.standby_cluster.is_some() {
-        return next;
-    }
-    if next.nodes.is_empty() {
-        next.system_identifier = None;
+        if !next.is_following() {
+            (next.phase, next.system_identifier) = (GroupPhase::Forming, None);
+        }
         return next;
     }
     match record.phase {
@@ -121,6 +114,7 @@ pub(crate) fn without_node(record: &GroupRecord, id: NodeId) -> GroupRecord {
             next
         }
         GroupPhase::Serving
+        | GroupPhase::Following(_)
         | GroupPhase::Promoting
         | GroupPhase::Electing(_)
         | GroupPhase::Forwarding { .. } => next,
@@ -185,7 +179,7 @@ fn end_of(context: &RuleContext<'_>, operation: &OperationRecord) -> Option<Oper
             }
             let reported = node.reported_state;
             let follows = matches!(reported, NodeState::Secondary | NodeState::StandbyLeader);
-            let what = if record.standby_cluster.is_some() { "archive" } else { "primary" };
+            let what = if record.is_following() { "archive" } else { "primary" };
             follows.then(|| {
                 (OperationOutcome::Done, format!("{} follows the {what} again", node.name))
             })
@@ -271,7 +265,7 @@ fn has_begun_turn(context: &RuleContext<'_>, operation: &OperationRecord) -> Opt
     // Without an archive, a new primary takes writes before its turn is declared.
     let is_declared =
         site.claim.is_none() || site.is_undeclared || record.epoch > operation.old_epoch;
-    if record.standby_cluster.is_some() || !is_declared || !is_settled(context) {
+    if record.is_following() || !is_declared || !is_settled(context) {
         return None;
     }
     let (name, term) = (&site.name, site.terms.newest());
@@ -285,14 +279,14 @@ fn has_ended_turn(context: &RuleContext<'_>, operation: &OperationRecord) -> Opt
     let record = context.group.record;
     let site = record.site.as_ref().filter(|site| site.claim.is_none())?;
     let (name, term) = (&site.name, site.terms.newest());
-    if record.standby_cluster.is_some() && operation.kind == OperationKind::SwitchSite {
+    if record.is_following() && operation.kind == OperationKind::SwitchSite {
         let other = &site.terms.open_turn(site.number.other())?.site;
         return Some((
             OperationOutcome::Done,
             format!("site {other} has taken over (term {term})"),
         ));
     }
-    if record.standby_cluster.is_some() {
+    if record.is_following() {
         let text =
             format!("site {name} has ended its turn (term {term}); the other site can be promoted");
         return Some((OperationOutcome::Done, text));
@@ -306,7 +300,7 @@ fn has_ended_turn(context: &RuleContext<'_>, operation: &OperationRecord) -> Opt
 /// this is a standby cluster.
 fn end_of_drop(context: &RuleContext<'_>) -> Option<OperationEnd> {
     let record = context.group.record;
-    if is_settled(context) || record.nodes.is_empty() || record.standby_cluster.is_some() {
+    if is_settled(context) || record.nodes.is_empty() || record.is_following() {
         return Some((OperationOutcome::Done, "the node was dropped".to_owned()));
     }
     let without_primary = "the node was dropped; the group has no primary";

@@ -1,31 +1,9 @@
 //! Records which nodes report to another monitor (`group/record/other_monitor`).
 
 use super::{RuleChange, RuleContext};
-use crate::group::record::GroupRecord;
 use crate::group::view::NodeEvidence;
 use serde_json::json;
 use shared::event::EventKind;
-
-/// The rules that record what nodes have done. All other rules decide what nodes do next.
-const RECORDING: &[&str] = &[
-    "other-monitor",
-    "one-monitor",
-    "record-is-old",
-    "latecomer",
-    "site-terms",
-    "site-declared",
-    "promoted",
-    "sync-confirmed",
-    "withheld-is-over",
-    "dropped",
-    "operation-done",
-    "node-state",
-];
-
-/// Whether a rule can be applied although a node may report to another monitor.
-pub(super) fn allows(record: &GroupRecord, rule: &str) -> bool {
-    RECORDING.contains(&rule) || record.may_decide()
-}
 
 pub(super) fn reports_elsewhere(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;

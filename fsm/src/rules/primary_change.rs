@@ -7,7 +7,7 @@ use crate::group::detector::NodeHealth;
 use crate::group::election::{ElectionChoice, missing, witnesses};
 use crate::group::eligibility::has_data;
 use crate::group::ranking::{CandidateRank, RankReason, rank};
-use crate::group::record::{ElectionState, EventNote, GroupPhase, GroupRecord};
+use crate::group::record::{ElectionStage, ElectionState, EventNote, GroupPhase, GroupRecord};
 use crate::group::sync::strictest;
 use serde_json::json;
 use shared::api::OperationOutcome;
@@ -39,12 +39,15 @@ pub(crate) fn begin_draining(
     preferred: Option<NodeId>,
 ) -> GroupRecord {
     let election = ElectionState::because(cause);
-    begin(record, ElectionState { preferred, planned: true, drain: true, ..election })
+    begin(
+        record,
+        ElectionState { preferred, planned: true, stage: ElectionStage::Draining, ..election },
+    )
 }
 
 pub(super) fn drained(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
-    let (primary, election) = draining_primary(record).filter(|(_, it)| !it.ends_turn)?;
+    let (primary, election) = draining_primary(record).filter(|(_, it)| !it.ends_turn())?;
     let position = context.group.view.sealed_position(primary, record.ticket)?;
     let next = seal_all(record, election);
     let reason =
@@ -87,13 +90,13 @@ fn drain_stalled_ms(group: &GroupSnapshot<'_>, primary: NodeId) -> u64 {
 
 /// The primary that is being stopped so that another node can take over.
 pub(super) fn draining_primary(record: &GroupRecord) -> Option<(NodeId, &ElectionState)> {
-    let election = record.phase.election().filter(|election| election.drain)?;
+    let election = record.phase.election().filter(|election| election.drains())?;
     Some((record.primary?, election))
 }
 
 fn seal_all(record: &GroupRecord, election: &ElectionState) -> GroupRecord {
     let phase =
-        GroupPhase::Electing(ElectionState { drain: false, ends_turn: false, ..election.clone() });
+        GroupPhase::Electing(ElectionState { stage: ElectionStage::Sealing, ..election.clone() });
     GroupRecord { phase, ..record.clone() }
 }
 
@@ -108,11 +111,11 @@ pub(super) fn elected(context: &RuleContext<'_>) -> Option<RuleChange> {
     let mut next = with_new_epoch(group, record, candidate, witnesses);
     // If the node with the accepted timeline has left, no other log was given up in favor of that timeline.
     let is_loss_accepted =
-        election.loss.is_some() && election.timeline.is_some() == accepted.is_some();
+        election.loss().is_some() && election.timeline().is_some() == accepted.is_some();
     next.lineage.0.last_mut()?.accepts_loss = is_loss_accepted;
     let name = record.name_of(candidate);
     let (given_up, reason) = if accepted.is_some() {
-        let timeline = election.timeline.unwrap_or_default();
+        let timeline = election.timeline().unwrap_or_default();
         let reason = format!(
             "{name} is elected with its data on timeline {timeline}: the operator accepted that timeline"
         );
@@ -282,7 +285,7 @@ fn given_up_by(
     election: &ElectionState,
     proof: &Witnesses,
 ) -> Option<Vec<String>> {
-    election.loss?;
+    election.loss()?;
     let proven = witnesses(group.record, group.view);
     let proof = proof.iter().filter(|(id, _)| proven.contains_key(id));
     let given_up = missing(group.record, &proof.map(|(id, position)| (*id, *position)).collect());
@@ -403,16 +406,13 @@ pub(super) fn promoted(context: &RuleContext<'_>) -> Option<RuleChange> {
 
 fn candidate_report<'a>(context: &RuleContext<'a>) -> Option<(NodeId, &'a NodeReport)> {
     let group = &context.group;
-    if group.record.phase != GroupPhase::Promoting {
-        return None;
-    }
     Some((group.record.primary?, group.primary_report()?))
 }
 
 pub(super) fn candidate_lost(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
     // The first primary of a group has no alternative.
-    if record.phase != GroupPhase::Promoting || record.is_first_epoch() {
+    if record.is_first_epoch() {
         return None;
     }
     let candidate = record.primary?;

@@ -5,8 +5,8 @@ use super::primary_change::begin;
 use super::{RuleChange, RuleContext};
 use crate::group::GroupSnapshot;
 use crate::group::record::{
-    ElectionState, GroupPhase, GroupRecord, LossAccepted, OperationKind, OperationRecord,
-    TaskRecord,
+    ElectionKind, ElectionStage, ElectionState, GroupPhase, GroupRecord, LossAccepted,
+    OperationKind, OperationRecord, TaskRecord,
 };
 use serde_json::json;
 use shared::api::OperationOutcome;
@@ -18,9 +18,6 @@ use shared::size::format_bytes;
 
 /// So many restores are kept for later ones, and for the other site.
 const RESTORES_KEPT: usize = 16;
-
-/// The name of the rule that begins the election. An operator has requested it, so a pause does not withhold it.
-pub(super) const PREPARED: &str = "restore-prepared";
 
 pub(super) fn prepared(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (group, record) = (&context.group, context.group.record);
@@ -69,9 +66,12 @@ fn with_election(
     let (record, kind) = (group.record, OperationKind::Restore);
     let election = ElectionState {
         preferred: Some(task.node),
-        drain: crate::explain::status::is_writable(group),
-        loss: Some(LossAccepted { fenced: false }),
-        timeline: Some(onto),
+        stage: if crate::explain::status::is_writable(group) {
+            ElectionStage::Draining
+        } else {
+            ElectionStage::Sealing
+        },
+        kind: ElectionKind::OnTimeline(onto, LossAccepted { fenced: false }),
         ..ElectionState::because(kind.name())
     };
     let mut next = begin(record, election);
@@ -117,7 +117,7 @@ pub(super) fn has_restored(record: &GroupRecord) -> bool {
 /// The operator of the other site has set it back, so the nodes here give up their later WAL too.
 pub(super) fn other_site_restored(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
-    let cluster = record.standby_cluster.as_ref()?;
+    let cluster = record.standby_cluster()?;
     let beats = context.group.site_reports().filter_map(|report| report.other.as_ref());
     let is_new = |timeline: &&TimelineId| {
         record.lineage.0.iter().any(|entry| entry.timeline == **timeline && !entry.accepts_loss)

@@ -19,9 +19,6 @@ use std::collections::BTreeSet;
 pub(super) fn birth(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
     // A standby cluster has no primary of its own (rule 21).
-    if record.phase != GroupPhase::Forming || record.standby_cluster.is_some() {
-        return None;
-    }
     let founder = founder(&context.group)?;
     let mut next = record.clone();
     next.ticket = next.ticket.next();
@@ -162,7 +159,7 @@ fn replace(context: &RuleContext<'_>, primary: NodeId, why: &str) -> Option<Rule
 pub(super) fn sync_confirmed(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;
     let record = group.record;
-    if record.phase != GroupPhase::Serving || record.is_sync_settled() {
+    if record.is_sync_settled() {
         return None;
     }
     let newest = record.newest_spec()?;
@@ -197,9 +194,6 @@ pub(super) fn sync_confirmed(context: &RuleContext<'_>) -> Option<RuleChange> {
 pub(super) fn two_standbys(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;
     let record = group.record;
-    if record.phase != GroupPhase::Serving {
-        return None;
-    }
     let (primary, report) = context.fresh_primary()?;
     let available = group.available_standbys();
     let listed: Vec<_> = record
@@ -232,9 +226,6 @@ pub(super) fn two_standbys(context: &RuleContext<'_>) -> Option<RuleChange> {
 /// primary that has already failed could leave an asynchronous spec in the record.
 pub(super) fn sync_change(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
-    if record.phase != GroupPhase::Serving {
-        return None;
-    }
     let (primary, report) = context.fresh_primary()?;
     // A primary in recovery was restarted, and its state may have changed.
     let serves = report.postgres.running && report.postgres.in_recovery != Some(true);

@@ -5,8 +5,8 @@ use super::primary_change::{begin, draining_primary};
 use super::{RuleChange, RuleContext};
 use crate::group::GroupSnapshot;
 use crate::group::record::{
-    ElectionState, GroupRecord, OperationKind, OperationRecord, SiteRecord, SiteTakeover,
-    StandbyCluster,
+    ElectionState, GroupPhase, GroupRecord, OperationKind, OperationRecord, SiteRecord,
+    SiteTakeover, StandbyCluster,
 };
 use crate::node::sites::{has_continued, is_silent};
 use serde_json::json;
@@ -49,7 +49,7 @@ pub(super) fn terms_read(context: &RuleContext<'_>) -> Option<RuleChange> {
     let known = next.site.as_mut()?;
     known.terms = terms;
     // A standby cluster that was overtaken before has nothing to stop, and may be about to take over itself.
-    let has_stopped = record.standby_cluster.is_some() && site.terms.is_overtaken(site.number);
+    let has_stopped = record.is_following() && site.terms.is_overtaken(site.number);
     let is_overtaken = known.terms.is_overtaken(known.number) && !has_stopped && !site.read_only;
     let other = known.terms.of(known.number.other()).cloned();
     let own = known.terms.of(known.number).cloned();
@@ -58,7 +58,7 @@ pub(super) fn terms_read(context: &RuleContext<'_>) -> Option<RuleChange> {
     if let Some(other) = other.filter(|_| is_overtaken) {
         reason = format!("{reason}: {} has taken over, so this site stops", other.site);
         stop_serving(&mut next, &other, context);
-    } else if let Some(cluster) = &mut next.standby_cluster
+    } else if let Some(cluster) = next.standby_cluster_mut()
         && newest.active
         && newest.site != site.name
     {
@@ -75,7 +75,7 @@ fn describe(declared: &DeclaredTerm) -> String {
 /// The first timeline of the other site gets the next epoch. Until it is in the archive, no node can be compared with
 /// it, and so none follows.
 fn stop_serving(next: &mut GroupRecord, other: &DeclaredTerm, context: &RuleContext<'_>) {
-    let is_standby = next.standby_cluster.is_some();
+    let is_standby = next.is_following();
     next.follow_other_site(other.site.clone(), None);
     if !is_standby {
         next.epoch = next.epoch.next();
@@ -89,7 +89,7 @@ fn stop_serving(next: &mut GroupRecord, other: &DeclaredTerm, context: &RuleCont
 pub(super) fn other_site_silent(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;
     let record = group.record;
-    let (site, cluster) = record.site.as_ref().zip(record.standby_cluster.as_ref())?;
+    let (site, cluster) = record.site.as_ref().zip(record.standby_cluster())?;
     let is_busy = cluster.takeover.is_some() || record.operation.is_some() || site.claim.is_some();
     if !site.automatic || is_busy || record.paused.is_some() {
         return None;
@@ -116,7 +116,7 @@ pub(super) fn other_site_silent(context: &RuleContext<'_>) -> Option<RuleChange>
 /// The other site has handed over, and its operator asks this one to take over. That is tried once, like `site promote`.
 pub(super) fn invited(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
-    let (site, cluster) = record.site.as_ref().zip(record.standby_cluster.as_ref())?;
+    let (site, cluster) = record.site.as_ref().zip(record.standby_cluster())?;
     let other = site.terms.of(site.number.other()).filter(|other| other.invites)?;
     let is_new = other.term == site.terms.newest() && site.invited < Some(other.term);
     let is_busy = cluster.takeover.is_some() || site.claim.is_some() || cluster.leader.is_none();
@@ -134,7 +134,7 @@ pub(super) fn invited(context: &RuleContext<'_>) -> Option<RuleChange> {
 pub(super) fn taken_back(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (group, record) = (&context.group, context.group.record);
     record.operation.as_ref().filter(|operation| operation.kind == OperationKind::SwitchSite)?;
-    let (site, cluster) = record.site.as_ref().zip(record.standby_cluster.as_ref())?;
+    let (site, cluster) = record.site.as_ref().zip(record.standby_cluster())?;
     if site.claim.is_some() || site.terms.open_turn(site.number.other()).is_some() {
         return None;
     }
@@ -171,7 +171,7 @@ fn taking_over(
         refused: None,
     });
     let takeover = Some(SiteTakeover { operation, ..how });
-    next.standby_cluster = Some(StandbyCluster { takeover, ..cluster.clone() });
+    next.phase = GroupPhase::Following(StandbyCluster { takeover, ..cluster.clone() });
     next
 }
 
@@ -193,7 +193,7 @@ pub(super) fn archive_timeout(context: &RuleContext<'_>) -> Option<RuleChange> {
 /// A keeper has read the archive for an operator's request to take over.
 pub(super) fn turn_claimed(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
-    let (site, cluster) = record.site.as_ref().zip(record.standby_cluster.as_ref())?;
+    let (site, cluster) = record.site.as_ref().zip(record.standby_cluster())?;
     let takeover = cluster.takeover.filter(|takeover| !takeover.is_declared)?;
     let is_read = |report: &SiteReport| report.answered == Some(takeover.operation);
     if site.claim.is_some() || !context.group.site_reports().any(is_read) {
@@ -206,7 +206,7 @@ pub(super) fn turn_claimed(context: &RuleContext<'_>) -> Option<RuleChange> {
         return None;
     }
     let reason = if let Some(why) = refusal {
-        next.standby_cluster = Some(StandbyCluster { takeover: None, ..cluster.clone() });
+        next.phase = GroupPhase::Following(StandbyCluster { takeover: None, ..cluster.clone() });
         next.finish(OperationOutcome::Refused, &why, context.group.now);
         why
     } else {
@@ -260,7 +260,7 @@ pub(super) fn term_declared(context: &RuleContext<'_>) -> Option<RuleChange> {
     if result.is_valid {
         site.is_undeclared = false;
         site.terms.learn(site.number, claim);
-        if let Some(takeover) = next.standby_cluster.as_mut().and_then(|it| it.takeover.as_mut()) {
+        if let Some(takeover) = next.standby_cluster_mut().and_then(|it| it.takeover.as_mut()) {
             takeover.is_declared = true;
         }
         return Some(RuleChange {
@@ -272,7 +272,7 @@ pub(super) fn term_declared(context: &RuleContext<'_>) -> Option<RuleChange> {
         "term {} of site {} is void: the archive has a declaration that this monitor did not know; see `pgtandem site status`",
         claim.term, claim.site
     );
-    match &mut next.standby_cluster {
+    match next.standby_cluster_mut() {
         Some(cluster) => cluster.takeover = None,
         // The archive belongs to sites that this group did not know.
         None if record.site.as_ref().is_some_and(|site| site.terms == SiteTerms::default()) => {
@@ -300,7 +300,6 @@ fn first_claim_failed(context: &RuleContext<'_>) -> Option<RuleChange> {
 /// A standby cluster gives the timelines of the other site epochs.
 pub(super) fn timelines_read(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
-    record.standby_cluster.as_ref()?;
     let read = context.group.site_reports().filter_map(|report| report.history.as_ref());
     let newest = read.max_by_key(|history| history.timeline)?;
     let mut next = record.clone();
@@ -320,7 +319,7 @@ pub(super) fn timelines_read(context: &RuleContext<'_>) -> Option<RuleChange> {
 pub(super) fn turn_ended(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;
     let record = group.record;
-    let (primary, _) = draining_primary(record).filter(|(_, election)| election.ends_turn)?;
+    let (primary, _) = draining_primary(record).filter(|(_, election)| election.ends_turn())?;
     let position = group.view.sealed_position(primary, record.ticket)?;
     let end = group.report(primary)?.site.as_ref()?.stored.filter(|end| end.lsn == position.lsn)?;
     let site = record.site.as_ref()?;
@@ -348,13 +347,12 @@ pub(super) fn turn_ended(context: &RuleContext<'_>) -> Option<RuleChange> {
 pub(super) fn turn_begun(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;
     let record = group.record;
-    let cluster = record.standby_cluster.as_ref()?;
+    let cluster = record.standby_cluster()?;
     let takeover = cluster.takeover.filter(|takeover| takeover.is_declared)?;
     let leader = cluster.leader?;
     let end = group.replayed_for(&takeover, leader).ok()?;
     let site = record.site.as_ref()?;
     let mut next = begin(record, ElectionState::because(context.rule));
-    next.standby_cluster = None;
     if takeover.loss {
         next.highest_timeline.0 = next.highest_timeline.0.saturating_add(UNSEEN_TIMELINES);
     }

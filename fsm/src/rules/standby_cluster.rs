@@ -2,7 +2,7 @@
 
 use super::{RuleChange, RuleContext};
 use crate::group::eligibility::NodeJob;
-use crate::group::record::StandbyCluster;
+use crate::group::record::{GroupPhase, StandbyCluster};
 use shared::event::EventKind;
 use std::cmp::Reverse;
 
@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 pub(super) fn leader_appointed(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;
     let record = group.record;
-    let cluster = record.standby_cluster.as_ref()?;
+    let cluster = record.standby_cluster()?;
     if record.site.as_ref().is_some_and(|site| site.is_shut_down) {
         return None;
     }
@@ -25,7 +25,8 @@ pub(super) fn leader_appointed(context: &RuleContext<'_>) -> Option<RuleChange> 
     if let Some((leader, None)) = former {
         let is_new = !cluster.is_replaying && group.replays_archive(leader);
         let mut next = record.clone();
-        next.standby_cluster = Some(StandbyCluster { is_replaying: true, ..cluster.clone() });
+        next.phase =
+            GroupPhase::Following(StandbyCluster { is_replaying: true, ..cluster.clone() });
         let reason =
             format!("{} replays the archive: others can follow it", record.name_of(leader));
         let note = context.note(EventKind::Upstream, reason).about(leader);
@@ -38,8 +39,11 @@ pub(super) fn leader_appointed(context: &RuleContext<'_>) -> Option<RuleChange> 
     }
     let mut next = record.clone();
     let is_replaying = group.replays_archive(leader);
-    next.standby_cluster =
-        Some(StandbyCluster { leader: Some(leader), is_replaying, ..cluster.clone() });
+    next.phase = GroupPhase::Following(StandbyCluster {
+        leader: Some(leader),
+        is_replaying,
+        ..cluster.clone()
+    });
     let from = former.map_or_else(|| "none".to_owned(), |(id, _)| record.name_of(id));
     let note = context.note(EventKind::Upstream, reason).about(leader);
     let note = note.change(from, record.name_of(leader));

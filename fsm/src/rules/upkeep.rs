@@ -1,7 +1,7 @@
 //! Admissions, the end of a withheld election, and the states that nodes report.
 
 use super::{RuleChange, RuleContext};
-use crate::group::record::{GroupPhase, NodeRecord};
+use crate::group::record::NodeRecord;
 use shared::event::EventKind;
 use shared::goal::CertifiedServers;
 use shared::ids::NodeId;
@@ -11,9 +11,6 @@ use shared::report::DataState;
 /// own admission. So does a standby whose primary may have been set back without it (rule 19).
 pub(super) fn readmission(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
-    if record.phase == GroupPhase::Forming {
-        return None;
-    }
     let stateless = context.group.ids().find_map(|id| stateless_keeper(context, id));
     let id = stateless.as_ref().map(|(id, _)| *id).or_else(|| unseen_standby(context))?;
     let mut next = record.clone();
@@ -130,9 +127,6 @@ pub(super) fn node_state(context: &RuleContext<'_>) -> Option<RuleChange> {
 /// The members learn which servers they can verify.
 pub(super) fn certified(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
-    if record.phase != GroupPhase::Serving {
-        return None;
-    }
     let mut next = record.clone();
     let mut notes = Vec::new();
     for (id, node) in &mut next.nodes {

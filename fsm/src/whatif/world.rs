@@ -160,8 +160,8 @@ impl PredictedWorld {
         evidence.report = Some(report);
         evidence.reported_at = self.now.mono;
         evidence.closed = false;
-        evidence.note_stream(self.now.mono);
-        self.view.note_lease(lease(&self.record, id), self.now.mono);
+        evidence.record_stream(self.now.mono);
+        self.view.record_lease(lease(&self.record, id), self.now.mono);
     }
 
     fn timers(&self) -> GroupTimers {
@@ -180,12 +180,15 @@ impl PredictedWorld {
         } = self.timers();
         let wait = node_timeout_ms.saturating_mul(2).max(stall_timeout_ms).max(election_grace_ms);
         match &self.record.phase {
-            GroupPhase::Electing(election) if election.drain => wait.max(drain_timeout_ms),
+            GroupPhase::Electing(election) if election.drains() => wait.max(drain_timeout_ms),
             // Rule 12: until no primary can hold a lease any more.
             GroupPhase::Electing(_) | GroupPhase::Forwarding { .. } => {
                 wait.max(self.view.leases_end.since(self.now.mono))
             }
-            GroupPhase::Forming | GroupPhase::Serving | GroupPhase::Promoting => wait,
+            GroupPhase::Forming
+            | GroupPhase::Following(_)
+            | GroupPhase::Serving
+            | GroupPhase::Promoting => wait,
         }
     }
 

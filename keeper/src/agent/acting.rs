@@ -3,132 +3,153 @@
 use super::{KeeperAgent, StopMode};
 use crate::backoff::is_heavy;
 use crate::clock;
-use crate::node::look::LocalLook;
-use crate::steps::{LONGEST_STEP, StepError};
+use crate::error::StepError;
+use crate::limits::LONGEST_STEP;
+use crate::node::steps;
+use crate::server::facts::NodeObservation;
+use fsm::Millis;
+use fsm::node::delay::{SHORT_WAIT_MS, StepDelay, StepSituation};
 use fsm::node::plan::NextAction;
 use fsm::node::{NodePlan, PlanStep, StepKind};
 use shared::report::StepView;
 use std::time::Duration;
 
 /// Poll interval while waiting for a condition that sends no event.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL: Duration = Duration::from_millis(10);
 /// Poll interval during a copy or a long wait.
-const LOOK_AT_COPY: Duration = Duration::from_millis(100);
+const COPY_POLL: Duration = Duration::from_millis(100);
 /// Poll interval of a primary that holds its lease only by the replies of its standbys. It must be shorter than the
 /// time in which one of them could be sealed and promoted.
-const LOOK_AT_STANDBYS: Duration = Duration::from_millis(100);
-/// Longer than the usual waits in a change of the primary.
-const SHORT_WAIT_MS: u64 = 250;
+const STANDBYS_POLL: Duration = Duration::from_millis(100);
 /// After this time, a wait may last for hours, as one for an operator does.
 const LONG_WAIT_MS: u64 = 5000;
 
+/// The step or wait that the last plans have named.
+#[derive(Debug, Default)]
+pub(super) struct CurrentAction {
+    name: &'static str,
+    since: Millis,
+    /// The last failed step and its error.
+    last_error: Option<(PlanStep, String)>,
+    /// The last step was refused because a disk is full.
+    lacks_space: bool,
+    delay: StepDelay,
+}
+
+impl CurrentAction {
+    pub(super) fn last_error(&self) -> Option<&(PlanStep, String)> {
+        self.last_error.as_ref()
+    }
+
+    fn begin(&mut self, name: &'static str) {
+        if self.name != name {
+            (self.name, self.since) = (name, clock::now());
+        }
+    }
+}
+
 impl KeeperAgent {
     /// Carries out the plan; returns how long to wait for an event afterwards.
-    pub(super) async fn act(
+    pub(super) async fn follow_plan(
         &mut self,
         plan: &NodePlan,
-        look: &LocalLook,
-        rebuilding: bool,
+        observed: &NodeObservation,
     ) -> Duration {
-        let interval = self.interval();
+        let (interval, rebuilding) = (self.interval(), self.node.job().is_some());
         match &plan.next {
-            NextAction::Do(step) => self.act_on(step, look).await,
+            NextAction::Do(step) => self.act_on(step, observed).await,
             NextAction::Wait(what) => {
                 if !rebuilding {
-                    self.begin(what);
+                    self.action.begin(what);
                     if self.has_waited() {
-                        self.look_after_settings(look).await;
+                        self.maintain_settings(observed).await;
                     }
-                    let since = self.since.1;
-                    let progress =
-                        self.node.seen.replay.progress().filter(|_| *what == StepView::REPLAY);
-                    self.node.show_step(what, progress, since);
+                    let since = self.action.since;
+                    let progress = self
+                        .node
+                        .server()
+                        .replay()
+                        .progress()
+                        .filter(|_| *what == StepView::REPLAY);
+                    self.show_step(what, progress, since);
                 }
                 // A primary that has to drain may wait long for its hook and still needs its lease.
-                self.ask_for_proof(look).await;
-                let is_long = self.node.seen.replay.backlog.is_some_and(|it| it.is_notable())
-                    || clock::now().since(self.since.1) > LONG_WAIT_MS;
-                if rebuilding || is_long { LOOK_AT_COPY } else { LOOK_AGAIN }
+                self.request_proof(observed).await;
+                let is_long = self.node.server().replay().backlog.is_some_and(|it| it.is_notable())
+                    || clock::now().since(self.action.since) > LONG_WAIT_MS;
+                if rebuilding || is_long { COPY_POLL } else { POLL }
             }
             NextAction::Reached => {
-                self.node.step.send_replace(None);
+                self.channels.step.send_replace(None);
                 // The same wait may come again, and counts from then.
-                self.since.0.clear();
-                self.trouble = None;
+                self.action.name = "";
+                self.action.last_error = None;
                 if self.node.persisted().is_some_and(|it| it.sealed.is_some()) && !self.has_waited()
                 {
                     return interval / 4;
                 }
-                self.look_after_settings(look).await;
-                if look.view.server.is_some() {
-                    self.node.look_after_origin();
-                    let positions = self.heard.borrow().slot_positions();
-                    self.node.look_after_slots(&positions, look.postgres.lsn).await;
+                self.maintain_settings(observed).await;
+                if observed.view.server.is_some() {
+                    self.node.local_mut().record_origin();
+                    let positions = self.channels.link.borrow().slot_positions();
+                    self.node.maintain_slots(&positions, observed.postgres.lsn).await;
                 }
-                self.ask_for_proof(look).await;
+                self.request_proof(observed).await;
                 // No event reports that a standby starts or stops streaming.
                 let alone = self.lease.serves() && !self.lease.is_granted();
-                if alone { LOOK_AT_STANDBYS.min(interval / 4) } else { interval / 4 }
+                if alone { STANDBYS_POLL.min(interval / 4) } else { interval / 4 }
             }
         }
     }
 
     /// Whether the last step or wait began a while ago. Before that, other work could prolong a change of the primary.
     pub(super) fn has_waited(&self) -> bool {
-        clock::now().since(self.since.1) > SHORT_WAIT_MS
+        clock::now().since(self.action.since) > SHORT_WAIT_MS
     }
 
     /// Restores what others have changed, also while a step cannot end because of that.
-    pub(super) async fn keep_in_force(&mut self, look: &LocalLook) {
+    pub(super) async fn keep_in_force(&mut self, observed: &NodeObservation) {
         if !self.has_waited() {
             return;
         }
-        let (check, broken) = (self.heard.borrow().check(), self.health.borrow().broken.clone());
-        self.node.keep_in_force(look, check).await;
-        if let Some((pid, why)) = broken
-            && let Err(error) = self.node.restart_if_broken(pid, &why).await
+        let (check, broken) =
+            (self.channels.link.borrow().check(), self.channels.health.borrow().broken.clone());
+        self.node.keep_in_force(observed, check).await;
+        if let Some((pid, why)) = broken {
+            self.node.record_broken_sessions(pid, &why);
+        }
+    }
+
+    async fn maintain_settings(&mut self, observed: &NodeObservation) {
+        self.node.maintain_settings(observed, self.wants_catalogue()).await;
+        if observed.overview.is_some()
+            && self.archive.as_mut().is_some_and(|archive| archive.is_due(clock::now()))
         {
-            tracing::warn!("cannot restart PostgreSQL: {}", error.in_full());
+            self.node.check_archiving().await;
         }
     }
 
-    /// Checks whether the operator's settings are in force, and restarts the server if they need it.
-    async fn look_after_settings(&mut self, look: &LocalLook) {
-        let Some(overview) = &look.overview else { return };
-        let wants_catalogue = self.wants_catalogue();
-        self.node.look_after_settings(overview, wants_catalogue).await;
-        if self.archive.as_mut().is_some_and(|archive| archive.is_due(clock::now())) {
-            self.node.look_after_archiving().await;
-        }
-        let is_streaming = look.view.server.as_ref().is_some_and(|server| server.streaming);
-        self.node.examine_held_replay(is_streaming).await;
-        let restarted = self.node.restart_if_stuck().await;
-        if let Err(error) = restarted.and(self.node.restart_if_misled().await) {
-            tracing::warn!("cannot restart PostgreSQL: {}", error.in_full());
-        }
-    }
-
-    async fn act_on(&mut self, step: &PlanStep, look: &LocalLook) -> Duration {
-        self.begin(step.name());
-        let since = self.since.1;
-        self.node.show_work(step, since);
-        let left = self.node.backoff.left(step, clock::now());
+    async fn act_on(&mut self, step: &PlanStep, observed: &NodeObservation) -> Duration {
+        self.action.begin(step.name());
+        let since = self.action.since;
+        self.show_work(step, since);
+        let left = self.node.backoff().left(step, clock::now());
         if left > 0 {
             self.show_wait(step);
             return Duration::from_millis(left);
         }
-        if self.postpones(step, look) {
-            return LOOK_AGAIN;
+        if self.postpones(step, observed) {
+            return POLL;
         }
         // Another restore can then return to the commits that this one gives up.
         if *step == PlanStep::InstallRestored
-            && self.node.running().is_none()
-            && !self.node.state.rebuilding
+            && self.node.server().running().is_none()
+            && !self.node.local().state().rebuilding
         {
-            self.store_rest_of_log().await;
+            self.store_final_wal().await;
         }
         let Some(result) = self.carry_out(step).await else { return Duration::ZERO };
-        self.refused = matches!(result, Err(StepError::NoRoom { .. }));
+        self.action.lacks_space = matches!(result, Err(StepError::NoSpace { .. }));
         if let Some(trace) = &mut self.trace {
             trace.acted(step, &result);
         }
@@ -137,34 +158,35 @@ impl KeeperAgent {
                 // These steps only start a background job; its end is logged with the job.
                 if step.kind() != StepKind::Copy {
                     tracing::info!(
-                        node.id = self.node.id.0,
+                        node.id = self.node.local().id().0,
                         duration_ms = clock::now().since(since),
                         "{} done",
                         step.name()
                     );
                 }
-                self.trouble = None;
+                self.action.last_error = None;
                 if !is_heavy(step) {
-                    self.node.backoff.succeeded(step);
+                    self.node.backoff().succeeded(step);
                 }
                 Duration::ZERO
             }
             Err(StepError::NotYet(what)) => {
                 tracing::debug!("{}: waiting for {what}", step.name());
-                LOOK_AGAIN
+                POLL
             }
             Err(error) => {
                 let text = error.in_full();
-                let known = self.trouble.as_ref().is_some_and(|(_, known)| *known == text);
+                let known =
+                    self.action.last_error.as_ref().is_some_and(|(_, known)| *known == text);
                 if !known {
                     tracing::warn!(
-                        node.id = self.node.id.0,
+                        node.id = self.node.local().id().0,
                         "{} failed, retrying: {text}",
                         step.name()
                     );
                 }
-                self.trouble = Some((step.clone(), text));
-                self.note_failure(step)
+                self.action.last_error = Some((step.clone(), text));
+                self.record_failure(step)
             }
         }
     }
@@ -172,7 +194,7 @@ impl KeeperAgent {
     /// Carries out a step. Returns `None` if an immediate stop was requested while a slower stop was running.
     async fn carry_out(&mut self, step: &PlanStep) -> Option<Result<(), StepError>> {
         let may_be_hurried = matches!(step, PlanStep::StopFast | PlanStep::Restart);
-        let mut ending = self.ending.clone();
+        let mut ending = self.channels.ending.clone();
         // A fast shutdown has its own limit for the time without progress; a rewind begins with one.
         // An adoption may begin with a crash recovery.
         let grows = may_be_hurried
@@ -188,26 +210,57 @@ impl KeeperAgent {
     }
 
     /// Delays the next attempt of a failed step. If PostgreSQL is down, the failure is reported as the reason.
-    fn note_failure(&mut self, step: &PlanStep) -> Duration {
+    fn record_failure(&mut self, step: &PlanStep) -> Duration {
         let now = clock::now();
-        self.node.backoff.failed(step, now);
-        if self.node.running().is_none() {
-            self.node.crashes.is_kept_down(now);
+        self.node.backoff().failed(step, now);
+        if self.node.server().running().is_none() {
+            self.node.server_mut().record_start_failure(None);
         }
-        Duration::from_millis(self.node.backoff.left(step, now))
+        Duration::from_millis(self.node.backoff().left(step, now))
     }
 
     /// Shows a step that was refused because a disk is full as a wait.
     fn show_wait(&self, step: &PlanStep) {
-        if self.refused {
+        if self.action.lacks_space {
             let what = format!("room on the disk for the {}", step.name());
-            self.node.show_step(&what, None, self.since.1);
+            self.show_step(&what, None, self.action.since);
         }
     }
 
-    fn begin(&mut self, what: &str) {
-        if self.since.0 != what {
-            self.since = (what.to_owned(), clock::now());
-        }
+    /// Shows what the keeper waits for, or a long step and its progress.
+    pub(super) fn show_step(&self, name: &str, progress: Option<(u64, u64)>, since: Millis) {
+        let (name, elapsed_ms) = (name.to_owned(), clock::now().since(since));
+        self.channels.step.send_replace(Some(StepView {
+            name,
+            progress,
+            elapsed_ms,
+            limit_ms: None,
+        }));
+    }
+
+    /// Shows the step that the keeper carries out.
+    fn show_work(&self, step: &PlanStep, since: Millis) {
+        let (name, elapsed_ms) = (step.name().to_owned(), clock::now().since(since));
+        let limit_ms = steps::limit(step).and_then(|limit| u64::try_from(limit.as_millis()).ok());
+        self.channels.step.send_replace(Some(StepView {
+            name,
+            progress: None,
+            elapsed_ms,
+            limit_ms,
+        }));
+    }
+
+    fn postpones(&mut self, step: &PlanStep, observed: &NodeObservation) -> bool {
+        let (Some(persisted), now) = (self.node.persisted(), clock::now()) else { return false };
+        let situation = StepSituation {
+            view: &observed.view,
+            persisted,
+            contact: self.contact(),
+            holds_lease: self.lease.lasts(),
+            planned_ms: now.since(self.action.since),
+            backlog: self.node.server().replay().backlog,
+            is_failed: self.failed(observed).is_some(),
+        };
+        self.action.delay.postpones(step, &situation, now)
     }
 }

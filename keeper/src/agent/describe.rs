@@ -4,69 +4,66 @@
 use super::KeeperAgent;
 use crate::archive::ArchiveClient;
 use crate::clock;
-use crate::node::look::LocalLook;
-use crate::watchdog::HostWatchdog;
+use crate::fencing::watchdog::HostWatchdog;
+use crate::server::facts::NodeObservation;
 use fsm::node::crashes::CrashedServer;
 use fsm::node::plan::NextAction;
 use fsm::node::{NodePlan, report};
 use postgres::storage::FreeSpace;
-use shared::pgsettings::SettingsReport;
 use shared::report::{NodeReport, SavedState};
 use shared::site::SiteReport;
 
+const OVERRIDDEN: &str = "synchronous_standby_names was changed outside pgtandem.conf, so commits may be on this node alone; the keeper is putting the sync set in force again";
+
 impl KeeperAgent {
     /// The report for this look. The link adds the call counters.
-    pub(super) fn describe(&mut self, look: &LocalLook, plan: &NodePlan) -> NodeReport {
-        let mut readiness = self.node.in_force.report(self.node.held_passwords());
-        if let Some(archive) = &self.archive {
-            archive.add_to(&mut readiness);
+    pub(super) fn describe(&mut self, observed: &NodeObservation, plan: &NodePlan) -> NodeReport {
+        let mut of_node = self.node.describe(observed);
+        if let Some((archive, readiness)) = self.archive.as_ref().zip(of_node.readiness.as_mut()) {
+            archive.add_to(readiness);
         }
         let measured = NodeReport {
-            protocol: self.node.config.protocol,
-            postgres: look.postgres.clone(),
-            replicas: self.node.replicas(look),
-            failed: self.failed(look),
+            failed: self.failed(observed),
             leaving: self.leaving_since.is_some(),
-            room: self.room.borrow().iter().map(room).collect(),
-            done: self.node.state.done,
+            room: self.channels.disks.borrow().iter().map(disk_space).collect(),
             vetoes: self.hooks.vetoes(),
-            damage: self.node.damage.clone(),
-            step: self.node.step.borrow().clone().filter(|_| plan.next != NextAction::Reached),
+            step: self.channels.step.borrow().clone().filter(|_| plan.next != NextAction::Reached),
             warnings: self.warnings(),
             archive: self.archive.as_ref().map(ArchiveClient::view),
             keeper_version: env!("CARGO_PKG_VERSION").to_owned(),
-            settings: self.settings(),
             saved: self.saved_state().map(Box::new),
-            certificate: self.node.served_certificate(),
             site: self.site_report().map(Box::new),
-            catalogue: self.node.settings.catalogue().filter(|_| self.wants_catalogue()),
-            retained_from: self.node.seen.retained_from,
-            backlog: self.node.seen.replay.backlog,
-            sync_overridden: self.node.seen.is_overridden,
-            readiness: Some(Box::new(readiness)),
-            ..NodeReport::of_new_node("")
+            catalogue: self
+                .node
+                .pgconfig()
+                .settings()
+                .catalogue()
+                .filter(|_| self.wants_catalogue()),
+            ..of_node
         };
-        report(&look.view, self.node.persisted(), plan, measured)
+        report(&observed.view, self.node.persisted(), plan, measured)
     }
 
     fn site_report(&self) -> Option<SiteReport> {
         self.node.persisted()?.assignment.site.as_ref()?;
         Some(SiteReport {
-            lacks_archive_timeout: self.node.lacks_archive_timeout(),
-            lacks_watchdog: self.node.watchdog.is_none(),
+            lacks_archive_timeout: self.node.pgconfig().settings().lacks_archive_timeout(),
+            lacks_watchdog: self.watchdog.is_none(),
             ..self.archive.as_ref()?.sites()
         })
     }
 
     fn warnings(&self) -> Vec<String> {
-        let mut warnings: Vec<_> = self.node.warnings.values().cloned().collect();
-        if let Some((step, error)) = &self.trouble {
+        let mut warnings: Vec<_> = self.node.local().notices().warnings();
+        if let Some((step, error)) = self.action.last_error() {
             warnings.push(format!("{}: {error}", step.name()));
         }
-        warnings.extend(self.node.crashes.warning(clock::now()));
-        warnings.extend(self.node.sync_set_warning());
+        warnings.extend(self.node.server().crashes().warning(clock::now()));
+        if self.node.pgconfig().is_overridden() {
+            warnings.push(OVERRIDDEN.to_owned());
+        }
         warnings.extend(self.hooks.warnings());
-        warnings.extend(self.node.watchdog.as_ref().and_then(HostWatchdog::warning));
+        warnings.extend(self.watchdog.as_ref().and_then(HostWatchdog::warning));
         warnings.extend(self.archive.iter().flat_map(|archive| archive.condition().warnings()));
         warnings
     }
@@ -76,26 +73,21 @@ impl KeeperAgent {
     /// may be followed.
     fn saved_state(&self) -> Option<SavedState> {
         let persisted = self.node.persisted()?;
-        let heard = self.heard.borrow();
-        let newest = heard.answer.as_ref().map(|answer| answer.assignment.order);
+        let link_state = self.channels.link.borrow();
+        let newest = link_state.answer.as_ref().map(|answer| answer.assignment.order);
         let is_all = newest.is_none_or(|order| order <= persisted.assignment.order);
-        (heard.quarantined && is_all).then(|| persisted.to_saved())
-    }
-
-    fn settings(&self) -> SettingsReport {
-        let assigned = self.node.persisted().map(|known| &known.assignment.settings);
-        assigned.map(|assigned| self.node.settings.report(assigned)).unwrap_or_default()
+        (link_state.quarantined && is_all).then(|| persisted.to_saved())
     }
 
     pub(super) fn wants_catalogue(&self) -> bool {
-        self.heard.borrow().answer.as_ref().is_some_and(|answer| answer.wants_catalogue)
+        self.channels.link.borrow().answer.as_ref().is_some_and(|answer| answer.wants_catalogue)
     }
 
     /// Why PostgreSQL cannot run, if it has been down for too long or has crashed too often.
-    pub(super) fn failed(&self, look: &LocalLook) -> Option<String> {
+    pub(super) fn failed(&self, observed: &NodeObservation) -> Option<String> {
         let persisted = self.node.persisted()?;
         let budget = persisted.assignment.timers.restart_budget_ms;
-        let (crashes, replay) = (&self.node.crashes, &self.node.seen.replay);
+        let (crashes, replay) = (self.node.server().crashes(), self.node.server().replay());
         let now = clock::now();
         let (since, times) = (crashes.down_since(), crashes.times());
         let down = CrashedServer {
@@ -104,15 +96,15 @@ impl KeeperAgent {
             replay_ms: replay.backlog.map_or(0, |backlog| backlog.ms),
             replayed_at: replay.worked_at,
         };
-        if look.view.server.is_some() || !down.is_failed(persisted, now) {
+        if observed.view.server.is_some() || !down.is_failed(persisted, now) {
             return None;
         }
         let recovery = (down.replay_ms > budget)
             .then(|| format!(", needs about {} ms for its crash recovery", down.replay_ms));
         let down = since.map_or(0, |since| now.since(since));
-        let trouble = self.trouble.as_ref().map(|(_, error)| error.as_str());
-        let data = self.node.warnings.get("data directory").map(String::as_str);
-        let why = trouble.or(data).or(crashes.why()).map(|why| format!(": {why}"));
+        let problem = self.action.last_error().map(|(_, error)| error.as_str());
+        let data = self.node.local().notices().warning("data directory");
+        let why = problem.or(data.as_deref()).or(crashes.why()).map(|why| format!(": {why}"));
         Some(format!(
             "PostgreSQL has been down for {down} ms{}, and has exited by itself {} times recently{}",
             recovery.unwrap_or_default(),
@@ -122,7 +114,7 @@ impl KeeperAgent {
     }
 }
 
-pub(super) fn room(room: &FreeSpace) -> shared::report::DiskRoom {
-    let path = room.path.display().to_string();
-    shared::report::DiskRoom { path, free: room.free, total: room.total }
+pub(super) fn disk_space(found: &FreeSpace) -> shared::report::DiskSpace {
+    let path = found.path.display().to_string();
+    shared::report::DiskSpace { path, free: found.free, total: found.total }
 }

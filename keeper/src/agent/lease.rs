@@ -4,8 +4,12 @@
 use super::KeeperAgent;
 use crate::archive::ArchiveClient;
 use crate::clock;
-use crate::guard::PrimaryStatus;
-use crate::node::look::{LOOK_LIMIT, LocalLook, streaming};
+use crate::fencing::guard::PrimaryStatus;
+use crate::limits::QUERY_LIMIT;
+use crate::pgconfig::managed::written_spec;
+use crate::replication::replicas::request_replies;
+use crate::roles::streaming;
+use crate::server::facts::NodeObservation;
 use fsm::node::lease::WriteConditions;
 use fsm::node::sites::turn_right;
 use fsm::node::view::PersistedState;
@@ -23,7 +27,7 @@ impl KeeperAgent {
         if !persisted.may_claim_lease(has_claimed) {
             return;
         }
-        if let Err(error) = self.node.persist(|state| state.claimed = true) {
+        if let Err(error) = self.node.local_mut().persist(|state| state.claimed = true) {
             tracing::error!("cannot store the claim to the lease, so none is claimed: {error}");
             return;
         }
@@ -33,15 +37,15 @@ impl KeeperAgent {
 
     /// After a crash, the standbys can confirm a primary only when it has started and recovered. Until then it accepts
     /// no session, so its claim is not used up.
-    pub(super) fn claim_for_recovery(&mut self, look: &LocalLook, has_crashed: bool) {
+    pub(super) fn claim_for_recovery(&mut self, observed: &NodeObservation) {
         if !self.needs_standbys() {
             return;
         }
-        let is_closed =
-            look.view.process != PostmasterState::Running && self.node.crashes.was_starting();
+        let is_closed = observed.view.process != PostmasterState::Running
+            && self.node.server().crashes().was_starting();
         let prolongs = is_closed && self.lease.lasts();
-        if !self.node.state.claimed {
-            if has_crashed || (prolongs && self.needs_proof()) {
+        if !self.node.local().state().claimed {
+            if observed.has_crashed || (prolongs && self.needs_proof()) {
                 self.claim_lease(false);
             }
         } else if prolongs
@@ -51,15 +55,15 @@ impl KeeperAgent {
         }
     }
 
-    pub(super) fn may_write(&self, is_heard: bool) -> bool {
-        if self.node.running().is_none() && self.may_be_replaced() {
+    pub(super) fn may_write(&self, has_answer: bool) -> bool {
+        if self.node.server().running().is_none() && self.may_be_replaced() {
             return false;
         }
-        let written_spec = self.node.written_spec();
+        let written_spec = written_spec(self.node.server());
         let conditions = WriteConditions {
             holds_lease: self.lease.lasts(),
-            is_heard,
-            is_running: self.node.running().is_some(),
+            has_answer,
+            is_running: self.node.server().running().is_some(),
             written_spec: written_spec.as_ref(),
         };
         conditions.allow()
@@ -78,96 +82,98 @@ impl KeeperAgent {
         let (Some(site), None) = (site, &self.archive) else { return };
         self.lease.update(|lease| lease.set_turn(turn_right(site, &site.terms, None)));
         let warning = "this keeper has no archive, so it cannot notice a takeover by the other site: start it with the archive options";
-        self.node.warnings.insert("site", warning.to_owned());
+        self.node.local().notices().warn("site", warning.to_owned());
     }
 
     /// Whether a commit on this node waits for a standby.
     pub(super) fn needs_standbys(&self) -> bool {
-        self.node.written_spec().is_some_and(|spec| !spec.is_asynchronous())
+        written_spec(self.node.server()).is_some_and(|spec| !spec.is_asynchronous())
     }
 
     /// Whether an operator has suspended the lease. This applies only to a primary under an asynchronous spec: no
     /// other node can be elected then.
     pub(super) fn is_suspended(&self) -> bool {
-        if !self.node.state.suspended {
+        if !self.node.local().state().suspended {
             return false;
         }
-        let is_asynchronous = self.node.written_spec().is_some_and(|spec| spec.is_asynchronous());
+        let is_asynchronous =
+            written_spec(self.node.server()).is_some_and(|spec| spec.is_asynchronous());
         is_asynchronous && self.node.persisted().is_some_and(PersistedState::is_primary)
     }
 
     /// The epoch in which this node serves as the primary. `None` while its lease is only claimed: another node may
     /// have replaced it, so clients must not be sent here until the monitor or the standbys have confirmed it.
-    fn primary_epoch(&self, look: &LocalLook) -> Option<Epoch> {
+    fn primary_epoch(&self, observed: &NodeObservation) -> Option<Epoch> {
         let persisted = self.node.persisted()?;
-        let is_ready = look.view.is_primary() && look.view.process == PostmasterState::Running;
+        let is_ready =
+            observed.view.is_primary() && observed.view.process == PostmasterState::Running;
         // The proof also clears the stored claim, but storing that can fail.
-        let is_proven = !self.node.state.claimed || self.lease.is_proven();
+        let is_proven = !self.node.local().state().claimed || self.lease.is_proven();
         // A primary that drains takes all clients during its checkpoint, which may last minutes.
         let is_primary =
-            persisted.is_primary() || look.view.stop_checkpoint != StopCheckpoint::Done;
-        let serves = is_primary && is_ready && is_proven && self.is_backed(look);
+            persisted.is_primary() || observed.view.stop_checkpoint != StopCheckpoint::Done;
+        let serves = is_primary && is_ready && is_proven && self.is_backed(observed);
         serves.then_some(persisted.assignment.epoch)
     }
 
     /// Whether enough standbys stream for the spec in force. If the server does not answer, none is counted.
-    fn is_backed(&self, look: &LocalLook) -> bool {
-        let streaming = look.streaming().map(|(node, _)| node).collect();
-        self.lease.is_backed(self.spec_in_force(look).as_ref(), &streaming)
+    fn is_backed(&self, observed: &NodeObservation) -> bool {
+        let streaming = observed.streaming().map(|(node, _)| node).collect();
+        self.lease.is_backed(self.spec_in_force(observed).as_ref(), &streaming)
     }
 
-    pub(super) fn spec_in_force(&self, look: &LocalLook) -> Option<SyncSpec> {
-        self.node.persisted()?.in_force(&look.view.file, self.node.seen.sync)
+    pub(super) fn spec_in_force(&self, observed: &NodeObservation) -> Option<SyncSpec> {
+        self.node.persisted()?.in_force(&observed.view.file, self.node.sync_progress())
     }
 
     /// Passes the status of the primary and the replies of its standbys to the guard.
-    pub(super) fn note_proofs(&mut self, look: &LocalLook) {
+    pub(super) fn record_proofs(&mut self, observed: &NodeObservation) {
         let primary = self
             .node
             .persisted()
             .is_some_and(|persisted| matches!(persisted.assignment.goal, NodeGoal::Primary { .. }));
         let accepted = self.node.persisted().map(|persisted| persisted.assignment.order);
         self.lease.update(|lease| {
-            if let Some(accepted) = accepted.filter(|_| !primary && !look.view.is_primary()) {
+            if let Some(accepted) = accepted.filter(|_| !primary && !observed.view.is_primary()) {
                 lease.end(accepted);
             }
         });
-        self.note_replies(&look.walsenders);
+        self.record_replies(&observed.walsenders);
         let timers = self.node.persisted().map(|persisted| persisted.assignment.timers);
         self.lease.set_status(PrimaryStatus {
             // An adopted cluster has no lease until pgtandem has confirmed it as the primary.
-            writable: look.view.is_primary()
+            writable: observed.view.is_primary()
                 && self.node.persisted().is_some_and(|persisted| persisted.promoted.is_some()),
-            primary_epoch: self.primary_epoch(look),
-            in_force: self.spec_in_force(look),
+            primary_epoch: self.primary_epoch(observed),
+            in_force: self.spec_in_force(observed),
             lease_ms: timers.map_or(0, |timers| timers.lease_ms),
             suspended: self.is_suspended(),
             timers,
         });
-        if self.node.state.claimed
+        if self.node.local().state().claimed
             && self.lease.is_proven()
-            && let Err(error) = self.node.persist(|state| state.claimed = false)
+            && let Err(error) = self.node.local_mut().persist(|state| state.claimed = false)
         {
             tracing::warn!("{error}");
         }
     }
 
-    pub(super) fn note_replies(&self, walsenders: &[WalsenderRow]) {
+    pub(super) fn record_replies(&self, walsenders: &[WalsenderRow]) {
         let now = clock::now();
         let stamps = streaming(walsenders).filter_map(|(id, it)| Some((id, it.reply_time?)));
         self.lease.update(|lease| stamps.for_each(|(id, at)| lease.saw_reply(id, at, now)));
     }
 
     pub(super) fn needs_proof(&self) -> bool {
-        let has_monitor = self.heard.borrow().unreachable.is_none();
+        let has_monitor = self.channels.link.borrow().unreachable.is_none();
         self.lease.runs_out(has_monitor)
     }
 
     /// Requests replies from the standbys if the lease is about to end. Skipped if the server has not answered:
     /// waiting for it would delay the monitor's assignments.
-    pub(super) async fn ask_for_proof(&mut self, look: &LocalLook) {
-        if self.needs_proof() && look.view.server.is_some() {
-            drop(tokio::time::timeout(LOOK_LIMIT, self.node.ask_for_replies()).await);
+    pub(super) async fn request_proof(&mut self, observed: &NodeObservation) {
+        if self.needs_proof() && observed.view.server.is_some() {
+            drop(tokio::time::timeout(QUERY_LIMIT, request_replies(self.node.server_mut())).await);
         }
     }
 }

@@ -3,10 +3,10 @@
 
 use super::KeeperAgent;
 use crate::clock;
-use crate::node::SQL_LIMIT;
+use crate::limits::SQL_LIMIT;
 use fsm::Millis;
 use fsm::node::returning::ReturnEvidence;
-use fsm::node::{LocalData, LocalView, PostmasterState};
+use fsm::node::{LocalData, LocalView};
 use postgres::session::overview::ServerRole;
 use postgres::session::{PostgresSession, SessionTarget};
 use shared::ids::NodeId;
@@ -37,25 +37,24 @@ impl KeeperAgent {
 
     fn may_be_set_back(&self, view: &LocalView) -> bool {
         let Some(persisted) = self.node.persisted() else { return false };
-        let heard = self.heard.borrow();
-        let is_heard =
-            heard.answer.as_ref().is_some_and(|it| *it.assignment == persisted.assignment);
-        view.process == PostmasterState::Stopped
-            && persisted.may_be_set_back(is_heard)
-            && !(is_heard && heard.knows_end)
+        let link_state = self.channels.link.borrow();
+        let has_answer =
+            link_state.answer.as_ref().is_some_and(|it| *it.assignment == persisted.assignment);
+        persisted.may_be_set_back(view, has_answer) && !(has_answer && link_state.knows_end)
     }
 
     fn is_confirmed(&mut self, view: &LocalView) -> bool {
-        let Some(extent) = self.node.seen.log.extent.filter(|_| view.established().is_some())
+        let Some(extent) = self.node.server().log().extent.filter(|_| view.established().is_some())
         else {
             if matches!(view.data, LocalData::Present { .. }) {
                 let why = "the end of its WAL cannot be read from pg_wal";
-                self.node.crashes.checked(Err(why.to_owned()));
-                self.node.crashes.is_kept_down(clock::now());
+                self.node.server_mut().record_start_failure(Some(why));
             }
             return false;
         };
-        if self.heard.borrow().answer.is_some() || self.awaits_first_answer() {
+        let is_early =
+            self.node.persisted().is_some_and(|it| self.contact().awaits_first_answer(it));
+        if is_early || self.channels.link.borrow().answer.is_some() {
             return false;
         }
         self.ask_standbys();
@@ -65,7 +64,7 @@ impl KeeperAgent {
                 written: extent.written,
                 standbys: &returning.standbys,
                 spec: view.file.spec.as_ref(),
-                is_detached: self.node.state.suspended,
+                is_detached: self.node.local().state().suspended,
             };
             evidence.confirms(persisted)
         })
@@ -83,8 +82,10 @@ impl KeeperAgent {
         }
         returning.asked_at = Some(now);
         for member in &persisted.assignment.members {
-            if member.id != self.node.id && !returning.standbys.contains_key(&member.id) {
-                returning.questions.spawn(end_of(member.id, self.node.replicator_at(member)));
+            if member.id != self.node.local().id() && !returning.standbys.contains_key(&member.id) {
+                returning
+                    .questions
+                    .spawn(end_of(member.id, self.node.local().replicator_at(member)));
             }
         }
     }

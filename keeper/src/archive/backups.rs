@@ -5,19 +5,21 @@
 //! delays. It is cancelled if the node is no longer allowed to take it.
 
 use super::condition::FailingWork;
-use super::gate::{ArchiveGate, GateFacts, passfile, server};
-use super::{ArchiveCall, catalog, probe};
-use crate::node::managed::KEEPER;
+use super::gate::{ArchiveGate, GateFacts, passfile};
+use super::probe::{self, list};
+use crate::engine::{ArchiveCall, server};
+use crate::roles::KEEPER;
 use fsm::node::archive::{is_confirmed_primary, is_undeclared};
 use postgres::conninfo::write_passfile;
 use postgres::transfer::RunningTransfer;
+use shared::backoff::RetryDelays;
 use shared::backup::{BackupKind, StoredBackup};
 use shared::ids::Epoch;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// The first and the longest delay between two attempts.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_mins(10));
+const RETRY: RetryDelays = RetryDelays::from_millis(2000, 600_000);
 
 /// Runs until the keeper ends.
 pub async fn take(gate: Arc<ArchiveGate>) {
@@ -29,7 +31,7 @@ pub async fn take(gate: Arc<ArchiveGate>) {
         };
         if let Some(epoch) = due {
             tokio::select! {
-                () = insist(&gate, epoch) => {}
+                () = hedge(&gate, epoch) => {}
                 () = over(&gate, epoch) => {
                     tracing::warn!("cancelled the backup of epoch {epoch}: this node is no longer the primary");
                     gate.condition.send_modify(|condition| condition.backup = None);
@@ -64,8 +66,8 @@ pub(super) async fn over(gate: &ArchiveGate, epoch: Epoch) {
     drop(facts.wait_for(|facts| !goes_on(facts)).await);
 }
 
-async fn insist(gate: &ArchiveGate, epoch: Epoch) {
-    let (mut pause, most) = PAUSE;
+async fn hedge(gate: &ArchiveGate, epoch: Epoch) {
+    let mut failures = 0;
     loop {
         let began = Instant::now();
         match back_up(gate, BackupKind::Incremental).await {
@@ -97,8 +99,7 @@ async fn insist(gate: &ArchiveGate, epoch: Epoch) {
                 gate.condition.send_modify(|condition| condition.backup = Some(failure));
             }
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(most);
+        tokio::time::sleep(RETRY.next(&mut failures)).await;
     }
 }
 
@@ -139,18 +140,6 @@ pub(super) async fn back_up(gate: &ArchiveGate, kind: BackupKind) -> Result<bool
         tracing::warn!("{why}");
     }
     Ok(true)
-}
-
-/// Reads the list of backups, if this node reports it. Commands have none.
-pub(super) async fn list(gate: &ArchiveGate) -> Result<(), String> {
-    let _listing = gate.listing.lock().await;
-    if gate.orders.borrow().as_ref().is_none_or(|orders| orders.assigned.listed.is_none()) {
-        gate.condition.send_modify(|condition| condition.catalog = None);
-    } else if gate.archive.is_pgbackrest() {
-        let listed = catalog::shortened(catalog::read(&gate.archive, &gate.instance.owner).await?);
-        gate.condition.send_modify(|condition| condition.catalog = Some(listed));
-    }
-    Ok(())
 }
 
 fn with_remedy(error: String) -> String {

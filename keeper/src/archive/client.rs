@@ -3,13 +3,15 @@
 use super::condition::{self, ArchiveCondition, ArchiveMemory, MemoryFile};
 use super::gate::{self, ArchiveGate, GateError, GateFacts};
 use super::sites::{self, SiteKnowledge};
-use super::{ArchiveConfig, backups, probe, rest_of_log, signposts, tasks};
-use crate::guard::LeaseGuard;
-use crate::link::LinkNews;
-use crate::node::look::LocalLook;
-use crate::node::managed;
-use crate::node::{LocalNode, SQL_LIMIT};
-use crate::restore::BackupSource;
+use super::{backups, final_wal, history_files, probe, tasks};
+use crate::engine::ArchiveConfig;
+use crate::fencing::guard::LeaseGuard;
+use crate::link::state::LinkState;
+use crate::member::LocalMember;
+use crate::options::restore::BackupSource;
+use crate::roles;
+use crate::server::LocalServer;
+use crate::server::facts::NodeObservation;
 use fsm::Millis;
 use shared::backup::{BackupReport, digest};
 use shared::lsn::Lsn;
@@ -57,8 +59,9 @@ impl OpenGate {
     /// Starts to answer and to take backups.
     pub fn serve(
         self,
-        node: &LocalNode,
-        heard: watch::Receiver<LinkNews>,
+        local: &LocalMember,
+        server: &LocalServer,
+        link_state: watch::Receiver<LinkState>,
         lease: LeaseGuard,
     ) -> ArchiveClient {
         let facts = watch::Sender::new(None);
@@ -66,31 +69,31 @@ impl OpenGate {
         let (condition, seen) = watch::channel(start);
         let gate = Arc::new(ArchiveGate {
             orders: watch::Sender::new(None),
-            passwords: node.passwords.subscribe(),
-            source: BackupSource::of(&self.archive, &node.config.create_replica),
+            passwords: local.watch_passwords(),
+            source: BackupSource::of(&self.archive, &local.config().create_replica),
             backing_up: Mutex::default(),
             listing: Mutex::default(),
             naming: Mutex::default(),
             archive: self.archive,
-            instance: node.instance.clone(),
-            state_dir: node.config.state_dir.clone(),
+            instance: server.instance().clone(),
+            state_dir: local.config().state_dir.clone(),
             facts: facts.subscribe(),
-            heard,
+            link_state,
             lease,
-            postmaster: node.postmaster.subscribe(),
+            postmaster: server.watch_postmaster(),
             condition,
             memory: MemoryFile {
-                state_dir: node.config.state_dir.clone(),
-                owner: node.instance.owner.clone(),
+                state_dir: local.config().state_dir.clone(),
+                owner: server.instance().owner.clone(),
                 writing: Mutex::default(),
             },
         });
         tokio::spawn(Arc::clone(&gate).run(self.listener));
-        tokio::spawn(signposts::keep(Arc::clone(&gate)));
+        tokio::spawn(history_files::run_loop(Arc::clone(&gate)));
         let (known, sites) = watch::channel(SiteKnowledge::default());
-        tokio::spawn(sites::keep(Arc::clone(&gate), known));
+        tokio::spawn(sites::run_loop(Arc::clone(&gate), known));
         tokio::spawn(backups::take(Arc::clone(&gate)));
-        tokio::spawn(probe::keep(Arc::clone(&gate)));
+        tokio::spawn(probe::run_loop(Arc::clone(&gate)));
         tasks::spawn(&gate);
         ArchiveClient { gate, facts, condition: seen, sites, asked: None }
     }
@@ -130,8 +133,8 @@ impl ArchiveClient {
     }
 
     /// Stores the last segments of a primary that was stopped cleanly.
-    pub async fn store_rest(&self) {
-        if let Err(why) = rest_of_log::store_after_stop(&self.gate).await {
+    pub async fn store_final_wal(&self) {
+        if let Err(why) = final_wal::store_after_stop(&self.gate).await {
             tracing::warn!("the last WAL of this node is not archived: {why}");
         }
     }
@@ -146,18 +149,17 @@ impl ArchiveClient {
 
     /// Whether the archive may show that another site has taken over, and was not read yet.
     pub fn is_unread(&self) -> bool {
-        !self.sites.borrow().has_looked
+        !self.sites.borrow().has_read
     }
 
     /// Waits for news about the sites.
-    pub async fn site_news(&mut self) {
+    pub async fn site_changed(&mut self) {
         // The sender exists as long as the keeper.
         drop(self.sites.changed().await);
     }
 
     /// Passes the last look to the gate.
-    pub fn show(&self, node: &LocalNode, look: &LocalLook, in_force: Option<SyncSpec>) {
-        let Some(facts) = facts(node, look, in_force) else { return };
+    pub fn show(&self, facts: GateFacts) {
         self.facts.send_if_modified(|before| {
             let facts = Some(facts);
             let changed = *before != facts;
@@ -176,75 +178,45 @@ impl ArchiveClient {
     }
 }
 
-fn facts(node: &LocalNode, look: &LocalLook, in_force: Option<SyncSpec>) -> Option<GateFacts> {
-    let persisted = node.persisted()?.clone();
-    let segment_size = node.seen.control.as_ref()?.wal_segment_size;
-    let streaming = look.walsenders.iter().filter(|sender| sender.state == "streaming");
+/// What the gate needs of an observation.
+pub fn gate_facts(
+    local: &LocalMember,
+    server: &LocalServer,
+    observed: &NodeObservation,
+    in_force: Option<SyncSpec>,
+    is_copying: bool,
+) -> Option<GateFacts> {
+    let persisted = local.persisted()?.clone();
+    let segment_size = server.control()?.wal_segment_size;
+    let streaming = observed.walsenders.iter().filter(|sender| sender.state == "streaming");
     let flushed =
-        streaming.filter_map(|it| Some((managed::member_of(&it.application_name)?, it.flush_lsn?)));
-    let server = look.view.server.as_ref().filter(|server| !server.in_recovery);
-    let is_replayed = persisted.restored || look.view.file.restore;
+        streaming.filter_map(|it| Some((roles::member_of(&it.application_name)?, it.flush_lsn?)));
+    let server = observed.view.server.as_ref().filter(|server| !server.in_recovery);
+    let is_replayed = persisted.restored || observed.view.file.restore;
     Some(GateFacts {
         persisted,
         in_force: in_force.filter(|_| server.is_some()),
         flushed: flushed.collect::<Vec<(_, Lsn)>>(),
         history: server.map(|server| server.history.clone()),
-        checkpointed: look.view.checkpointed,
+        checkpointed: observed.view.checkpointed,
         segment_size,
-        rebuilding: node.state.rebuilding || node.job.is_some(),
-        restores: look.view.file.restore || node.job.is_some(),
-        position: look
+        rebuilding: local.state().rebuilding || is_copying,
+        restores: observed.view.file.restore || is_copying,
+        position: observed
             .postgres
             .timeline
-            .zip(look.postgres.lsn)
+            .zip(observed.postgres.lsn)
             .map(|(timeline, lsn)| LogEnd { timeline, lsn }),
-        ends_at: ends_at(look),
-        replayed: look.view.history().cloned().filter(|_| node.follows_archive() && is_replayed),
+        ends_at: ends_at(observed),
+        replayed: observed
+            .view
+            .history()
+            .cloned()
+            .filter(|_| local.follows_archive() && is_replayed),
     })
 }
 
-fn ends_at(look: &LocalLook) -> Option<LogEnd> {
-    let (history, lsn) = look.view.replayed()?;
+fn ends_at(observed: &NodeObservation) -> Option<LogEnd> {
+    let (history, lsn) = observed.view.replayed()?;
     Some(LogEnd { timeline: history.timeline, lsn })
-}
-
-impl LocalNode {
-    /// Warns if the server does not archive as the managed file says: another setting may override it, or a restart
-    /// is needed.
-    pub async fn look_after_archiving(&mut self) {
-        let asked = tokio::time::timeout(SQL_LIMIT, self.archiving_fault()).await;
-        match asked {
-            Ok(Ok(None)) => drop(self.warnings.remove("archiving")),
-            Ok(Ok(Some(fault))) => drop(self.warnings.insert("archiving", fault)),
-            Ok(Err(error)) => tracing::debug!("cannot read the archiving settings: {error}"),
-            Err(_) => tracing::debug!("cannot read the archiving settings: no answer"),
-        }
-    }
-
-    async fn archiving_fault(&mut self) -> Result<Option<String>, postgres::session::SessionError> {
-        let name = self.config.name.clone();
-        let given = self.persisted().map(|known| known.assignment.settings.values.clone());
-        let given = given.unwrap_or_default();
-        let session = self.session().await?;
-        for setting in ["archive_command", "archive_library", "archive_mode"] {
-            if given.contains_key(setting) {
-                return Ok(Some(format!(
-                    "{setting} of the formation is ignored here, since the keeper archives; remove it with `pgtandem config unset {setting}`"
-                )));
-            }
-            let Some(found) = session.setting(setting).await? else { continue };
-            let ours = found.source_file.is_none_or(|file| file.ends_with(postgres::config::FILE));
-            if !ours {
-                return Ok(Some(format!(
-                    "{setting} is set outside pgtandem.conf, so the archive may miss files; remove it with ALTER SYSTEM RESET {setting}"
-                )));
-            }
-            if found.pending_restart {
-                return Ok(Some(format!(
-                    "{setting} has changed: archiving starts after a restart, `pgtandem restart {name}`"
-                )));
-            }
-        }
-        Ok(None)
-    }
 }

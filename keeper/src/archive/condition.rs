@@ -3,7 +3,7 @@
 use super::fetched::FetchedSegments;
 use super::queue::ArchiveQueue;
 use crate::clock;
-use crate::state::{self, StateError};
+use crate::state::file::{self, StateError};
 use fsm::Millis;
 use fsm::node::archive::is_late;
 use fsm::node::owner::ArchiveOwner;
@@ -54,9 +54,9 @@ pub struct ArchiveCondition {
     /// Set if the last file could not be fetched.
     pub get: Option<FailingWork>,
     /// The archive has a history file for each timeline up to that of this epoch.
-    pub signposted: Option<Epoch>,
+    pub histories_stored: Option<Epoch>,
     /// Set if the history file of a skipped timeline cannot be stored.
-    pub signposts: Option<FailingWork>,
+    pub history_files: Option<FailingWork>,
     /// Set if the backup after the promotion fails.
     pub backup: Option<FailingWork>,
     /// The parts of the work for the site that keep failing.
@@ -101,7 +101,7 @@ impl ArchiveCondition {
     fn failures(&self) -> [(ArchiveWork, Option<&FailingWork>); 5] {
         [
             (ArchiveWork::Push, self.unowned.as_ref().or(self.push.as_ref())),
-            (ArchiveWork::Push, self.signposts.as_ref()),
+            (ArchiveWork::Push, self.history_files.as_ref()),
             (ArchiveWork::Get, self.get.as_ref()),
             // They usually have one cause.
             (ArchiveWork::Get, self.sites.values().next()),
@@ -148,7 +148,7 @@ impl ArchiveCondition {
 
 /// Loads the state that the last keeper has stored.
 pub fn load(state_dir: &Path) -> Result<ArchiveMemory, StateError> {
-    state::load_json(&state_dir.join(FILE))
+    file::load_json(&state_dir.join(FILE))
 }
 
 /// The stored state. Several tasks change it.
@@ -166,7 +166,7 @@ impl MemoryFile {
         let _writing = self.writing.lock().await;
         let known = condition.borrow().known.clone();
         let (path, owner) = (self.state_dir.join(FILE), self.owner.clone());
-        let save = move || state::save_json(&path, &known, &owner);
+        let save = move || file::save_json(&path, &known, &owner);
         match tokio::task::spawn_blocking(save).await {
             Ok(Ok(())) => {}
             // The next change stores it again.

@@ -1,9 +1,9 @@
 //! Calls of the archive that the keeper makes itself, without a client of the gate: for small files, and for the end of
 //! a log that PostgreSQL does not archive.
 
-use super::gate::{ArchiveGate, passfile, server};
-use super::talk::ArchiveOutcome;
-use super::{ArchiveCall, engine};
+use super::gate::{ArchiveGate, passfile};
+use crate::engine::call::{self, ArchiveOutcome};
+use crate::engine::{ArchiveCall, server};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
@@ -91,11 +91,11 @@ async fn run(gate: &ArchiveGate, call: &ArchiveCall, bytes: u64) -> ArchiveOutco
     };
     let mut group =
         EngineProcesses(child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)));
-    let limit = engine::limit(bytes);
+    let limit = call::limit(bytes);
     match tokio::time::timeout(limit, child.wait_with_output()).await {
         Ok(Ok(output)) => {
             group.0 = None;
-            engine::outcome(&output)
+            call::outcome(&output)
         }
         Ok(Err(error)) => failed(error.to_string()),
         Err(_) => failed(format!("the archive has not responded for {} s", limit.as_secs())),

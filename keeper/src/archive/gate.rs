@@ -5,20 +5,17 @@
 //! counts as stored only if the engine or another keeper has reported it.
 
 use super::condition::{ArchiveCondition, ArchiveMemory, FailingWork, MemoryFile, newest};
+use super::protocol::{ArchiveQuestion, ArchiveReply, ArchiveVerb, HOLD, LINE_LIMIT, socket};
 use super::queue;
 use super::store::StoreComparison;
-use super::talk::{
-    ArchiveOutcome, ArchiveQuestion, ArchiveReply, ArchiveVerb, HOLD, LINE_LIMIT, socket,
-};
-use super::tasks::ArchiveOrders;
-use super::{ArchiveConfig, ArchivedServer};
 use crate::clock;
-use crate::guard::LeaseGuard;
-use crate::link::LinkNews;
-use crate::node::managed;
-use crate::node::passwords::KnownPasswords;
-use crate::restore::BackupSource;
-use crate::state::StateError;
+use crate::engine::call::ArchiveOutcome;
+use crate::engine::{ArchiveConfig, server};
+use crate::fencing::guard::LeaseGuard;
+use crate::link::state::LinkState;
+use crate::options::restore::BackupSource;
+use crate::roles::KnownPasswords;
+use crate::state::file::StateError;
 use fsm::node::archive::{
     ArchiveContext, ArchiveGet, ArchivePush, WalFile, is_after, may_get, may_push, on_conflict,
 };
@@ -28,6 +25,7 @@ use postgres::durable;
 use postgres::instance::ServerInstance;
 use postgres::pidfile::PidStatus;
 use postgres::postmaster::Postmaster;
+use shared::backup::ArchiveAssignment;
 use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
 use shared::ids::{NodeId, TimelineId};
@@ -49,7 +47,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 const QUESTION_LIMIT: Duration = Duration::from_secs(5);
 /// How often a waiting request is checked again without an event: no event reports that the server is stopped from
 /// outside pgtandem.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const POLL: Duration = Duration::from_millis(250);
 /// How often the waiting files are counted.
 const COUNT_AGAIN: Duration = Duration::from_secs(2);
 /// The archive's version of a file that is about to be stored, in the state directory.
@@ -92,7 +90,7 @@ pub struct ArchiveGate {
     /// `None` before the agent's first look.
     pub facts: watch::Receiver<Option<GateFacts>>,
     /// The latest answers of the monitor.
-    pub heard: watch::Receiver<LinkNews>,
+    pub link_state: watch::Receiver<LinkState>,
     pub lease: LeaseGuard,
     /// The running postmaster.
     pub postmaster: watch::Receiver<Option<Postmaster>>,
@@ -161,7 +159,7 @@ impl ArchiveGate {
                 }
                 Err(error) => {
                     tracing::warn!("cannot accept requests about the archive: {error}");
-                    tokio::time::sleep(LOOK_AGAIN).await;
+                    tokio::time::sleep(POLL).await;
                 }
             }
         }
@@ -184,18 +182,18 @@ impl ArchiveGate {
                 return Ok(());
             }
         };
-        self.note_reply(&question, &reply);
+        self.record_reply(&question, &reply);
         let mut text = serde_json::to_vec(&reply)?;
         text.push(b'\n');
         stream.get_mut().write_all(&text).await?;
         if matches!(reply, ArchiveReply::Run { .. }) {
             // No limit: the engine has its own, and ends with the archiver.
-            let heard =
+            let link_state =
                 read_line(&mut stream).await.and_then(|line| Ok(serde_json::from_str(&line)?));
-            if heard.is_err() {
-                self.note_fetched(&question, None);
+            if link_state.is_err() {
+                self.record_fetched(&question, None);
             }
-            self.take(&question, &heard?).await;
+            self.take(&question, &link_state?).await;
         }
         Ok(())
     }
@@ -203,11 +201,11 @@ impl ArchiveGate {
     /// Permits a request as soon as possible; rejects it after a time limit.
     async fn answer(&self, question: &ArchiveQuestion) -> ArchiveReply {
         let deadline = Instant::now() + HOLD;
-        let (mut facts, mut heard) = (self.facts.clone(), self.heard.clone());
+        let (mut facts, mut link_state) = (self.facts.clone(), self.link_state.clone());
         let mut postmaster = self.postmaster.clone();
         loop {
             facts.mark_unchanged();
-            heard.mark_unchanged();
+            link_state.mark_unchanged();
             postmaster.mark_unchanged();
             let (reply, is_final) = self.reply(question).await;
             if is_final || Instant::now() >= deadline {
@@ -215,9 +213,9 @@ impl ArchiveGate {
             }
             tokio::select! {
                 _ = facts.changed() => {}
-                _ = heard.changed() => {}
+                _ = link_state.changed() => {}
                 _ = postmaster.changed() => {}
-                () = sleep_until(deadline.min(Instant::now() + LOOK_AGAIN)) => {}
+                () = sleep_until(deadline.min(Instant::now() + POLL)) => {}
             }
         }
     }
@@ -305,9 +303,9 @@ impl ArchiveGate {
 
     /// The newest log that any source reports as archived.
     fn archived(&self) -> ArchivedLog {
-        let heard = self.heard.borrow().answer.as_ref().map(|answer| answer.archived);
+        let link_state = self.link_state.borrow().answer.as_ref().map(|answer| answer.archived);
         let own = self.condition.borrow().known.archived;
-        newest(own, heard.unwrap_or_default())
+        newest(own, link_state.unwrap_or_default())
     }
 
     /// Whether the server is being stopped, by the keeper or from outside pgtandem. The gate must not delay that. The
@@ -346,7 +344,7 @@ impl ArchiveGate {
     }
 
     /// Stores a rejection. A permitted request is stored later, when its engine has ended.
-    fn note_reply(&self, question: &ArchiveQuestion, reply: &ArchiveReply) {
+    fn record_reply(&self, question: &ArchiveQuestion, reply: &ArchiveReply) {
         if question.verb == ArchiveVerb::Get && !is_segment(&question.file) {
             self.condition.send_modify(|condition| condition.fetched.asks_for_history());
         }
@@ -354,7 +352,7 @@ impl ArchiveGate {
             ArchiveReply::Run { .. } if is_fetch(question) => {
                 self.condition.send_modify(|condition| condition.fetched.busy = true);
             }
-            ArchiveReply::No { .. } => self.note_fetched(question, Some(1)),
+            ArchiveReply::No { .. } => self.record_fetched(question, Some(1)),
             ArchiveReply::Run { .. } | ArchiveReply::Done { .. } | ArchiveReply::Leave => {}
         }
         let tries = matches!(reply, ArchiveReply::Run { .. });
@@ -364,7 +362,7 @@ impl ArchiveGate {
         }
     }
 
-    fn note_fetched(&self, question: &ArchiveQuestion, code: Option<i32>) {
+    fn record_fetched(&self, question: &ArchiveQuestion, code: Option<i32>) {
         if !is_fetch(question) {
             return;
         }
@@ -376,27 +374,27 @@ impl ArchiveGate {
     }
 
     async fn take(&self, question: &ArchiveQuestion, outcome: &ArchiveOutcome) {
-        self.note_fetched(question, outcome.code);
+        self.record_fetched(question, outcome.code);
         if is_fetch(question) && outcome.code == Some(0) {
             self.condition.send_modify(|condition| {
                 (condition.given, condition.expired) = (Some(question.file.clone()), None);
             });
-            self.note_found(question).await;
+            self.record_found(question).await;
         }
         let absent = question.verb == ArchiveVerb::Get && outcome.code == Some(1);
-        let trouble = (outcome.code != Some(0) && !absent).then(|| outcome.trouble(question));
-        let is_well = trouble.is_none();
+        let problem = (outcome.code != Some(0) && !absent).then(|| outcome.problem(question));
+        let is_well = problem.is_none();
         self.condition.send_modify(|condition| {
             let place = match question.verb {
                 ArchiveVerb::Push => &mut condition.push,
                 ArchiveVerb::Get => &mut condition.get,
             };
-            match (&trouble, place.is_some()) {
-                (Some(trouble), false) => tracing::warn!("{trouble}"),
+            match (&problem, place.is_some()) {
+                (Some(problem), false) => tracing::warn!("{problem}"),
                 (None, true) => tracing::info!("{} works again", question.verb.word()),
                 (Some(_), true) | (None, false) => {}
             }
-            *place = trouble.map(|error| FailingWork::again(place.as_ref(), error));
+            *place = problem.map(|error| FailingWork::again(place.as_ref(), error));
         });
         if outcome.left_out {
             tracing::info!(
@@ -406,23 +404,23 @@ impl ArchiveGate {
             );
         }
         if is_well && question.verb == ArchiveVerb::Push {
-            self.note_stored(question).await;
+            self.record_stored(question).await;
         }
     }
 
     /// A standby cluster learns from what it fetches how far the archive is.
-    async fn note_found(&self, question: &ArchiveQuestion) {
+    async fn record_found(&self, question: &ArchiveQuestion) {
         let Some(facts) = self.facts.borrow().clone() else { return };
         let follows = matches!(facts.persisted.assignment.goal, NodeGoal::FollowArchive { .. });
         if let Some(WalFile::Segment(it)) = WalFile::parse(&question.file, facts.segment_size)
             && follows
         {
-            self.note_archived(LogEnd { timeline: it.timeline, lsn: it.end }).await;
+            self.record_archived(LogEnd { timeline: it.timeline, lsn: it.end }).await;
         }
     }
 
     /// The archive has the log up to here.
-    pub async fn note_archived(&self, end: LogEnd) {
+    pub async fn record_archived(&self, end: LogEnd) {
         let segment = Some(ArchivedUpTo { timeline: end.timeline, end: end.lsn });
         let found = ArchivedLog { segment, history: None };
         let before = self.condition.borrow().known.archived;
@@ -431,7 +429,7 @@ impl ArchiveGate {
         }
     }
 
-    async fn note_stored(&self, question: &ArchiveQuestion) {
+    async fn record_stored(&self, question: &ArchiveQuestion) {
         let Some(facts) = self.facts.borrow().clone() else { return };
         match WalFile::parse(&question.file, facts.segment_size) {
             Some(WalFile::Segment(it)) => {
@@ -440,7 +438,7 @@ impl ArchiveGate {
                 // Later segments are archived in order, even if one result was lost.
                 let is_first = before < assignment.epoch;
                 if is_first && !is_after(&assignment.lineage, self.archived(), it) {
-                    self.note_gap(&question.file);
+                    self.record_gap(&question.file);
                 }
                 let segment = Some(ArchivedUpTo { timeline: it.timeline, end: it.end });
                 let stored = ArchivedLog { segment, history: None };
@@ -463,7 +461,7 @@ impl ArchiveGate {
 
     /// A node that was copied while archiving failed lacks the WAL from before its copy. If the primary that had this
     /// WAL is gone, the archive will never get it.
-    fn note_gap(&self, file: &str) {
+    fn record_gap(&self, file: &str) {
         let text = format!(
             "the archive has a gap between the last segment known to be stored and {file}: restores need a newer backup"
         );
@@ -480,9 +478,9 @@ impl ArchiveGate {
     /// Stores what the primary reports as archived. After a promotion of this node, the monitor has this information
     /// only from this keeper.
     async fn follow(self: Arc<Self>) {
-        let mut heard = self.heard.clone();
-        while heard.changed().await.is_ok() {
-            self.take_orders();
+        let mut link_state = self.link_state.clone();
+        while link_state.changed().await.is_ok() {
+            self.handle_orders();
             let archived = self.archived();
             if archived != self.condition.borrow().known.archived {
                 self.remember(|known| known.archived = newest(known.archived, archived)).await;
@@ -490,8 +488,8 @@ impl ArchiveGate {
         }
     }
 
-    fn take_orders(&self) {
-        let orders = self.heard.borrow().answer.as_ref().and_then(|answer| {
+    fn handle_orders(&self) {
+        let orders = self.link_state.borrow().answer.as_ref().and_then(|answer| {
             let assigned = answer.assignment.archive.as_deref()?.clone();
             Some(ArchiveOrders { assigned, check: answer.check })
         });
@@ -504,7 +502,7 @@ impl ArchiveGate {
     async fn count(self: Arc<Self>) {
         loop {
             let dir = self.instance.data_dir.clone();
-            let found = tokio::task::spawn_blocking(move || queue::look(&dir)).await;
+            let found = tokio::task::spawn_blocking(move || queue::observe(&dir)).await;
             // Before the cluster is created, the directory does not exist.
             let queue = found.ok().and_then(Result::ok).unwrap_or_default();
             let restores = self.facts.borrow().as_ref().is_some_and(|facts| facts.restores);
@@ -528,17 +526,6 @@ pub fn passfile(state_dir: &Path) -> PathBuf {
     state_dir.join("archive.pgpass")
 }
 
-/// The server for the call of an engine.
-pub fn server<'a>(instance: &'a ServerInstance, passfile: &'a Path) -> ArchivedServer<'a> {
-    ArchivedServer {
-        pgdata: instance.data_dir.path(),
-        port: instance.port,
-        socket_dir: &instance.socket_dir,
-        user: managed::KEEPER,
-        passfile,
-    }
-}
-
 /// Whether this requests the next segment for recovery.
 fn is_fetch(question: &ArchiveQuestion) -> bool {
     question.verb == ArchiveVerb::Get && is_segment(&question.file)
@@ -552,4 +539,12 @@ async fn read_line(stream: &mut BufReader<UnixStream>) -> io::Result<String> {
     let mut line = String::new();
     stream.take(LINE_LIMIT).read_line(&mut line).await?;
     Ok(line)
+}
+
+/// What the last answer of the monitor asks of the archive.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ArchiveOrders {
+    pub assigned: ArchiveAssignment,
+    /// The number of the newest `pgtandem check`.
+    pub check: Option<u64>,
 }

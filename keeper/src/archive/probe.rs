@@ -2,11 +2,13 @@
 //! files can be stored and read back. `fsm::node::owner` decides what follows from the owner.
 
 use super::condition::FailingWork;
+use super::direct;
 use super::gate::ArchiveGate;
-use super::{backups, direct};
+use crate::engine::catalog;
 use fsm::node::archive::{is_confirmed_primary, is_undeclared};
 use fsm::node::owner::ArchiveOwner;
 use fsm::node::view::PersistedState;
+use shared::backoff::RetryDelays;
 use shared::ids::SiteTerm;
 use shared::site::{DeclaredTerm, SiteBeat, SiteNumber};
 use std::sync::Arc;
@@ -19,7 +21,7 @@ const NO_FILE: &str = "FFFFFFFF.history";
 /// Each probe starts some programs.
 const INTERVAL: Duration = Duration::from_mins(5);
 /// The first and the longest pause after a failure. Archiving may wait for the next probe.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+const RETRY: RetryDelays = RetryDelays::from_millis(1000, 10_000);
 /// So many failures in a row are reported. A new archive fails until the primary has created its stanza.
 const LASTING: u32 = 5;
 
@@ -27,7 +29,7 @@ const LASTING: u32 = 5;
 const LIVING_MINUTES: i64 = 10;
 
 /// Runs until the keeper ends.
-pub(super) async fn keep(gate: Arc<ArchiveGate>) {
+pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
     let mut failures = 0;
     loop {
         let occasion = occasion_of(&gate);
@@ -40,7 +42,7 @@ pub(super) async fn keep(gate: Arc<ArchiveGate>) {
             condition.probe = if is_due { result.err() } else { None };
             condition.checked = check;
         });
-        let pause = if failures == 0 { INTERVAL } else { PAUSE.1.min(PAUSE.0 * (1 << failures)) };
+        let pause = if failures == 0 { INTERVAL } else { RETRY.after(failures) };
         let (mut facts, mut orders) = (gate.facts.clone(), gate.orders.subscribe());
         let changes = async {
             while occasion_of(&gate) == occasion {
@@ -83,7 +85,7 @@ async fn probe(gate: &ArchiveGate) -> Result<(), String> {
         let file = format!("pgtandem.beat.probe.{number}.{}", persisted.own.unwrap_or_default());
         store_checked(gate, &file, &chrono::Utc::now().to_rfc3339()).await?;
     }
-    backups::list(gate).await
+    list(gate).await
 }
 
 /// Reads whose archive it is, and fails if it is not this group's. The primary names its group there.
@@ -185,4 +187,16 @@ async fn store_checked(gate: &ArchiveGate, file: &str, line: &str) -> Result<(),
     Err(format!(
         "the archive does not return the {file} that was just stored: it must replace files named pgtandem.beat.*, without a cache"
     ))
+}
+
+/// Reads the list of backups, if this node reports it. Commands have none.
+pub(super) async fn list(gate: &ArchiveGate) -> Result<(), String> {
+    let _listing = gate.listing.lock().await;
+    if gate.orders.borrow().as_ref().is_none_or(|orders| orders.assigned.listed.is_none()) {
+        gate.condition.send_modify(|condition| condition.catalog = None);
+    } else if gate.archive.is_pgbackrest() {
+        let listed = catalog::shortened(catalog::read(&gate.archive, &gate.instance.owner).await?);
+        gate.condition.send_modify(|condition| condition.catalog = Some(listed));
+    }
+    Ok(())
 }

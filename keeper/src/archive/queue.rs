@@ -22,7 +22,7 @@ pub struct ArchiveQueue {
 }
 
 /// Blocks on the disk.
-pub fn look(dir: &DataDir) -> io::Result<ArchiveQueue> {
+pub fn observe(dir: &DataDir) -> io::Result<ArchiveQueue> {
     let mut queue = ArchiveQueue::default();
     for entry in fs::read_dir(status_dir(dir))? {
         let entry = entry?;
@@ -122,30 +122,30 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let dir = DataDir::new(scratch.path());
         let status = status_dir(&dir);
-        assert!(look(&dir).is_err());
+        assert!(observe(&dir).is_err());
         fs::create_dir_all(&status).unwrap();
-        assert_eq!(look(&dir).unwrap(), ArchiveQueue::default());
+        assert_eq!(observe(&dir).unwrap(), ArchiveQueue::default());
         for name in ["000000010000000000000001.done", "00000002.history.ready"] {
             fs::write(status.join(name), "").unwrap();
         }
         assert_eq!(waiting(&dir).unwrap(), ["00000002.history"]);
-        let queue = look(&dir).unwrap();
+        let queue = observe(&dir).unwrap();
         assert!(is_done(&dir, "000000010000000000000001") && !is_done(&dir, "00000002.history"));
         assert!(queue.waiting == 1 && queue.oldest.is_some(), "{queue:?}");
         ask_again(&dir).unwrap();
-        assert_eq!(look(&dir).unwrap().waiting, 2);
+        assert_eq!(observe(&dir).unwrap().waiting, 2);
         assert!(status.join("000000010000000000000001.ready").exists());
         for name in ["000000010000000000000001", "000000010000000000000002", "00000003.history"] {
             fs::write(dir.wal_dir().join(name), "").unwrap();
         }
         ask_about_unmarked(&dir, Some("0000000000000002"), &SystemUser::current()).unwrap();
-        assert_eq!(look(&dir).unwrap().waiting, 2);
+        assert_eq!(observe(&dir).unwrap().waiting, 2);
         ask_about_unmarked(&dir, None, &SystemUser::current()).unwrap();
-        assert_eq!(look(&dir).unwrap().waiting, 3);
+        assert_eq!(observe(&dir).unwrap().waiting, 3);
         assert!(status.join("000000010000000000000002.ready").exists());
         for (name, waiting) in [("00000003.history", 4), ("00000003.history", 4), ("missing", 4)] {
             ask_about(&dir, name, &SystemUser::current()).unwrap();
-            assert_eq!(look(&dir).unwrap().waiting, waiting, "{name}");
+            assert_eq!(observe(&dir).unwrap().waiting, waiting, "{name}");
         }
     }
 }

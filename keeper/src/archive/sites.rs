@@ -2,8 +2,8 @@
 //! the archive, declares what the monitor orders, and stops a primary whose site was replaced.
 
 mod beats;
-mod look;
-mod news;
+mod heartbeat;
+mod last_read;
 mod terms;
 mod turn;
 
@@ -13,7 +13,7 @@ use crate::clock;
 use fsm::Millis;
 use fsm::node::lease::TurnRight;
 use fsm::node::sites::{BeatWatch, INTERVAL_MS};
-use news::NewsWork;
+use heartbeat::HeartbeatWork;
 use postgres::postmaster::ServerSignal;
 use shared::site::{SiteAssignment, SiteReport};
 use std::sync::Arc;
@@ -37,11 +37,11 @@ const RECENT_MS: u64 = 10_000;
 pub struct SiteKnowledge {
     report: SiteReport,
     /// The archive was read once, or has not answered in time.
-    pub has_looked: bool,
+    pub has_read: bool,
     /// Since when this site has been taking over.
     taking_over_since: Option<Millis>,
     /// When the last successful reading began.
-    looked_at: Option<Millis>,
+    read_at: Option<Millis>,
     other: Option<BeatWatch>,
     /// When this node last wrote a beat.
     beat_at: Option<Millis>,
@@ -80,10 +80,10 @@ fn work<W: SiteWork>(facts: Option<&GateFacts>) -> Option<W> {
 }
 
 /// Runs until the keeper ends.
-pub(super) async fn keep(gate: Arc<ArchiveGate>, known: watch::Sender<SiteKnowledge>) {
+pub(super) async fn run_loop(gate: Arc<ArchiveGate>, known: watch::Sender<SiteKnowledge>) {
     let terms = gate.condition.borrow().known.terms.clone();
-    let looked_at = look::load(&gate.state_dir);
-    known.send_modify(|known| (known.report.terms, known.looked_at) = (terms, looked_at));
+    let read_at = last_read::load(&gate.state_dir);
+    known.send_modify(|known| (known.report.terms, known.read_at) = (terms, read_at));
     let keeper = SiteKeeper { gate: &gate, known: &known };
     let mut facts = gate.facts.clone();
     let has_site = |facts: &Option<GateFacts>| {
@@ -92,10 +92,10 @@ pub(super) async fn keep(gate: Arc<ArchiveGate>, known: watch::Sender<SiteKnowle
     while facts.wait_for(has_site).await.is_ok() {
         // Slow work must not delay the next look at the declarations, on which the lease depends.
         tokio::join!(
-            keeper.keep_up::<TermsWork>(),
-            keeper.keep_up::<RightWork>(),
-            keeper.keep_up::<TurnWork>(),
-            keeper.keep_up::<NewsWork>()
+            keeper.run_loop::<TermsWork>(),
+            keeper.run_loop::<RightWork>(),
+            keeper.run_loop::<TurnWork>(),
+            keeper.run_loop::<HeartbeatWork>()
         );
         gate.lease.update(|lease| lease.set_turn(TurnRight::Unlimited));
         gate.condition.send_modify(|condition| condition.sites.clear());
@@ -111,7 +111,7 @@ struct SiteKeeper<'a> {
 
 impl SiteKeeper<'_> {
     /// Does a part of the work again and again, and at once when it changes. Ends when there is no site.
-    async fn keep_up<W: SiteWork>(&self) {
+    async fn run_loop<W: SiteWork>(&self) {
         let mut facts = self.gate.facts.clone();
         let mut failures = 0;
         loop {

@@ -2,8 +2,9 @@
 //! all other files, pgBackRest replaces the existing file or rejects a partial segment forever, so these are compared
 //! first.
 
-use super::talk::{ArchiveOutcome, ArchiveQuestion};
-use super::{ArchiveCall, engine};
+use super::protocol::ArchiveQuestion;
+use crate::engine::ArchiveCall;
+use crate::engine::call::{self, ArchiveOutcome};
 use fsm::node::archive::OnConflict;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
@@ -29,13 +30,13 @@ pub(crate) fn store(
 ) -> ArchiveOutcome {
     let conflict = comparison.and_then(|comparison| comparison.conflict(question));
     // The same contents are pushed again: one of several repositories may lack them.
-    conflict.unwrap_or_else(|| engine::run(push, engine::limit(question.bytes)))
+    conflict.unwrap_or_else(|| call::run(push, call::limit(question.bytes)))
 }
 
 impl StoreComparison {
     /// The result if the file must not be pushed.
     fn conflict(&self, question: &ArchiveQuestion) -> Option<ArchiveOutcome> {
-        let fetched = engine::run(&self.get, engine::limit(question.bytes));
+        let fetched = call::run(&self.get, call::limit(question.bytes));
         match fetched.code {
             Some(0) => {}
             Some(1) => return None,
@@ -83,7 +84,7 @@ fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::talk::ArchiveVerb;
+    use super::super::protocol::ArchiveVerb;
     use super::*;
 
     /// A test archive that replaces existing files, as pgBackRest does.

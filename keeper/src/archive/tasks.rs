@@ -1,10 +1,11 @@
 //! Carries out the tasks in the assignment, beside the agent. A task runs as long as it is assigned; a keeper that
 //! restarts begins it again.
 
-use super::gate::ArchiveGate;
+use super::gate::{ArchiveGate, ArchiveOrders};
 use super::{backups, probe};
-use crate::node::{SQL_LIMIT, managed};
+use crate::limits::SQL_LIMIT;
 use crate::restore::{CopyPurpose, RestoreJob, RestoredCopy, ScratchCopy};
+use crate::roles;
 use fsm::backups::GroupHistory;
 use fsm::node::archive::is_confirmed_primary;
 use postgres::session::{PostgresSession, SessionError};
@@ -14,15 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// If nothing is archived for this time, a restore continues with what the archive has.
-const ARCHIVE_PATIENCE: Duration = Duration::from_secs(30);
-
-/// What the last answer of the monitor asks of the archive.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ArchiveOrders {
-    pub assigned: ArchiveAssignment,
-    /// The number of the newest `pgtandem check`.
-    pub check: Option<u64>,
-}
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Identifies a task, also among those of other groups.
 pub(crate) fn mark_of(assigned: &ArchiveAssignment, id: u64) -> String {
@@ -176,7 +169,7 @@ impl RunningTask<'_> {
         }
         let archived = gate.condition.borrow().known.archived.segment;
         // The passwords may have been rotated since the target.
-        let sql = gate.passwords.borrow().first().map(managed::roles);
+        let sql = gate.passwords.borrow().first().map(roles::create_sql);
         let job = RestoreJob {
             source,
             copy,
@@ -194,7 +187,7 @@ impl RunningTask<'_> {
     /// The target may be in the present segment, and a replay finds a time only by a later commit.
     async fn archive_newest(&self) -> Result<(), SessionError> {
         self.show("waiting until the newest WAL is archived".to_owned());
-        let target = managed::keeper_at(&self.gate.instance, &self.gate.passwords.borrow());
+        let target = roles::keeper_at(&self.gate.instance, &self.gate.passwords.borrow());
         let session = PostgresSession::connect(&target, SQL_LIMIT).await?;
         session.write_record().await?;
         let wanted = Some((session.current_timeline().await?, session.flush_lsn().await?));
@@ -204,7 +197,7 @@ impl RunningTask<'_> {
             let archived = condition.borrow().known.archived.segment;
             let advances = condition.wait_for(|it| it.known.archived.segment != archived);
             if archived.map(|it| (it.timeline, it.end)) >= wanted
-                || tokio::time::timeout(ARCHIVE_PATIENCE, advances).await.is_err()
+                || tokio::time::timeout(ARCHIVE_TIMEOUT, advances).await.is_err()
             {
                 return Ok(());
             }
@@ -212,8 +205,8 @@ impl RunningTask<'_> {
     }
 
     fn assignment(&self) -> Result<Assignment, &'static str> {
-        let heard = self.gate.heard.borrow();
-        heard
+        let link_state = self.gate.link_state.borrow();
+        link_state
             .answer
             .as_ref()
             .map(|answer| (*answer.assignment).clone())

@@ -1,12 +1,13 @@
 //! `attach` and `detach`: set another monitor for this node, or none. They work with and without a running keeper.
 
-use crate::attachment::MonitorAttachment;
-use crate::commands::client_of;
-use crate::commands::status::{at, block_on, live};
+use super::client_of;
+use super::status::{at, block_on, live};
+use crate::failure::KeeperFailure;
 use crate::options::LocalOptions;
-use crate::output::{failure, say};
+use crate::output::say;
 use crate::state;
-use ctl::client::parse_monitor_urls;
+use crate::state::attachment::MonitorAttachment;
+use client::parse_monitor_urls;
 use postgres::owner::SystemUser;
 use serde_json::{Value, json};
 use shared::api::{ApiError, NodeIdentity};
@@ -14,7 +15,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// A running keeper applies the change immediately, unless it is busy.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the keeper is queried.
 const ASK: Duration = Duration::from_millis(100);
 
@@ -25,8 +26,8 @@ pub(crate) fn attach(
     token: Option<String>,
     as_json: bool,
 ) -> Result<ExitCode, ApiError> {
-    let urls =
-        parse_monitor_urls(monitor).map_err(|error| failure(1, "bad_value", error.to_string()))?;
+    let urls = parse_monitor_urls(monitor)
+        .map_err(|error| KeeperFailure::BadValue.error(error.to_string()))?;
     let monitors: Vec<_> =
         urls.iter().map(|it| it.for_token(token.as_deref()).to_string()).collect();
     let shown = monitors.join(", ");
@@ -48,16 +49,16 @@ pub(crate) fn detach(
     as_json: bool,
 ) -> Result<ExitCode, ApiError> {
     let state = state::load(&local.state_dir)
-        .map_err(|error| failure(2, "state_directory", error.to_string()))?;
+        .map_err(|error| KeeperFailure::StateDirectory.error(error.to_string()))?;
     let Some(identity) = state.identity.clone() else {
-        return Err(failure(3, "not_a_node", "this node has never joined a formation"));
+        return Err(KeeperFailure::NotANode.error("this node has never joined a formation"));
     };
     let before = read(local)?;
     if !force && let Some(url) = block_on(answering(local, &state, &before, &identity))? {
         let message = format!(
             "the monitor at {url} is running and knows this node: it would consider the node dead and may promote another one; use --force to detach anyway"
         );
-        return Err(failure(3, "monitor_is_alive", message));
+        return Err(KeeperFailure::MonitorIsAlive.error(message));
     }
     let since = before.detached.unwrap_or_else(chrono::Utc::now);
     write(local, &MonitorAttachment { detached: Some(since), ..before })?;
@@ -69,21 +70,22 @@ pub(crate) fn detach(
 
 fn read(local: &LocalOptions) -> Result<MonitorAttachment, ApiError> {
     MonitorAttachment::load(&local.state_dir)
-        .map_err(|error| failure(2, "state_directory", error.to_string()))
+        .map_err(|error| KeeperFailure::StateDirectory.error(error.to_string()))
 }
 
 /// Writes the file, then waits until a running keeper has applied it.
 fn write(local: &LocalOptions, wanted: &MonitorAttachment) -> Result<(), ApiError> {
     let owner = SystemUser::for_data_dir(&local.pgdata)
-        .map_err(|error| failure(2, "pgdata", error.to_string()))?;
-    let unusable = |error: &dyn std::fmt::Display| failure(2, "state_directory", error.to_string());
+        .map_err(|error| KeeperFailure::Pgdata.error(error.to_string()))?;
+    let unusable =
+        |error: &dyn std::fmt::Display| KeeperFailure::StateDirectory.error(error.to_string());
     postgres::durable::create_dir(&local.state_dir, 0o700, &owner).map_err(|e| unusable(&e))?;
     wanted.save(&local.state_dir, &owner).map_err(|error| unusable(&error))?;
     if block_on(taken_up(local, wanted))? {
         return Ok(());
     }
     let message = "stored; the running keeper applies it shortly, or at its next start";
-    Err(failure(5, "timeout", message))
+    Err(KeeperFailure::Timeout.error(message))
 }
 
 /// Whether the keeper has applied the change, or is not running.
@@ -92,7 +94,7 @@ async fn taken_up(local: &LocalOptions, wanted: &MonitorAttachment) -> bool {
     let own = json!(own.map(|identity| identity.node_id));
     let shown = json!({ "monitors": wanted.monitors, "detached": wanted.detached });
     let address = local.rest_listen.replace("0.0.0.0", "127.0.0.1");
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         let Some(node) = live(&address).await.filter(|node| at(node, "/node_id") == own) else {
             return true;

@@ -1,9 +1,8 @@
 //! `systemd`: prints the unit file for this keeper.
 
-use crate::agent::STOP_PATIENCE_MS;
-use crate::cli::definition;
-use crate::output::failure;
-use crate::steps::LONGEST_STOP;
+use crate::agent::STOP_TIMEOUT_MS;
+use crate::failure::KeeperFailure;
+use crate::limits::LONGEST_STOP;
 use program::unit::{self, SystemdUnit, UnitError};
 use shared::api::ApiError;
 use std::ffi::OsString;
@@ -13,13 +12,13 @@ use std::time::Duration;
 const OWN: [&str; 3] = ["user", "json", "version"];
 
 /// The unit file for a keeper with the options of this command.
-pub(crate) fn unit(user: Option<String>) -> Result<String, ApiError> {
-    let refused = |error: UnitError| failure(1, "bad_value", error.to_string());
-    let consent = Duration::from_millis(STOP_PATIENCE_MS);
+pub(crate) fn unit(definition: clap::Command, user: Option<String>) -> Result<String, ApiError> {
+    let refused = |error: UnitError| KeeperFailure::BadValue.error(error.to_string());
+    let consent = Duration::from_millis(STOP_TIMEOUT_MS);
     let unit = SystemdUnit {
         description: "Keeper of pgtandem, with its PostgreSQL",
         program: unit::this_program().map_err(refused)?,
-        arguments: arguments().map_err(refused)?,
+        arguments: arguments(definition).map_err(refused)?,
         user,
         longest_stop: consent + LONGEST_STOP,
         waits: false,
@@ -27,8 +26,8 @@ pub(crate) fn unit(user: Option<String>) -> Result<String, ApiError> {
     Ok(unit.to_string())
 }
 
-fn arguments() -> Result<Vec<OsString>, UnitError> {
+fn arguments(definition: clap::Command) -> Result<Vec<OsString>, UnitError> {
     let mut words = vec![OsString::from("run")];
-    words.extend(unit::of_this_command(definition(), "systemd", &OWN)?);
+    words.extend(unit::of_this_command(definition, "systemd", &OWN)?);
     Ok(words)
 }

@@ -1,7 +1,8 @@
 //! `site-key`: what a standby cluster needs of this one.
 
+use crate::failure::KeeperFailure;
 use crate::options::LocalOptions;
-use crate::output::{failure, say};
+use crate::output::say;
 use crate::state;
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 use serde_json::json;
@@ -12,7 +13,7 @@ use std::process::ExitCode;
 /// Prints the key of the cluster that this node belongs to.
 pub(crate) fn print(local: &LocalOptions, site: Option<String>) -> Result<ExitCode, ApiError> {
     let state = state::load(&local.state_dir)
-        .map_err(|error| failure(2, "state_directory", error.to_string()))?;
+        .map_err(|error| KeeperFailure::StateDirectory.error(error.to_string()))?;
     let assignment = state.persisted.map(|known| known.assignment);
     let cluster = assignment.as_ref().and_then(|assignment| assignment.system_identifier);
     let declared = assignment.and_then(|assignment| assignment.site);
@@ -20,11 +21,11 @@ pub(crate) fn print(local: &LocalOptions, site: Option<String>) -> Result<ExitCo
         (state.identity, state.passwords, cluster)
     else {
         let message = "this node belongs to no cluster yet: run its keeper first";
-        return Err(failure(3, "not_a_node", message));
+        return Err(KeeperFailure::NotANode.error(message));
     };
     if declared.as_ref().is_some_and(|site| site.read_only) {
         let message = "this site follows with --read-only: print the key at the active site";
-        return Err(failure(3, "site_is_read_only", message));
+        return Err(KeeperFailure::SiteIsReadOnly.error(message));
     }
     let (number, terms) = match &declared {
         Some(declared) => (declared.number, declared.terms.clone()),

@@ -1,8 +1,9 @@
 //! `status` and `rules`: what can be reported about the node without its keeper and its monitor.
 
-use crate::attachment::MonitorAttachment;
+use crate::failure::KeeperFailure;
 use crate::options::LocalOptions;
-use crate::output::{failure, say};
+use crate::output::say;
+use crate::state::attachment::MonitorAttachment;
 use crate::state::{self, KeeperState};
 use fsm::node::table::STEP_TABLE;
 use postgres::datadir::DataDir;
@@ -19,7 +20,7 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> Result<T, ApiError> 
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| failure(8, "internal", error.to_string()))?;
+        .map_err(|error| KeeperFailure::Internal.error(error.to_string()))?;
     Ok(runtime.block_on(work))
 }
 
@@ -44,9 +45,9 @@ pub(crate) async fn live(address: &str) -> Option<Value> {
 
 pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiError> {
     let state = state::load(&local.state_dir)
-        .map_err(|error| failure(2, "state_directory", error.to_string()))?;
+        .map_err(|error| KeeperFailure::StateDirectory.error(error.to_string()))?;
     let attachment = MonitorAttachment::load(&local.state_dir)
-        .map_err(|error| failure(2, "state_directory", error.to_string()))?;
+        .map_err(|error| KeeperFailure::StateDirectory.error(error.to_string()))?;
     let address = local.rest_listen.replace("0.0.0.0", "127.0.0.1");
     let live = block_on(live(&address))?;
     let own = state.identity.as_ref().map(|identity| identity.node_id);

@@ -3,15 +3,17 @@
 
 use super::facts::{ClientRole, HookFacts};
 use super::runner::{HookRunner, RunnerMessage};
-use super::{PRE_DEMOTE, PRE_PROMOTE};
 use crate::clock;
-use crate::node::{LocalNode, disk_in_task};
+use crate::disk::disk_in_task;
+use crate::options::config::KeeperConfig;
+use crate::options::hook_events::{PRE_DEMOTE, PRE_PROMOTE};
 use fsm::Millis;
 use fsm::node::LocalView;
 use fsm::node::consent::{HookAnswer, RoleChange, coming, hold_ms, still_in_a_row};
 use fsm::node::view::PersistedState;
 use futures::future::join_all;
 use hooks::{Hook, HookNotice, RunOutcome, WebSender};
+use postgres::owner::SystemUser;
 use serde_json::{Map, Value, json};
 use shared::ids::{Epoch, NodeId};
 use std::collections::BTreeMap;
@@ -23,10 +25,10 @@ use tokio::task::JoinHandle;
 /// The capacity of the channel to the runner, which is slow only if its disk is.
 const UNDER_WAY: usize = 64;
 /// How long a stopping keeper waits for the delivery of its last events. The rest is delivered after its next start.
-const LAST_MOMENTS: Duration = Duration::from_secs(10);
+const FLUSH_LIMIT: Duration = Duration::from_secs(10);
 
 /// How often the programs of the hooks are checked for existence.
-const LOOK_FOR_PROGRAMS: Duration = Duration::from_mins(1);
+const PROGRAMS_POLL: Duration = Duration::from_mins(1);
 
 /// A call of the hooks before a change, and their answers.
 #[derive(Debug)]
@@ -78,19 +80,23 @@ pub struct HookClient {
 
 impl HookClient {
     /// Opens the client for this node and starts to deliver stored events.
-    pub fn open(node: &LocalNode, fences: watch::Receiver<u64>) -> Self {
-        let config = &node.config;
+    pub fn open(
+        id: NodeId,
+        config: &KeeperConfig,
+        owner: &SystemUser,
+        fences: watch::Receiver<u64>,
+    ) -> Self {
         let (sender, messages) = mpsc::channel(UNDER_WAY);
         let warnings = watch::Sender::default();
-        let heard = warnings.subscribe();
+        let link_state = warnings.subscribe();
         let runner = (!config.hooks.is_empty()).then(|| {
             let runner = HookRunner {
                 hooks: config.hooks.clone(),
                 web: config.hook_web.clone(),
                 limit: config.hook_timeout,
                 formation: config.formation.to_string(),
-                id: node.id,
-                place: (config.state_dir.clone(), node.instance.owner.clone()),
+                id,
+                place: (config.state_dir.clone(), owner.clone()),
                 messages,
                 fences,
                 warnings,
@@ -104,14 +110,14 @@ impl HookClient {
             web: config.hook_web.clone(),
             limit: config.hook_timeout,
             formation: config.formation.to_string(),
-            id: node.id,
+            id,
             runner,
             passed_on: None,
             question: None,
             refusal: None,
             refusals: 0,
             warning: None,
-            warnings: heard,
+            warnings: link_state,
         }
     }
 
@@ -133,14 +139,14 @@ impl HookClient {
     }
 
     /// Records that PostgreSQL has stopped, since no further look follows.
-    pub fn note_end(&mut self) {
+    pub fn record_end(&mut self) {
         let before = self.passed_on.clone().unwrap_or_default();
         self.pass_on(HookFacts { role: ClientRole::None, takes_writes: false, ..before });
     }
 
     fn pass_on(&mut self, facts: HookFacts) {
-        let news = self.passed_on.as_ref() != Some(&facts);
-        let Some(runner) = self.runner.as_ref().filter(|_| news) else { return };
+        let is_new = self.passed_on.as_ref() != Some(&facts);
+        let Some(runner) = self.runner.as_ref().filter(|_| is_new) else { return };
         // If the channel is full, the next look sends them again.
         if runner.try_send(RunnerMessage::Facts(Box::new(facts.clone()))).is_ok() {
             self.passed_on = Some(facts);
@@ -148,8 +154,8 @@ impl HookClient {
     }
 
     /// Ends when all events are delivered, or are left to the next keeper process.
-    pub fn last_moments(&self) -> impl Future<Output = ()> + use<> {
-        let (runner, limit) = (self.runner.clone(), self.limit.min(LAST_MOMENTS));
+    pub fn flush(&self) -> impl Future<Output = ()> + use<> {
+        let (runner, limit) = (self.runner.clone(), self.limit.min(FLUSH_LIMIT));
         async move {
             let Some(runner) = runner else { return };
             let (sender, flushed) = oneshot::channel();
@@ -313,7 +319,7 @@ async fn watch_programs(hooks: Vec<Hook>, warnings: watch::Sender<BTreeMap<usize
             }
         }
         tokio::select! {
-            () = tokio::time::sleep(LOOK_FOR_PROGRAMS) => {}
+            () = tokio::time::sleep(PROGRAMS_POLL) => {}
             () = warnings.closed() => return,
         }
     }
@@ -339,12 +345,12 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_missing_program_is_reported_before_it_is_needed() {
         let lines = ["on_fence=sh -c x", "pre_promote=/no/such/veto"].map(str::to_owned);
-        let hooks = Hook::parse_all(&lines, &super::super::EVENTS).unwrap();
-        let (warnings, mut heard) = watch::channel(BTreeMap::new());
+        let hooks = Hook::parse_all(&lines, &crate::options::hook_events::EVENTS).unwrap();
+        let (warnings, mut link_state) = watch::channel(BTreeMap::new());
         let task = tokio::spawn(watch_programs(hooks, warnings));
-        let found = heard.wait_for(|warnings| !warnings.is_empty()).await.unwrap().clone();
+        let found = link_state.wait_for(|warnings| !warnings.is_empty()).await.unwrap().clone();
         assert!(found.values().all(|text| text.contains("pre_promote (veto)")), "{found:?}");
-        drop(heard);
+        drop(link_state);
         tokio::time::timeout(Duration::from_mins(1), task).await.unwrap().unwrap();
     }
 }

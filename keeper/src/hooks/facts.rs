@@ -1,6 +1,6 @@
 //! The state of this node for hooks, and the events that a change of it causes. Pure functions.
 
-use super::{ON_ROLE_CHANGE, POST_PROMOTE};
+use crate::options::hook_events::{ON_ROLE_CHANGE, POST_PROMOTE};
 use fsm::node::view::PersistedState;
 use fsm::node::{LocalView, PostmasterState};
 use serde::{Deserialize, Serialize};
@@ -166,17 +166,17 @@ mod tests {
             streaming: false,
         };
         let view = |process, server| LocalView { process, server, ..view_of_nothing() };
-        let observed = |persisted: &PersistedState, process, server| {
+        let observe = |persisted: &PersistedState, process, server| {
             ClientRole::of(&view(process, server), persisted)
         };
-        assert_eq!(observed(&persisted, PostmasterState::Stopped, None), Some(ClientRole::None));
-        assert_eq!(observed(&persisted, PostmasterState::Starting, None), None);
-        assert_eq!(observed(&persisted, PostmasterState::Running, None), None);
+        assert_eq!(observe(&persisted, PostmasterState::Stopped, None), Some(ClientRole::None));
+        assert_eq!(observe(&persisted, PostmasterState::Starting, None), None);
+        assert_eq!(observe(&persisted, PostmasterState::Running, None), None);
         assert_eq!(
-            observed(&persisted, PostmasterState::Running, Some(server(true))),
+            observe(&persisted, PostmasterState::Running, Some(server(true))),
             Some(ClientRole::Standby)
         );
-        assert_eq!(observed(&persisted, PostmasterState::Running, Some(server(false))), None);
+        assert_eq!(observe(&persisted, PostmasterState::Running, Some(server(false))), None);
         persisted.promoted = Some(shared::report::VerifiedPromotion {
             epoch: Epoch(2),
             timeline: shared::ids::TimelineId(3),
@@ -184,7 +184,7 @@ mod tests {
             start: shared::lsn::Lsn(1),
             ancestors: Vec::new(),
         });
-        let primary = observed(&persisted, PostmasterState::Running, Some(server(false)));
+        let primary = observe(&persisted, PostmasterState::Running, Some(server(false)));
         assert_eq!(primary, Some(ClientRole::Primary));
     }
 
@@ -202,6 +202,7 @@ mod tests {
             sync: fsm::node::SyncProgress::Unknown,
             settled: false,
             returning: false,
+            fault: None,
             end: fsm::node::LogEnd::Open,
             stall: fsm::node::seal::ReplayStall::default(),
             promoting: false,

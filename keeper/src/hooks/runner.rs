@@ -5,10 +5,10 @@
 //! succeeded, and its ID is never reused. So a keeper that is killed at any point repeats at most the deliveries that
 //! were running.
 
-use super::ON_FENCE;
 use super::facts::{HookFacts, HookMemory};
-use crate::node::disk_in_task;
-use crate::state::{StateError, load_json, save_json};
+use crate::disk::disk_in_task;
+use crate::options::hook_events::ON_FENCE;
+use crate::state::file::{StateError, load_json, save_json};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use hooks::{Hook, HookNotice, HookQueue, RunOutcome, WebSender, queue};
@@ -104,10 +104,10 @@ impl HookRunner {
         let mut flights = FuturesUnordered::new();
         let mut waiting: Vec<oneshot::Sender<()>> = Vec::new();
         let mut fences_end = false;
-        let mut trouble = None;
+        let mut problem = None;
         loop {
-            self.save(&journal, &mut saved, &mut trouble).await;
-            let durable = trouble.is_none();
+            self.save(&journal, &mut saved, &mut problem).await;
+            let durable = problem.is_none();
             if durable {
                 flights.extend(self.launch(&journal, &present, &mut attempts));
             }
@@ -172,26 +172,26 @@ impl HookRunner {
         }
     }
 
-    /// Writes the journal to disk; `trouble` gets the error if that fails.
+    /// Writes the journal to disk; `problem` gets the error if that fails.
     async fn save(
         &self,
         journal: &HookJournal,
         saved: &mut HookJournal,
-        trouble: &mut Option<String>,
+        problem: &mut Option<String>,
     ) {
         if journal == saved {
             return;
         }
         let (dir, owner) = self.place.clone();
-        let (next, before) = (journal.clone(), trouble.take());
+        let (next, before) = (journal.clone(), problem.take());
         match disk_in_task(move || save_json(&dir.join(FILE), &next, &owner).map(|()| next)).await {
             Ok(written) => *saved = written,
-            Err(error) => *trouble = Some(in_full(&error)),
+            Err(error) => *problem = Some(in_full(&error)),
         }
-        if *trouble == before {
+        if *problem == before {
             return;
         }
-        let warning = trouble
+        let warning = problem
             .as_ref()
             .map(|why| format!("hooks are paused: cannot store events before delivery: {why}"));
         self.warn(self.hooks.len(), warning);
@@ -325,9 +325,9 @@ async fn at(instant: Option<Instant>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::ON_ROLE_CHANGE;
     use super::super::facts::ClientRole;
     use super::*;
+    use crate::options::hook_events::ON_ROLE_CHANGE;
     use std::collections::BTreeSet;
 
     fn facts(role: ClientRole) -> RunnerMessage {
@@ -339,7 +339,9 @@ mod tests {
         dir: &Path,
         hooks: &[String],
     ) -> (HookRunner, mpsc::Sender<RunnerMessage>, watch::Sender<u64>) {
-        let hooks = hooks.iter().map(|text| Hook::parse(text, &super::super::EVENTS).unwrap());
+        let hooks = hooks
+            .iter()
+            .map(|text| Hook::parse(text, &crate::options::hook_events::EVENTS).unwrap());
         let path = dir.join(FILE);
         if !path.exists() {
             std::fs::write(path, r#"{"number":100}"#).unwrap();

@@ -3,7 +3,7 @@
 
 use super::CallResult;
 use crate::clock;
-use ctl::client::{MonitorClient, MonitorUrl, ReportCopy};
+use client::{MonitorClient, MonitorUrl, ReportCopy};
 use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};

@@ -1,10 +1,11 @@
 //! The link without the rest of a keeper, for tests and benchmarks.
 
-use super::{LinkNews, MonitorLink};
-use crate::attachment::MonitorAttachment;
-use crate::guard::LeaseGuard;
-use crate::health::HealthFindings;
-use ctl::client::MonitorClient;
+use super::MonitorLink;
+use super::health::HealthFindings;
+use super::state::LinkState;
+use crate::fencing::guard::LeaseGuard;
+use crate::state::attachment::MonitorAttachment;
+use client::MonitorClient;
 use shared::api::{JoinRequest, NodeIdentity};
 use shared::report::NodeReport;
 use tokio::sync::watch;
@@ -13,7 +14,7 @@ use tokio::sync::watch;
 #[derive(Debug)]
 pub struct ScriptedLink {
     /// The answers.
-    pub news: watch::Receiver<LinkNews>,
+    pub state: watch::Receiver<LinkState>,
     /// The report; a notification sends it at once.
     pub outgoing: watch::Sender<Option<NodeReport>>,
     /// The monitor that an operator has set.
@@ -32,7 +33,7 @@ impl ScriptedLink {
         report: NodeReport,
     ) -> Self {
         let (outgoing, attachment) = (watch::Sender::new(Some(report)), watch::Sender::default());
-        let (heard, news) = watch::channel(LinkNews::default());
+        let (link_state, state) = watch::channel(LinkState::default());
         let (health, lease) = (watch::Sender::default(), LeaseGuard::default());
         let link = MonitorLink {
             client,
@@ -42,10 +43,10 @@ impl ScriptedLink {
             keeper: "scripted".to_owned(),
             outgoing: outgoing.subscribe(),
             health: health.subscribe(),
-            heard,
+            link_state,
             lease: lease.clone(),
         };
         tokio::spawn(link.run());
-        Self { news, outgoing, attachment, lease, _health: health }
+        Self { state, outgoing, attachment, lease, _health: health }
     }
 }

@@ -1,13 +1,13 @@
 //! Tests the link against a real HTTP server with prepared answers. Like an older monitor, it opens no channel.
 
 use super::scripted::ScriptedLink;
-use crate::attachment::MonitorAttachment;
+use crate::state::attachment::MonitorAttachment;
 use anyhow::{Context as _, Result, ensure};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::post;
-use ctl::client::{ClientCredentials, ClientOptions, MonitorClient, parse_monitor_urls};
+use client::{ClientCredentials, ClientOptions, MonitorClient, parse_monitor_urls};
 use fsm::group::{GroupRecord, GroupSnapshot, GroupView, join};
 use fsm::{Millis, Now};
 use shared::api::{ApiError, JoinRequest, NodeIdentity};
@@ -104,7 +104,7 @@ async fn a_late_monitor_gets_no_storm_of_calls() -> Result<()> {
     let routes =
         axum::Router::new().route("/v1/nodes/{node}/report", post(late)).with_state(answer()?);
     let monitor = tokio::spawn(async move { axum::serve(listener, routes).await });
-    timeout(HANG, calling.news.wait_for(|heard| heard.answer.is_some())).await??;
+    timeout(HANG, calling.state.wait_for(|link_state| link_state.answer.is_some())).await??;
     ensure!(begun.elapsed() >= GroupSettings::default().timers().report_interval() * 4);
     monitor.abort();
     Ok(())
@@ -151,12 +151,12 @@ async fn a_late_answer_of_a_lost_monitor_is_ignored() -> Result<()> {
     timeout(HANG, counted.wait_for(|calls| *calls >= 1)).await??;
     // An urgent change, for which a second call is started while the first is held.
     calling.outgoing.send_replace(Some(NodeReport { streaming: true, ..report() }));
-    timeout(HANG, calling.news.wait_for(|heard| heard.quarantined)).await??;
+    timeout(HANG, calling.state.wait_for(|link_state| link_state.quarantined)).await??;
     late.notify_one();
     let so_far = *counted.borrow();
     timeout(HANG, counted.wait_for(|calls| *calls >= so_far + 3)).await??;
-    let heard = calling.news.borrow().clone();
-    ensure!(heard.answer.is_none() && heard.quarantined, "{heard:?}");
+    let link_state = calling.state.borrow().clone();
+    ensure!(link_state.answer.is_none() && link_state.quarantined, "{link_state:?}");
     monitor.abort();
     Ok(())
 }
@@ -174,11 +174,12 @@ async fn an_answer_with_an_older_assignment_grants_nothing() -> Result<()> {
     ensure!(old.assignment.order < order, "{old:?}");
     let routes = axum::Router::new().route("/v1/nodes/{node}/report", post(answered));
     let monitor = tokio::spawn(async move { axum::serve(listener, routes.with_state(old)).await });
-    let refused =
-        calling.news.wait_for(|heard| heard.unreachable.is_some() || heard.answer.is_some());
-    let heard = timeout(HANG, refused).await??.clone();
-    ensure!(heard.answer.is_none() && !heard.since_attached, "{heard:?}");
-    ensure!(heard.unreachable.is_some_and(|why| why.contains("ticket 9")));
+    let refused = calling
+        .state
+        .wait_for(|link_state| link_state.unreachable.is_some() || link_state.answer.is_some());
+    let link_state = timeout(HANG, refused).await??.clone();
+    ensure!(link_state.answer.is_none() && !link_state.since_attached, "{link_state:?}");
+    ensure!(link_state.unreachable.is_some_and(|why| why.contains("ticket 9")));
     ensure!(!calling.lease.holds(), "it has granted a lease");
     monitor.abort();
     Ok(())
@@ -197,10 +198,11 @@ async fn an_answer_of_a_lower_rank_grants_nothing() -> Result<()> {
     let old = ReportAnswer { lease: Some(Lease::Unlimited), monitor_rank: rank(4), ..answer()? };
     let routes = axum::Router::new().route("/v1/nodes/{node}/report", post(answered));
     let monitor = tokio::spawn(async move { axum::serve(listener, routes.with_state(old)).await });
-    let refused =
-        calling.news.wait_for(|heard| heard.unreachable.is_some() || heard.answer.is_some());
-    let heard = timeout(HANG, refused).await??.clone();
-    ensure!(heard.answer.is_none() && !calling.lease.holds(), "{heard:?}");
+    let refused = calling
+        .state
+        .wait_for(|link_state| link_state.unreachable.is_some() || link_state.answer.is_some());
+    let link_state = timeout(HANG, refused).await??.clone();
+    ensure!(link_state.answer.is_none() && !calling.lease.holds(), "{link_state:?}");
     monitor.abort();
     Ok(())
 }
@@ -221,27 +223,27 @@ async fn a_list_of_monitors_is_called_too_until_another_is_attached() -> Result<
     let routes = axum::Router::new().route("/v1/nodes/{node}/report", post(answered));
     let monitor =
         tokio::spawn(async move { axum::serve(listener, routes.with_state(lists)).await });
-    let heard = calling.news.wait_for(|heard| !heard.listed.urls.is_empty());
-    let heard = timeout(HANG, heard).await??.clone();
-    ensure!(heard.listed.of(&MonitorAttachment::default()) == Some(&listed[..]));
+    let link_state = calling.state.wait_for(|link_state| !link_state.listed.urls.is_empty());
+    let link_state = timeout(HANG, link_state).await??.clone();
+    ensure!(link_state.listed.of(&MonitorAttachment::default()) == Some(&listed[..]));
     let called = || client.monitors().iter().map(ToString::to_string).collect::<Vec<_>>();
     eventually(|| called() == [format!("http://{address}"), listed.join("")]).await?;
     monitor.abort();
 
     let monitors = vec![format!("http://{}", other.local_addr()?)];
     let attached = MonitorAttachment { monitors, ..MonitorAttachment::default() };
-    ensure!(heard.listed.of(&attached).is_none(), "it is the list of another monitor");
+    ensure!(link_state.listed.of(&attached).is_none(), "it is the list of another monitor");
     calling.attachment.send_replace(attached.clone());
-    timeout(HANG, calling.news.wait_for(|heard| heard.listed.urls.is_empty())).await??;
+    timeout(HANG, calling.state.wait_for(|link_state| link_state.listed.urls.is_empty())).await??;
     eventually(|| called() == attached.monitors).await
 }
 
 /// Polls a condition that sends no event.
 async fn eventually(so: impl Fn() -> bool) -> Result<()> {
-    let look = async {
+    let observed = async {
         while !so() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(HANG, look).await.context("it never comes to that")
+    timeout(HANG, observed).await.context("it never comes to that")
 }

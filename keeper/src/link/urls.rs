@@ -1,6 +1,6 @@
 //! Which URLs of the monitor the keeper calls, and in which order.
 
-use ctl::client::MonitorUrl;
+use client::MonitorUrl;
 
 /// The URLs of the operator first, then those that the monitor lists. If the monitor lists `https://` URLs, that form
 /// of each URL comes first, since its port has both protocols; and if it lists only those, plain HTTP is not used.

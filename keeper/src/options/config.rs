@@ -1,10 +1,8 @@
 //! The validated options of a keeper.
 
-use crate::archive::ArchiveConfig;
-use crate::node::encryption::PostgresTls;
-use crate::node::managed::HbaOptions;
-use crate::options::create::CopyMethod;
-use ctl::client::MonitorUrl;
+use super::create::CopyMethod;
+use crate::engine::ArchiveConfig;
+use client::MonitorUrl;
 use hooks::{Hook, WebSender};
 use shared::ids::{FormationId, NodeName};
 use std::net::SocketAddr;
@@ -70,5 +68,28 @@ pub struct KeeperConfig {
     /// The methods to make a copy, in order of preference.
     pub create_replica: Vec<CopyMethod>,
     /// How long a copy may make no progress.
-    pub create_replica_patience: Duration,
+    pub create_replica_timeout: Duration,
+}
+
+/// Contents of the managed block of `pg_hba.conf`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum HbaOptions {
+    /// A line for each member.
+    #[default]
+    Manage,
+    /// Lines for the networks that the host is in.
+    Lan,
+    /// None: the operator writes them.
+    Skip,
+}
+
+/// Who configures the encryption of connections to PostgreSQL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum PostgresTls {
+    /// pgtandem, with certificates of the monitor's authority.
+    Manage,
+    /// The operator, in `postgresql.conf`.
+    Own,
+    /// Connections are not encrypted.
+    Off,
 }

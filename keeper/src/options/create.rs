@@ -4,8 +4,8 @@
 //! The steps before and after are the same for every method, see `steps/copy.rs`. The checks of the result are in
 //! `steps/copy/check.rs`.
 
-use crate::archive::ArchiveConfig;
-use crate::output::failure;
+use crate::engine::ArchiveConfig;
+use crate::failure::KeeperFailure;
 use postgres::backup::{self, BackupOptions};
 use postgres::conninfo::CopySource;
 use postgres::instance::ServerInstance;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 /// A program without progress for this time hangs.
-const PATIENCE: Duration = Duration::from_mins(5);
+const TIMEOUT: Duration = Duration::from_mins(5);
 
 #[derive(Clone, Debug)]
 pub struct CopyRequest {
@@ -177,7 +177,7 @@ pub(crate) fn ways(
             "pgbackrest" => {
                 if !archive.is_some_and(ArchiveConfig::is_pgbackrest) {
                     let why = "--create-replica pgbackrest needs --pgbackrest-stanza";
-                    return Err(failure(2, "bad_create_replica", why));
+                    return Err(KeeperFailure::BadCreateReplica.error(why));
                 }
                 CopyMethod::PgBackRest
             }
@@ -186,7 +186,7 @@ pub(crate) fn ways(
                 let why = format!(
                     "--create-replica: '{other}' is neither basebackup nor pgbackrest, nor a command, which begins with '/'"
                 );
-                return Err(failure(1, "bad_value", why));
+                return Err(KeeperFailure::BadValue.error(why));
             }
         };
         ways.push(way);
@@ -197,20 +197,21 @@ pub(crate) fn ways(
     Ok(ways)
 }
 
-pub(crate) fn patience(seconds: Option<u64>) -> Result<Duration, ApiError> {
+pub(crate) fn max_wait(seconds: Option<u64>) -> Result<Duration, ApiError> {
     match seconds {
         Some(0) => {
-            Err(failure(1, "bad_value", "--create-replica-timeout must be at least one second"))
+            Err(KeeperFailure::BadValue
+                .error("--create-replica-timeout must be at least one second"))
         }
         Some(seconds) => Ok(Duration::from_secs(seconds)),
-        None => Ok(PATIENCE),
+        None => Ok(TIMEOUT),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::archive::ArchiveEngine;
+    use crate::engine::ArchiveEngine;
     use proptest::prelude::*;
 
     proptest! {
@@ -254,8 +255,8 @@ mod tests {
 
     #[test]
     fn a_copy_without_progress_is_cancelled() {
-        assert_eq!(patience(None).unwrap(), PATIENCE);
-        assert_eq!(patience(Some(7)).unwrap(), Duration::from_secs(7));
-        assert_eq!(patience(Some(0)).unwrap_err().code, 1);
+        assert_eq!(max_wait(None).unwrap(), TIMEOUT);
+        assert_eq!(max_wait(Some(7)).unwrap(), Duration::from_secs(7));
+        assert_eq!(max_wait(Some(0)).unwrap_err().code, 1);
     }
 }

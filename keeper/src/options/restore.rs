@@ -1,9 +1,9 @@
 //! The options with which a new group begins from an archive instead of with `initdb`.
 
 use super::absolute;
-use crate::archive::ArchiveOptions;
-use crate::output::failure;
-use crate::restore::BackupSource;
+use super::create::CopyMethod;
+use crate::engine::{ArchiveConfig, ArchiveOptions};
+use crate::failure::KeeperFailure;
 use clap::Args;
 use shared::api::ApiError;
 use shared::backup::RestoreTarget;
@@ -64,7 +64,7 @@ impl RestoreOptions {
 
     /// `own` are the options of the archive that the group writes to.
     pub(super) fn validate(self, own: &ArchiveOptions) -> Result<Option<GroupOrigin>, ApiError> {
-        let bad = |text: &str| failure(2, "bad_restore", text);
+        let bad = |text: &str| KeeperFailure::BadRestore.error(text);
         let mut targets =
             [self.restore_to_time, self.restore_to_lsn, self.restore_to_name].into_iter().flatten();
         let (target, config) = (targets.next(), self.restore_config.map(absolute).transpose()?);
@@ -112,5 +112,22 @@ impl RestoreOptions {
             target: target.unwrap_or_default(),
             timeline: self.restore_timeline.map(|number| TimelineId(number.get())),
         }))
+    }
+}
+
+/// Where backups and their WAL come from.
+#[derive(Clone, Debug)]
+pub struct BackupSource {
+    pub archive: ArchiveConfig,
+    /// Restores a backup, for an archive without pgBackRest.
+    pub command: Option<String>,
+}
+
+impl BackupSource {
+    /// `None` if there is no program that restores.
+    pub(crate) fn of(archive: &ArchiveConfig, methods: &[CopyMethod]) -> Option<Self> {
+        let command = methods.iter().find(|method| matches!(method, CopyMethod::Command(_)));
+        let command = if archive.is_pgbackrest() { None } else { Some(command?.to_string()) };
+        Some(Self { archive: archive.clone(), command })
     }
 }

@@ -11,10 +11,10 @@ pub(super) fn metrics(snapshot: &NodeSnapshot) -> Response {
     let help = "Time since the node was last checked.";
     text.add("look_age_seconds", help, seconds(snapshot.look_age_ms()));
     text.add("look_age_ms", help, snapshot.look_age_ms());
-    let age = snapshot.heard.at.map(|at| seconds(snapshot.now.since(at)));
+    let age = snapshot.link_state.at.map(|at| seconds(snapshot.now.since(at)));
     text.add_known("report_age_seconds", "Age of the last report that a monitor answered.", age);
-    let is_heard = snapshot.heard.unreachable.is_none() && age.is_some();
-    text.add("monitor_reachable", "Whether a monitor answers reports.", u8::from(is_heard));
+    let has_answer = snapshot.link_state.unreachable.is_none() && age.is_some();
+    text.add("monitor_reachable", "Whether a monitor answers reports.", u8::from(has_answer));
     if let Some(assignment) = snapshot.assignment() {
         text.add_with(
             "goal",

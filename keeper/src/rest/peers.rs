@@ -3,14 +3,14 @@
 
 use super::SnapshotSource;
 use super::snapshot::NodeSnapshot;
-use crate::node::managed::replicator_at;
-use crate::run::identity;
+use crate::certificate::replicator_at;
+use crate::identity;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use postgres::insist::insist;
-use postgres::session::who::is_node_at;
+use postgres::hedged_request::hedge;
+use postgres::session::identify::is_node_at;
 use rustls::ClientConfig;
 use serde_json::{Value, json};
 use shared::api::KeeperProcess;
@@ -100,7 +100,7 @@ async fn reach(
     more: u64,
     verified: Option<&VerifiedKeeper>,
 ) -> (&'static str, Vec<u8>) {
-    let reached = insist(LIMIT, || async {
+    let reached = hedge(LIMIT, || async {
         match ask(address, question, verified).await {
             Ok((first, stream)) => Some(("answered", Some((first, stream)))),
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
@@ -129,7 +129,7 @@ async fn ask(
 ) -> io::Result<(u8, Box<dyn AnswerStream>)> {
     let stream = TcpStream::connect(address).await?;
     let mut stream: Box<dyn AnswerStream> = match verified.cloned() {
-        Some((client, name)) => Box::new(tls::node::connect(stream, client, name).await?),
+        Some((client, name)) => Box::new(net::node::connect(stream, client, name).await?),
         None => Box::new(stream),
     };
     stream.write_all(question).await?;
@@ -143,7 +143,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     /// The result for a keeper that answers with this body.
-    async fn heard(body: &'static str) -> (&'static str, Option<Value>) {
+    async fn link_state(body: &'static str) -> (&'static str, Option<Value>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let server = tokio::spawn(async move {
@@ -162,10 +162,10 @@ mod tests {
     #[tokio::test]
     async fn the_monitor_of_a_member_is_reported() {
         let body = r#"{"look_age_ms":3,"monitor":{"answered_ms":7}}"#;
-        assert_eq!(heard(body).await, ("answered", Some(json!({ "answered_ms": 7 }))));
+        assert_eq!(link_state(body).await, ("answered", Some(json!({ "answered_ms": 7 }))));
         // An older keeper, and one that has no answer of a monitor yet.
-        assert_eq!(heard(r#"{"look_age_ms":3}"#).await, ("answered", None));
-        assert_eq!(heard(r#"{"monitor":null}"#).await, ("answered", Some(Value::Null)));
-        assert_eq!(heard("").await, ("answered", None));
+        assert_eq!(link_state(r#"{"look_age_ms":3}"#).await, ("answered", None));
+        assert_eq!(link_state(r#"{"monitor":null}"#).await, ("answered", Some(Value::Null)));
+        assert_eq!(link_state("").await, ("answered", None));
     }
 }

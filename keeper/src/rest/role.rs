@@ -1,7 +1,7 @@
 //! The conditions of the paths for load balancers.
 
+use super::query::StandbyConditions;
 use super::snapshot::NodeSnapshot;
-use super::wanted::StandbyConditions;
 use fsm::group::sync::MAX_CLOSE_LAG_BYTES;
 use shared::size::ByteSize;
 

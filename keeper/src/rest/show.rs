@@ -1,7 +1,7 @@
 //! The documents of the REST interface: the body of the answers to load balancers, `/node` and `/cluster`.
 
 use super::snapshot::{LagOrigin, NodeSnapshot};
-use crate::attachment::MonitorAttachment;
+use crate::state::attachment::MonitorAttachment;
 use axum::Json;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
@@ -37,9 +37,9 @@ fn word(snapshot: &NodeSnapshot) -> &'static str {
 
 /// `/node`: the complete state of the keeper.
 pub(super) fn node(snapshot: &NodeSnapshot) -> Response {
-    let heard = &snapshot.heard;
-    let contact = heard.at.map(|at| snapshot.now.since(at));
-    let reachable = heard.unreachable.is_none() && heard.answer.is_some();
+    let link_state = &snapshot.link_state;
+    let contact = link_state.at.map(|at| snapshot.now.since(at));
+    let reachable = link_state.unreachable.is_none() && link_state.answer.is_some();
     Json(json!({
         "name": snapshot.name,
         "node_id": snapshot.id,
@@ -62,7 +62,7 @@ pub(super) fn node(snapshot: &NodeSnapshot) -> Response {
 /// The monitor that answers this node's reports, and the age of the newest report with an answer. Another monitor
 /// that gets no reports from the node uses it. `None` before the first answer.
 pub(super) fn monitor(snapshot: &NodeSnapshot) -> Option<Value> {
-    let answered_at = snapshot.heard.at?;
+    let answered_at = snapshot.link_state.at?;
     let MonitorAttachment { monitors, given, .. } = &snapshot.attachment;
     let attached = given.is_empty();
     Some(json!({
@@ -89,7 +89,7 @@ pub(super) fn cluster(snapshot: &NodeSnapshot) -> Response {
         })
     };
     let members: Vec<_> = members.iter().map(show).collect();
-    let age = snapshot.heard.at.map(|at| snapshot.now.since(at));
+    let age = snapshot.link_state.at.map(|at| snapshot.now.since(at));
     Json(json!({ "epoch": snapshot.epoch(), "members": members, "age_ms": age })).into_response()
 }
 

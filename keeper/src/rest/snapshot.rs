@@ -4,11 +4,11 @@
 //! newest assignment, and ends with any of them. All other answers need a recent look. Data from the monitor is used
 //! only as long as it is fresh.
 
-use crate::attachment::MonitorAttachment;
 use crate::certificate::NodeCertificate;
-use crate::link::LinkNews;
-use crate::node::look::LOOK_LIMIT;
-use crate::node::passwords::KnownPasswords;
+use crate::limits::QUERY_LIMIT;
+use crate::link::state::LinkState;
+use crate::roles::KnownPasswords;
+use crate::state::attachment::MonitorAttachment;
 use fsm::Millis;
 use shared::goal::{Assignment, NodeGoal};
 use shared::ids::{Epoch, NodeId};
@@ -45,14 +45,14 @@ pub(super) struct NodeSnapshot {
     /// PostgreSQL or its storage has not answered for longer than the node timeout.
     pub(super) is_unhealthy: bool,
     pub(super) report: Option<NodeReport>,
-    pub(super) heard: LinkNews,
+    pub(super) link_state: LinkState,
     pub(super) attachment: MonitorAttachment,
     pub(super) passwords: KnownPasswords,
     pub(super) certificate: Option<Arc<NodeCertificate>>,
     /// The time limit of the running step.
     pub(super) step_limit_ms: Option<u64>,
     /// When the agent started its last look.
-    pub(super) looked: Millis,
+    pub(super) observed_at: Millis,
     pub(super) now: Millis,
 }
 
@@ -68,7 +68,7 @@ pub(super) enum LagOrigin {
 impl NodeSnapshot {
     /// The last assignment from the monitor.
     pub(super) fn assignment(&self) -> Option<&Assignment> {
-        self.heard.answer.as_ref().map(|answer| &*answer.assignment)
+        self.link_state.answer.as_ref().map(|answer| &*answer.assignment)
     }
 
     pub(super) fn timers(&self) -> GroupTimers {
@@ -77,7 +77,7 @@ impl NodeSnapshot {
     }
 
     pub(super) fn look_age_ms(&self) -> u64 {
-        self.now.since(self.looked)
+        self.now.since(self.observed_at)
     }
 
     /// Whether the agent's loop is running.
@@ -89,16 +89,16 @@ impl NodeSnapshot {
     /// The newest report, unless it is outdated. The agent looks about once in each report interval, and a look
     /// waits a second for PostgreSQL. After twice that time, the loop is busy with something else or stuck.
     fn fresh(&self) -> Option<&NodeReport> {
-        let look_limit = u64::try_from(LOOK_LIMIT.as_millis()).unwrap_or(u64::MAX);
-        let limit = look_limit.saturating_mul(2).saturating_add(self.timers().report_interval_ms);
+        let query_limit = u64::try_from(QUERY_LIMIT.as_millis()).unwrap_or(u64::MAX);
+        let limit = query_limit.saturating_mul(2).saturating_add(self.timers().report_interval_ms);
         self.report.as_ref().filter(|_| self.look_age_ms() <= limit)
     }
 
     /// The epoch of this primary, or of the last assignment.
     pub(super) fn epoch(&self) -> Option<Epoch> {
         let accepted = self.report.as_ref().and_then(|report| report.accepted);
-        let heard = self.assignment().map(|assigned| assigned.epoch);
-        heard.or(accepted.map(|accepted| accepted.epoch))
+        let link_state = self.assignment().map(|assigned| assigned.epoch);
+        link_state.or(accepted.map(|accepted| accepted.epoch))
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -167,15 +167,16 @@ impl NodeSnapshot {
 
     /// The end of the primary's log according to the monitor.
     fn announced_end(&self) -> Option<Lsn> {
-        let age = self.now.since(self.heard.at?);
-        let answer = self.heard.answer.as_ref().filter(|_| age <= self.timers().node_timeout_ms)?;
+        let age = self.now.since(self.link_state.at?);
+        let answer =
+            self.link_state.answer.as_ref().filter(|_| age <= self.timers().node_timeout_ms)?;
         let primary = answer.assignment.goal.primary()?;
         answer.flushed.iter().find(|(id, _)| *id == primary).map(|(_, end)| *end)
     }
 
     /// Whether commits may wait for this node: it is in the sync set in force according to the last answer.
     pub(super) fn is_member(&self) -> bool {
-        self.heard.answer.as_ref().is_some_and(|answer| answer.sync_members.contains(&self.id))
+        self.link_state.answer.as_ref().is_some_and(|answer| answer.sync_members.contains(&self.id))
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::snapshot::NodeSnapshot;
 use super::{SnapshotSource, serve_from};
-use crate::attachment::MonitorAttachment;
-use crate::link::LinkNews;
+use crate::link::state::LinkState;
+use crate::state::attachment::MonitorAttachment;
 use anyhow::{Context as _, Result, ensure};
 use fsm::group::{GroupRecord, GroupSnapshot, GroupView, join};
 use fsm::{Millis, Now};
@@ -62,7 +62,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         passwords: None,
         archived: ArchivedLog::default(),
     };
-    let heard = LinkNews { answer: Some(answer), at: Some(NOW), ..LinkNews::default() };
+    let link_state = LinkState { answer: Some(answer), at: Some(NOW), ..LinkState::default() };
     let report = NodeReport { state: goal_state, postgres, ..NodeReport::of_new_node("") };
     Ok(NodeSnapshot {
         certificate: None,
@@ -75,11 +75,11 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         in_force: None,
         is_unhealthy: false,
         report: Some(report),
-        heard,
+        link_state,
         attachment: MonitorAttachment::default(),
         passwords: tokio::sync::watch::channel(Vec::new()).1,
         step_limit_ms: None,
-        looked: NOW.minus(100),
+        observed_at: NOW.minus(100),
         now: NOW,
     })
 }
@@ -128,7 +128,7 @@ fn change(snapshot: &mut NodeSnapshot, change: impl FnOnce(&mut NodeReport)) {
 }
 
 fn change_answer(snapshot: &mut NodeSnapshot, change: impl FnOnce(&mut ReportAnswer)) {
-    if let Some(answer) = &mut snapshot.heard.answer {
+    if let Some(answer) = &mut snapshot.link_state.answer {
         change(answer);
     }
 }
@@ -237,11 +237,11 @@ async fn paths_of_a_primary() -> Result<()> {
     };
     answers("not of this epoch yet", primary().map(|m| with(m, newer)), &["/health"]).await?;
     // The lease ends by itself: a long step, a slow answer and a lost monitor change nothing.
-    let busy = with(primary()?, |m| m.looked = NOW.minus(20_000));
+    let busy = with(primary()?, |m| m.observed_at = NOW.minus(20_000));
     let all_but_health: Vec<_> = all.iter().copied().filter(|path| *path != "/health").collect();
     answers("it is busy", Ok(busy), &all_but_health).await?;
     let silent = |m: &mut NodeSnapshot| {
-        m.heard = LinkNews::default();
+        m.link_state = LinkState::default();
         change(m, |report| report.postgres = PostgresView::default());
     };
     answers("one look was in vain", primary().map(|m| with(m, silent)), &all_but_health).await
@@ -255,7 +255,7 @@ async fn a_standby() -> Result<()> {
     let other = with(standby(0)?, |m| change_answer(m, |answer| answer.sync_members = vec![OTHER]));
     let replica = [&both[..], &["/async", "/asynchronous"]].concat();
     answers("of no sync set", Ok(other), &replica).await?;
-    let alone = with(standby(0)?, |m| m.heard = LinkNews::default());
+    let alone = with(standby(0)?, |m| m.link_state = LinkState::default());
     answers("the monitor is not heard", Ok(alone), &replica).await
 }
 
@@ -287,9 +287,9 @@ async fn a_standby_that_must_not_get_clients() -> Result<()> {
     });
     answers("on its way to maintenance", Ok(before), &["/health"]).await?;
     // By default a look is outdated after 2.5 s, because the keeper or its PostgreSQL is frozen.
-    let young = with(standby(0)?, |m| m.looked = NOW.minus(2500));
+    let young = with(standby(0)?, |m| m.observed_at = NOW.minus(2500));
     ensure!(status(&young, "/replica").await? == 200);
-    let old = with(standby(0)?, |m| m.looked = NOW.minus(2501));
+    let old = with(standby(0)?, |m| m.observed_at = NOW.minus(2501));
     answers("an old look", Ok(old), &[]).await?;
     answers("no report yet", standby(0).map(|m| with(m, |m| m.report = None)), &[]).await
 }
@@ -330,7 +330,7 @@ async fn the_lag_of_a_standby_is_limited() -> Result<()> {
 /// The lag comes from the stream and from the monitor. Without either, it exceeds any limit.
 #[tokio::test]
 async fn the_lag_uses_the_stream_and_the_monitor() -> Result<()> {
-    let by_stream = with(standby(5)?, |m| m.heard.at = Some(NOW.minus(10_000)));
+    let by_stream = with(standby(5)?, |m| m.link_state.at = Some(NOW.minus(10_000)));
     ensure!(status(&by_stream, "/replica?lag=5").await? == 200);
     ensure!(status(&by_stream, "/replica?lag=4").await? == 503);
     let by_monitor = with(standby(5)?, |m| {
@@ -390,7 +390,8 @@ async fn a_primary_with_proof_by_standbys_only() -> Result<()> {
     for (granted, age, expected) in
         [(true, 501, 200), (true, 20_000, 200), (false, 500, 200), (false, 501, 503)]
     {
-        let snapshot = with(primary()?, |it| (it.granted, it.looked) = (granted, NOW.minus(age)));
+        let snapshot =
+            with(primary()?, |it| (it.granted, it.observed_at) = (granted, NOW.minus(age)));
         ensure!(status(&snapshot, "/primary").await? == expected, "{granted} {age}");
     }
     Ok(())
@@ -398,13 +399,13 @@ async fn a_primary_with_proof_by_standbys_only() -> Result<()> {
 
 #[tokio::test]
 async fn a_stuck_loop_is_reported() -> Result<()> {
-    let look = |age, limit| {
-        standby(0).map(|m| with(m, |m| (m.looked, m.step_limit_ms) = (NOW.minus(age), limit)))
+    let observed = |age, limit| {
+        standby(0).map(|m| with(m, |m| (m.observed_at, m.step_limit_ms) = (NOW.minus(age), limit)))
     };
-    ensure!(status(&look(30_000, None)?, "/liveness").await? == 200);
-    ensure!(status(&look(30_001, None)?, "/liveness").await? == 503);
-    ensure!(status(&look(90_000, Some(60_000))?, "/liveness").await? == 200);
-    ensure!(status(&look(90_001, Some(60_000))?, "/liveness").await? == 503);
+    ensure!(status(&observed(30_000, None)?, "/liveness").await? == 200);
+    ensure!(status(&observed(30_001, None)?, "/liveness").await? == 503);
+    ensure!(status(&observed(90_000, Some(60_000))?, "/liveness").await? == 200);
+    ensure!(status(&observed(90_001, Some(60_000))?, "/liveness").await? == 503);
     Ok(())
 }
 

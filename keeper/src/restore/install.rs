@@ -3,8 +3,7 @@
 
 use super::ScratchCopy;
 use super::scratch::{CompleteCopy, remove_tree};
-use crate::node::disk_in_task;
-use crate::steps::{beside, copy_all};
+use crate::disk::{beside, copy_all, disk_in_task};
 use postgres::{durable, storage};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};

@@ -2,9 +2,10 @@
 
 use super::server::CopyServer;
 use super::{CopyPurpose, RestoreError, RestoreJob};
-use crate::archive::{gate, quoted};
-use crate::node::{managed, superuser};
-use crate::steps::{LONGEST_STOP, auto_conf};
+use crate::auto_conf;
+use crate::engine::{self, quoted};
+use crate::limits::LONGEST_STOP;
+use crate::roles::{self, superuser};
 use postgres::datadir::DirectoryContents;
 use postgres::instance::ServerInstance;
 use postgres::postmaster::ServerSignal;
@@ -73,7 +74,7 @@ impl RestoreJob<'_> {
             return Err(server.failure().await);
         }
         if let Some(sql) = &self.sql {
-            superuser::run(copy, managed::KEEPER, "postgres", sql)
+            superuser::run(copy, roles::KEEPER, "postgres", sql)
                 .await
                 .map_err(RestoreError::Other)?;
         }
@@ -145,7 +146,7 @@ impl RestoreJob<'_> {
     /// above 125 it fails instead.
     fn fetch_script(&self) -> String {
         let (file, path) = ("\u{1}", "\u{2}");
-        let server = gate::server(&self.copy.instance, Path::new("/dev/null"));
+        let server = engine::server(&self.copy.instance, Path::new("/dev/null"));
         let call = self.source.archive.get(&server, file, path);
         let variables = call.environment.iter().map(|(name, value)| format!("{name}={value}"));
         let words = variables.chain([call.program.clone()]).chain(call.arguments.clone());

@@ -1,7 +1,7 @@
 //! The place of a restored copy: a directory beside the data directory, and one in each tablespace.
 
 use super::RestoredCopy;
-use crate::node::disk_in_task;
+use crate::disk::{beside, disk_in_task};
 use postgres::datadir::DataDir;
 use postgres::instance::ServerInstance;
 use postgres::postmaster::{Postmaster, ServerSignal};
@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, MutexGuard};
 /// In a complete copy: the task that has made it, and its result.
 const MARK: &str = "pgtandem.restored";
 /// How long the programs of a copy may take to end.
-const END_PATIENCE: Duration = Duration::from_secs(6);
+const END_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Held while a mark is read or removed, and while a copy is installed.
 static MARKED: Mutex<()> = Mutex::const_new(());
@@ -57,7 +57,7 @@ impl ScratchCopy {
             CopyPurpose::NewGroup => ("source", 4),
         };
         let instance = ServerInstance {
-            data_dir: DataDir::new(crate::steps::beside(&node.data_dir.canonical(), name)),
+            data_dir: DataDir::new(beside(&node.data_dir.canonical(), name)),
             port,
             socket_dir: state_dir.to_owned(),
             listen_addresses: String::new(),
@@ -121,10 +121,10 @@ impl ScratchCopy {
         if !dir.path().exists() {
             return Ok(());
         }
-        process::end_tools_on(dir.path(), END_PATIENCE).await;
+        process::end_tools_on(dir.path(), END_TIMEOUT).await;
         if let Some(server) = Postmaster::adopt(&self.instance).await.map_err(io::Error::other)? {
             let stages =
-                [ServerSignal::ImmediateStop, ServerSignal::Kill].map(|it| (it, END_PATIENCE));
+                [ServerSignal::ImmediateStop, ServerSignal::Kill].map(|it| (it, END_TIMEOUT));
             server.stop(&stages).await.map_err(io::Error::other)?;
         }
         let copy = self.clone();

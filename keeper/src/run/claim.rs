@@ -7,8 +7,8 @@
 //!
 //! Not here: two keepers with the same identity, which the monitor tells apart.
 
+use crate::failure::KeeperFailure;
 use crate::options::config::KeeperConfig;
-use crate::output::failure;
 use crate::state::KeeperState;
 use postgres::datadir::DataDir;
 use postgres::durable::{self, DurableError};
@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 /// In the data directory, so copies of the directory contain it too.
 const FILE: &str = "pgtandem.claim";
 /// How often the owner reads its claim, a small file. No event reports a write from another host.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_secs(2);
 /// How long the owner has to restore its claim: two checks, and the delay of a busy host.
 const OBJECTION: Duration = Duration::from_secs(5);
 /// How often a waiting keeper checks whether its claim was replaced.
@@ -173,7 +173,7 @@ fn in_use(config: &KeeperConfig, owner: &ClaimFile) -> ApiError {
         owner.host,
         owner.port
     );
-    failure(3, "data_directory_in_use", message)
+    KeeperFailure::DataDirectoryInUse.error(message)
 }
 
 impl ClaimedDirectory {
@@ -196,7 +196,7 @@ impl ClaimedDirectory {
         let (mut missing, mut foreign) = (false, 0);
         loop {
             tokio::select! {
-                () = sleep(LOOK) => {}
+                () = sleep(POLL) => {}
                 // A directory in which a server starts is complete. Without the claim, the next keeper would wait.
                 Ok(()) = server.changed() => {
                     if server.borrow().is_none() {
@@ -207,8 +207,8 @@ impl ClaimedDirectory {
                 }
             }
             let claimed = self.clone();
-            let looked = tokio::task::spawn_blocking(move || claimed.look(missing)).await;
-            let Ok(found) = looked else { return };
+            let observed_at = tokio::task::spawn_blocking(move || claimed.observe(missing)).await;
+            let Ok(found) = observed_at else { return };
             missing = found == FoundClaim::Missing;
             foreign = if found == FoundClaim::Foreign { foreign + 1 } else { 0 };
             if foreign == CONTESTED {
@@ -222,7 +222,7 @@ impl ClaimedDirectory {
 
     /// Does not write into a directory that is being filled or removed: a missing claim is written only if it was
     /// also missing at the last check.
-    fn look(&self, was_missing: bool) -> FoundClaim {
+    fn observe(&self, was_missing: bool) -> FoundClaim {
         let found = match self.read() {
             Some(found) if found == self.claim => return FoundClaim::Own,
             Some(_) if has_cluster(&self.data_dir) => FoundClaim::Foreign,
@@ -285,16 +285,19 @@ mod tests {
             claim,
         };
         let (owner, other) = (of(claim("a", "1", "host1")), of(claim("b", "2", "host2")));
-        assert_eq!(owner.look(true), FoundClaim::Missing);
+        assert_eq!(owner.observe(true), FoundClaim::Missing);
         assert_eq!(owner.read(), None, "initdb needs an empty directory");
         other.write().unwrap();
-        assert_eq!(owner.look(true), FoundClaim::Missing, "a long copy is no other keeper");
+        assert_eq!(owner.observe(true), FoundClaim::Missing, "a long copy is no other keeper");
         std::fs::remove_file(dir.path().join(FILE)).unwrap();
         std::fs::write(dir.path().join("PG_VERSION"), "15\n").unwrap();
-        assert_eq!((owner.look(false), owner.read()), (FoundClaim::Missing, None));
-        assert_eq!((owner.look(true), owner.look(true)), (FoundClaim::Missing, FoundClaim::Own));
+        assert_eq!((owner.observe(false), owner.read()), (FoundClaim::Missing, None));
+        assert_eq!(
+            (owner.observe(true), owner.observe(true)),
+            (FoundClaim::Missing, FoundClaim::Own)
+        );
         other.write().unwrap();
-        assert_eq!(owner.look(false), FoundClaim::Foreign);
+        assert_eq!(owner.observe(false), FoundClaim::Foreign);
         assert_eq!(other.read(), Some(owner.claim));
     }
 }

@@ -2,10 +2,10 @@
 
 use super::MonitorConfigError;
 use crate::access::{AccessPolicy, PlainHttp};
+use net::monitor::CertificateFiles;
 use shared::host::HostAddress;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use tls::monitor::CertificateFiles;
 
 /// The options as they are given.
 #[derive(Clone, Debug, Default, clap::Args)]

@@ -156,7 +156,7 @@ impl HeldAnswers {
             .filter(|(id, held)| {
                 held.hold.deadline <= now
                     || is_time && held.hold.known.is_some() && held.hold.deadline <= soon
-                    || self.is_news(**id, held)
+                    || self.is_urgent(**id, held)
                     || quarantined
                     || gets_no_orders(record, **id)
             })
@@ -210,7 +210,7 @@ impl HeldAnswers {
         self.held.values().map(|held| held.hold.deadline).min()
     }
 
-    fn is_news(&self, id: NodeId, held: &HeldReport) -> bool {
+    fn is_urgent(&self, id: NodeId, held: &HeldReport) -> bool {
         self.contents.get(&id).is_none_or(|contents| {
             let has_other = held.hold.known.is_some_and(|tag| tag != contents.tag);
             !contents.delivered || has_other || held.revision < contents.since
@@ -229,7 +229,7 @@ impl HeldAnswers {
         }
         let contents = self.contents.get(&id).ok_or(ReportRefused::Dropped)?;
         let lease = goals::lease(record, id);
-        view.note_lease(lease, now);
+        view.record_lease(lease, now);
         let (tag, report) = (contents.tag, view.report(id));
         let whole = (held.hold.known != Some(tag)).then(|| Arc::clone(&contents.assignment));
         Ok(Box::new(ReportAnswer {
@@ -307,7 +307,7 @@ fn sync_members(record: &GroupRecord) -> Vec<NodeId> {
 
 /// What the primary has archived, or what the leader of a standby cluster has found in the archive.
 fn archived(record: &GroupRecord, view: &GroupView) -> ArchivedLog {
-    let leader = record.standby_cluster.as_ref().and_then(|cluster| cluster.leader);
+    let leader = record.standby_cluster().and_then(|cluster| cluster.leader);
     let report = record.primary.or(leader).and_then(|source| view.report(source));
     report
         .and_then(|report| report.archive.as_ref())

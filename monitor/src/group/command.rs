@@ -1,9 +1,9 @@
 //! The commands and queries of a group's task.
 
 use super::ClosedConnection;
-use crate::probe::ProbeFinding;
 use crate::store::RequestReceipt;
 use fsm::Millis;
+use fsm::group::view::{MonitorContact, ProbeResult};
 use fsm::group::{ActionOrigin, GroupDecision, GroupSnapshot};
 use shared::api::{ApiError, JoinRequest, NodeIdentity, OperationResult, OperatorAction};
 use shared::ids::{GroupId, NodeId, Revision};
@@ -18,7 +18,7 @@ pub type ReportReply = Result<Box<ShortAnswer>, ReportRefused>;
 /// The part of the answer to a join that the group provides.
 pub type JoinReply = Result<(NodeIdentity, GroupId, GroupTimers), ApiError>;
 /// A function that reads the group's state between two changes.
-pub type GroupLook = Box<dyn FnOnce(&GroupSnapshot<'_>) + Send>;
+pub type GroupQuery = Box<dyn FnOnce(&GroupSnapshot<'_>) + Send>;
 
 /// A command or query for a group's task.
 pub enum GroupCommand {
@@ -29,7 +29,7 @@ pub enum GroupCommand {
     /// The result of a probe.
     Found(ProbeFinding),
     /// Reads the group's state.
-    Inspect(GroupLook),
+    Inspect(GroupQuery),
     /// Requests a check with this number from the keepers.
     Check(u64),
     /// An operator's request.
@@ -139,4 +139,44 @@ pub struct WatchedGroup {
     pub revision: Revision,
     /// The id of the newest stored event; 0: none.
     pub newest_event: u64,
+}
+
+/// The result of a probe.
+#[derive(Clone, Debug)]
+pub enum ProbeFinding {
+    /// The result of a connection to the node's keeper.
+    Keeper {
+        /// The node.
+        node: NodeId,
+        /// The result.
+        probe: ProbeResult,
+    },
+    /// The result of a connection to its PostgreSQL.
+    Postgres {
+        /// The node.
+        node: NodeId,
+        /// The result.
+        probe: ProbeResult,
+    },
+    /// What a peer can reach of the node.
+    Peer {
+        /// The node.
+        node: NodeId,
+        /// The peer.
+        peer: NodeId,
+        /// The result.
+        probe: ProbeResult,
+    },
+    /// Which monitor answers the node's reports: this one, or another.
+    Monitor {
+        /// The node.
+        node: NodeId,
+        /// What its keeper reports about it.
+        contact: MonitorContact,
+    },
+    /// The round has ended.
+    Finished {
+        /// The node.
+        node: NodeId,
+    },
 }

@@ -1,7 +1,7 @@
 //! A group's task while another monitor leads, and when that changes.
 
 use super::{DatabaseWork, GroupTask};
-use crate::http::not_leader;
+use crate::error::not_leader;
 use crate::leadership::{LeadPeriod, Leadership};
 use fsm::group::GroupRecord;
 use fsm::trace::DecisionCause;

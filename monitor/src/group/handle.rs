@@ -4,21 +4,19 @@ use super::command::{
     GroupCommand, IncomingReport, JoinReply, ReportHold, ReportReply, WatchedGroup,
 };
 use super::connection::{ChannelGuard, ConnectionGuard};
+use super::hook_errors::HookErrors;
+use super::probe::GroupProber;
 use super::{DatabaseWork, EventFeed, GroupLoad, GroupTask, HeldAnswers, TaskContext};
-use crate::clock;
-use crate::hooks::HookTroubles;
-use crate::http::unavailable;
-use crate::probe::GroupProber;
+use crate::error::unavailable;
 use crate::rejections::RejectedKeepers;
-use crate::secret;
-use crate::service::HigherRanks;
 use crate::store::RequestReceipt;
+use crate::{clock, secret};
 use fsm::group::{ActionOrigin, GroupDecision, GroupRecord, GroupSnapshot, GroupView};
 use shared::api::{ApiError, JoinRequest, NodeIdentity, OperationResult, OperatorAction};
-use shared::ids::NodeName;
-use shared::report::NodeReport;
+use shared::ids::{NodeId, NodeName};
+use shared::report::{MonitorRank, NodeReport};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -40,7 +38,7 @@ struct HandleParts {
     load: watch::Receiver<GroupLoad>,
     feed: Arc<EventFeed>,
     context: Arc<TaskContext>,
-    troubles: HookTroubles,
+    errors: HookErrors,
     rejections: RejectedKeepers,
     /// Only a rescue changes it, for which the monitor is stopped.
     founded: u64,
@@ -86,7 +84,7 @@ impl GroupHandle {
             record,
         };
         drop(tokio::spawn(task.run(receiver)));
-        let (troubles, rejections) = (HookTroubles::default(), RejectedKeepers::default());
+        let (errors, rejections) = (HookErrors::default(), RejectedKeepers::default());
         Self(Arc::new(HandleParts {
             commands: sender,
             watched,
@@ -94,7 +92,7 @@ impl GroupHandle {
             load,
             feed,
             context,
-            troubles,
+            errors,
             rejections,
             founded,
             higher_ranks: HigherRanks::default(),
@@ -127,17 +125,17 @@ impl GroupHandle {
     }
 
     /// Reads the group's state between two changes.
-    pub async fn inspect<T, F>(&self, look: F) -> Result<T, ApiError>
+    pub async fn inspect<T, F>(&self, query: F) -> Result<T, ApiError>
     where
         T: Send + 'static,
         F: FnOnce(&GroupSnapshot<'_>) -> T + Send + 'static,
     {
         let (reply, answer) = oneshot::channel();
-        let look = Box::new(move |group: &GroupSnapshot<'_>| {
+        let query = Box::new(move |group: &GroupSnapshot<'_>| {
             // The client may have closed the connection.
-            drop(reply.send(look(group)));
+            drop(reply.send(query(group)));
         });
-        self.send(GroupCommand::Inspect(look)).await?;
+        self.send(GroupCommand::Inspect(query)).await?;
         answer.await.map_err(|_| unavailable("the monitor is stopping"))
     }
 
@@ -193,8 +191,8 @@ impl GroupHandle {
     }
 
     /// The problems of the hooks that receive this formation's events.
-    pub fn troubles(&self) -> &HookTroubles {
-        &self.0.troubles
+    pub fn errors(&self) -> &HookErrors {
+        &self.0.errors
     }
 
     /// See [`shared::report::MonitorRank::founded`].
@@ -223,7 +221,7 @@ impl GroupHandle {
 
     /// Warnings for `status` that do not come from observations of the nodes.
     pub fn warnings(&self) -> Vec<String> {
-        self.0.troubles.all().into_iter().chain(self.0.rejections.all()).collect()
+        self.0.errors.all().into_iter().chain(self.0.rejections.all()).collect()
     }
 
     /// The newest events.
@@ -252,5 +250,15 @@ async fn decided<T>(answer: oneshot::Receiver<T>) -> Result<T, ApiError> {
             "the monitor is stopping, or no longer leads; try again, with the same Idempotency-Key",
         )),
         Err(_) => Err(unavailable("the monitor's database did not answer in time")),
+    }
+}
+
+/// The nodes of a group whose last call had a higher rank than the monitor.
+#[derive(Debug, Default)]
+pub(crate) struct HigherRanks(Mutex<BTreeMap<NodeId, (NodeName, Option<MonitorRank>)>>);
+
+impl HigherRanks {
+    pub fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (NodeName, Option<MonitorRank>)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

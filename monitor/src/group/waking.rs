@@ -21,7 +21,7 @@ impl GroupTask {
     pub(super) fn needs_turn(&mut self) -> bool {
         let now = clock::millis();
         self.rounds = 0;
-        if self.calm_ms(now).is_none() {
+        if self.steady_ms(now).is_none() {
             self.may_hurry = CHECKS.take(now);
             return true;
         }
@@ -31,11 +31,11 @@ impl GroupTask {
     /// How long the task can wait before the next check, in milliseconds.
     pub(super) fn next_wake(&mut self) -> u64 {
         let now = clock::millis();
-        let calm = self.calm_ms(now);
-        self.may_hurry |= calm.is_some();
+        let steady = self.steady_ms(now);
+        self.may_hurry |= steady.is_some();
         let quarters = if self.may_hurry { 1 } else { LONGEST_QUARTERS };
         let tick =
-            calm.unwrap_or(self.timers().report_interval_ms * quarters / 4).max(SHORTEST_TICK_MS);
+            steady.unwrap_or(self.timers().report_interval_ms * quarters / 4).max(SHORTEST_TICK_MS);
         let deadline = if self.started { self.answers.next_deadline() } else { None };
         let wait = deadline.map_or(tick, |deadline| deadline.since(now).clamp(1, tick));
         self.waiting = (now, wait);
@@ -61,10 +61,10 @@ impl GroupTask {
     }
 
     /// In a healthy group the reports wake the task often enough. Returns the time until one of them is missed.
-    fn calm_ms(&self, now: Millis) -> Option<u64> {
+    fn steady_ms(&self, now: Millis) -> Option<u64> {
         let (record, timers) = (&self.record, self.timers());
         let is_settled = record.phase == GroupPhase::Serving && record.operation.is_none();
-        if self.work.is_away() || !(is_settled || record.nodes.is_empty()) {
+        if self.work.is_unavailable() || !(is_settled || record.nodes.is_empty()) {
             return None;
         }
         let mut left = timers.report_interval_ms * LONGEST_QUARTERS / 4;

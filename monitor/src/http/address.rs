@@ -22,7 +22,7 @@ fn check_host(host: &str, other: Option<IpAddr>) -> Result<(), String> {
             "host '{host}' is neither a host name nor an address; an address is written in full, such as 10.0.0.11"
         ));
     }
-    if tls::node::is_reserved(host) {
+    if net::node::is_reserved(host) {
         return Err(format!(
             "host {host} is reserved for the certificates of pgtandem: give the name or the address of the machine"
         ));

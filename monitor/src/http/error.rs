@@ -1,5 +1,6 @@
 //! Errors as HTTP answers. The status follows from the exit code of the operator's command and the reason.
 
+use crate::error::store_failed;
 use crate::group::ReportRefused;
 use crate::store::StoreError;
 use axum::Json;
@@ -96,42 +97,6 @@ impl From<ReportRefused> for HttpFailure {
         };
         ApiError::new(reason, refused.to_string()).into()
     }
-}
-
-/// Temporarily unavailable.
-pub fn unavailable(message: &str) -> ApiError {
-    ApiError::new(ErrorReason::Unavailable, message)
-}
-
-/// The database is unavailable; whether the request was stored is not known.
-pub fn store_away() -> ApiError {
-    let message = "the monitor's database is unavailable; try again, with the same Idempotency-Key";
-    ApiError::new(ErrorReason::StoreAway, message)
-}
-
-/// Another monitor leads, or none; a request that was in progress may have been stored.
-pub fn not_leader() -> ApiError {
-    let message =
-        "the leader of the monitors has changed; try again, with the same Idempotency-Key";
-    ApiError::new(ErrorReason::NotLeader, message)
-}
-
-/// An internal error.
-pub fn internal(message: &str) -> ApiError {
-    ApiError::new(ErrorReason::Internal, message)
-}
-
-/// The answer for a failed call of the store.
-pub fn store_failed(error: &StoreError) -> ApiError {
-    if matches!(error, StoreError::NotLeader) {
-        return not_leader();
-    }
-    if error.is_away() {
-        return store_away();
-    }
-    let cause = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
-    tracing::error!("{error}: {cause}");
-    internal(&error.to_string())
 }
 
 /// The answer for an unknown path.

@@ -2,8 +2,9 @@
 //! task does not wait for them.
 
 use super::extract::{JsonBody, PathPart, UrlParameters};
-use super::{HttpResult, HttpState, internal};
+use super::{HttpResult, HttpState};
 use crate::certificate::host_of;
+use crate::error::internal;
 use crate::group::GroupHandle;
 use axum::Json;
 use fsm::group::{GroupRecord, GroupSnapshot};
@@ -157,12 +158,12 @@ pub(super) async fn timelines(
 
 pub(super) async fn on_a_copy<T: Send + 'static>(
     group: &GroupHandle,
-    look: impl FnOnce(&GroupSnapshot<'_>) -> Result<T, ApiError> + Send + 'static,
+    query: impl FnOnce(&GroupSnapshot<'_>) -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {
     let copy = group.inspect(|group| (group.record.clone(), group.view.clone(), group.now));
     let (record, view, now) = copy.await?;
     let looked =
-        tokio::task::spawn_blocking(move || look(&GroupSnapshot::new(&record, &view, now))).await;
+        tokio::task::spawn_blocking(move || query(&GroupSnapshot::new(&record, &view, now))).await;
     looked.unwrap_or_else(|error| Err(internal(&format!("the prediction failed: {error}"))))
 }
 

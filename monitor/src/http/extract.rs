@@ -6,12 +6,12 @@ use axum::extract::{FromRequest, FromRequestParts, Query, RawPathParams, Request
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_LENGTH;
 use axum::http::request::Parts;
+use net::channel::ChannelRequest;
 use serde::de::DeserializeOwned;
 use shared::api::ErrorReason;
 use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
-use tls::channel::ChannelRequest;
 use tokio::time::timeout;
 
 /// The maximum size of a body, which is also the default of the HTTP server.

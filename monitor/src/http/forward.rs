@@ -6,8 +6,9 @@
 
 use super::error::HttpFailure;
 use super::extract::whole_body;
-use super::{HttpResult, HttpState, not_leader, unavailable};
+use super::{HttpResult, HttpState};
 use crate::access::is_privileged;
+use crate::error::{not_leader, unavailable};
 use crate::leadership::{LeaderRole, Leadership};
 use crate::service::MonitorService;
 use axum::body::{Body, Bytes};
@@ -18,9 +19,9 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use futures::StreamExt as _;
+use net::server::{ClientConnection, ConnectedClient};
 use shared::api::{ApiError, ErrorReason};
 use std::time::Duration;
-use tls::server::{ClientConnection, ConnectedClient};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -65,7 +66,7 @@ pub(super) async fn to_leader(
 }
 
 /// How long a request waits for a leader.
-pub(super) fn leader_patience(leadership: &Leadership) -> Duration {
+pub(super) fn leader_timeout(leadership: &Leadership) -> Duration {
     leadership.peer_timeout() * 2 + ELECTION_MARGIN
 }
 
@@ -84,7 +85,7 @@ struct RoutedRequest<'a> {
 impl RoutedRequest<'_> {
     async fn route(&self) -> Response {
         let leadership = self.service.leadership();
-        let patience = leader_patience(leadership);
+        let max_wait = leader_timeout(leadership);
         let (mut roles, mut deadline) = (leadership.role(), None);
         loop {
             let role = roles.borrow_and_update().clone();
@@ -100,7 +101,7 @@ impl RoutedRequest<'_> {
             }
             let since =
                 if let LeaderRole::Leaderless(since) = role { since } else { Instant::now() };
-            let end = *deadline.get_or_insert(since + patience);
+            let end = *deadline.get_or_insert(since + max_wait);
             if Instant::now() >= end || *self.service.stopping().borrow() {
                 return match failure {
                     Some(failure) => failure,

@@ -11,9 +11,9 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use net::server::{ClientConnection, ConnectedClient};
 use shared::api::{ApiError, ErrorReason, NodeIdentity, OperatorAction, TokenRole};
 use std::sync::Arc;
-use tls::server::{ClientConnection, ConnectedClient};
 
 /// The longest name that an operator can give.
 const LONGEST_NAME: usize = 64;

@@ -45,15 +45,5 @@ pub(super) async fn rules() -> Json<serde_json::Value> {
 
 /// The rules of the state machine as JSON.
 pub fn rules_json() -> serde_json::Value {
-    RULES
-        .iter()
-        .map(|rule| {
-            serde_json::json!({
-                "rule": rule.name,
-                "phase": rule.phase,
-                "conditions": rule.conditions,
-                "next": rule.next,
-            })
-        })
-        .collect()
+    serde_json::json!(RULES)
 }

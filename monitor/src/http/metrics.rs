@@ -1,13 +1,14 @@
 //! `/metrics`, and the times of requests.
 
 use super::HttpState;
-use crate::metrics::gauges::{GroupGauges, of_monitor};
+use crate::metrics::gauges::GroupGauges;
+use crate::service::MonitorService;
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request};
 use axum::http::header::CONTENT_TYPE;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use program::gauges::TEXT_FORMAT;
+use program::gauges::{GaugeText, TEXT_FORMAT};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -43,4 +44,27 @@ pub(super) async fn time_request(
     let _timer = (!waits)
         .then(|| service.metrics().requests.with_label_values(&[route.as_str()]).start_timer());
     next.run(request).await
+}
+
+pub(crate) fn of_monitor(service: &MonitorService) -> GaugeText {
+    let mut text = GaugeText::new("pgtandem_");
+    text.add("ready", "Whether the monitor serves requests.", u8::from(service.readiness().ready));
+    text.add(
+        "reports_stretched",
+        "Whether healthy standbys report less often.",
+        u8::from(service.stretch().is_on()),
+    );
+    let end = service.certificate().ends_at().map(|end| end.timestamp());
+    text.add_known(
+        "certificate_end_timestamp_seconds",
+        "When the monitor's certificate ends.",
+        end,
+    );
+    let (list, is_leader) = (service.monitor_list(), service.leadership().period().is_some());
+    text.add("monitor_leader", "Whether this monitor is the leader.", u8::from(is_leader));
+    text.add("monitor_term", "Rises with each election of a leading monitor.", list.term);
+    text.add("monitor_voters", "The number of monitors that can lead.", list.voters);
+    let help = "How many more monitors may fail before failover stops; only on the leader.";
+    text.add_known("monitor_losses_tolerated", help, is_leader.then_some(list.tolerates));
+    text
 }

@@ -7,15 +7,16 @@ use super::nodes::reports::{ReportPath, answer_here};
 use super::{HttpResult, HttpState, address};
 use crate::peers::PEER_PROTOCOL;
 use crate::peers::client::PeerCall;
+use crate::raft::PeerRequest;
 use crate::service::{JoinedMonitor, MonitorJoin};
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use axum::{Extension, Json};
+use net::server::{ClientConnection, ConnectedClient};
 use serde::Deserialize;
 use shared::api::{ApiError, ErrorReason, MonitorList, TransferLeader};
 use shared::report::FailedReport;
-use tls::server::{ClientConnection, ConnectedClient};
 
 /// The largest message is a copy of all tables without the events: some kilobytes for each formation.
 const MESSAGE_BYTES: usize = 1 << 30;
@@ -101,7 +102,7 @@ pub(super) async fn peer_channel(
     Ok(channel.accept(usize::MAX, move |json| {
         // The channel may outlive the authority.
         let proven = service.certificate().peers().check_sender(&headers);
-        let (service, call) = (service.clone(), parse_text::<PeerCall>(json));
+        let (service, call) = (service.clone(), parse_text::<PeerCall<Box<PeerRequest>>>(json));
         let answered = async move {
             proven?;
             Ok::<_, HttpFailure>(match call? {

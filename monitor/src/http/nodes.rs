@@ -1,7 +1,7 @@
 //! The keepers' calls: the join here, the others in modules.
 
 mod certificate;
-mod occupant;
+mod previous_keeper;
 pub(super) mod reports;
 
 pub(super) use certificate::certify;
@@ -13,11 +13,11 @@ use crate::group::GroupHandle;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use fsm::group::{NodeRecord, join};
+use net::server::{ClientConnection, ConnectedClient};
 use serde::Deserialize;
 use shared::api::{ErrorReason, JoinAnswer, JoinRequest};
 use shared::ids::FormationId;
 use std::net::IpAddr;
-use tls::server::{ClientConnection, ConnectedClient};
 
 /// `?formation=NAME&wait_ms=N&follower_ms=N`.
 #[derive(Deserialize)]
@@ -76,7 +76,7 @@ async fn admit(
     check_protocol(service.protocol(), request.protocol)?;
     if request.identity.is_none() {
         address::check(&request.host, other_host)?;
-    } else if !request.unchanged && tls::node::is_reserved(&request.host) {
+    } else if !request.unchanged && net::node::is_reserved(&request.host) {
         address::check(&request.host, None)?;
     }
     let group = match &request.identity {
@@ -92,7 +92,7 @@ async fn admit(
         service.access().admit(&request.formation, request.token.as_deref())?;
     }
     request.answers_there = lives_where_another_did(&group, &request).await?;
-    request.replaces = look_for_former(&group, &request).await?;
+    request.replaces = detect_former(&group, &request).await?;
     let (identity, number, timers) = group.join(request).await?;
     let passwords = group.context().passwords.present();
     let monitors = service.monitors().to_vec();
@@ -114,12 +114,12 @@ async fn lives_where_another_did(group: &GroupHandle, request: &JoinRequest) -> 
         (!snapshot.is_reporting(*other)).then(|| timers.report_interval())
     });
     let Some(limit) = known.await? else { return Ok(false) };
-    Ok(occupant::is_at(&request.rest, process, limit).await)
+    Ok(previous_keeper::is_at(&request.rest, process, limit).await)
 }
 
 /// Rejects a second keeper process of a node while the first may still be running. Returns the accepted process that
 /// this one replaces.
-async fn look_for_former(group: &GroupHandle, request: &JoinRequest) -> HttpResult<Option<String>> {
+async fn detect_former(group: &GroupHandle, request: &JoinRequest) -> HttpResult<Option<String>> {
     let Some(identity) = request.identity.clone() else { return Ok(None) };
     let asked = request.clone();
     let known = group.inspect(move |group| {
@@ -130,7 +130,7 @@ async fn look_for_former(group: &GroupHandle, request: &JoinRequest) -> HttpResu
     });
     let Some((node, former)) = known.await? else { return Ok(None) };
     if let Some(limit) = former {
-        let found = occupant::find(&node, &identity, request, limit).await;
+        let found = previous_keeper::find(&node, &identity, request, limit).await;
         let asked = request.clone();
         let admitted = group.inspect(move |group| join::admit(group, &asked, found));
         admitted.await??;

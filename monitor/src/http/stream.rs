@@ -127,7 +127,7 @@ struct SentStatuses {
 #[derive(PartialEq)]
 struct StatusEssence {
     status: GroupStatus,
-    heard: Vec<(NodeId, Millis)>,
+    reported: Vec<(NodeId, Millis)>,
 }
 
 impl SentStatuses {
@@ -152,8 +152,8 @@ impl SentStatuses {
             tokio::time::sleep_until(self.not_before).await;
             // Later observations belong to the next status.
             self.seen.mark_unchanged();
-            let looked = group.inspect(|group| (look(group), group.timers));
-            let ((mut status, mut essence), timers) = looked.await.ok()?;
+            let inspected = group.inspect(|group| (status_of(group), group.timers));
+            let ((mut status, mut essence), timers) = inspected.await.ok()?;
             status.monitors = self.service.monitors_for(&timers).map(Box::new);
             let mut warnings = group.warnings();
             warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));
@@ -169,7 +169,7 @@ impl SentStatuses {
     }
 }
 
-fn look(group: &GroupSnapshot<'_>) -> (GroupStatus, StatusEssence) {
+fn status_of(group: &GroupSnapshot<'_>) -> (GroupStatus, StatusEssence) {
     let status = status(group);
     let mut timeless = status.clone();
     timeless.taken_at = None;
@@ -178,8 +178,9 @@ fn look(group: &GroupSnapshot<'_>) -> (GroupStatus, StatusEssence) {
         node.health_checked_at = None;
         node.last_report_at = None;
     }
-    let heard = group.view.nodes.iter().map(|(id, evidence)| (*id, evidence.reported_at)).collect();
-    (status, StatusEssence { status: timeless, heard })
+    let reported =
+        group.view.nodes.iter().map(|(id, evidence)| (*id, evidence.reported_at)).collect();
+    (status, StatusEssence { status: timeless, reported })
 }
 
 /// `GET .../stream`: from the present on, or after an id.

@@ -1,8 +1,9 @@
 //! Tokens of keepers, operators and programs, the end of plain HTTP, and the replacement of authority and passwords.
 
 use super::extract::{PathPart, parse_body};
-use super::{HttpResult, HttpState, unavailable};
+use super::{HttpResult, HttpState};
 use crate::access::{NewToken, Requester};
+use crate::error::unavailable;
 use crate::service::password_change;
 use axum::body::Bytes;
 use axum::http::StatusCode;

@@ -1,35 +1,11 @@
 //! The gauges of the monitor, its groups and their nodes.
 
-use crate::service::MonitorService;
 use fsm::explain::status::status;
 use fsm::group::GroupSnapshot;
 use fsm::whatif::wal_at_risk;
 use program::gauges::{GaugeText, seconds};
 use shared::api::{GroupStatus, NodeStatus};
 use shared::report::Lease;
-
-pub(crate) fn of_monitor(service: &MonitorService) -> GaugeText {
-    let mut text = GaugeText::new("pgtandem_");
-    text.add("ready", "Whether the monitor serves requests.", u8::from(service.readiness().ready));
-    text.add(
-        "reports_stretched",
-        "Whether healthy standbys report less often.",
-        u8::from(service.stretch().is_on()),
-    );
-    let end = service.certificate().ends_at().map(|end| end.timestamp());
-    text.add_known(
-        "certificate_end_timestamp_seconds",
-        "When the monitor's certificate ends.",
-        end,
-    );
-    let (list, is_leader) = (service.monitor_list(), service.leadership().period().is_some());
-    text.add("monitor_leader", "Whether this monitor is the leader.", u8::from(is_leader));
-    text.add("monitor_term", "Rises with each election of a leading monitor.", list.term);
-    text.add("monitor_voters", "The number of monitors that can lead.", list.voters);
-    let help = "How many more monitors may fail before failover stops; only on the leader.";
-    text.add_known("monitor_losses_tolerated", help, is_leader.then_some(list.tolerates));
-    text
-}
 
 /// The gauges of the groups that were added so far.
 pub(crate) struct GroupGauges {

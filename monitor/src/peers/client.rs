@@ -2,10 +2,12 @@
 //! client shows the same by a hash of the authority's private key, which only monitors have.
 
 use super::PEER_PROTOCOL;
-use crate::http::unavailable;
-use crate::raft::{PeerNetwork, PeerRequest};
+use crate::error::unavailable;
 use crate::secret;
-use async_trait::async_trait;
+use net::TlsError;
+use net::authority::StoredAuthority;
+use net::channel::{ChannelClient, ChannelError, ChannelLimits, ChannelTarget};
+use net::trust::TrustedAuthorities;
 use reqwest::header::{HeaderMap, HeaderValue};
 use reqwest::{Method, RequestBuilder, Response, redirect};
 use serde::de::DeserializeOwned;
@@ -15,10 +17,6 @@ use shared::report::{FailedReport, ReportCall, ReportOutcome};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
-use tls::TlsError;
-use tls::authority::StoredAuthority;
-use tls::channel::{ChannelClient, ChannelError, ChannelLimits, ChannelTarget};
-use tls::trust::TrustedAuthorities;
 
 /// The header with the proofs.
 const PROOF_HEADER: &str = "pgtandem-peer";
@@ -35,7 +33,7 @@ const CHANNEL_LIMITS: ChannelLimits = ChannelLimits {
 /// A call on a channel between monitors.
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum PeerCall<Request = Box<PeerRequest>> {
+pub(crate) enum PeerCall<Request> {
     Raft(Request),
     Report { call: ReportCall, is_private: bool },
 }
@@ -83,7 +81,7 @@ impl PeerClient {
         former: Option<&StoredAuthority>,
     ) {
         let proof = |authority: &StoredAuthority| {
-            tls::token::hex(&Sha256::digest(format!("{PROOF_HEADER}{}", authority.private_key)))
+            net::token::hex(&Sha256::digest(format!("{PROOF_HEADER}{}", authority.private_key)))
         };
         let proofs: Vec<_> = former.into_iter().chain([present]).map(proof).collect();
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
@@ -117,7 +115,7 @@ impl PeerClient {
         is_private: bool,
     ) -> ReportOutcome {
         let held = Duration::from_millis(call.wait_ms).min(SILENCE);
-        let call: PeerCall = PeerCall::Report { call, is_private };
+        let call: PeerCall<()> = PeerCall::Report { call, is_private };
         self.channel(url).call(&call, Some(held)).await.unwrap_or_else(|error| {
             Err(FailedReport {
                 status: 503,
@@ -147,6 +145,25 @@ impl PeerClient {
         }
         headers
     }
+
+    pub(crate) async fn send_raft(
+        &self,
+        url: &str,
+        request: impl serde::Serialize + Sync,
+        is_heartbeat: bool,
+    ) -> Result<serde_json::Value, ApiError> {
+        if is_heartbeat {
+            match self.channel(url).call(&PeerCall::Raft(&request), Some(Duration::ZERO)).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(FailedReport { error, .. })) => return Err(error),
+                // The answer to a request has the reason.
+                Err(ChannelError::Unsupported) => {}
+                Err(error) => return Err(unavailable(&error.to_string())),
+            }
+        }
+        let call = self.request(Method::POST, url, &peer_path());
+        read_answer(call.json(&request).send().await).await
+    }
 }
 
 fn secure_url(url: &str, path: &str) -> String {
@@ -162,7 +179,7 @@ pub(crate) async fn read_answer<T: DeserializeOwned>(
     sent: reqwest::Result<Response>,
 ) -> Result<T, ApiError> {
     let failed = |error: reqwest::Error| {
-        if let Some(refusal) = tls::trust::refusal(&error) {
+        if let Some(refusal) = net::trust::refusal(&error) {
             return ApiError::new(ErrorReason::BadToken, refusal);
         }
         ApiError::new(ErrorReason::Unavailable, anyhow::Error::from(error).root_cause().to_string())
@@ -172,21 +189,4 @@ pub(crate) async fn read_answer<T: DeserializeOwned>(
         return response.json().await.map_err(failed);
     }
     Err(response.json().await.map_err(failed)?)
-}
-
-#[async_trait]
-impl PeerNetwork for PeerClient {
-    async fn send(&self, url: &str, request: PeerRequest) -> Result<serde_json::Value, ApiError> {
-        if request.is_heartbeat() {
-            match self.channel(url).call(&PeerCall::Raft(&request), Some(Duration::ZERO)).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(FailedReport { error, .. })) => return Err(error),
-                // The answer to a request has the reason.
-                Err(ChannelError::Unsupported) => {}
-                Err(error) => return Err(unavailable(&error.to_string())),
-            }
-        }
-        let call = self.request(Method::POST, url, &peer_path());
-        read_answer(call.json(&request).send().await).await
-    }
 }

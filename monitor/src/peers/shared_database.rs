@@ -5,10 +5,10 @@
 //! leader for the requests that arrived before it (docs/internals/safety.md, rule 15).
 
 use super::{ExcludedMonitor, LocalMonitor, MemberView, MonitorPeers, PeersView};
-use crate::http::store_failed;
+use crate::error::store_failed;
 use crate::leadership::{ConfirmedLead, Leadership};
 use crate::store::{
-    LeaderRow, MonitorAddress, RecordStore, SharedMember, StoreDoor, StoreEntry, StoreError,
+    LeaderRow, MonitorAddress, RecordStore, SharedMember, StoreEntry, StoreError, StoreWriter,
 };
 use async_trait::async_trait;
 use shared::api::{ApiError, ErrorReason, MonitorRole, MonitorState};
@@ -44,7 +44,7 @@ impl SharedDatabase {
         Self { address, store, local, leadership, leader, members }
     }
 
-    async fn keep_role(&self) -> Infallible {
+    async fn run_role_loop(&self) -> Infallible {
         let mut has_warned = false;
         loop {
             match self.follow_then_lead().await {
@@ -115,7 +115,7 @@ impl SharedDatabase {
         }
     }
 
-    async fn keep_reporting(&self) -> Infallible {
+    async fn run_report_loop(&self) -> Infallible {
         loop {
             if self.report().await.is_err() {
                 self.members.send_modify(|all| all.iter_mut().for_each(|it| it.report = None));
@@ -132,7 +132,7 @@ impl SharedDatabase {
 }
 
 #[async_trait]
-impl StoreDoor for SharedDatabase {
+impl StoreWriter for SharedDatabase {
     async fn apply(&self, entry: &StoreEntry) -> Result<bool, StoreError> {
         let row = self.leader.borrow().clone();
         if row.name.as_ref() != Some(&self.address.name) || self.leadership.period().is_none() {
@@ -146,8 +146,8 @@ impl StoreDoor for SharedDatabase {
 impl MonitorPeers for SharedDatabase {
     async fn run(self: Arc<Self>) -> ExcludedMonitor {
         tokio::select! {
-            never = self.keep_role() => match never {},
-            never = self.keep_reporting() => match never {},
+            never = self.run_role_loop() => match never {},
+            never = self.run_report_loop() => match never {},
         }
     }
 
@@ -161,7 +161,7 @@ impl MonitorPeers for SharedDatabase {
                 role: if is_leader { MonitorRole::Leader } else { MonitorRole::Follower },
                 state: match &facts {
                     Some(_) => MonitorState::Ok,
-                    None if member.name == self.address.name => MonitorState::StoreAway,
+                    None if member.name == self.address.name => MonitorState::StoreUnavailable,
                     None => MonitorState::Unreachable,
                 },
                 applied: None,
@@ -186,7 +186,7 @@ impl MonitorPeers for SharedDatabase {
     async fn remove(&self, name: &str, _: bool) -> Result<(), ApiError> {
         if self.members.borrow().iter().any(|it| it.name == name && it.report.is_some()) {
             let message = format!("monitor {name} still uses the shared database: stop it first");
-            return Err(ApiError::new(ErrorReason::NodeIsHeard, message));
+            return Err(ApiError::new(ErrorReason::NodeIsReporting, message));
         }
         let removed = async {
             self.store.remove_member(name).await?;

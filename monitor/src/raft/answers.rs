@@ -4,7 +4,7 @@ use super::RaftMonitor;
 use super::engine::RaftEngine;
 use super::machine::snapshot_of;
 use super::messages::{PeerAnswer, PeerMessage, PeerRequest};
-use crate::http::{store_away, unavailable};
+use crate::error::{store_unavailable, unavailable};
 use crate::peers::ExcludedMonitor;
 use crate::store::replica::{LogChange, MonitorId, TableCopy};
 use openraft::Vote;
@@ -16,7 +16,7 @@ use shared::version::SCHEMA;
 impl RaftMonitor {
     pub(crate) async fn answer(&self, request: PeerRequest) -> Result<Value, ApiError> {
         if matches!(request.message, PeerMessage::Heartbeat(_) | PeerMessage::PreVote(_))
-            && self.look(|state| state.replaced.contains(&request.from))
+            && self.with_state(|state| state.replaced.contains(&request.from))
         {
             tracing::warn!("a monitor from before the rescue runs: telling it to end");
             let excluded = Some(ExcludedMonitor::Removed);
@@ -44,7 +44,7 @@ impl RaftMonitor {
                 as_json(self.trusted_engine()?.storage.write(LogChange::Nothing).await)
             }
             PeerMessage::TakeOver(term) => {
-                if self.look(|state| state.newest_term() != term || state.is_outdated) {
+                if self.with_state(|state| state.newest_term() != term || state.is_outdated) {
                     return Err(unavailable("this monitor cannot take over at the moment"));
                 }
                 tracing::info!("the leader hands over: starting an election");
@@ -59,10 +59,10 @@ impl RaftMonitor {
         if request.to != self.context.id {
             return Err(unavailable("the monitor at this URL has another data directory"));
         }
-        if !self.look(|state| state.is_loaded) {
-            return Err(store_away());
+        if !self.with_state(|state| state.is_loaded) {
+            return Err(store_unavailable());
         }
-        let contradicts = |history| self.look(|state| state.history.contradicts(history));
+        let contradicts = |history| self.with_state(|state| state.history.contradicts(history));
         if request.history.as_ref().is_some_and(contradicts) {
             let message = "it has applied other entries than this monitor: see 'pgtandem monitors'";
             return Err(ApiError::new(ErrorReason::OtherCluster, message));
@@ -72,7 +72,7 @@ impl RaftMonitor {
 
     /// The engine, unless this monitor has lost entries, and perhaps votes.
     fn trusted_engine(&self) -> Result<RaftEngine, ApiError> {
-        if self.look(|state| state.went_back) {
+        if self.with_state(|state| state.went_back) {
             return Err(unavailable(&format!("it {}", MonitorState::WentBack.description())));
         }
         self.engine()

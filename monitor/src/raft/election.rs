@@ -18,28 +18,30 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 impl RaftMonitor {
-    pub(super) async fn keep_electing(self: &Arc<Self>, engine: &RaftEngine) -> Infallible {
-        self.look_for_original().await;
+    pub(super) async fn run_election_loop(self: &Arc<Self>, engine: &RaftEngine) -> Infallible {
+        self.detect_original().await;
         let mut tried = self.started;
         loop {
             self.until(|state| !state.has_majority(self.peer_timeout())).await;
-            if self.look(|state| self.may_lead(state) && state.of_majority(|id| id == state.id)) {
+            if self
+                .with_state(|state| self.may_lead(state) && state.of_majority(|id| id == state.id))
+            {
                 drop(engine.raft.trigger().elect().await);
             }
-            let quiet_since = self.look(|state| state.quiet_since);
-            let patience = self.look(|state| state.gaps.patience(self.peer_timeout()));
-            let patience = patience.mul_f64(rand::random_range(0.75..1.25));
+            let quiet_since = self.with_state(|state| state.quiet_since);
+            let max_wait = self.with_state(|state| state.gaps.max_wait(self.peer_timeout()));
+            let max_wait = max_wait.mul_f64(rand::random_range(0.75..1.25));
             // Restarting the timer at each heartbeat is cheaper than being woken by it.
             tokio::select! {
-                () = sleep_until(quiet_since.max(tried) + patience) => {}
+                () = sleep_until(quiet_since.max(tried) + max_wait) => {}
                 () = self.until(|state| state.has_heard_after(quiet_since)) => {}
             }
             let is_quiet = |state: &ReplicaState| state.quiet_since == quiet_since;
-            if !self.look(is_quiet) {
+            if !self.with_state(is_quiet) {
                 continue;
             }
             tried = Instant::now();
-            if self.look(|state| state.has_majority(self.peer_timeout())) {
+            if self.with_state(|state| state.has_majority(self.peer_timeout())) {
                 continue;
             }
             // The engine of a replaced leader holds no election before one of its messages was rejected.
@@ -48,7 +50,7 @@ impl RaftMonitor {
             let (could_win, ()) = tokio::join!(self.could_win(), sleep(self.peer_timeout() / 4));
             // An election right after a vote would replace the winner, and fail for the lack of its first entry.
             let _voting = self.voting.lock().await;
-            if could_win && self.look(|state| is_quiet(state) && self.may_lead(state)) {
+            if could_win && self.with_state(|state| is_quiet(state) && self.may_lead(state)) {
                 let silence = quiet_since.elapsed().as_millis();
                 tracing::info!("no heartbeat of a leader for {silence} ms: starting an election");
                 drop(engine.raft.trigger().elect().await);
@@ -66,7 +68,7 @@ impl RaftMonitor {
 
     fn pre_vote(&self) -> PeerMessage {
         PeerMessage::PreVote(PreVote {
-            last: self.look(|state| state.last),
+            last: self.with_state(|state| state.last),
             process: self.process,
             uptime: self.started.elapsed(),
             urls: self.context.urls.clone(),
@@ -74,7 +76,7 @@ impl RaftMonitor {
     }
 
     /// If another process answers at the stored URL of this monitor, the directory is a copy.
-    async fn look_for_original(&self) {
+    async fn detect_original(&self) {
         if let Ok(PeerAnswer { excluded, .. }) = self.ask(self.context.id, self.pre_vote()).await {
             self.update(|state| state.excluded = excluded);
         }
@@ -87,17 +89,17 @@ impl RaftMonitor {
             tokio::spawn(async move {
                 let answer: Result<PeerAnswer, _> = monitor.ask(to, monitor.pre_vote()).await;
                 let agrees = answer.as_ref().is_ok_and(|answer| answer.agrees);
-                monitor.update(|state| state.take_answer(to, answer));
+                monitor.update(|state| state.handle_answer(to, answer));
                 agrees.then_some(to)
             })
         };
         let mut answers: FuturesUnordered<_> =
-            self.look(ReplicaState::others).into_iter().map(ask).collect();
+            self.with_state(ReplicaState::others).into_iter().map(ask).collect();
         let mut agreed = BTreeSet::from([self.context.id]);
         let counted = async {
             while let Some(answer) = answers.next().await {
                 agreed.extend(answer.ok().flatten());
-                if self.look(|state| state.of_majority(|id| agreed.contains(&id))) {
+                if self.with_state(|state| state.of_majority(|id| agreed.contains(&id))) {
                     return true;
                 }
             }
@@ -107,8 +109,8 @@ impl RaftMonitor {
     }
 
     pub(super) fn answer_pre_vote(&self, from: MonitorId, asked: PreVote) -> PeerAnswer {
-        let excluded = self.look(|state| self.why_excluded(state, from, &asked));
-        let agrees = self.look(|state| {
+        let excluded = self.with_state(|state| self.why_excluded(state, from, &asked));
+        let agrees = self.with_state(|state| {
             // A write may be the vote of an election that is still running.
             let can_vote =
                 state.engine.is_some() && state.writing_since.is_none() && !state.went_back;
@@ -116,7 +118,7 @@ impl RaftMonitor {
                 || state.quiet_since.elapsed() < self.peer_timeout() * 2 / 3;
             can_vote && !has_leader && asked.last >= state.last
         });
-        if excluded.is_none() && self.look(|state| state.is_down(from)) {
+        if excluded.is_none() && self.with_state(|state| state.is_down(from)) {
             self.update(|state| state.peers.entry(from).or_default().urls = asked.urls);
         }
         PeerAnswer { agrees, excluded, report: self.own_report() }

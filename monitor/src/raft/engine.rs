@@ -29,7 +29,7 @@ openraft::declare_raft_types!(
         NodeId = MonitorId,
         Node = MonitorAddress,
         SnapshotData = TableCopy,
-        AsyncRuntime = PatientRuntime,
+        AsyncRuntime = UntimedRuntime,
 );
 
 pub(super) type EngineMembers = Membership<MonitorId, MonitorAddress>;
@@ -126,9 +126,9 @@ impl From<MemberSet> for EngineMembers {
 /// Tokio, with one time limit for all messages. The engine would limit a vote to the shortest election timeout, so that
 /// no leader is elected while the disks are slow.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct PatientRuntime;
+pub(crate) struct UntimedRuntime;
 
-impl AsyncRuntime for PatientRuntime {
+impl AsyncRuntime for UntimedRuntime {
     type JoinError = tokio::task::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
     type Sleep = tokio::time::Sleep;

@@ -19,11 +19,11 @@ impl RaftMonitor {
             state.peers.get(&to).and_then(|peer| peer.matched) >= state.last.map(|last| last.index)
         };
         if timeout(limit, self.until(has_log)).await.is_err() {
-            let name = self.look(|state| state.address_of(to).name);
+            let name = self.with_state(|state| state.address_of(to).name);
             let message = format!("monitor {name} lacks the newest entries of the log: try again");
             return Err(ApiError::new(ErrorReason::Busy, message));
         }
-        let term = self.look(|state| state.vote);
+        let term = self.with_state(|state| state.vote);
         self.ask::<()>(to, PeerMessage::TakeOver(term)).await?;
         tokio::select! {
             () = self.until(|state| state.own_term() != Some(term)) => {}
@@ -44,21 +44,22 @@ impl RaftMonitor {
                     Err(_) => self.leave_stalled(|| self.context.local.facts().is_store_away).await,
                 }
             }
-            self.leave_stalled(|| self.look(|state| state.has_stalled(self.peer_timeout()))).await;
+            self.leave_stalled(|| self.with_state(|state| state.has_stalled(self.peer_timeout())))
+                .await;
         }
     }
 
     async fn leave_stalled(&self, has_stalled: impl Fn() -> bool) {
-        if self.look(ReplicaState::own_term).is_none() || !has_stalled() {
+        if self.with_state(ReplicaState::own_term).is_none() || !has_stalled() {
             return;
         }
         let check = |to| async move {
             let written = timeout(self.peer_timeout(), self.ask(to, PeerMessage::CheckDisk)).await;
             matches!(written, Ok(Ok(()))).then_some(to)
         };
-        let checked = join_all(self.look(ReplicaState::others).into_iter().map(check)).await;
+        let checked = join_all(self.with_state(ReplicaState::others).into_iter().map(check)).await;
         let working: Vec<_> = checked.into_iter().flatten().collect();
-        let successor = self.look(|state| {
+        let successor = self.with_state(|state| {
             let voter = state.members().voter_ids().find(|id| working.contains(id))?;
             state.of_majority(|id| working.contains(&id)).then_some(voter)
         });

@@ -4,8 +4,8 @@
 use super::RaftMonitor;
 use super::engine::RaftEngine;
 use super::messages::{LeaderHeartbeat, PeerAnswer, PeerMessage};
-use super::state::{HeardLeader, ReplicaState};
-use crate::http::store_failed;
+use super::state::{KnownLeader, ReplicaState};
+use crate::error::store_failed;
 use crate::store::replica::{LeaderTerm, LogChange, MonitorId};
 use futures::future::join_all;
 use shared::api::{ApiError, MonitorState};
@@ -33,16 +33,16 @@ impl HeartbeatGaps {
     }
 
     /// The silence after which the leader counts as lost. On overloaded hosts an election would only add to the load.
-    pub(super) fn patience(&self, timeout: Duration) -> Duration {
+    pub(super) fn max_wait(&self, timeout: Duration) -> Duration {
         (self.longest() * 2).clamp(timeout, timeout * 3)
     }
 }
 
 impl RaftMonitor {
-    pub(super) async fn keep_heartbeats(&self, engine: &RaftEngine) -> Infallible {
+    pub(super) async fn run_heartbeat_loop(&self, engine: &RaftEngine) -> Infallible {
         let wanted = |state: &ReplicaState| Some((state.own_term()?, state.others()));
         loop {
-            let present = self.look(wanted);
+            let present = self.with_state(wanted);
             let sending = async {
                 if let Some((term, others)) = &present {
                     join_all(others.iter().map(|to| self.beat(engine, *term, *to))).await;
@@ -60,7 +60,7 @@ impl RaftMonitor {
         let leadership = &self.context.leadership;
         loop {
             let sent = Instant::now();
-            let applied = self.look(|state| state.applied.map(|applied| applied.index));
+            let applied = self.with_state(|state| state.applied.map(|applied| applied.index));
             let message = PeerMessage::Heartbeat(self.heartbeat(term, to));
             let answer: Result<PeerAnswer, _> = self.ask(to, message).await;
             let agrees = answer.as_ref().is_ok_and(|answer| answer.agrees);
@@ -69,7 +69,7 @@ impl RaftMonitor {
                 drop(engine.raft.trigger().heartbeat().await);
             }
             self.update(|state| {
-                state.take_answer(to, answer);
+                state.handle_answer(to, answer);
                 if agrees && state.vote == term {
                     state.peers.entry(to).or_default().acknowledged = Some(sent);
                 }
@@ -83,7 +83,7 @@ impl RaftMonitor {
     }
 
     fn heartbeat(&self, term: LeaderTerm, to: MonitorId) -> LeaderHeartbeat {
-        self.look(|state| LeaderHeartbeat {
+        self.with_state(|state| LeaderHeartbeat {
             term,
             url: state.address_of(state.id).url().to_owned(),
             has_majority: state.has_majority(self.peer_timeout()),
@@ -96,7 +96,7 @@ impl RaftMonitor {
         heartbeat: LeaderHeartbeat,
     ) -> Result<PeerAnswer, ApiError> {
         let LeaderHeartbeat { term, url, has_majority, went_back } = heartbeat;
-        if went_back && !self.look(|state| state.went_back) {
+        if went_back && !self.with_state(|state| state.went_back) {
             let stored = self.engine()?.storage.write(LogChange::WentBack).await;
             stored.map_err(|error| store_failed(&error))?;
             self.update(|state| state.went_back = true);
@@ -107,11 +107,11 @@ impl RaftMonitor {
             let is_newest = term >= state.newest_term();
             agrees = is_newest && state.is_loaded && !state.went_back;
             if is_newest && has_majority {
-                if let Some(last) = state.heard.as_ref().filter(|last| last.term == term) {
+                if let Some(last) = state.known_leader.as_ref().filter(|last| last.term == term) {
                     state.gaps.note(last.at.elapsed(), self.peer_timeout());
                 }
                 state.quiet_since = Instant::now();
-                state.heard = Some(HeardLeader { term, url, at: state.quiet_since });
+                state.known_leader = Some(KnownLeader { term, url, at: state.quiet_since });
             }
         });
         Ok(PeerAnswer { agrees, excluded: None, report: self.own_report() })

@@ -72,7 +72,7 @@ impl RaftLogStorage<EngineTypes> for EngineLog {
     /// That a candidate has won is not stored. So a leader that restarts, perhaps from an old copy, needs a new election.
     async fn save_vote(&mut self, vote: &Vote<MonitorId>) -> EngineResult<()> {
         let term = LeaderTerm::from(vote.leader_id);
-        if self.monitor.look(|state| state.vote) != term {
+        if self.monitor.with_state(|state| state.vote) != term {
             self.write(LogChange::Vote(term)).await?;
         }
         // Before the engine sends the vote, this monitor stops acknowledging the previous leader (rule 15).

@@ -3,7 +3,7 @@
 use super::RaftMonitor;
 use super::engine::RaftEngine;
 use super::state::ReplicaState;
-use crate::http::{not_leader, unavailable};
+use crate::error::{not_leader, unavailable};
 use crate::peers::free_name;
 use crate::store::replica::{MonitorAddress, MonitorId};
 use openraft::ChangeMembers;
@@ -67,12 +67,12 @@ impl ReplicaState {
 }
 
 impl RaftMonitor {
-    pub(super) async fn keep_members(&self, engine: &RaftEngine) -> Infallible {
+    pub(super) async fn run_members_loop(&self, engine: &RaftEngine) -> Infallible {
         let due = |state: &ReplicaState| state.due_change(&self.context.urls);
         loop {
             self.until(|state| due(state).is_some()).await;
             let changing = self.changing.lock().await;
-            let Some(change) = self.look(due) else { continue };
+            let Some(change) = self.with_state(due) else { continue };
             if let Err(error) = self.change_members(engine, change).await {
                 drop(changing);
                 tracing::debug!("{error}");
@@ -96,7 +96,7 @@ impl RaftMonitor {
             Ok::<_, ApiError>(())
         };
         self.in_this_term(changed).await.ok_or_else(not_leader)??;
-        let (members, voters) = self.look(|state| (state.members(), state.voters()));
+        let (members, voters) = self.with_state(|state| (state.members(), state.voters()));
         let describe = |(id, address): (&MonitorId, &MonitorAddress)| {
             let role = if voters.contains(id) { "voter" } else { "learner" };
             format!("{} at {} ({role})", address.name, address.url())
@@ -107,7 +107,7 @@ impl RaftMonitor {
     }
 
     pub(super) fn member_named(&self, name: &str) -> Result<MonitorId, ApiError> {
-        let members = self.look(ReplicaState::members);
+        let members = self.with_state(ReplicaState::members);
         let found = members.nodes().find(|(_, address)| address.name == name).map(|(id, _)| *id);
         found.ok_or_else(|| {
             ApiError::new(ErrorReason::UnknownMonitor, format!("there is no monitor {name}"))
@@ -123,7 +123,7 @@ impl RaftMonitor {
     ) -> Result<String, ApiError> {
         self.until(ReplicaState::is_established).await;
         let _changing = self.changing.lock().await;
-        let members = self.look(ReplicaState::members);
+        let members = self.with_state(ReplicaState::members);
         let others: Vec<_> = members.nodes().filter(|it| *it.0 != id).map(|it| it.1).collect();
         let names: Vec<_> = others.iter().map(|other| other.name.as_str()).collect();
         let address = MonitorAddress { name: name.unwrap_or_else(|| free_name(&names)), urls };
@@ -140,13 +140,13 @@ impl RaftMonitor {
         is_confirmed: bool,
     ) -> Result<(), ApiError> {
         // A new leader has not heard from all monitors yet. Each heartbeat has a time limit.
-        let heard = self.until(|state| state.others().into_iter().all(|id| state.has_tried(id)));
-        self.in_this_term(heard).await.ok_or_else(not_leader)?;
+        let tried = self.until(|state| state.others().into_iter().all(|id| state.has_tried(id)));
+        self.in_this_term(tried).await.ok_or_else(not_leader)?;
         let _changing = self.changing.lock().await;
         let id = self.member_named(name)?;
-        let wanted = self.look(|state| check_removal(state, id, is_confirmed))?;
+        let wanted = self.with_state(|state| check_removal(state, id, is_confirmed))?;
         let engine = self.engine()?;
-        if wanted != self.look(ReplicaState::voters) {
+        if wanted != self.with_state(ReplicaState::voters) {
             self.change_members(&engine, ChangeMembers::ReplaceAllVoters(wanted)).await?;
         }
         self.change_members(&engine, ChangeMembers::RemoveNodes([id].into())).await

@@ -2,7 +2,8 @@
 
 use super::RaftMonitor;
 use super::engine::EngineTypes;
-use crate::http::{internal, unavailable};
+use crate::error::{internal, unavailable};
+use crate::peers::client::PeerClient;
 use crate::peers::{ExcludedMonitor, MonitorFacts};
 use crate::store::replica::{EntryId, LeaderTerm, LogHistory, MonitorId, TableCopy};
 use async_trait::async_trait;
@@ -102,7 +103,7 @@ pub(super) struct PeerReport {
 impl RaftMonitor {
     pub(super) fn own_report(&self) -> PeerReport {
         let facts = self.context.local.facts();
-        self.look(|state| PeerReport {
+        self.with_state(|state| PeerReport {
             process: self.process,
             urls: self.context.urls.clone(),
             state: state.own_state(self.peer_timeout()),
@@ -118,12 +119,12 @@ impl RaftMonitor {
         url: &str,
         message: PeerMessage,
     ) -> Result<T, ApiError> {
-        let history = self.look(|state| {
+        let history = self.with_state(|state| {
             let is_compared = state.own_term().is_some() && state.report_of(to).is_some();
             (!is_compared).then(|| state.history.clone())
         });
         let request = PeerRequest { from: self.context.id, to, message, history };
-        let detour = self.look(|state| state.detours.get(&to).cloned());
+        let detour = self.with_state(|state| state.detours.get(&to).cloned());
         let answer = self.context.network.send(detour.as_deref().unwrap_or(url), request).await?;
         serde_json::from_value(answer)
             .map_err(|error| internal(&format!("invalid answer: {error}")))
@@ -135,7 +136,7 @@ impl RaftMonitor {
         to: MonitorId,
         message: PeerMessage,
     ) -> Result<T, ApiError> {
-        let address = self.look(|state| state.address_of(to));
+        let address = self.with_state(|state| state.address_of(to));
         let limit = SHORTEST_LIMIT.max(self.peer_timeout() * 2);
         let answer = tokio::time::timeout(limit, self.send(to, address.url(), message)).await;
         let late = |_| Err(unavailable(&format!("no answer within {} ms", limit.as_millis())));
@@ -145,7 +146,8 @@ impl RaftMonitor {
     /// If this monitor has moved, the others may have too. Then each URL of its options is tried in turn.
     fn try_elsewhere(&self, to: MonitorId) {
         let (own, others) = (self.context.id, &self.context.others);
-        let (stored, tried) = self.look(|it| (it.address_of(own), it.detours.get(&to).cloned()));
+        let (stored, tried) =
+            self.with_state(|it| (it.address_of(own), it.detours.get(&to).cloned()));
         let has_moved =
             to != own && self.context.urls.first().is_some_and(|url| url != stored.url());
         let position = others.iter().position(|url| Some(url) == tried.as_ref());
@@ -156,5 +158,12 @@ impl RaftMonitor {
                 None => drop(state.detours.remove(&to)),
             });
         }
+    }
+}
+
+#[async_trait]
+impl PeerNetwork for PeerClient {
+    async fn send(&self, url: &str, request: PeerRequest) -> Result<serde_json::Value, ApiError> {
+        self.send_raft(url, &request, request.is_heartbeat()).await
     }
 }

@@ -5,7 +5,7 @@ use super::RaftMonitor;
 use super::engine::EngineTypes;
 use super::messages::PeerMessage;
 use super::state::{PeerState, ReplicaState};
-use crate::http::{store_failed, unavailable};
+use crate::error::{store_failed, unavailable};
 use crate::store::replica::{LeaderTerm, MonitorAddress, MonitorId, NewestEvents, TableCopy};
 use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
@@ -15,13 +15,13 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetwork, RaftNetworkFactory, Snapshot, Vote};
 use serde::de::DeserializeOwned;
 use shared::api::{ApiError, MonitorState};
+use shared::backoff::RetryDelays;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The events in one message.
 const EVENT_PAGE: i64 = 1000;
 /// The delays after failed messages: initial and maximum.
-const RETRY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+const RETRY: RetryDelays = RetryDelays::from_millis(10, 500);
 
 type CallResult<T> = Result<T, RPCError<MonitorId, MonitorAddress, RaftError<MonitorId>>>;
 
@@ -98,7 +98,7 @@ impl RaftNetwork<EngineTypes> for PeerConnection {
     ) -> CallResult<AppendEntriesResponse<MonitorId>> {
         let (vote, previous) = (request.vote, request.prev_log_id.map(|id| id.index));
         let last = request.entries.last().map(|entry| entry.log_id.index).or(previous);
-        let matched = self.monitor.look(|state| state.peers.get(&self.to)?.matched);
+        let matched = self.monitor.with_state(|state| state.peers.get(&self.to)?.matched);
         let answer = self.send(PeerMessage::Append(request)).await;
         let answer: AppendEntriesResponse<_> = answer.map_err(|error| Unreachable::new(&error))?;
         if answer.is_success() {
@@ -133,7 +133,7 @@ impl RaftNetwork<EngineTypes> for PeerConnection {
             if let Err(error) = &sent {
                 tracing::debug!("cannot send a copy of the data to {}: {error}", self.url);
                 // Each attempt reads all tables.
-                tokio::time::sleep(RETRY.1).await;
+                tokio::time::sleep(RETRY.longest()).await;
             }
             sent
         };
@@ -144,6 +144,6 @@ impl RaftNetwork<EngineTypes> for PeerConnection {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::successors(Some(RETRY.0), |wait| Some(RETRY.1.min(*wait * 2))))
+        Backoff::new((1..=u32::MAX).map(|failures| RETRY.after(failures)))
     }
 }

@@ -56,11 +56,11 @@ impl RaftMonitor {
             biased;
             outcome = applied => outcome.ok_or(StoreError::NotLeader)?.map_err(invalid),
             () = leadership.ended(period) => Err(StoreError::NotLeader),
-            () = tokio::time::sleep(OUTCOME_LIMIT) => Err(StoreError::Away(None)),
+            () = tokio::time::sleep(OUTCOME_LIMIT) => Err(StoreError::Unavailable(None)),
         }
     }
 
-    pub(super) async fn keep_proposing(&self, engine: &RaftEngine) -> Infallible {
+    pub(super) async fn run_proposal_loop(&self, engine: &RaftEngine) -> Infallible {
         let mut waiting = self.proposals.receiver.lock().await;
         loop {
             let mut proposed = Vec::new();
@@ -83,7 +83,7 @@ impl RaftMonitor {
 
     /// The engine may never answer a call of a leader that was replaced.
     pub(super) async fn in_this_term<T>(&self, call: impl Future<Output = T>) -> Option<T> {
-        let term = self.look(ReplicaState::own_term)?;
+        let term = self.with_state(ReplicaState::own_term)?;
         tokio::select! {
             result = call => Some(result),
             () = self.until(|state| state.own_term() != Some(term)) => None,

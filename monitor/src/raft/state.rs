@@ -44,7 +44,7 @@ pub(super) struct ReplicaState {
     pub writing_since: Option<Instant>,
     pub applying_since: Option<Instant>,
     /// The newest heartbeat of a leader with a majority.
-    pub heard: Option<HeardLeader>,
+    pub known_leader: Option<KnownLeader>,
     /// The last heartbeat or vote. The time until an election counts from it.
     pub quiet_since: Instant,
     pub gaps: HeartbeatGaps,
@@ -60,7 +60,7 @@ pub(super) struct ReplicaState {
     pub published: Instant,
 }
 
-pub(super) struct HeardLeader {
+pub(super) struct KnownLeader {
     pub term: LeaderTerm,
     pub url: String,
     pub at: Instant,
@@ -100,7 +100,7 @@ impl ReplicaState {
             replaced: BTreeSet::new(),
             writing_since: None,
             applying_since: None,
-            heard: None,
+            known_leader: None,
             quiet_since: Instant::now(),
             gaps: HeartbeatGaps::default(),
             is_loaded: false,
@@ -166,7 +166,9 @@ impl ReplicaState {
 
     /// The newest leader or candidate. A heartbeat may be ahead of the vote, which waits for the disk.
     pub(super) fn newest_term(&self) -> LeaderTerm {
-        self.heard.as_ref().map_or(self.vote, |heard| heard.term.max(self.vote))
+        self.known_leader
+            .as_ref()
+            .map_or(self.vote, |known_leader| known_leader.term.max(self.vote))
     }
 
     /// The term that this monitor has won, unless a later one is known or it cannot lead.
@@ -202,11 +204,11 @@ impl ReplicaState {
     }
 
     pub(super) fn has_heard_after(&self, time: Instant) -> bool {
-        self.heard.as_ref().is_some_and(|heard| heard.at > time)
+        self.known_leader.as_ref().is_some_and(|known_leader| known_leader.at > time)
     }
 
-    fn followed(&self, timeout: Duration) -> Option<&HeardLeader> {
-        self.heard
+    fn followed(&self, timeout: Duration) -> Option<&KnownLeader> {
+        self.known_leader
             .as_ref()
             .filter(|it| it.term >= self.vote && it.at.elapsed() < timeout * LOST_TIMEOUTS)
     }
@@ -250,7 +252,7 @@ impl ReplicaState {
         } else if self.applied.is_none() {
             MonitorState::Joining
         } else if self.engine.is_none() || self.has_stalled(timeout) {
-            MonitorState::StoreAway
+            MonitorState::StoreUnavailable
         } else {
             MonitorState::Ok
         }
@@ -265,7 +267,7 @@ impl ReplicaState {
     }
 
     /// Records the result of a heartbeat or a pre-vote.
-    pub(super) fn take_answer(&mut self, from: MonitorId, answer: Result<PeerAnswer, ApiError>) {
+    pub(super) fn handle_answer(&mut self, from: MonitorId, answer: Result<PeerAnswer, ApiError>) {
         if answer.is_err() != self.is_down(from) {
             let address = self.address_of(from);
             let (name, url) = (&address.name, address.url());
@@ -285,7 +287,8 @@ impl ReplicaState {
     }
 
     pub(super) fn view(&self, own: &PeerReport, leadership: &Leadership) -> PeersView {
-        let followed = self.followed(leadership.peer_timeout()).map(|heard| heard.term.leader);
+        let followed =
+            self.followed(leadership.peer_timeout()).map(|known_leader| known_leader.term.leader);
         let leader = leadership.period().map(|_| self.id).or(followed);
         let members = self.members();
         let voters: BTreeSet<_> = members.voter_ids().collect();

@@ -4,11 +4,11 @@ use crate::config::MonitorConfig;
 use crate::lock::LockError;
 use crate::peers::ExcludedMonitor;
 use crate::store::StoreError;
+use net::TlsError;
 use postgres::embedded::EmbeddedError;
 use shared::api::ApiError;
 use std::io;
 use std::path::PathBuf;
-use tls::TlsError;
 
 /// Why the monitor cannot run.
 #[derive(Debug, thiserror::Error)]

@@ -8,15 +8,15 @@ use crate::peers::client::{PeerClient, read_answer};
 use crate::service::{JoinedMonitor, MonitorJoin, MonitorService};
 use crate::store::RecordStore;
 use crate::store::replica::{MonitorId, StoredReplica};
+use net::token::TokenText;
+use net::trust::TrustedAuthorities;
 use reqwest::Method;
 use shared::api::{ApiError, ErrorReason};
 use shared::version::SCHEMA;
 use std::time::Duration;
-use tls::token::TokenText;
-use tls::trust::TrustedAuthorities;
 
 /// The limit for the leader's answer, and the interval of the warning that its copy is missing.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Joins or founds if that is configured and not complete. The identity is stored first, so a repeated request has the
 /// same.
@@ -99,7 +99,7 @@ async fn register(
     token: &TokenText,
 ) -> Result<Option<JoinedMonitor>, MonitorRunError> {
     let client = PeerClient::new(&TrustedAuthorities::from_iter([token.authority]))?;
-    let (mut wait, longest) = RETRY;
+    let mut failures = 0;
     let is_from_secrets =
         config.several.secrets.as_ref().is_some_and(|it| it.monitor_token == *token);
     let mut logged = Vec::new();
@@ -118,7 +118,7 @@ async fn register(
             };
             let call = client.request(Method::POST, url, "/v1/monitors/join").bearer_auth(token);
             let error: ApiError =
-                match read_answer(call.json(&join).timeout(PATIENCE).send().await).await {
+                match read_answer(call.json(&join).timeout(TIMEOUT).send().await).await {
                     Ok(joined) => return Ok(Some(joined)),
                     Err(error) => error,
                 };
@@ -140,14 +140,13 @@ async fn register(
         }
         service.set_obstacle(obstacles.join("; "));
         logged = obstacles;
-        tokio::time::sleep(wait).await;
-        wait = longest.min(wait * 2);
+        tokio::time::sleep(RETRY.next(&mut failures)).await;
     }
 }
 
 /// Waits until this monitor has its data.
 pub(super) async fn copied(service: &MonitorService, config: &MonitorConfig) {
-    while tokio::time::timeout(PATIENCE, service.joined()).await.is_err() {
+    while tokio::time::timeout(TIMEOUT, service.joined()).await.is_err() {
         let url = config.monitors.first().map_or("its URL", String::as_str);
         tracing::warn!("waiting for a copy of the data: check that the leader can reach {url}");
     }

@@ -1,7 +1,7 @@
 //! Prepares what the monitor needs to run: its directory, its database, the schema.
 
 use super::join::found;
-use super::{MonitorRunError, STOP_PATIENCE};
+use super::{MonitorRunError, STOP_TIMEOUT};
 use crate::config::{DatabaseChoice, MonitorConfig};
 use crate::lock::{self, DirectoryLock, LockError};
 use crate::service::create_first;
@@ -52,7 +52,7 @@ pub async fn prepare(config: &MonitorConfig) -> Result<PreparedMonitor, MonitorR
     };
     let created = prepared.await;
     if let Some(embedded) = embedded {
-        embedded.stop(STOP_PATIENCE).await?;
+        embedded.stop(STOP_TIMEOUT).await?;
     }
     Ok(if created? { PreparedMonitor::New } else { PreparedMonitor::Already })
 }
@@ -77,7 +77,7 @@ pub async fn rescue(config: &MonitorConfig) -> Result<usize, MonitorRunError> {
     };
     let rescued = rescued.await;
     if let Some(embedded) = embedded {
-        embedded.stop(STOP_PATIENCE).await?;
+        embedded.stop(STOP_TIMEOUT).await?;
     }
     rescued
 }

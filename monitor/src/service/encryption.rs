@@ -2,7 +2,7 @@
 //! a way to reach and verify its monitor.
 
 use super::MonitorService;
-use crate::http::store_failed;
+use crate::error::store_failed;
 use crate::https::HttpsUse;
 use crate::store::{RecordStore, StoreEntry, StoreError};
 use shared::api::ApiError;

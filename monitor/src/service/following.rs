@@ -1,7 +1,8 @@
 //! Keeps the memory of the monitor equal to its tables: at its start, and while a leader changes them. Every step can be
 //! repeated.
 
-use super::{GroupPasswords, MonitorService};
+use super::MonitorService;
+use crate::group::passwords::GroupPasswords;
 use crate::group::{GroupHandle, TaskContext};
 use crate::hooks::HookTeller;
 use crate::https::HttpsUse;
@@ -159,7 +160,7 @@ impl MonitorService {
                 formation: formation.clone(),
                 store: store.clone(),
                 watched: group.watch(),
-                troubles: group.troubles().clone(),
+                errors: group.errors().clone(),
                 stopping: self.identity.stopping.clone(),
                 leadership: Arc::clone(&self.leadership),
             };

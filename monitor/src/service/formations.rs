@@ -3,8 +3,8 @@
 use super::MonitorService;
 use super::passwords::new_passwords;
 use crate::clock;
+use crate::error::store_failed;
 use crate::group::GroupHandle;
-use crate::http::store_failed;
 use crate::store::{FIRST_FORMATION, RecordStore, StoreEntry, StoreError, StoredGroup};
 use fsm::group::GroupRecord;
 use shared::api::{
@@ -57,7 +57,7 @@ impl MonitorService {
             return Ok(false);
         }
         let is_unused = |record: &GroupRecord| {
-            record.next_node == NodeId(1) && !record.quarantined && record.standby_cluster.is_none()
+            record.next_node == NodeId(1) && !record.quarantined && !record.is_following()
         };
         group.inspect(move |group| is_unused(group.record)).await
     }
@@ -194,7 +194,7 @@ pub fn summary(record: &GroupRecord) -> FormationSummary {
         name: record.formation.clone(),
         nodes: record.nodes.len(),
         primary: record.primary_name(),
-        phase: record.phase_name().to_owned(),
+        phase: record.phase.kind().name().to_owned(),
     }
 }
 

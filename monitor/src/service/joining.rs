@@ -2,19 +2,19 @@
 
 use super::MonitorService;
 use super::following::FollowingService;
-use crate::http::{store_failed, unavailable};
+use crate::error::{store_failed, unavailable};
 use crate::https::HttpsUse;
 use crate::peers::shared_database::SharedDatabase;
 use crate::peers::{MonitorPeers, PEER_PROTOCOL, free_name, is_same_address};
 use crate::raft::{RaftContext, RaftMonitor};
 use crate::store::replica::{MonitorId, StoredReplica};
 use crate::store::{MonitorAddress, RecordStore, StoreError};
+use net::authority::StoredAuthority;
 use serde::{Deserialize, Serialize};
 use shared::api::{ApiError, ErrorReason};
 use shared::ids::NodeName;
 use shared::version::SCHEMA;
 use std::sync::Arc;
-use tls::authority::StoredAuthority;
 
 /// The body of `POST /v1/monitors/join`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -92,7 +92,7 @@ impl MonitorService {
         peers: Arc<dyn MonitorPeers>,
         begin: impl Future<Output = Result<(), StoreError>>,
     ) -> Result<(), StoreError> {
-        store.use_door(Arc::<dyn MonitorPeers>::clone(&peers), begin).await?;
+        store.use_writer(Arc::<dyn MonitorPeers>::clone(&peers), begin).await?;
         drop(self.several.peers.set(peers));
         Ok(())
     }

@@ -1,9 +1,9 @@
 //! This monitor among several: their list, their warnings, and planned changes of the leader.
 
 use super::MonitorService;
+use crate::error::not_leader;
 use crate::group::{GroupHandle, GroupLoad};
 use crate::hooks::HookAudience;
-use crate::http::not_leader;
 use crate::leadership::LeaderRole;
 use crate::peers::{
     ExcludedMonitor, MemberView, MonitorFacts, MonitorPeers, PeersView, free_name, is_same_address,
@@ -55,15 +55,15 @@ impl MonitorService {
     }
 
     /// Leads or follows once there are several monitors, for as long as it is polled.
-    pub async fn keep_peers(self: Arc<Self>) -> ExcludedMonitor {
+    pub async fn run_peers_loop(self: Arc<Self>) -> ExcludedMonitor {
         let peers = self.several.peers.wait().await;
         tokio::select! {
             excluded = Arc::clone(peers).run() => excluded,
-            never = self.keep_counting() => match never {},
+            never = self.run_count_loop() => match never {},
         }
     }
 
-    async fn keep_counting(&self) -> Infallible {
+    async fn run_count_loop(&self) -> Infallible {
         let (mut role, mut cut_off) = (self.leadership.role(), 0);
         loop {
             self.count_groups();
@@ -97,7 +97,7 @@ impl MonitorService {
             is_store_away: !self.store_up.load(Ordering::Relaxed),
             keepers: loads.iter().map(|load| load.keepers).sum(),
             nodes: loads.iter().map(|load| load.nodes).sum(),
-            hooks: tls::token::hex(&Sha256::digest(String::from_iter(hooks))),
+            hooks: net::token::hex(&Sha256::digest(String::from_iter(hooks))),
             needs_tokens: self.identity.access.needs_tokens,
             authority: self.certificate.fingerprints().into_iter().next().unwrap_or_default(),
         });
@@ -122,7 +122,8 @@ impl MonitorService {
         }
         self.count_groups();
         let facts = self.several.facts();
-        let state = if facts.is_store_away { MonitorState::StoreAway } else { MonitorState::Ok };
+        let state =
+            if facts.is_store_away { MonitorState::StoreUnavailable } else { MonitorState::Ok };
         let (address, role) = (self.first_address(), MonitorRole::Leader);
         let only = MemberView { address, role, state, applied: None, facts: Some(facts) };
         PeersView {

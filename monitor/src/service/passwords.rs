@@ -2,66 +2,14 @@
 //! that of the primary changes the roles.
 
 use super::MonitorService;
+use crate::error::store_failed;
 use crate::group::GroupHandle;
-use crate::http::store_failed;
 use crate::store::StoreEntry;
 use fsm::group::{GroupRecord, GroupSnapshot};
+use net::token::new_secret;
 use shared::api::{ApiError, ErrorReason, PasswordChange, RolePasswords, RotatePasswords};
 use shared::ids::{FormationId, NodeId, NodeName};
 use shared::report::HeldPasswords;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use tls::token::new_secret;
-
-/// A probe tries each, within its time limit.
-const MOST_FORMER: usize = 8;
-
-/// The passwords of a formation.
-#[derive(Debug)]
-pub struct GroupPasswords(Mutex<PasswordState>);
-
-#[derive(Debug)]
-struct PasswordState {
-    present: RolePasswords,
-    tag: u32,
-    /// Those of the monitor's role, the newest first, for probes of servers that have not replayed the changes.
-    former: Vec<String>,
-}
-
-impl GroupPasswords {
-    pub(crate) fn new(present: RolePasswords) -> Self {
-        Self(Mutex::new(PasswordState { tag: present.tag(), present, former: Vec::new() }))
-    }
-
-    pub(crate) fn present(&self) -> RolePasswords {
-        self.lock().present.clone()
-    }
-
-    /// The present ones if the keeper has others.
-    pub(crate) fn in_place_of(&self, held: HeldPasswords) -> Option<Box<RolePasswords>> {
-        let state = self.lock();
-        (state.tag != held.tag).then(|| Box::new(state.present.clone()))
-    }
-
-    /// Those of the monitor's role, the newest first.
-    pub(crate) fn of_probes(&self) -> Vec<String> {
-        let state = self.lock();
-        [state.present.monitor.clone()].into_iter().chain(state.former.clone()).collect()
-    }
-
-    pub(crate) fn set(&self, present: RolePasswords) {
-        let mut state = self.lock();
-        if state.present != present {
-            let mut former = std::mem::take(&mut state.former);
-            former.insert(0, state.present.monitor.clone());
-            former.truncate(MOST_FORMER);
-            *state = PasswordState { tag: present.tag(), present, former };
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PasswordState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 impl MonitorService {
     /// Gives a formation new passwords, or those of another site.
@@ -108,7 +56,7 @@ impl MonitorService {
 pub(crate) async fn password_change(group: &GroupHandle) -> Result<PasswordChange, ApiError> {
     let tag = group.context().passwords.present().tag();
     let change = group.inspect(move |group| {
-        let is_standby_cluster = group.record.standby_cluster.is_some();
+        let is_standby_cluster = group.record.is_following();
         let has_them =
             |held: HeldPasswords| held.tag == tag && (is_standby_cluster || !held.is_pending);
         let waiting_for = names_of(group, |id| !held_by(group, id).is_some_and(has_them));
@@ -157,7 +105,7 @@ fn check_keepers(group: &GroupSnapshot<'_>) -> Result<(), ApiError> {
 /// All sites replay the roles of the active one, so their keepers need the passwords first.
 fn check_sites(record: &GroupRecord, wanted: &RotatePasswords) -> Result<(), ApiError> {
     let refuse = |message: &str| Err(ApiError::new(ErrorReason::OtherCluster, message));
-    let is_active = record.site.is_some() && record.standby_cluster.is_none();
+    let is_active = record.site.is_some() && !record.is_following();
     match &wanted.key {
         None if is_active && !wanted.alone => refuse(
             "other sites have the same roles: rotate the passwords at a standby site first, and use its site key here with --key; if there is none, use --alone",

@@ -4,22 +4,9 @@
 use super::MonitorService;
 use crate::group::GroupHandle;
 use shared::api::{ApiError, ErrorReason, NodeIdentity};
-use shared::ids::{NodeId, NodeName};
 use shared::report::MonitorRank;
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const WAY_OUT: &str = "so this monitor is an old copy, or was replaced by a rescue. Start it on an empty directory with --join; if no other monitor is left, use 'pgtandem-monitor rescue'";
-
-/// The nodes of a group whose last call had a higher rank than the monitor.
-#[derive(Debug, Default)]
-pub(crate) struct HigherRanks(Mutex<BTreeMap<NodeId, (NodeName, Option<MonitorRank>)>>);
-
-impl HigherRanks {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (NodeName, Option<MonitorRank>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 impl MonitorService {
     pub(crate) fn rank(&self, group: &GroupHandle) -> MonitorRank {
@@ -48,9 +35,9 @@ impl MonitorService {
         if is_higher && self.may_be_lost(group).await? {
             return Ok(());
         }
-        let is_news =
+        let is_urgent =
             |it: &&NodeIdentity| is_higher || group.higher_ranks().lock().contains_key(&it.node_id);
-        if let Some(caller) = caller.filter(is_news)
+        if let Some(caller) = caller.filter(is_urgent)
             && let Some(name) = group.member(caller).await?
         {
             let mut higher = group.higher_ranks().lock();

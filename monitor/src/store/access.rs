@@ -3,13 +3,13 @@
 use super::{FIRST_FORMATION, RecordStore, StoreEntry, StoreError, damaged, limited};
 use crate::clock;
 use crate::https::HttpsUse;
+use net::TlsError;
+use net::authority::StoredAuthority;
+use net::secrets::{HashedToken, MonitorSecrets};
 use shared::Timestamp;
 use shared::api::TokenRole;
 use shared::ids::FormationId;
 use sqlx::PgConnection;
-use tls::TlsError;
-use tls::authority::StoredAuthority;
-use tls::secrets::{HashedToken, MonitorSecrets};
 
 /// A token as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -227,7 +227,7 @@ pub(super) async fn revoke_token(
     Ok(())
 }
 
-pub(super) async fn note_token_use(
+pub(super) async fn record_token_use(
     sql: &mut PgConnection,
     id: &str,
     at: Timestamp,

@@ -17,7 +17,7 @@ pub enum CommitError {
     /// The decision violates an invariant: a bug.
     #[error("the decision is not valid: {0}")]
     Invalid(String),
-    /// A database error; after [`StoreError::Away`] it is unknown whether the decision was stored.
+    /// A database error; after [`StoreError::Unavailable`] it is unknown whether the decision was stored.
     #[error(transparent)]
     Store(#[from] StoreError),
 }

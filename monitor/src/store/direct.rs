@@ -1,7 +1,7 @@
 //! The writes of a single monitor. Decisions that wait for a connection are stored together, such as the first one of
 //! each group after a start.
 
-use super::{RecordStore, StoreDoor, StoreEntry, StoreError, limited};
+use super::{RecordStore, StoreEntry, StoreError, StoreWriter, limited};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::runtime::Handle;
@@ -13,7 +13,7 @@ const WRITERS: usize = 2;
 const BATCH: usize = 256;
 
 /// Keeps the monitor single until the write has ended.
-type SingleMonitor = OwnedRwLockReadGuard<Option<Arc<dyn StoreDoor>>>;
+type SingleMonitor = OwnedRwLockReadGuard<Option<Arc<dyn StoreWriter>>>;
 type WriteReply = (oneshot::Sender<Result<bool, StoreError>>, SingleMonitor);
 
 pub(super) struct DirectWrites {
@@ -67,7 +67,7 @@ impl RecordStore {
                 .runtime
                 .spawn(async move { store.write_batch(vec![entry], vec![(reply, single)]).await });
         }
-        outcome.await.unwrap_or(Err(StoreError::Away(None)))
+        outcome.await.unwrap_or(Err(StoreError::Unavailable(None)))
     }
 
     async fn write_batch(&self, entries: Vec<StoreEntry>, replies: Vec<WriteReply>) {
@@ -79,7 +79,7 @@ impl RecordStore {
                     }
                     return;
                 }
-                Err(error) if error.is_away() => return,
+                Err(error) if error.is_unavailable() => return,
                 // One decision that the database rejects must not fail those of other groups.
                 Err(_) => {}
             }

@@ -9,13 +9,13 @@ use super::{
 use super::{access, decisions, formations, hooks, positions};
 use crate::https::HttpsUse;
 use fsm::group::GroupDecision;
+use net::authority::StoredAuthority;
 use shared::Timestamp;
 use shared::api::RolePasswords;
 use shared::ids::FormationId;
 use sqlx::PgConnection;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tls::authority::StoredAuthority;
 
 /// A change of the database. Its JSON is stored in the replicated log.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
@@ -69,31 +69,31 @@ pub(crate) enum StoreEntry {
 
 /// The way of entries into the tables if there are several monitors.
 #[async_trait::async_trait]
-pub(crate) trait StoreDoor: Send + Sync + std::fmt::Debug {
+pub(crate) trait StoreWriter: Send + Sync + std::fmt::Debug {
     /// See [`RecordStore::apply`].
     async fn apply(&self, entry: &StoreEntry) -> Result<bool, StoreError>;
 }
 
 impl RecordStore {
     /// Ends direct writes. `begin` runs after the last of them; if it fails, they continue.
-    pub(crate) async fn use_door(
+    pub(crate) async fn use_writer(
         &self,
-        door: Arc<dyn StoreDoor>,
+        writer: Arc<dyn StoreWriter>,
         begin: impl Future<Output = Result<(), StoreError>>,
     ) -> Result<(), StoreError> {
-        let mut present = self.door.write().await;
+        let mut present = self.writer.write().await;
         begin.await?;
-        *present = Some(door);
+        *present = Some(writer);
         Ok(())
     }
 
-    /// Applies an entry; `false` if its condition does not hold, so that nothing was changed. After [`StoreError::Away`]
+    /// Applies an entry; `false` if its condition does not hold, so that nothing was changed. After [`StoreError::Unavailable`]
     /// the outcome is unknown.
     pub(crate) async fn apply(&self, entry: &StoreEntry) -> Result<bool, StoreError> {
-        let door = Arc::clone(&self.door).read_owned().await;
-        match &*door {
-            Some(door) => door.apply(entry).await,
-            None => limited(self.write_directly(entry.clone(), door)).await,
+        let writer = Arc::clone(&self.writer).read_owned().await;
+        match &*writer {
+            Some(writer) => writer.apply(entry).await,
+            None => limited(self.write_directly(entry.clone(), writer)).await,
         }
     }
 }
@@ -142,7 +142,7 @@ impl StoreEntry {
             }
             Self::TokenCreated(token) => access::add_token(sql, token).await?,
             Self::TokenRevoked { id, at } => access::revoke_token(sql, id, *at).await?,
-            Self::TokenUsed { id, at } => access::note_token_use(sql, id, *at).await?,
+            Self::TokenUsed { id, at } => access::record_token_use(sql, id, *at).await?,
             Self::AuthorityCreated { authority, at } => {
                 access::add_authority(sql, authority, *at).await?;
             }

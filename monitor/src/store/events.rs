@@ -9,7 +9,7 @@ use sqlx::{FromRow, PgConnection};
 
 /// How many events are searched for changes of the primary: far more than there are between two of them, and few
 /// enough to read at any time.
-const EVENTS_LOOKED_AT: i64 = 5000;
+const EVENTS_READ: i64 = 5000;
 
 /// How many events of a formation are kept: those of some thousand failovers.
 const EVENTS_KEPT: u64 = 100_000;
@@ -159,7 +159,7 @@ impl RecordStore {
                  ORDER BY id DESC LIMIT $3",
             )
             .bind(formation.as_str())
-            .bind(EVENTS_LOOKED_AT)
+            .bind(EVENTS_READ)
             .bind(i64::from(count))
             .fetch_all(self.pool())
             .await?)

@@ -28,12 +28,12 @@ impl RecordStore {
             sql.close().await
         };
         let login = tokio::time::timeout(ACQUIRE_LIMIT, login).await;
-        let Err(error) = login.map_err(|_| StoreError::Away(None))? else { return Ok(()) };
+        let Err(error) = login.map_err(|_| StoreError::Unavailable(None))? else { return Ok(()) };
         let why = error
             .as_database_error()
             .map_or_else(|| error.to_string(), |it| it.message().to_owned());
         let error = StoreError::from(error);
-        Err(if error.is_away() { error } else { StoreError::Login(why) })
+        Err(if error.is_unavailable() { error } else { StoreError::Login(why) })
     }
 
     /// Makes new connections go to the host that is the primary now, if there are several.

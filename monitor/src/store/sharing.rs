@@ -39,7 +39,7 @@ pub(crate) struct StoredChanges(PgListener);
 impl StoredChanges {
     /// The formation of the next decision; `None`: another change. Fails if notifications may have been lost.
     pub(crate) async fn next(&mut self) -> Result<Option<FormationId>, StoreError> {
-        let notification = self.0.try_recv().await?.ok_or(StoreError::Away(None))?;
+        let notification = self.0.try_recv().await?.ok_or(StoreError::Unavailable(None))?;
         Ok(notification.payload().parse().ok())
     }
 }

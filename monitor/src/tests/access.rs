@@ -3,11 +3,11 @@
 use super::harness::{TestDatabase, TestMonitor, join_request};
 use crate::access::AccessPolicy;
 use crate::https::HttpsUse;
+use net::node::NodeKey;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use shared::api::TokenRole;
 use std::time::Duration;
-use tls::node::NodeKey;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

@@ -2,12 +2,12 @@
 
 use super::harness::{TestDatabase, TestMonitor};
 use crate::https::HttpsUse;
+use net::channel::{ChannelClient, ChannelError, ChannelLimits, ChannelTarget};
+use net::trust::TrustedAuthorities;
 use reqwest::header::HeaderMap;
 use serde_json::json;
 use shared::report::ReportOutcome;
 use std::time::Duration;
-use tls::channel::{ChannelClient, ChannelError, ChannelLimits, ChannelTarget};
-use tls::trust::TrustedAuthorities;
 
 fn channel(monitor: &TestMonitor, path: &str) -> ChannelClient {
     let limit = Duration::from_secs(20);

@@ -14,7 +14,7 @@ async fn keepers_get_answers_without_the_database() {
     database.kill();
     let watched = tokio::spawn({
         let service = Arc::clone(&monitor.service);
-        async move { service.keep_checking().await }
+        async move { service.run_check_loop().await }
     });
 
     let path = "/v1/formations/default/actions";

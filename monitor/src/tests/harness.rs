@@ -6,6 +6,9 @@ use crate::config::access::AccessOptions;
 use crate::http;
 use crate::service::{MonitorService, ProcessIdentity};
 use crate::store::RecordStore;
+use net::fingerprint::Fingerprint;
+use net::server::{ConnectionLimits, WebServer};
+use net::trust::TrustedAuthorities;
 use postgres::embedded::EmbeddedServer;
 use postgres::programs::ProgramDirectory;
 use reqwest::{Method, StatusCode};
@@ -22,9 +25,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::str::FromStr as _;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::fingerprint::Fingerprint;
-use tls::server::{ConnectionLimits, WebServer};
-use tls::trust::TrustedAuthorities;
 use tokio::sync::watch;
 
 /// Longer than any test.
@@ -241,7 +241,7 @@ impl TalkingKeeper {
 
     /// Simulates a restart: the new process has no state.
     pub(super) fn restart(&mut self) {
-        self.report.keeper = tls::token::new_secret();
+        self.report.keeper = net::token::new_secret();
         self.report.seq = 0;
         self.report.revision = Revision(0);
         self.client = client();

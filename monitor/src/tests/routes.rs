@@ -5,12 +5,12 @@ use super::harness::{TestDatabase, TestMonitor, join_request, parse};
 use crate::http::routes;
 use axum::routing::MethodFilter;
 use futures::StreamExt as _;
+use net::node::NodeKey;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use shared::api::{JoinAnswer, TokenRole};
 use shared::report::NodeReport;
 use std::collections::{BTreeMap, BTreeSet};
-use tls::node::NodeKey;
 
 const EVERYONE: &str =
     "nothing nonsense revoked join other-join monitor viewer operator admin node peer other-node";

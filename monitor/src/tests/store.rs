@@ -10,6 +10,7 @@ use crate::store::{
 use fsm::group::GroupRecord;
 use fsm::group::timings::FailoverTimings;
 use futures::future::join_all;
+use net::authority::StoredAuthority;
 use serde_json::json;
 use shared::api::{OperationOutcome, OperationResult, RolePasswords, TokenRole};
 use shared::ids::{Epoch, FormationId, GroupId, NodeId};
@@ -19,7 +20,6 @@ use shared::version::SCHEMA;
 use sqlx::Connection as _;
 use std::collections::BTreeMap;
 use std::task::Poll;
-use tls::authority::StoredAuthority;
 
 fn formation() -> FormationId {
     "default".parse().unwrap()
@@ -78,7 +78,7 @@ async fn the_database_of_a_newer_monitor_is_refused() {
         .unwrap();
     let error = store.migrate().await.unwrap_err();
     assert!(matches!(error, StoreError::Newer(version) if version == newer), "{error:?}");
-    assert!(error.to_string().contains("start the newer one") && !error.is_away());
+    assert!(error.to_string().contains("start the newer one") && !error.is_unavailable());
     assert_eq!(MonitorRunError::from(error).code(), 3);
 }
 

@@ -86,7 +86,7 @@ impl EffectiveConfig {
         if !cannot_stay(name, value) {
             return self.text.extend_from_slice(line);
         }
-        self.note_place(name, value);
+        self.record_place(name, value);
         let line = String::from_utf8_lossy(line).trim().to_owned();
         self.comment(&format!("taken out by pgtandem: {line}"));
         self.taken_out.push(line);
@@ -127,7 +127,7 @@ impl EffectiveConfig {
         }
     }
 
-    fn note_place(&mut self, name: &str, value: &str) {
+    fn record_place(&mut self, name: &str, value: &str) {
         let place = match name {
             "data_directory" => &mut self.data_directory,
             "hba_file" => &mut self.hba_file,

@@ -13,18 +13,18 @@ use tokio::time::{Instant, sleep};
 
 /// The time in which a consumer of WAL can confirm the end of the log. PostgreSQL would wait for it without a limit,
 /// and so would all writes of a switchover.
-const CONSUMER_PATIENCE: Duration = Duration::from_millis(400);
+const CONSUMER_TIMEOUT: Duration = Duration::from_millis(400);
 /// How often the checkpointer is observed.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const POLL: Duration = Duration::from_millis(250);
 /// How often the end of a shutdown is looked for. No event reports it, and writes wait.
-const LOOK_FOR_END: Duration = Duration::from_millis(10);
+const END_POLL: Duration = Duration::from_millis(10);
 
 impl Postmaster {
     /// Waits until a primary that is stopping has written its shutdown checkpoint, and has no child left but its logger.
     /// It then only frees its shared memory, which takes the longer the more there is.
     pub async fn has_shut_down(&self) {
         while !self.is_shut_down().await {
-            sleep(LOOK_FOR_END).await;
+            sleep(END_POLL).await;
         }
     }
 
@@ -36,24 +36,24 @@ impl Postmaster {
             && ServerChild::all(self.pid()).await.iter().all(|it| it.role == ChildRole::Helper)
     }
 
-    /// Waits for the end of a fast shutdown; `false` if it has made no progress for `patience`.
-    pub(super) async fn ends_in_order(&self, patience: Duration) -> bool {
+    /// Waits for the end of a fast shutdown; `false` if it has made no progress for `max_wait`.
+    pub(super) async fn ends_in_order(&self, max_wait: Duration) -> bool {
         let helped = async {
             let archiver = archiver::end_what_holds_up(&self.instance, self.pid());
             tokio::join!(self.end_consumers(), archiver);
         };
         tokio::select! {
             _ = self.exited() => true,
-            () = self.stands_still(patience) => false,
+            () = self.stands_still(max_wait) => false,
             () = helped => false,
         }
     }
 
-    async fn stands_still(&self, patience: Duration) {
+    async fn stands_still(&self, max_wait: Duration) {
         let (mut checkpointer, mut since) = (WorkWatch::checkpointer(), Instant::now());
-        while let Some(left) = patience.checked_sub(since.elapsed()) {
-            sleep(left.min(LOOK_AGAIN)).await;
-            if checkpointer.look(self.pid()).await == ProcessWork::Advanced {
+        while let Some(left) = max_wait.checked_sub(since.elapsed()) {
+            sleep(left.min(POLL)).await;
+            if checkpointer.observe(self.pid()).await == ProcessWork::Advanced {
                 since = Instant::now();
             }
         }
@@ -64,7 +64,7 @@ impl Postmaster {
     async fn end_consumers(&self) {
         let mut named = BTreeSet::new();
         loop {
-            sleep(CONSUMER_PATIENCE).await;
+            sleep(CONSUMER_TIMEOUT).await;
             for child in ServerChild::all(self.pid()).await {
                 if child.is_foreign_walsender() && named.insert(child.pid) {
                     tracing::warn!(

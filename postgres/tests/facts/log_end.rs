@@ -2,7 +2,7 @@
 
 use crate::harness::{end_of_files, eventually};
 use crate::node::FactNode;
-use crate::stage::{FactStage, LOOK_AGAIN};
+use crate::stage::{FactStage, POLL};
 use postgres::postmaster::ServerSignal;
 use postgres::wal::WalFiles;
 use postgres::{segment, timelines};
@@ -90,7 +90,7 @@ pub async fn of_a_crashed_primary(stage: &FactStage) {
     let sql = "SELECT pg_logical_emit_message(true, '', repeat('x', 3000000))";
     let writer = tokio::spawn(async move { while writer.execute(sql).await.is_ok() {} });
     while session.flush_lsn().await.unwrap().bytes_since(begun) < SEGMENT {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL).await;
     }
     a.stop(ServerSignal::ImmediateStop).await;
     writer.await.unwrap();

@@ -20,15 +20,15 @@ macro_rules! fact {
         mod $name {
             #[tokio::test]
             async fn on_15() {
-                crate::stage::look(15, $section, $says, super::$name).await;
+                crate::stage::observe(15, $section, $says, super::$name).await;
             }
             #[tokio::test]
             async fn on_16() {
-                crate::stage::look(16, $section, $says, super::$name).await;
+                crate::stage::observe(16, $section, $says, super::$name).await;
             }
             #[tokio::test]
             async fn on_18() {
-                crate::stage::look(18, $section, $says, super::$name).await;
+                crate::stage::observe(18, $section, $says, super::$name).await;
             }
         }
     };

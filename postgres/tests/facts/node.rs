@@ -3,7 +3,7 @@
 use crate::harness::{
     LIMIT, SUPERUSER, SealSigns, clone, configure, connect, eventually, source, start, stop,
 };
-use crate::stage::LOOK_AGAIN;
+use crate::stage::POLL;
 use postgres::instance::ServerInstance;
 use postgres::postmaster::{Postmaster, ServerSignal};
 use postgres::session::primary::WalsenderRow;
@@ -170,7 +170,7 @@ impl FactNode {
         let limit = std::time::Instant::now() + LIMIT;
         while !std::fs::read_to_string(&self.instance.log_path).unwrap().contains(text) {
             assert!(std::time::Instant::now() < limit, "the log does not say '{text}'");
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL).await;
         }
     }
 }

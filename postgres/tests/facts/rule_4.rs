@@ -2,7 +2,7 @@
 
 use crate::harness::RETRY_WAIT;
 use crate::node::FactNode;
-use crate::stage::{FactStage, LOOK_AGAIN, meanwhile};
+use crate::stage::{FactStage, POLL, meanwhile};
 use postgres::postmaster::ServerSignal;
 use shared::lsn::Lsn;
 
@@ -82,7 +82,7 @@ pub async fn crashed_primary(stage: &FactStage) {
     let writer = tokio::spawn(async move { while writer.execute(SOME).await.is_ok() {} });
     let mut flushed = begun;
     while flushed.bytes_since(begun) < 3_000_000 {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL).await;
         flushed = session.flush_lsn().await.unwrap();
     }
     a.stop(ServerSignal::ImmediateStop).await;

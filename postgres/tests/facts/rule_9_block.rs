@@ -3,7 +3,7 @@
 
 use crate::harness::{LIMIT, eventually};
 use crate::node::FactNode;
-use crate::stage::{FACT_LIMIT, FactStage, LOOK_AGAIN, any, holds, meanwhile};
+use crate::stage::{FACT_LIMIT, FactStage, POLL, any, holds, meanwhile};
 use postgres::postmaster::ServerSignal;
 use postgres::session::primary::{ProbeCommit, WalsenderRow};
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
@@ -63,7 +63,7 @@ async fn first_commit(target: SessionTarget) -> Result<ProbeCommit, SessionError
             Err(SessionError::Refused { .. } | SessionError::NotNow { .. }) => {}
             Err(error) => return Err(error),
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL).await;
     }
 }
 

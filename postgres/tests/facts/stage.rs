@@ -21,7 +21,7 @@ pub const LOOK: Duration = Duration::from_millis(400);
 pub const FACT_LIMIT: Duration = Duration::from_secs(100);
 
 /// The poll interval for conditions that send no event.
-pub const LOOK_AGAIN: Duration = Duration::from_millis(5);
+pub const POLL: Duration = Duration::from_millis(5);
 
 /// The in-memory file system of Linux (`shm_overview(7)`).
 const MEMORY: &str = "/dev/shm";
@@ -56,7 +56,7 @@ impl FactStage {
 }
 
 /// Tests a fact on one major version. The message of a panic includes the fact.
-pub async fn look(
+pub async fn observe(
     major: u32,
     section: &'static str,
     says: &'static str,
@@ -126,6 +126,6 @@ pub async fn meanwhile(what: &str, mut ask: impl AsyncFnMut() -> Result<(), Stri
         if let Err(found) = ask().await {
             panic!("{what}: {found} after {} ms", begun.elapsed().as_millis());
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL).await;
     }
 }

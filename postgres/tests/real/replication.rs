@@ -101,7 +101,7 @@ async fn the_end_of_the_log_of_a_stopped_primary_is_what_its_standby_has() {
     clone(&a, &b, "pgtandem_2", "").await;
     start(&b).await;
     let on_b = connect(&b).await;
-    for (room, of_segment) in [
+    for (space, of_segment) in [
         (4096, false),
         (120, false),
         (112, false),
@@ -114,13 +114,13 @@ async fn the_end_of_the_log_of_a_stopped_primary_is_what_its_standby_has() {
         if of_segment {
             fill_segment(&a).await;
         }
-        pad_page(&a, room).await;
+        pad_page(&a, space).await;
         wait_streaming(&a, "pgtandem_2").await;
         stop(&server, ServerSignal::FastStop).await;
         let control = a.control_data().await.unwrap();
         assert_eq!(control.state, ClusterState::ShutDown);
-        assert_eq!(control.checkpoint.0 % 8192, 8192 - room, "the record is where it was wanted");
-        assert!(!of_segment || control.checkpoint.0 % SEGMENT == SEGMENT - room);
+        assert_eq!(control.checkpoint.0 % 8192, 8192 - space, "the record is where it was wanted");
+        assert!(!of_segment || control.checkpoint.0 % SEGMENT == SEGMENT - space);
         let later = made_for_later(&a);
         let end = end_of_files(&a).await;
         for path in later {
@@ -152,8 +152,8 @@ fn made_for_later(instance: &ServerInstance) -> Vec<PathBuf> {
 async fn fill_segment(primary: &ServerInstance) {
     let session = connect(primary).await;
     loop {
-        let room = SEGMENT - session.insert_lsn().await.unwrap().0 % SEGMENT;
-        let Some(more) = room.checked_sub(2 * 8192) else { break };
+        let space = SEGMENT - session.insert_lsn().await.unwrap().0 % SEGMENT;
+        let Some(more) = space.checked_sub(2 * 8192) else { break };
         // The page headers need some of the space.
         let bytes = more * 99 / 100;
         let sql = format!("SELECT pg_logical_emit_message(false, '', repeat('x', {bytes}))");
@@ -161,8 +161,8 @@ async fn fill_segment(primary: &ServerInstance) {
     }
 }
 
-/// Writes WAL until the next record starts `room` bytes before the end of a page.
-async fn pad_page(primary: &ServerInstance, room: u64) {
+/// Writes WAL until the next record starts `space` bytes before the end of a page.
+async fn pad_page(primary: &ServerInstance, space: u64) {
     let session = connect(primary).await;
     let emit = async |bytes: u64| {
         let sql = format!("SELECT pg_logical_emit_message(false, '', repeat('x', {bytes}))");
@@ -175,8 +175,8 @@ async fn pad_page(primary: &ServerInstance, room: u64) {
     emit(96).await;
     let overhead = end().await.0 - before.0 - 96;
     let left = 8192 - end().await.0 % 8192;
-    emit(left - room - overhead).await;
-    assert_eq!(end().await.0 % 8192, 8192 - room);
+    emit(left - space - overhead).await;
+    assert_eq!(end().await.0 % 8192, 8192 - space);
 }
 
 #[tokio::test]

@@ -97,7 +97,7 @@ named! {
         /// is not connected: start it, or replace it with 'pgtandem monitors remove'
         Unreachable => "unreachable",
         /// cannot write to its database: see its log and its disk
-        StoreAway => "store_away",
+        StoreUnavailable => "store_away",
         /// was restored from an old copy and has no vote: use 'pgtandem monitors remove', then join it with an empty directory
         WentBack => "went_back",
         /// cannot read what a newer monitor has written: upgrade it

@@ -119,7 +119,7 @@ reasons! {
     /// The node is dead.
     NodeIsDead => "node_is_dead", 3;
     /// The node reports.
-    NodeIsHeard => "node_is_heard", 3;
+    NodeIsReporting => "node_is_heard", 3;
     /// The node cannot become the primary.
     NotACandidate => "not_a_candidate", 3;
     /// The data directory holds another cluster.
@@ -155,7 +155,7 @@ reasons! {
     /// A keeper has reported to later monitors than these.
     Outranked => "outranked", 6;
     /// The monitor's database is unavailable.
-    StoreAway => "store_away", 6;
+    StoreUnavailable => "store_away", 6;
     /// The monitor is starting or stopping.
     Unavailable => "unavailable", 6;
     /// A bug.

@@ -5,7 +5,7 @@
 use super::{SimMonitor, is_rejected};
 use crate::at;
 use crate::machine::HostClock;
-use crate::part::WorldPart;
+use crate::shared_part::WorldPart;
 use crate::world::{MONITOR, Mutation, SimWorld, WorldMessage};
 use fsm::Millis;
 use fsm::group::{GroupRecord, GroupSnapshot, GroupView};
@@ -44,14 +44,14 @@ impl SimFollower {
         true
     }
 
-    fn take_report(&mut self, id: NodeId, report: &NodeReport, now: u64) {
+    fn handle_report(&mut self, id: NodeId, report: &NodeReport, now: u64) {
         let now = at(self.clock.read(now));
         let group = GroupSnapshot::new(&self.record, &self.view, now);
         if self.cut.contains(&id) || is_rejected(&group, id, report) {
             return;
         }
         let view = self.view.change();
-        view.take_report(&self.record, id, report.clone(), now.mono);
+        view.handle_report(&self.record, id, report.clone(), now.mono);
         view.track_replicas(&self.record, now.mono);
     }
 
@@ -121,11 +121,11 @@ impl SimWorld {
         let followers = &mut self.monitor.followers;
         let Some(deposed) = followers.iter_mut().find(|it| it.callers.contains(&from)) else {
             for follower in followers {
-                follower.take_report(from, report, self.now);
+                follower.handle_report(from, report, self.now);
             }
             return true;
         };
-        deposed.take_report(from, report, self.now);
+        deposed.handle_report(from, report, self.now);
         if self.mutation == Mutation::AnswersUnproven {
             self.messages.extend(deposed.answer(from, report, self.now));
         } else {

@@ -70,7 +70,7 @@ pub fn check(before: &GroupRecord, decision: &GroupDecision) -> Result<(), Strin
     let kept = before.specs.iter().all(|spec| after.specs.contains(spec));
     // A record that could not be trusted is rebuilt.
     // A standby cluster has no specs: the archive has every commit.
-    let is_standby = |record: &GroupRecord| record.standby_cluster.is_some();
+    let is_standby = |record: &GroupRecord| record.is_following();
     let confirmed =
         rules.contains(&"sync-confirmed") || rules.contains(&"adopted") || is_standby(after);
     if !kept && !confirmed && !after.nodes.is_empty() {

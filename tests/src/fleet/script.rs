@@ -2,7 +2,7 @@
 
 use crate::harness::wait::DEADLINE;
 use anyhow::{Context as _, Result};
-use ctl::client::{ClientOptions, MonitorClient};
+use client::{ClientOptions, MonitorClient};
 use keeper::ScriptedLink;
 use shared::api::{JoinRequest, NodeIdentity};
 use shared::goal::{Assignment, NodeGoal};
@@ -10,7 +10,7 @@ use shared::ids::{Epoch, FormationId, NodeId, Revision, SystemIdentifier, Ticket
 use shared::lsn::{LogPosition, Lsn};
 use shared::pgsettings::{KnownSetting, REQUIRED, RequiredValue, SettingCatalogue};
 use shared::report::{
-    AcceptedAssignment, DataState, DiskRoom, InForce, NodeReport, ReplicaRow, SealedLog,
+    AcceptedAssignment, DataState, DiskSpace, InForce, NodeReport, ReplicaRow, SealedLog,
     VerifiedPromotion,
 };
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -111,8 +111,8 @@ struct ScriptedNode {
 
 impl ScriptedNode {
     async fn run(mut self, mut link: ScriptedLink, shown: watch::Sender<ScriptProgress>) {
-        while link.news.changed().await.is_ok() {
-            let news = link.news.borrow_and_update();
+        while link.state.changed().await.is_ok() {
+            let news = link.state.borrow_and_update();
             let Some(answer) = &news.answer else { continue };
             let Assignment { order, epoch, .. } = *answer.assignment;
             let (revision, sync_members) = (answer.revision, answer.sync_members.len());
@@ -198,7 +198,7 @@ impl ScriptedNode {
 
 fn first_report() -> NodeReport {
     let mut report = NodeReport::of_new_node("scripted");
-    report.room = vec![DiskRoom {
+    report.room = vec![DiskSpace {
         path: "/var/lib/postgresql/15/main".to_owned(),
         free: 1 << 36,
         total: 1 << 38,

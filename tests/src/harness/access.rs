@@ -1,13 +1,13 @@
 //! How the programs under test reach the monitor: by plain HTTP, or by HTTPS with tokens.
 
 use anyhow::{Context as _, Result, ensure};
+use net::trust::TrustedAuthorities;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tls::trust::TrustedAuthorities;
 
 /// The time limit for an answer of a running monitor.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 pub const DEADLINE: Duration = Duration::from_mins(1);
 
 /// Short compared with all waits, long compared with the cost of a check.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 
 /// The result of a check: the expected value, or a description of the present state.
 pub type WaitLook<T> = std::result::Result<T, String>;
@@ -18,7 +18,7 @@ pub async fn eventually<T>(
     limit: Duration,
     look: impl AsyncFnMut() -> Result<WaitLook<T>>,
 ) -> Result<T> {
-    eventually_every(LOOK_AGAIN, what, limit, look).await
+    eventually_every(POLL, what, limit, look).await
 }
 
 /// The same with a different interval, for measurements.

@@ -1,7 +1,7 @@
 //! Conflicts in the archive, with the real pgBackRest: a different file of the same name, a repository that cannot be
 //! read, and a running backup. Archiving continues, and no file is replaced.
 
-use crate::backups::{backed_up, fill, gate, has_all, warns};
+use crate::complete_archive::{backed_up, fill, gate, has_all, warns};
 use anyhow::{Context as _, Result, ensure};
 use shared::api::GroupStatus;
 use std::fs;

@@ -1,6 +1,6 @@
 //! `pgtandem backup`, its schedule, and the archive in `pgtandem check`.
 
-use crate::backups::fill;
+use crate::complete_archive::fill;
 use anyhow::{Context as _, Result, ensure};
 use shared::api::{BackupList, GroupStatus};
 use shared::backup::BackupKind;

@@ -1,13 +1,13 @@
 //! Clusters whose connections to the monitor are encrypted.
 
 use anyhow::{Context as _, Result, ensure};
+use net::authority::{CertificateAuthority, StoredAuthority};
+use net::node::{self, NodeKey};
 use serde_json::Value;
 use std::fs;
 use tests::harness::TestCluster;
 use tests::harness::access::client;
 use tests::harness::wait::{DEADLINE, eventually};
-use tls::authority::{CertificateAuthority, StoredAuthority};
-use tls::node::{self, NodeKey};
 use tokio::net::TcpStream;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,7 @@
 //! Three monitors lose a process, a disk or a database.
 
 use anyhow::{Context as _, Result, ensure};
-use ctl::client::{ClientCredentials, ClientOptions, MonitorClient};
+use client::{ClientCredentials, ClientOptions, MonitorClient};
 use shared::api::{MonitorState, OperatorAction};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -148,7 +148,7 @@ async fn the_disk_of_the_leader_stalls_or_is_full() -> Result<()> {
         monitor.avoid(true);
         cluster.leader().await?;
         monitor.avoid(false);
-        cluster.wait_for_state(monitor, MonitorState::StoreAway).await
+        cluster.wait_for_state(monitor, MonitorState::StoreUnavailable).await
     };
 
     cluster.make_leader(monitor).await?;

@@ -1,7 +1,7 @@
 //! `pgtandem restore`, and new groups from an archive.
 
 use crate::backup_commands::{fails, listed, with_backup};
-use crate::backups::{fill, has_all};
+use crate::complete_archive::{fill, has_all};
 use crate::set_back::warns;
 use crate::site_turns::write;
 use crate::sites::have_rows;

@@ -1,7 +1,7 @@
 //! A small part of `make bench-scale`, without its times.
 
 use anyhow::{Result, ensure};
-use ctl::client::{ClientCredentials, ClientOptions, MonitorClient};
+use client::{ClientCredentials, ClientOptions, MonitorClient};
 use shared::Span;
 use shared::api::{CreateFormation, GroupStatus, JoinRequest};
 use shared::settings::GroupSettings;

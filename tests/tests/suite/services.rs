@@ -16,7 +16,7 @@ use tokio::net::UnixDatagram;
 use tokio::sync::mpsc;
 
 /// The watchdog timeout of the service manager.
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 /// How many keepalives the test waits for.
 const SIGNS: usize = 4;
 
@@ -46,7 +46,7 @@ impl ServiceManager {
     /// Starts a program like systemd.
     fn start(&self, cluster: &TestCluster, name: &str, mut command: Command) -> Result<TestDaemon> {
         command.env("NOTIFY_SOCKET", &self.path);
-        command.env("WATCHDOG_USEC", PATIENCE.as_micros().to_string());
+        command.env("WATCHDOG_USEC", TIMEOUT.as_micros().to_string());
         TestDaemon::start(name, command, &cluster.sandbox().log(name))
     }
 
@@ -71,7 +71,7 @@ impl ServiceManager {
             let last = Instant::now();
             self.hears("WATCHDOG=1").await?;
             let pause = last.elapsed();
-            ensure!(pause < PATIENCE, "systemd would have killed it: no sign for {pause:?}");
+            ensure!(pause < TIMEOUT, "systemd would have killed it: no sign for {pause:?}");
         }
         program.signal(Signal::TERM)?;
         self.hears("STOPPING=1").await?;

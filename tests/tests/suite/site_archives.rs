@@ -1,6 +1,6 @@
 //! The archive of two sites loses files, rejects them, or is out of reach while an operator has to act.
 
-use crate::backups::{backed_up, fill};
+use crate::complete_archive::{backed_up, fill};
 use crate::set_back::warns;
 use crate::site_operators::small_sites;
 use crate::site_turns::{change, nodes_wait, two_sites_with_a_lease, write};
@@ -112,7 +112,8 @@ async fn commands_that_reject_or_keep_the_files_of_sites_are_named() -> Result<(
     archive.mend()?;
     tokyo.perform(&["restart", "node1"]).await?;
     tokyo.perform(&["site", "init", "tokyo", "--lease", "10s"]).await?;
-    crate::backups::has_all("a beat", || archive.files(), &["pgtandem.beat.0".to_owned()]).await?;
+    crate::complete_archive::has_all("a beat", || archive.files(), &["pgtandem.beat.0".to_owned()])
+        .await?;
     archive.answer(r"push pgtandem\.beat", 0)?;
     warns(tokyo.monitor(), "does not replace pgtandem.beat.0").await?;
     tokyo.checks().logs_only()

@@ -1,7 +1,7 @@
 //! Drills, restores and shutdowns with two sites.
 
 use crate::backup_commands::fails;
-use crate::backups::fill;
+use crate::complete_archive::fill;
 use crate::restores::{restore_to, rows_and_time};
 use crate::site_operators::small_sites;
 use crate::site_turns::{two_sites, write};

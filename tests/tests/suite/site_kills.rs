@@ -1,6 +1,6 @@
 //! Processes are killed while the active site changes. The change ends, or the site stays active; no commit is lost.
 
-use crate::backups::fill;
+use crate::complete_archive::fill;
 use crate::site_turns::{two_sites, write};
 use crate::sites::have_rows;
 use anyhow::{Context as _, Result, ensure};

@@ -1,6 +1,6 @@
 //! What operators do with two sites besides changing the active one.
 
-use crate::backups::fill;
+use crate::complete_archive::fill;
 use crate::site_turns::{change, two_sites, write};
 use crate::sites::have_rows;
 use anyhow::{Result, ensure};
@@ -30,7 +30,7 @@ async fn both_sites_are_promoted_at_the_same_moment() -> Result<()> {
         .await?;
         archive.hold(r"get pgtandem\.term")?;
         let both = [0, 1].map(|site| format!("pgtandem.term.3.{site}"));
-        crate::backups::has_all("both declarations", || archive.files(), &both).await?;
+        crate::complete_archive::has_all("both declarations", || archive.files(), &both).await?;
         archive.release()
     };
     let request = ["site", "promote"];

@@ -1,6 +1,6 @@
 //! Two sites with a lease and an automatic failover lose their archive, or a node.
 
-use crate::backups::{backed_up, fill};
+use crate::complete_archive::{backed_up, fill};
 use crate::site_archives::is_not_promoted;
 use crate::site_turns::{nodes_wait, two_equal_sites, two_sites, two_sites_with_a_lease, write};
 use crate::sites::{answers, have_rows};

@@ -1,6 +1,6 @@
 //! Two sites take turns as the active one. They share an archive, and have no other connection.
 
-use crate::backups::{backed_up, fill, has_all, nothing_waits, warns};
+use crate::complete_archive::{backed_up, fill, has_all, nothing_waits, warns};
 use crate::sites::have_rows;
 use anyhow::{Result, ensure};
 use shared::api::GroupStatus;

@@ -1,6 +1,6 @@
 //! Standby clusters, which follow another cluster through its archive alone.
 
-use crate::backups::fill;
+use crate::complete_archive::fill;
 use anyhow::{Context as _, Result, ensure};
 use tests::harness::access::client;
 use tests::harness::pair::{follow, following};

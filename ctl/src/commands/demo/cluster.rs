@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The time limit of a stop.
-const STOP_PATIENCE: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The cluster.
 #[derive(Debug)]
@@ -278,7 +278,7 @@ impl DemoCluster {
                 signal(keeper.id(), "-INT");
             }
         }
-        let deadline = Instant::now() + STOP_PATIENCE;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         for node in &mut self.nodes {
             if let Some(mut keeper) = node.keeper.take() {
                 wait(&mut keeper, deadline);
@@ -286,7 +286,7 @@ impl DemoCluster {
         }
         for mut monitor in self.monitors.iter_mut().filter_map(|monitor| monitor.process.take()) {
             signal(monitor.id(), "-INT");
-            wait(&mut monitor, Instant::now() + STOP_PATIENCE);
+            wait(&mut monitor, Instant::now() + STOP_TIMEOUT);
         }
         let of_nodes = self.nodes.iter().map(|node| self.postmaster(&node.name, "data"));
         let of_monitors = self.monitors.iter().map(|it| self.postmaster(&it.name, "pgdata"));

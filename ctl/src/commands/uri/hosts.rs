@@ -3,7 +3,7 @@
 //! A host must never be read as another host, a socket or a parameter, whatever the operator has entered.
 
 use super::UriServer;
-use super::client::ClientLibrary;
+use super::parameters::ClientLibrary;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use shared::api::{GroupStatus, NodeStatus};

@@ -1,6 +1,6 @@
 //! The TLS parameters of a connection string.
 
-use super::client::UriParameter;
+use super::parameters::UriParameter;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use std::path::Path;

@@ -5,7 +5,7 @@
 
 use crate::failure::CommandFailure;
 use crate::operation::is_passing;
-use ctl::client::{ClientError, MonitorClient, StreamItem};
+use client::{ClientError, MonitorClient, StreamItem};
 use shared::api::GroupStatus;
 use shared::event::GroupEvent;
 use shared::ids::FormationId;

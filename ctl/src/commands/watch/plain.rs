@@ -4,7 +4,7 @@ use super::feed::{WatchFeed, WatchUpdate};
 use crate::commands::status::render;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
-use crate::output::{self, ReportedTroubles};
+use crate::output::{self, ReportedErrors};
 use shared::api::GroupStatus;
 use shared::ids::Revision;
 use std::pin::pin;
@@ -18,7 +18,7 @@ const MOVED: Duration = Duration::from_secs(1);
 
 /// Prints until it is interrupted, or until the reader closes the output.
 pub async fn run(mut feed: WatchFeed, json: bool) -> Result<CommandExit, CommandFailure> {
-    let mut troubles = ReportedTroubles::default();
+    let mut troubles = ReportedErrors::default();
     let mut waiting: Option<Box<GroupStatus>> = None;
     let (mut printed, mut revision, mut printed_at) = (String::new(), None, None);
     let mut closed = pin!(output::closed());

@@ -52,7 +52,7 @@ pub struct TaskRecord {
 impl GroupRecord {
     /// The node that writes to the archive, or reads it for a standby cluster.
     pub fn archiver(&self) -> Option<NodeId> {
-        self.standby_cluster.as_ref().map_or(self.primary, |cluster| cluster.leader)
+        self.standby_cluster().map_or(self.primary, |cluster| cluster.leader)
     }
 
     /// The tasks that have not ended.

@@ -141,7 +141,7 @@ impl GroupRecord {
     }
 
     /// Whether an operator requested something that makes this standby unavailable for a while.
-    pub(crate) fn is_to_be_away(&self, id: NodeId) -> bool {
+    pub(crate) fn is_to_stop(&self, id: NodeId) -> bool {
         self.operation.as_ref().is_some_and(|operation| {
             operation.target == Some(id) && operation.kind.is_order() && self.primary != Some(id)
         })

@@ -47,10 +47,10 @@ impl GroupRecord {
         let primary_is_here =
             self.primary.is_some_and(|primary| !self.other_monitors.contains_key(&primary));
         match &self.phase {
-            GroupPhase::Forming | GroupPhase::Serving => false,
+            GroupPhase::Forming | GroupPhase::Following(_) | GroupPhase::Serving => false,
             GroupPhase::Promoting => primary_is_here,
             GroupPhase::Electing(election) | GroupPhase::Forwarding { election, .. } => {
-                primary_is_here || election.loss.is_some_and(|loss| loss.fenced)
+                primary_is_here || election.loss().is_some_and(|loss| loss.fenced)
             }
         }
     }

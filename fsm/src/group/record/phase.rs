@@ -1,9 +1,13 @@
 //! The phase of a group's state machine.
 
+pub(super) mod stored;
+
+use super::standby_cluster::StandbyCluster;
 use serde::{Deserialize, Serialize};
 use shared::ids::{NodeId, TimelineId};
 use shared::lsn::LogPosition;
 use std::collections::BTreeSet;
+use stored::StoredElection;
 
 /// The phase of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -11,6 +15,9 @@ use std::collections::BTreeSet;
 pub enum GroupPhase {
     /// No primary yet.
     Forming,
+    /// The group replays the archive of another cluster.
+    #[serde(skip)]
+    Following(StandbyCluster),
     /// `GroupRecord::primary` is the primary of `GroupRecord::epoch`.
     Serving,
     /// The nodes are being sealed under `GroupRecord::ticket`.
@@ -31,49 +38,96 @@ pub enum GroupPhase {
 }
 
 impl GroupPhase {
-    /// The name in output and in the API.
-    pub fn name(&self) -> &'static str {
+    /// The phase without its data.
+    pub fn kind(&self) -> PhaseKind {
         match self {
-            Self::Forming => "forming",
-            Self::Serving => "serving",
-            Self::Electing(_) => "electing",
-            Self::Forwarding { .. } => "forwarding",
-            Self::Promoting => "promoting",
+            Self::Forming => PhaseKind::Forming,
+            Self::Following(_) => PhaseKind::Following,
+            Self::Serving => PhaseKind::Serving,
+            Self::Electing(_) => PhaseKind::Electing,
+            Self::Forwarding { .. } => PhaseKind::Forwarding,
+            Self::Promoting => PhaseKind::Promoting,
         }
+    }
+
+    /// The name in events and in the store, where a standby cluster is `forming`.
+    pub fn stored_name(&self) -> &'static str {
+        if let Self::Following(_) = self { PhaseKind::Forming.name() } else { self.kind().name() }
     }
 
     /// The current election.
     pub fn election(&self) -> Option<&ElectionState> {
         match self {
             Self::Electing(election) | Self::Forwarding { election, .. } => Some(election),
-            Self::Forming | Self::Serving | Self::Promoting => None,
+            Self::Forming | Self::Following(_) | Self::Serving | Self::Promoting => None,
+        }
+    }
+}
+
+/// A [`GroupPhase`] without its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the variants of GroupPhase")]
+pub enum PhaseKind {
+    Forming,
+    Following,
+    Serving,
+    Electing,
+    Forwarding,
+    Promoting,
+}
+
+impl PhaseKind {
+    /// The name in the status.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Forming => "forming",
+            Self::Following => "following",
+            Self::Serving => "serving",
+            Self::Electing => "electing",
+            Self::Forwarding => "forwarding",
+            Self::Promoting => "promoting",
         }
     }
 }
 
 /// An election that has not ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(from = "StoredElection", into = "StoredElection")]
 pub struct ElectionState {
     /// The rule that began it.
     pub cause: String,
     /// The node that wins if it is able to.
     pub preferred: Option<NodeId>,
     /// It was begun to replace a serving primary, which wins only if no other node can.
-    #[serde(default)]
     pub planned: bool,
     /// Candidates that have reported that they cannot fetch the WAL that they lack.
-    #[serde(default)]
     pub cannot_fetch: BTreeSet<NodeId>,
+    /// Which commits the winner needs.
+    pub kind: ElectionKind,
+    /// How far it is.
+    pub stage: ElectionStage,
+}
+
+/// Which commits the winner of an election needs. An operator can change that at any stage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum ElectionKind {
+    /// All that may have been acknowledged.
+    Lossless,
+    /// Those that are available.
+    WithLoss(LossAccepted),
+    /// Those of this timeline, on which the preferred node is.
+    OnTimeline(TimelineId, LossAccepted),
+}
+
+/// How far an election is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum ElectionStage {
     /// The old primary is shutting down, and the standbys still follow it.
-    pub drain: bool,
-    /// After that the site ends its turn, and no node is elected.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub ends_turn: bool,
-    /// The operator accepted that acknowledged commits may be lost.
-    pub loss: Option<LossAccepted>,
-    /// The operator accepted their loss in favor of this timeline, on which the preferred node is.
-    #[serde(default)]
-    pub timeline: Option<TimelineId>,
+    Draining,
+    /// The same, but after that the site ends its turn, and no node is elected.
+    EndingTurn,
+    /// All nodes are being sealed.
+    Sealing,
 }
 
 impl ElectionState {
@@ -84,11 +138,30 @@ impl ElectionState {
             preferred: None,
             planned: false,
             cannot_fetch: BTreeSet::new(),
-            drain: false,
-            ends_turn: false,
-            loss: None,
-            timeline: None,
+            kind: ElectionKind::Lossless,
+            stage: ElectionStage::Sealing,
         }
+    }
+
+    /// Whether the old primary is shutting down.
+    pub fn drains(&self) -> bool {
+        self.stage != ElectionStage::Sealing
+    }
+
+    pub(crate) fn ends_turn(&self) -> bool {
+        self.stage == ElectionStage::EndingTurn
+    }
+
+    /// Set if the operator accepted that acknowledged commits may be lost.
+    pub fn loss(&self) -> Option<LossAccepted> {
+        match self.kind {
+            ElectionKind::Lossless => None,
+            ElectionKind::WithLoss(loss) | ElectionKind::OnTimeline(_, loss) => Some(loss),
+        }
+    }
+
+    pub(crate) fn timeline(&self) -> Option<TimelineId> {
+        if let ElectionKind::OnTimeline(timeline, _) = self.kind { Some(timeline) } else { None }
     }
 }
 

@@ -99,14 +99,13 @@ impl GroupRecord {
         // The archive has every commit that counts, and each node reads it.
         self.specs.clear();
         self.confirmed = None;
-        self.phase = GroupPhase::Forming;
         for node in self.nodes.values_mut() {
             node.cascade.upstream = None;
         }
         if let Some(site) = &mut self.site {
             site.is_undeclared = false;
         }
-        self.standby_cluster = Some(StandbyCluster { leader, ..StandbyCluster::of(of) });
+        self.phase = GroupPhase::Following(StandbyCluster { leader, ..StandbyCluster::of(of) });
     }
 
     /// Gives each timeline of the other site an epoch. With these, elections and proofs are the same as for timelines

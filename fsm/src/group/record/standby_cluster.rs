@@ -1,7 +1,6 @@
-//! A standby cluster replays the archive of another cluster. Its group stays in the phase `forming`, so it has no
-//! primary, no election and no lease (docs/internals/safety.md, rule 21).
+//! A standby cluster replays the archive of another cluster. Its group has no primary,
+//! no election and no lease (docs/internals/safety.md, rule 21).
 
-use super::GroupRecord;
 use serde::{Deserialize, Serialize};
 use shared::goal::NodeGoal;
 use shared::ids::NodeId;
@@ -54,15 +53,5 @@ impl StandbyCluster {
         let state = if is_leader { NodeState::StandbyLeader } else { NodeState::Secondary };
         let leader = self.leader.filter(|_| is_leader || self.is_replaying);
         (NodeGoal::FollowArchive { leader }, state)
-    }
-}
-
-impl GroupRecord {
-    /// The name of the phase for users.
-    pub fn phase_name(&self) -> &'static str {
-        match self.standby_cluster {
-            Some(_) => "following",
-            None => self.phase.name(),
-        }
     }
 }

@@ -87,10 +87,10 @@ impl SiteKeeper<'_> {
         let beat = text.map(|text| serde_json::from_slice::<SiteBeat>(&text)).transpose();
         let beat = beat.map_err(|error| format!("{file} in the archive is damaged: {error}"))?;
         if let Some(end) = beat.as_ref().and_then(|beat| beat.archived) {
-            self.gate.note_archived(end).await;
+            self.gate.record_archived(end).await;
         }
-        self.note_expired_wal();
-        self.note_declared(other, beat.as_ref()).await;
+        self.record_expired_wal();
+        self.record_declared(other, beat.as_ref()).await;
         let lease_ms = self.terms().open_turn(other).and_then(|turn| turn.lease_ms);
         self.known.send_if_modified(|known| {
             let before = known.other.take();
@@ -101,7 +101,7 @@ impl SiteKeeper<'_> {
         Ok(beat)
     }
 
-    async fn note_declared(&self, other: SiteNumber, beat: Option<&SiteBeat>) {
+    async fn record_declared(&self, other: SiteNumber, beat: Option<&SiteBeat>) {
         // A read-only site reads the beats of one site only, which may be the lost one.
         let site = self.gate.persisted().and_then(|known| known.assignment.site);
         if site.is_none_or(|site| site.read_only) {
@@ -121,7 +121,7 @@ impl SiteKeeper<'_> {
 
     /// If the archive was asked for the next segment after the other site had reported a later one, the segment has
     /// expired, and the node can only wait in vain.
-    fn note_expired_wal(&self) {
+    fn record_expired_wal(&self) {
         let facts = self.gate.facts.borrow();
         let Some(facts) = facts.as_ref().filter(|facts| facts.replayed.is_some()) else {
             self.gate.condition.send_if_modified(|condition| condition.expired.take().is_some());

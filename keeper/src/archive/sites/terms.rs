@@ -1,10 +1,10 @@
 //! Reads what both sites have declared. The right of the primary to serve depends on it.
 
-use super::super::direct;
-use super::super::engine::PARTLY_READ;
-use super::super::gate::GateFacts;
-use super::{PAUSE, SiteKeeper, SiteWork, interval, lease_ms, look};
+use super::{PAUSE, SiteKeeper, SiteWork, interval, last_read, lease_ms};
+use crate::archive::direct;
+use crate::archive::gate::GateFacts;
 use crate::clock;
+use crate::engine::call::PARTLY_READ;
 use fsm::node::lease::TurnRight;
 use fsm::node::sites::turn_right;
 use shared::ids::SiteTerm;
@@ -39,12 +39,12 @@ impl SiteWork for TermsWork {
         let read = tokio::time::timeout(READ_LIMIT, keeper.read_terms(self.number)).await;
         let read = read.unwrap_or_else(|_| Err("the archive does not answer".to_owned()));
         keeper.known.send_if_modified(|known| {
-            let before = (known.has_looked, known.report.answered);
-            known.has_looked = true;
+            let before = (known.has_read, known.report.answered);
+            known.has_read = true;
             if read.is_ok() {
                 known.report.answered = self.question;
             }
-            before != (known.has_looked, known.report.answered)
+            before != (known.has_read, known.report.answered)
         });
         keeper.obey();
         // Reading may take longer than the interval.
@@ -77,7 +77,7 @@ impl TermsWork {
     fn pause(&self, keeper: &SiteKeeper<'_>) -> Duration {
         let known = keeper.known.borrow();
         let is_answered = self.question.is_none_or(|asked| known.report.answered == Some(asked));
-        let Some(at) = known.looked_at.filter(|_| known.has_looked && is_answered) else {
+        let Some(at) = known.read_at.filter(|_| known.has_read && is_answered) else {
             return Duration::ZERO;
         };
         interval(self.lease_ms).saturating_sub(Duration::from_millis(clock::now().since(at)))
@@ -91,7 +91,7 @@ impl SiteKeeper<'_> {
         let assigned = facts.as_ref().and_then(|facts| facts.persisted.assignment.site.as_deref());
         let known = self.known.borrow();
         let turn = assigned.map_or(TurnRight::Unlimited, |site: &SiteAssignment| {
-            turn_right(site, &known.report.terms, known.looked_at)
+            turn_right(site, &known.report.terms, known.read_at)
         });
         self.gate.lease.update(|lease| lease.set_turn(turn));
     }
@@ -102,9 +102,9 @@ impl SiteKeeper<'_> {
         if !self.read_with_beat(own).await? {
             self.check_is_shared(own).await?;
         }
-        look::save(&self.gate.state_dir, began);
+        last_read::save(&self.gate.state_dir, began);
         self.known.send_if_modified(|known| {
-            known.looked_at = known.looked_at.max(Some(began));
+            known.read_at = known.read_at.max(Some(began));
             false
         });
         Ok(())

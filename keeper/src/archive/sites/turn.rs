@@ -1,8 +1,8 @@
 //! Begins and ends the turn of the site, as the monitor orders.
 
-use super::super::gate::GateFacts;
-use super::super::{direct, rest_of_log};
 use super::{INTERVAL, SiteKeeper, SiteKnowledge, SiteWork};
+use crate::archive::gate::GateFacts;
+use crate::archive::{direct, final_wal};
 use crate::clock;
 use fsm::node::sites::{BeatWatch, ClaimStep, claim_step, living_turn, wait_ms};
 use shared::site::{DeclaredTerm, LogEnd, SiteAssignment, SiteNumber};
@@ -43,7 +43,7 @@ impl SiteWork for TurnWork {
         if let Some(end) = self.ends_at
             && keeper.known.borrow().report.stored != Some(end)
         {
-            rest_of_log::store(keeper.gate, end).await?;
+            final_wal::store(keeper.gate, end).await?;
             keeper.known.send_modify(|known| known.report.stored = Some(end));
         }
         if let Some(claim) = &self.claim {
@@ -74,9 +74,9 @@ impl TurnWork {
         let is_done = |known: &SiteKnowledge| {
             known.report.declared.is_some_and(|result| result.term == claim.term)
         };
-        let looked_at = keeper.known.borrow().looked_at;
+        let read_at = keeper.known.borrow().read_at;
         // Before a turn begins, the monitor has asked for a look.
-        let mut has_read = looked_at.is_some_and(|at| clock::now().since(at) < RECENT_MS);
+        let mut has_read = read_at.is_some_and(|at| clock::now().since(at) < RECENT_MS);
         let mut has_declared = false;
         while !is_done(&keeper.known.borrow()) {
             if has_declared {

@@ -3,23 +3,24 @@
 
 use super::{ReportParameters, check_protocol};
 use crate::clock;
+use crate::error::internal;
 use crate::group::{ChannelGuard, ReportHold};
 use crate::http::error::HttpFailure;
 use crate::http::extract::{JsonBody, OpenChannel, PathPart, UrlParameters, parse_text};
-use crate::http::forward::{leader_patience, no_quorum};
+use crate::http::forward::{leader_timeout, no_quorum};
 use crate::http::guard::{bearer, check_encryption, delay_login};
-use crate::http::{HttpResult, HttpState, LONGEST_WAIT_MS, internal};
+use crate::http::{HttpResult, HttpState, LONGEST_WAIT_MS};
 use crate::leadership::LeaderRole;
 use crate::service::MonitorService;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use axum::{Extension, Json};
+use net::server::ClientConnection;
 use shared::api::{ErrorReason, NodeIdentity};
 use shared::report::{NodeReport, ReportAnswer, ReportCall, ReportOutcome, ShortAnswer};
 use std::sync::Arc;
 use std::time::Duration;
-use tls::server::ClientConnection;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Simultaneous calls on a keeper's channel. It has two, and a few more while the monitor is late.
@@ -27,7 +28,7 @@ const MOST_CALLS: usize = 32;
 /// The deadlines of keepers on channels are rounded down to this, so that many groups share a wake-up.
 const GRID_MS: u64 = 20;
 /// How long a starting monitor holds a report. After an error, the keeper would send the next one sooner.
-const START_PATIENCE: Duration = Duration::from_millis(750);
+const START_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// How a report has reached this monitor.
 #[derive(Clone, Copy)]
@@ -52,7 +53,7 @@ pub(in crate::http) async fn channel(
             let is_copy = call.as_ref().is_ok_and(|call| call.follower_ms.is_some());
             let answered = async {
                 check_encryption(&service, is_private, "/v1/reports")?;
-                drop(timeout(START_PATIENCE, service.opened()).await);
+                drop(timeout(START_TIMEOUT, service.opened()).await);
                 let path = ReportPath { is_private, is_forwarded: false, channel: Some(&guard) };
                 route(&service, call?, path).await
             };
@@ -106,7 +107,7 @@ async fn forward(
     // This monitor needs the report if it takes over.
     drop(answer_here(service, call.clone(), path).await);
     let (mut roles, peers) = (service.leadership().role(), service.certificate().peers());
-    let deadline = Instant::now() + leader_patience(service.leadership());
+    let deadline = Instant::now() + leader_timeout(service.leadership());
     loop {
         let role = roles.borrow_and_update().clone();
         let failure = match role {
@@ -119,7 +120,7 @@ async fn forward(
                 _ = roles.changed() => continue,
             },
             LeaderRole::Leaderless(since)
-                if since.elapsed() > leader_patience(service.leadership()) =>
+                if since.elapsed() > leader_timeout(service.leadership()) =>
             {
                 return Err(no_quorum().into());
             }
@@ -175,7 +176,7 @@ pub(in crate::http) async fn answer_here(
         .metrics()
         .report_delay
         .observe(program::gauges::seconds(clock::millis().since(hold.deadline)));
-    service.https().note_report(&formation, node, path.is_private);
+    service.https().record_report(&formation, node, path.is_private);
     answer.monitor_rank = Some(service.rank(&group));
     answer.passwords = held.and_then(|held| group.context().passwords.in_place_of(held));
     answer.stretches &= service.stretch().is_on();

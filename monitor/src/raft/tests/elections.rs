@@ -124,7 +124,7 @@ impl MemoryCluster {
     fn leading(&self) -> Option<Arc<RaftMonitor>> {
         let monitors = self.world.lock().monitors.clone().into_values();
         let leaders = monitors.filter(|monitor| monitor.context.leadership.period().is_some());
-        leaders.max_by_key(|monitor| monitor.look(|state| state.vote))
+        leaders.max_by_key(|monitor| monitor.with_state(|state| state.vote))
     }
 
     async fn until(&self, what: &str, holds: impl Fn() -> bool) {
@@ -172,7 +172,7 @@ impl MemoryCluster {
 
     /// Checks the whole run, and returns the number of its leaders.
     async fn verdict(mut self) -> usize {
-        self.world.lock().trouble = 0.0;
+        self.world.lock().problem = 0.0;
         self.heal();
         let before = self.ledger.lock().unwrap().acknowledged.len();
         self.until("a commit", || self.ledger.lock().unwrap().acknowledged.len() > before).await;
@@ -203,7 +203,7 @@ async fn use_leadership(
     let leadership = &monitor.context.leadership;
     loop {
         let period = leadership.role().wait_for(|it| it.period().is_some()).await.unwrap().period();
-        let (period, term) = (period.unwrap(), monitor.look(|state| state.vote));
+        let (period, term) = (period.unwrap(), monitor.with_state(|state| state.vote));
         ledger.lock().unwrap().began.entry(term).or_insert_with(Instant::now);
         let answering = async {
             loop {
@@ -235,7 +235,7 @@ async fn use_leadership(
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn leaders_of(seed: u64) -> usize {
     let mut cluster = MemoryCluster::start(seed, 3).await;
-    cluster.world.lock().trouble = 0.01;
+    cluster.world.lock().problem = 0.01;
     for _ in 0..FAULTS {
         cluster.disturb();
         sleep(Duration::from_millis(cluster.world.below(900))).await;
@@ -275,7 +275,7 @@ async fn a_follower_that_returns_gets_a_copy_and_holds_no_election() {
     cluster.isolate(cluster.ids[2]);
     sleep(Duration::from_mins(2)).await;
     let purged = cluster.leader().await.engine().unwrap().storage.stored().await.unwrap().purged;
-    assert!(purged > cluster.world.lock().monitors[&cluster.ids[2]].look(|state| state.last));
+    assert!(purged > cluster.world.lock().monitors[&cluster.ids[2]].with_state(|state| state.last));
     cluster.heal();
     assert_eq!(cluster.verdict().await, 1);
 }
@@ -287,13 +287,17 @@ async fn a_lost_leader_is_replaced_in_one_term() {
     let mut cluster = MemoryCluster::start(1, 3).await;
     for round in 0..150 {
         let lost = cluster.leader().await;
-        let term = lost.look(|state| state.vote.term);
+        let term = lost.with_state(|state| state.vote.term);
         cluster.crash(lost.context.id);
         while cluster.leading().is_none() {
             tokio::time::advance(Duration::from_millis(15)).await;
             sleep(Duration::from_millis(1)).await;
         }
-        assert_eq!(cluster.leader().await.look(|state| state.vote.term), term + 1, "round {round}");
+        assert_eq!(
+            cluster.leader().await.with_state(|state| state.vote.term),
+            term + 1,
+            "round {round}"
+        );
         cluster.heal();
         cluster.settled(3).await;
     }
@@ -371,7 +375,7 @@ async fn entries_of_a_newer_schema_are_stored_and_not_applied() {
     assert!(cluster.leading().is_none());
     for monitor in cluster.world.lock().monitors.values() {
         assert_eq!(monitor.own_report().state, MonitorState::Outdated);
-        assert!(monitor.look(|state| state.last > state.applied));
+        assert!(monitor.with_state(|state| state.last > state.applied));
     }
 }
 

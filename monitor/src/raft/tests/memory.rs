@@ -1,6 +1,6 @@
 //! Disks and a network in memory, with delays and faults from a seed. Time is that of a paused runtime.
 
-use crate::http::unavailable;
+use crate::error::unavailable;
 use crate::peers::{LocalMonitor, MonitorFacts};
 use crate::raft::{PeerNetwork, PeerRequest, RaftMonitor};
 use crate::store::replica::{
@@ -29,7 +29,7 @@ pub(super) struct WorldState {
     /// Messages to these take 100 ms longer.
     pub far: BTreeSet<MonitorId>,
     /// The share of messages that are lost, and of those that arrive much later.
-    pub trouble: f64,
+    pub problem: f64,
 }
 
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ impl MemoryWorld {
     pub(super) fn new(seed: u64) -> Self {
         let (monitors, disks, cut, far) = Default::default();
         let random = StdRng::seed_from_u64(seed);
-        Self(Arc::new(Mutex::new(WorldState { random, monitors, disks, cut, far, trouble: 0.0 })))
+        Self(Arc::new(Mutex::new(WorldState { random, monitors, disks, cut, far, problem: 0.0 })))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, WorldState> {
@@ -50,15 +50,15 @@ impl MemoryWorld {
         self.lock().random.random_range(0..end)
     }
 
-    fn has_trouble(&self) -> bool {
+    fn has_problem(&self) -> bool {
         let mut world = self.lock();
-        let share = world.trouble;
+        let share = world.problem;
         world.random.random_bool(share)
     }
 
     async fn travel(&self, from: MonitorId, to: MonitorId) -> Result<(), ApiError> {
-        let is_lost = self.has_trouble() || self.lock().cut.contains(&(from, to));
-        let longest = if is_lost || self.has_trouble() { 1500 } else { 5 };
+        let is_lost = self.has_problem() || self.lock().cut.contains(&(from, to));
+        let longest = if is_lost || self.has_problem() { 1500 } else { 5 };
         let shortest = if self.lock().far.contains(&to) { 101 } else { 1 };
         sleep(Duration::from_millis(shortest + self.below(longest))).await;
         if is_lost { Err(unavailable("lost")) } else { Ok(()) }
@@ -154,7 +154,7 @@ impl MemoryStorage {
         if disk.generation == self.generation {
             Ok(change(disk))
         } else {
-            Err(StoreError::Away(None))
+            Err(StoreError::Unavailable(None))
         }
     }
 

@@ -37,7 +37,8 @@ impl OwnConnection {
     }
 
     async fn get(&self) -> Result<MappedMutexGuard<'_, PgConnection>, StoreError> {
-        MutexGuard::try_map(self.0.lock().await, Option::as_mut).map_err(|_| StoreError::Away(None))
+        MutexGuard::try_map(self.0.lock().await, Option::as_mut)
+            .map_err(|_| StoreError::Unavailable(None))
     }
 }
 

@@ -6,10 +6,10 @@ use super::{
 };
 use crate::clock;
 use crate::store::{RecordStore, StoreEntry, StoreError, access, bigint, limited};
+use net::authority::StoredAuthority;
+use net::secrets::MonitorSecrets;
 use sqlx::PgConnection;
 use sqlx::types::Json;
-use tls::authority::StoredAuthority;
-use tls::secrets::MonitorSecrets;
 
 const CLEAR: &str = "TRUNCATE raft_meta, raft_applied, raft_log, raft_event";
 

@@ -2,7 +2,7 @@
 //! and late answers.
 
 use super::SearchState;
-use crate::part::WorldPart;
+use crate::shared_part::WorldPart;
 use crate::world::{MONITOR, Mutation, WorldMessage};
 use fsm::Millis;
 use fsm::group::goals;
@@ -103,7 +103,7 @@ impl SearchState {
             self.world.dismiss(node);
             return;
         }
-        if !self.world.monitor.take_report(node, report.clone(), now) {
+        if !self.world.monitor.handle_report(node, report.clone(), now) {
             return;
         }
         if let Some(evidence) = self.world.monitor.view_mut().nodes.get_mut(&node) {

@@ -21,7 +21,7 @@ pub(super) const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
 
 /// The interval between checks of a server that is unavailable or accepts no writes. It is short compared with the
 /// measured outages, and long enough to leave the CPU to the servers.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL: Duration = Duration::from_millis(10);
 
 /// The pause between two writes: a busy application, not a benchmark.
 const PACE: Duration = Duration::from_millis(4);
@@ -90,7 +90,7 @@ pub(super) fn to_nodes(nodes: &[SocketAddr]) -> Config {
 /// Works until it is stopped, in one session after the other.
 pub(super) async fn run<W: SessionWork>(config: Config, mut work: W, pace: PaceWatch) {
     // Each attempt asks all servers in the list.
-    let pause = LOOK_AGAIN.saturating_mul(u32::try_from(config.get_hosts().len()).unwrap_or(1));
+    let pause = POLL.saturating_mul(u32::try_from(config.get_hosts().len()).unwrap_or(1));
     while !pace.is_stopped() {
         if let Ok(Some(session)) = timeout(ATTEMPT_LIMIT, WorkloadSession::open(&config)).await
             && let Some(tools) = session.until_ready(&work, &pace).await
@@ -118,7 +118,7 @@ impl WorkloadSession {
             if timeout(ATTEMPT_LIMIT, self.takes_writes()).await.ok()?? {
                 return timeout(ATTEMPT_LIMIT, work.prepare(self)).await.ok()?;
             }
-            pace.pause(LOOK_AGAIN).await;
+            pace.pause(POLL).await;
         }
         None
     }

@@ -22,7 +22,7 @@ use tests::harness::wait::{DEADLINE, eventually_every};
 use tests::harness::{ClientWorkload, ClusterNode, TestCluster};
 
 /// Short compared with the measured times.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(20);
 /// How long the cost of idle sites is measured, in each round.
 const IDLE_SPAN: Duration = Duration::from_secs(10);
 /// The pause between the writes of the calm run.
@@ -187,7 +187,7 @@ fn is_backed_up(status: &GroupStatus) -> bool {
 
 /// The time until a condition holds.
 async fn until(began: Instant, holds: impl AsyncFn() -> Result<bool>) -> Result<Duration> {
-    eventually_every(LOOK_AGAIN, "the archive", DEADLINE, async || {
+    eventually_every(POLL, "the archive", DEADLINE, async || {
         Ok(if holds().await? { Ok(began.elapsed()) } else { Err("not yet".to_owned()) })
     })
     .await

@@ -16,7 +16,7 @@ use tests::harness::wait::{DEADLINE, eventually_every};
 use tests::harness::{ClientWorkload, ClusterNode, TestCluster};
 
 /// Short compared with the measured times.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(5);
 
 /// The name of the scenarios that kill processes.
 const PROCESSES: &str = "processes killed, switchover";
@@ -183,7 +183,7 @@ async fn streams(cluster: &TestCluster, old: &ClusterNode, new: &ClusterNode) ->
     let sql = new.sql().await?;
     let query = "select count(*) from pg_stat_replication \
         where application_name = $1 and state = 'streaming'";
-    eventually_every(LOOK_AGAIN, "the old primary streams", DEADLINE, async || {
+    eventually_every(POLL, "the old primary streams", DEADLINE, async || {
         let count: i64 = sql.value(query, &[&name]).await?;
         Ok(if count > 0 { Ok(()) } else { Err("it does not".to_owned()) })
     })

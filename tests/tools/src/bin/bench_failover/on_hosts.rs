@@ -10,7 +10,7 @@ use tests::harness::{ClientWorkload, ClusterBuilder, ClusterNode};
 use tests::network::TestNetwork;
 
 /// Short compared with the measured times.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(5);
 /// Enough space for the WAL of all rounds.
 const MEGABYTES: u32 = 2048;
 
@@ -246,7 +246,7 @@ async fn replaced(site: &NetworkSite<'_>, old: &ClusterNode) -> Result<()> {
 
 /// Waits until none of its PostgreSQL processes is left.
 async fn fences_itself(old: &ClusterNode, since: Instant) -> Result<Duration> {
-    eventually_every(LOOK_AGAIN, "a primary that fences itself", DEADLINE, async || {
+    eventually_every(POLL, "a primary that fences itself", DEADLINE, async || {
         Ok(if old.postmaster().is_err() { Ok(()) } else { Err("it runs".to_owned()) })
     })
     .await?;

@@ -63,7 +63,7 @@ impl<'a> LoadBench<'a> {
         if self.size != DatabaseSize::Empty {
             sessions.reports = self.write(lagging).await?;
         }
-        self.cluster().settled_within(self.size.patience()).await?;
+        self.cluster().settled_within(self.size.max_wait()).await?;
         self.workload.goes_on().await?;
         // The keepers report the new state, and the fault is not synchronized with their reports.
         sleep(REPORT_INTERVAL.mul_f64(2.0 + rand::random::<f64>())).await;
@@ -123,14 +123,14 @@ impl<'a> LoadBench<'a> {
     /// Whether a write that begins after this call is acknowledged in time.
     pub async fn writes_again(&self) -> bool {
         let again = async { while self.workload.goes_on().await.is_err() {} };
-        timeout(self.size.patience(), again).await.is_ok()
+        timeout(self.size.max_wait(), again).await.is_ok()
     }
 
     /// The time from `since` until one node is the primary, and both others stream from it and are in its sync set.
     /// `None`: not in time.
     pub async fn whole(&self, since: Instant) -> Result<Option<Duration>> {
         let cluster = self.cluster();
-        let waited = eventually("three whole nodes", self.size.patience(), async || {
+        let waited = eventually("three whole nodes", self.size.max_wait(), async || {
             Ok(self.is_whole().await.map_err(|error| format!("{error:#}")))
         });
         let is_whole = waited.await.is_ok();

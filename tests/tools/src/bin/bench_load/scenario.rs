@@ -197,7 +197,7 @@ async fn switch_over(bench: &LoadBench<'_>) -> Result<RecoveryTimes> {
     let old = cluster.primary().await?.name();
     let answer = cluster.pgtandem(&["switchover", "--no-wait"]).await?;
     anyhow::ensure!(answer.code == 0, "the switchover was rejected: {answer:?}");
-    let replaced = cluster.wait_within("another primary", bench.size.patience(), |status| {
+    let replaced = cluster.wait_within("another primary", bench.size.max_wait(), |status| {
         let is_replaced = status.primary.as_ref().is_some_and(|name| name.as_str() != old);
         if is_replaced { Ok(()) } else { Err(String::new()) }
     });

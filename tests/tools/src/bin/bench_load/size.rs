@@ -56,7 +56,7 @@ impl DatabaseSize {
     }
 
     /// What takes longer than this counts as never: many times what PostgreSQL needs at this size.
-    pub fn patience(self) -> Duration {
+    pub fn max_wait(self) -> Duration {
         Duration::from_secs(45 + self.scale() * 3 / 2)
     }
 

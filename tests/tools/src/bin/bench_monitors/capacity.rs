@@ -2,7 +2,7 @@
 
 use crate::{in_short, megabytes, say};
 use anyhow::{Context as _, Result, ensure};
-use ctl::client::{ClientCredentials, ClientOptions, MonitorClient, idempotency_key};
+use client::{ClientCredentials, ClientOptions, MonitorClient, idempotency_key};
 use shared::api::OperatorAction;
 use std::time::{Duration, Instant};
 use tests::harness::distribution::TimeDistribution;

@@ -91,7 +91,7 @@ async fn measure(nodes: u32, tls: bool) -> Result<ScaleRow> {
     fleet.grow(nodes.try_into()?, &GroupSettings::default()).await?;
     let (rate, cores, scrape) = load(monitor).await?;
     let size = (memory().unwrap_or(f64::NAN) - empty) / f64::from(nodes);
-    let news = p99(&fleet.news(100).await?);
+    let news = p99(&fleet.urgent_part(100).await?);
 
     let (before, killed) = (fleet.tickets(), Instant::now());
     monitor.kill()?;

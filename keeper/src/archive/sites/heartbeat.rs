@@ -1,0 +1,160 @@
+//! What the sites tell each other while nothing changes: the beats, and the timelines that a standby cluster follows.
+
+use super::{SiteKeeper, SiteWork, interval, lease_ms};
+use crate::archive::direct;
+use crate::archive::gate::GateFacts;
+use crate::clock;
+use fsm::node::archive::is_confirmed_primary;
+use fsm::node::sites::{DeclaredTimeline, may_follow_beat};
+use shared::goal::{Assignment, NodeGoal};
+use shared::history::ServerHistory;
+use shared::ids::TimelineId;
+use shared::site::{SiteAssignment, SiteNumber};
+use std::time::Duration;
+
+/// Reading and writing the news.
+#[derive(Debug, PartialEq)]
+pub(super) struct HeartbeatWork {
+    number: SiteNumber,
+    /// The node replays the archive.
+    follows: bool,
+    /// The timeline that it replays.
+    replays: Option<TimelineId>,
+    takes_over: bool,
+    /// It writes the beats of its site: it is the primary, or the leader of a standby cluster.
+    speaks: bool,
+    /// The lease of the present turn, of whichever site.
+    lease_ms: Option<u64>,
+}
+
+impl SiteWork for HeartbeatWork {
+    fn of(facts: &GateFacts, site: &SiteAssignment) -> Self {
+        let goal = &facts.persisted.assignment.goal;
+        let leads = *goal == NodeGoal::FollowArchive { leader: facts.persisted.own };
+        let watched = site.terms.open_turn(site.number.other()).filter(|_| leads);
+        Self {
+            number: site.number,
+            follows: matches!(goal, NodeGoal::FollowArchive { .. }),
+            replays: facts.replayed.as_ref().map(|own| own.timeline),
+            takes_over: site.takes_over,
+            speaks: leads || is_confirmed_primary(&facts.persisted),
+            lease_ms: watched.map_or_else(|| lease_ms(site), |turn| turn.lease_ms),
+        }
+    }
+
+    async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, String> {
+        let done = self.exchange(keeper).await;
+        if done.is_err() {
+            // The other site may also be unable to write.
+            keeper.known.send_if_modified(|known| {
+                if let Some(other) = &mut known.other {
+                    other.interrupt(clock::now());
+                }
+                false
+            });
+        }
+        done.map(|()| interval(self.lease_ms))
+    }
+}
+
+impl HeartbeatWork {
+    async fn exchange(&self, keeper: &SiteKeeper<'_>) -> Result<(), String> {
+        if self.follows {
+            keeper.read_timelines(self).await?;
+        }
+        // Only now, so that the monitor has the newest timeline before it elects.
+        keeper.known.send_modify(|known| {
+            let since = known.taking_over_since.unwrap_or_else(clock::now);
+            known.taking_over_since = self.takes_over.then_some(since);
+        });
+        if self.takes_over {
+            keeper.hurry();
+        }
+        if self.speaks {
+            keeper.write_beat(self.lease_ms).await?;
+            keeper.read_beat(self.number.other()).await?;
+        }
+        Ok(())
+    }
+}
+
+impl SiteKeeper<'_> {
+    /// Finds the later timelines in the archive like PostgreSQL: by counting up until a history file is missing.
+    async fn timelines_after(
+        &self,
+        mut timeline: TimelineId,
+    ) -> Result<Vec<ServerHistory>, String> {
+        let mut found = Vec::new();
+        loop {
+            timeline = TimelineId(timeline.0.saturating_add(1));
+            let file = format!("{:08X}.history", timeline.0);
+            let Some(text) = direct::fetch(self.gate, &file).await? else { return Ok(found) };
+            let history = ServerHistory::parse(timeline, &String::from_utf8_lossy(&text));
+            found.push(history.map_err(|error| error.to_string())?);
+        }
+    }
+
+    /// The newest of them that the other site has written.
+    async fn newest_after(
+        &self,
+        timeline: TimelineId,
+        work: &HeartbeatWork,
+    ) -> Result<Option<ServerHistory>, String> {
+        let (mut found, other) = (self.timelines_after(timeline).await?, work.number.other());
+        if found.is_empty() {
+            return Ok(None);
+        }
+        let beat = self.read_beat(other).await?;
+        let Some(declared) = self.gate.timeline_limit() else { return Ok(found.pop()) };
+        let open = self.terms().open_turn(other).map(|turn| turn.term);
+        let (true, Some(term)) = (work.takes_over, open) else {
+            return Ok(found.into_iter().find(|history| history.timeline == declared));
+        };
+        if let Some(beat) = beat {
+            found.retain(|history| history.timeline == declared || may_follow_beat(history, &beat));
+        }
+        let Some(newest) = found.pop() else { return Ok(None) };
+        let accepted = Some(DeclaredTimeline { term, timeline: newest.timeline });
+        self.gate
+            .remember(|known| known.declared_timeline = known.declared_timeline.max(accepted))
+            .await;
+        self.await_search().await;
+        Ok(Some(newest))
+    }
+
+    /// Waits until PostgreSQL has looked for newer timelines, and has run out of WAL after that.
+    async fn await_search(&self) {
+        let searches = || self.gate.condition.borrow().fetched.dead_ends;
+        let replays = || self.gate.facts.borrow().as_ref().is_some_and(|facts| facts.restores);
+        let before = searches();
+        while replays() && searches() < before + 2 {
+            self.hurry();
+            tokio::time::sleep(super::PAUSE).await;
+        }
+    }
+
+    async fn read_timelines(&self, work: &HeartbeatWork) -> Result<(), String> {
+        let Some(facts) = self.gate.facts.borrow().clone() else { return Ok(()) };
+        let Assignment { lineage, epoch, .. } = &facts.persisted.assignment;
+        let present = lineage.entry(*epoch).map(|entry| entry.timeline);
+        let starts = match present.max(facts.replayed.as_ref().map(|own| own.timeline)) {
+            Some(archived) => vec![archived],
+            // This site was replaced. Its last timelines may never have reached the archive, and the other site may
+            // have taken a lower number.
+            None => lineage.0.iter().rev().map(|entry| entry.timeline).collect(),
+        };
+        let mut found = facts.replayed;
+        for start in starts {
+            if let Some(newest) = self.newest_after(start, work).await? {
+                found = Some(newest);
+                break;
+            }
+        }
+        self.known.send_if_modified(|known| {
+            let is_new = known.report.history != found;
+            known.report.history = found;
+            is_new
+        });
+        Ok(())
+    }
+}

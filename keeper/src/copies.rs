@@ -1,0 +1,207 @@
+//! Copies and rewinds run in the background and report progress. The old data directory is kept until a new copy is
+//! complete. `make` creates a copy, `check` verifies it before it replaces the old data.
+
+pub mod begin;
+mod check;
+pub mod disk_space;
+pub mod job;
+mod logs;
+mod make;
+mod own_files;
+pub mod restored;
+mod unarchived;
+
+use crate::backoff::Backoff;
+use crate::clock;
+use crate::disk::disk;
+use crate::error::StepError;
+use crate::member::LocalMember;
+use crate::pgconfig::ServerConfiguration;
+use crate::replication::admission::admit;
+use crate::server::LocalServer;
+use fsm::node::continuity::LastServer;
+use job::{BackgroundJob, JobResult};
+use own_files::SavedFiles;
+use postgres::datadir::DataDir;
+use postgres::instance::ServerInstance;
+use postgres::owner::SystemUser;
+use shared::goal::CopyOrigin;
+use shared::ids::NodeId;
+use shared::lsn::LogPosition;
+
+#[derive(Debug, Default)]
+pub struct DataCopies {
+    job: Option<BackgroundJob>,
+}
+
+impl DataCopies {
+    pub fn job(&self) -> Option<&BackgroundJob> {
+        self.job.as_ref()
+    }
+
+    /// Waits for the end of a job. Safe to cancel.
+    pub async fn job_ended(&mut self) {
+        match &mut self.job {
+            Some(job) => job.ended().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    pub fn run(&mut self, server: &mut LocalServer, job: BackgroundJob) {
+        server.forget_server();
+        self.job = Some(job);
+    }
+
+    /// Checks whether the background job has ended, and cancels it if the goal has changed.
+    pub async fn poll(
+        &mut self,
+        local: &mut LocalMember,
+        server: &mut LocalServer,
+        pgconfig: &mut ServerConfiguration,
+        backoff: &mut Backoff,
+    ) {
+        let wanted = local.persisted().and_then(|persisted| {
+            let assignment = &persisted.assignment;
+            Some((assignment.goal.copies_from()?, assignment.epoch))
+        });
+        let Some(job) = &mut self.job else { return };
+        if wanted != Some(job.purpose) {
+            tracing::info!("{} was cancelled: the goal has changed", job.step.name());
+            self.job = None;
+            return;
+        }
+        if job.outcome.is_none() && !job.task.is_finished() {
+            return;
+        }
+        job.ended().await;
+        let Some(ended) = job.outcome.take() else { return };
+        let (step, from, began) = (job.step.clone(), job.purpose.0, job.began);
+        let name = step.name();
+        self.job = None;
+        pgconfig.forget_written();
+        server.forget_data();
+        let took = clock::now().since(began);
+        match ended {
+            Ok(made) => {
+                tracing::info!(duration_ms = took, "{name} completed in {took} ms");
+                local.notices().clear("rebuild");
+                backoff.succeeded(&step);
+                if let Some(dir) = disk(|| saved_files(local).rejected()) {
+                    local.notices().repaired(format!(
+                        "PostgreSQL rejected the configuration of this node, so it now has the postgresql.conf and pg_hba.conf of its source; the former files are in {}",
+                        dir.display()
+                    ));
+                }
+                if let Err(error) = complete(local, server, made, from).await {
+                    tracing::warn!("{name} completed, but this node cannot follow yet: {error}");
+                } else if let Err(error) = disk(|| saved_files(local).discard()) {
+                    tracing::warn!("cannot remove the saved configuration: {error}");
+                }
+            }
+            Err(error) => {
+                let text = format!("{name} failed: {}", error.trim());
+                tracing::warn!("{text}");
+                local.notices().warn("rebuild", text);
+                backoff.failed(&step, clock::now());
+            }
+        }
+    }
+}
+
+/// Gives the configuration and the logs of this host to a copy that replaces its data.
+async fn carry_over(
+    local: &LocalMember,
+    server: &LocalServer,
+    copy: &ServerInstance,
+) -> Result<(), String> {
+    logs::keep(server.instance()).await;
+    saved_files(local).bring_back(copy).await?;
+    logs::bring_back(copy, &server.instance().data_dir).await;
+    copy.data_dir.admit_group().map_err(|error| error.to_string())
+}
+
+fn saved_files(local: &LocalMember) -> SavedFiles {
+    SavedFiles::of(&local.config().state_dir)
+}
+
+/// Marks the data directory as incomplete, and discards everything proved about its log.
+fn begin_rebuilding(
+    local: &mut LocalMember,
+    server: &mut LocalServer,
+    min_position: Option<LogPosition>,
+) -> Result<(), StepError> {
+    if !local.state().rebuilding {
+        let (files, instance) = (saved_files(local), server.instance());
+        disk(|| files.save(&instance.data_dir, &instance.owner)).map_err(|error| {
+            StepError::NotSo(format!("cannot save the configuration of this node: {error}"))
+        })?;
+    }
+    server.forget_data();
+    local.persist(|state| {
+        state.rebuilding = true;
+        state.shared_slots.clear();
+        (state.last_server, state.landmark) = (LastServer::Unknown, None);
+        if let Some(persisted) = &mut state.persisted {
+            persisted.forget_log();
+            persisted.min_position = min_position.or(persisted.min_position);
+        }
+    })?;
+    Ok(())
+}
+
+/// Completes a copy. Data from a backup has an older log whose end is unknown: the end is established first, and
+/// then the log is verified.
+async fn complete(
+    local: &mut LocalMember,
+    server: &mut LocalServer,
+    made: JobResult,
+    from: CopyOrigin,
+) -> Result<(), StepError> {
+    match (made, from) {
+        (JobResult::OfThePrimary, CopyOrigin::Node(from)) => {
+            admit_rebuilt(local, server, from).await
+        }
+        (JobResult::OfThePrimary, CopyOrigin::Archive) => {
+            Err(StepError::NotYet("a backup from the archive"))
+        }
+        (JobResult::OfNewGroup, _) => Ok(local.persist(|state| state.rebuilding = false)?),
+        (JobResult::Restored { way }, _) => {
+            local.persist(|state| {
+                state.rebuilding = false;
+                state.made_by = Some(way);
+                if let Some(persisted) = &mut state.persisted {
+                    persisted.restored = true;
+                }
+            })?;
+            Ok(())
+        }
+    }
+}
+
+/// Admits a copy or a rewound server. Its log is a prefix of its source by the way it was made. No comparison is
+/// possible yet, since it becomes consistent only by streaming.
+async fn admit_rebuilt(
+    local: &mut LocalMember,
+    server: &mut LocalServer,
+    from: NodeId,
+) -> Result<(), StepError> {
+    let assignment = local.assignment()?;
+    let admission = assignment
+        .member(local.id())
+        .map(|member| member.admission)
+        .ok_or(StepError::NotYet("an assignment that names this node"))?;
+    admit(local, server, from, admission).await
+}
+
+/// Syncs a new copy to disk, so that a power failure after its start loses nothing.
+async fn sync(dir: &DataDir) -> Result<(), String> {
+    let dir = dir.clone();
+    let synced = tokio::task::spawn_blocking(move || postgres::storage::sync(&dir)).await;
+    synced.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+}
+
+/// Makes a copy or a rewound server start as a standby, without an upstream until the monitor assigns one.
+fn prepare(dir: &DataDir, owner: &SystemUser) -> Result<(), postgres::durable::DurableError> {
+    dir.set_standby(owner)?;
+    Ok(())
+}

@@ -1,0 +1,303 @@
+//! Prepares a clone, a restore or a rewind, and starts it.
+
+use super::disk_space::{
+    check_space_to_clone, check_space_to_rewind, claim_tablespaces, claim_wal_dir, is_copy_faster,
+    outside_wal_dir, own_tablespaces,
+};
+use super::job::{BackgroundJob, JobResult, begin_job};
+use super::own_files::SavedFiles;
+use super::{begin_rebuilding, check, logs, make, prepare, saved_files, sync};
+use crate::auto_conf;
+use crate::disk::disk;
+use crate::error::StepError;
+use crate::integrity::damage::DamageWatch;
+use crate::member::LocalMember;
+use crate::options::create::{CopyMethod, CopyRequest, MakesCopies as _};
+use crate::pgconfig::ServerConfiguration;
+use crate::replication::confirm::confirm_upstream;
+use crate::server::LocalServer;
+use fsm::node::{ManagedFile, PlanStep};
+use postgres::backup::BackupOptions;
+use postgres::conninfo::CopySource;
+use postgres::instance::ServerInstance;
+use postgres::programs::ProgramDirectory;
+use postgres::rewind::{self, EarlyWal, RewindOptions, RewindResult};
+use postgres::session::PostgresSession;
+use postgres::transfer::TransferProgress;
+use shared::goal::CopyOrigin;
+use shared::ids::NodeId;
+use shared::lsn::LogPosition;
+use std::path::Path;
+use tokio::sync::watch;
+
+/// Starts a new copy. An empty data directory is filled in place; otherwise the copy is made beside the old data
+/// and replaces it when it is complete.
+pub async fn begin_clone(
+    local: &mut LocalMember,
+    server: &mut LocalServer,
+    damage: &DamageWatch,
+    from: NodeId,
+) -> Result<BackgroundJob, StepError> {
+    let source = upstream_source(local, from)?;
+    let upstream = confirm_upstream(local, from).await?;
+    damage.check_source_is_sound(local, &upstream).await?;
+    use_programs_of(local, server, &upstream).await?;
+    let tablespaces = upstream.tablespaces().await?;
+    let own = || disk(|| super::disk_space::tree_size(&server.instance().data_dir.join("base")));
+    let bytes = upstream.data_size().await?.unwrap_or_else(own);
+    check_space_to_clone(local, server, &upstream, bytes, &tablespaces).await?;
+    claim_tablespaces(local, server, &tablespaces)?;
+    server.stop_for_new_data().await?;
+    claim_wal_dir(local, server)?;
+    let ways = copy_methods(local);
+    // The local PostgreSQL has ended, so it has acknowledged nothing beyond this position (rule 11).
+    let end = LogPosition { epoch: local.assignment()?.epoch, lsn: upstream.flush_lsn().await? };
+    begin_rebuilding(local, server, Some(end))?;
+    let order = local.assignment()?.orders.copy;
+    local.persist(|state| state.done.copy = order)?;
+    let options = BackupOptions {
+        max_rate: local.config().max_rate.clone(),
+        slot: None,
+        wal_dir: outside_wal_dir(local, server),
+        tablespaces,
+    };
+    let primary = local.assignment()?.member(from).map(|member| local.replicator_at(member));
+    let primary = primary.ok_or(StepError::NotYet("an assignment that names the primary"))?;
+    logs::keep(server.instance()).await;
+    let request = copy_request(local, server, Some(source), options)?;
+    let expected =
+        check::ExpectedCopy::of(local.assignment()?, &upstream, major_version(server)?).await?;
+    let plan = make::CopyTask {
+        data_dir: server.instance().data_dir.clone(),
+        request,
+        ways,
+        expected,
+        primary: Some(primary),
+        bytes,
+        max_wait: local.config().create_replica_timeout,
+        own_files: saved_files(local),
+        lineage: local.assignment()?.lineage.clone(),
+        epoch: local.assignment()?.epoch,
+    };
+    let (sender, progress) = watch::channel(None);
+    let task = tokio::spawn(async move { plan.run(&sender).await });
+    begin_job(local, PlanStep::Clone { from }, CopyOrigin::Node(from), progress, task)
+}
+
+/// Restores the newest backup of the cluster that this one follows.
+pub async fn begin_restore(
+    local: &mut LocalMember,
+    server: &mut LocalServer,
+) -> Result<BackgroundJob, StepError> {
+    let mut ways = copy_methods(local);
+    ways.retain(|way| !way.is_of_the_primary());
+    let archive = local.config().archive.as_ref();
+    if ways.is_empty() && archive.is_some_and(crate::engine::ArchiveConfig::is_pgbackrest) {
+        ways.push(CopyMethod::PgBackRest);
+    }
+    if ways.is_empty() {
+        let why = "a standby cluster begins with a backup: give the keeper a command that restores one, with --create-replica";
+        return Err(StepError::NotSo(why.to_owned()));
+    }
+    let tablespaces = disk(|| own_tablespaces(server));
+    claim_tablespaces(local, server, &tablespaces)?;
+    server.stop_for_new_data().await?;
+    claim_wal_dir(local, server)?;
+    begin_rebuilding(local, server, None)?;
+    let order = local.assignment()?.orders.copy;
+    local.persist(|state| state.done.copy = order)?;
+    logs::keep(server.instance()).await;
+    let options = BackupOptions {
+        wal_dir: outside_wal_dir(local, server),
+        tablespaces,
+        ..BackupOptions::default()
+    };
+    let task = make::CopyTask {
+        data_dir: server.instance().data_dir.clone(),
+        request: copy_request(local, server, None, options)?,
+        ways,
+        expected: check::ExpectedCopy::of_archive(local.assignment()?, major_version(server)?),
+        primary: None,
+        bytes: 0,
+        max_wait: local.config().create_replica_timeout,
+        own_files: saved_files(local),
+        lineage: local.assignment()?.lineage.clone(),
+        epoch: local.assignment()?.epoch,
+    };
+    let (sender, progress) = watch::channel(None);
+    let task = tokio::spawn(async move { task.run(&sender).await });
+    begin_job(local, PlanStep::Restore, CopyOrigin::Archive, progress, task)
+}
+
+/// Starts a rewind. If it fails, or would be slower, a copy follows.
+pub async fn begin_rewind(
+    local: &mut LocalMember,
+    server: &mut LocalServer,
+    pgconfig: &mut ServerConfiguration,
+    damage: &DamageWatch,
+    from: NodeId,
+) -> Result<Option<BackgroundJob>, StepError> {
+    let source = upstream_source(local, from)?;
+    let upstream = confirm_upstream(local, from).await?;
+    damage.check_source_is_sound(local, &upstream).await?;
+    // pg_rewind reads the control file, which contains the new timeline only after a checkpoint.
+    if upstream.checkpoint_timeline().await? != upstream.current_timeline().await? {
+        return Err(StepError::NotYet("the checkpoint of the new primary"));
+    }
+    if is_copy_faster(local, server, &upstream).await? {
+        tracing::info!("there is far more WAL than data, so a new copy is faster than a rewind");
+        server.stop_immediately().await?;
+        begin_rebuilding(local, server, None)?;
+        return Ok(None);
+    }
+    check_space_to_rewind(server, &upstream).await?;
+    server.stop_fast(local).await?;
+    let options = RewindOptions {
+        restore_target_wal: offer_archive_to_rewind(local, server, pgconfig).await?,
+    };
+    let control = server.instance().control_data().await?;
+    let early = disk(|| EarlyWal::hold(&server.instance().data_dir, &control))
+        .map_err(|error| StepError::NotSo(format!("cannot open the WAL: {error}")))?;
+    begin_rebuilding(local, server, None)?;
+    logs::keep(server.instance()).await;
+    let (instance, own_files) = (server.instance().clone(), saved_files(local));
+    let (sender, progress) = watch::channel(None);
+    let task = tokio::spawn(async move {
+        let mut child = rewind::start(&instance, &source, "postgres", options)
+            .map_err(|error| error.to_string())?;
+        let watched = follow(child.progress(), sender);
+        let ended = child.wait().await;
+        watched.abort();
+        match ended {
+            Ok(RewindResult::Changed) => complete_rewind(&instance, early, &own_files)
+                .await
+                .map(|()| JobResult::OfThePrimary),
+            Ok(RewindResult::NotRequired) => {
+                Err("pg_rewind sees no divergence although there is one".to_owned())
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    });
+    begin_job(local, PlanStep::Rewind { from }, CopyOrigin::Node(from), progress, task).map(Some)
+}
+
+fn upstream_source(local: &LocalMember, from: NodeId) -> Result<CopySource, StepError> {
+    let member = local.assignment()?.member(from).cloned();
+    let member = member.ok_or_else(|| StepError::NotSo(format!("node {from} is not a member")))?;
+    disk(|| local.write_passfile())?;
+    Ok(local.source(&member))
+}
+
+/// A host may have several major versions, and without data the keeper has taken the newest.
+async fn use_programs_of(
+    local: &LocalMember,
+    server: &mut LocalServer,
+    primary: &PostgresSession,
+) -> Result<(), StepError> {
+    let number = primary.current_setting("server_version_num").await?;
+    let major = number.parse::<u32>().unwrap_or_default() / 10_000;
+    if local.config().bin_dir.is_none()
+        && major_version(server)? != major
+        && let Some(programs) = disk(|| ProgramDirectory::find_major(major))
+    {
+        tracing::info!("the primary runs PostgreSQL {major}: using {}", programs.dir().display());
+        server.use_programs(programs);
+    }
+    Ok(())
+}
+
+/// The copy methods to try. If the last one did not produce a standby that streams (for example a backup without
+/// its WAL), the method after it comes first.
+fn copy_methods(local: &LocalMember) -> Vec<CopyMethod> {
+    let mut ways = local.config().create_replica.clone();
+    let last = local.state().made_by.as_ref();
+    let place = ways.iter().position(|way| Some(&way.to_string()) == last);
+    ways.rotate_left(place.map_or(0, |place| (place + 1) % local.config().create_replica.len()));
+    ways
+}
+
+fn major_version(server: &LocalServer) -> Result<u32, StepError> {
+    let version = server.instance().programs.version();
+    Ok(version.map_err(|error| StepError::NotSo(error.to_string()))?.major)
+}
+
+fn copy_request(
+    local: &LocalMember,
+    server: &LocalServer,
+    source: Option<CopySource>,
+    options: BackupOptions,
+) -> Result<CopyRequest, StepError> {
+    let cluster = local.assignment()?.system_identifier.map(|id| id.0.to_string());
+    let waldir = options.wal_dir.as_ref().map(|dir| dir.display().to_string());
+    let text = |path: &Path| path.display().to_string();
+    let mut environment = vec![
+        ("PGTANDEM_FORMATION", local.config().formation.to_string()),
+        ("PGTANDEM_NODE", local.config().name.to_string()),
+        ("PGTANDEM_BIN_DIR", text(server.instance().programs.dir())),
+        ("PGPASSFILE", text(&local.passfile())),
+    ];
+    if let Some(source) = &source {
+        environment.extend([
+            ("PGTANDEM_PRIMARY_HOST", source.host.clone()),
+            ("PGTANDEM_PRIMARY_PORT", source.port.to_string()),
+            ("PGTANDEM_PRIMARY_USER", source.user.clone()),
+        ]);
+    }
+    environment.extend(cluster.map(|id| ("PGTANDEM_SYSTEM_IDENTIFIER", id)));
+    environment.extend(waldir.map(|dir| ("PGTANDEM_WALDIR", dir)));
+    Ok(CopyRequest {
+        copy: server.instance().clone(),
+        source,
+        options,
+        archive: local.config().archive.clone(),
+        environment,
+        backup: None,
+    })
+}
+
+/// pg_rewind reads `restore_command` from the configuration of the target.
+async fn offer_archive_to_rewind(
+    local: &LocalMember,
+    server: &mut LocalServer,
+    pgconfig: &mut ServerConfiguration,
+) -> Result<bool, StepError> {
+    if local.config().archive.is_none() {
+        return Ok(false);
+    }
+    let file = ManagedFile::RESTORING;
+    pgconfig.configure(local, server, &file).await?;
+    Ok(true)
+}
+
+async fn complete_rewind(
+    instance: &ServerInstance,
+    early: EarlyWal,
+    own_files: &SavedFiles,
+) -> Result<(), String> {
+    own_files.bring_back(instance).await?;
+    let (dir, owner) = (instance.data_dir.clone(), instance.owner.clone());
+    let repaired = tokio::task::spawn_blocking(move || {
+        early.put_back(&dir, &owner).map_err(|error| format!("cannot restore the WAL: {error}"))?;
+        // The server may have been a primary, and must start as a standby.
+        prepare(&dir, &owner).map_err(|error| error.to_string())?;
+        // It may have the settings of the source.
+        auto_conf::forget(&dir, &owner, auto_conf::is_of_recovery)
+            .map_err(|error| error.to_string())
+    });
+    repaired.await.map_err(|error| error.to_string())??;
+    logs::bring_back(instance, &instance.data_dir).await;
+    sync(&instance.data_dir).await
+}
+
+/// Forwards the progress of the transfer.
+fn follow(
+    mut from: watch::Receiver<TransferProgress>,
+    to: watch::Sender<Option<(u64, u64)>>,
+) -> tokio::task::JoinHandle<()> {
+    tokio::spawn(async move {
+        while from.changed().await.is_ok() {
+            let progress = *from.borrow();
+            to.send_replace(Some((progress.done, progress.total)));
+        }
+    })
+}

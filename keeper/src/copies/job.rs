@@ -1,0 +1,71 @@
+//! A copy or rewind that runs in the background.
+
+use crate::clock;
+use crate::error::StepError;
+use crate::member::LocalMember;
+use fsm::Millis;
+use fsm::node::PlanStep;
+use shared::goal::CopyOrigin;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+/// A copy or rewind that runs in the background.
+#[derive(Debug)]
+pub struct BackgroundJob {
+    /// The step that started it.
+    pub step: PlanStep,
+    /// The source and the epoch that it was started for. The job is cancelled if one of them changes.
+    pub purpose: (CopyOrigin, shared::ids::Epoch),
+    pub began: Millis,
+    /// Bytes done and bytes in total.
+    pub progress: watch::Receiver<Option<(u64, u64)>>,
+    pub task: JoinHandle<Result<JobResult, String>>,
+    pub outcome: Option<Result<JobResult, String>>,
+}
+
+impl BackgroundJob {
+    /// Waits for the end of the job. Safe to cancel and to call again.
+    pub async fn ended(&mut self) {
+        if self.outcome.is_none() {
+            let ended = (&mut self.task).await;
+            self.outcome = Some(ended.unwrap_or_else(|error| Err(error.to_string())));
+        }
+    }
+}
+
+impl Drop for BackgroundJob {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The result of a copy or rewind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JobResult {
+    /// The copy was taken from the primary, so its log is a prefix of the primary's.
+    OfThePrimary,
+    /// A promoted copy of another cluster.
+    OfNewGroup,
+    /// Older data, for example from a backup.
+    Restored {
+        /// The operator's name for the method.
+        way: String,
+    },
+}
+
+pub(super) fn begin_job(
+    local: &LocalMember,
+    step: PlanStep,
+    from: CopyOrigin,
+    progress: watch::Receiver<Option<(u64, u64)>>,
+    task: JoinHandle<Result<JobResult, String>>,
+) -> Result<BackgroundJob, StepError> {
+    let epoch = local.assignment()?.epoch;
+    let source = match from {
+        CopyOrigin::Node(from) => format!("node {from}"),
+        CopyOrigin::Archive => "the archive".to_owned(),
+    };
+    tracing::info!(node.id = local.id().0, "{} from {source} started", step.name());
+    let began = clock::now();
+    Ok(BackgroundJob { step, purpose: (from, epoch), began, progress, task, outcome: None })
+}

@@ -1,0 +1,272 @@
+//! Makes a copy: tries each method until one has produced a valid copy.
+//!
+//! What must hold: if a program makes no progress, it is ended together with its child processes, and its result is
+//! not used. The old data directory stays until the new one has been checked.
+
+use super::check::{self, ExpectedCopy};
+use super::job::JobResult;
+use super::own_files::SavedFiles;
+use super::{logs, prepare, sync, unarchived};
+use crate::archive::queue::{ask_about_unmarked, ask_again};
+use crate::disk::beside;
+use crate::engine::catalog;
+use crate::limits::SQL_LIMIT;
+use crate::options::create::{CopyMethod, CopyRequest, MakesCopies as _};
+use fsm::backups::GroupHistory;
+use postgres::backup::BackupOptions;
+use postgres::datadir::{DataDir, DirectoryContents};
+use postgres::instance::ServerInstance;
+use postgres::session::primary::OutsideTablespace;
+use postgres::session::{PostgresSession, SessionTarget};
+use postgres::transfer::{RunningTransfer, TransferProgress};
+use postgres::{durable, storage};
+use program::causes::in_full;
+use shared::history::Lineage;
+use shared::ids::Epoch;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+/// How long a program may take to end before it is killed.
+const END_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many checks for progress are made before an attempt without any is ended.
+const POLLS: u32 = 20;
+/// The longest interval between two checks.
+const LONGEST_POLL: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(super) struct CopyTask {
+    /// The final place.
+    pub(super) data_dir: DataDir,
+    pub(super) request: CopyRequest,
+    /// The methods to try, in order.
+    pub(super) ways: Vec<CopyMethod>,
+    pub(super) expected: ExpectedCopy,
+    /// For queries about WAL that is not archived yet; `None` in a standby cluster.
+    pub(super) primary: Option<SessionTarget>,
+    /// The estimated size.
+    pub(super) bytes: u64,
+    /// How long a method may make no progress.
+    pub(super) max_wait: Duration,
+    pub(super) own_files: SavedFiles,
+    /// The history that a backup must belong to.
+    pub(super) lineage: Lineage,
+    pub(super) epoch: Epoch,
+}
+
+type ShownProgress = watch::Sender<Option<(u64, u64)>>;
+
+impl CopyTask {
+    /// Makes the copy. The error contains the failure of each method.
+    pub(super) async fn run(mut self, shown: &ShownProgress) -> Result<JobResult, String> {
+        let mut reasons = Vec::new();
+        for way in self.ways.clone() {
+            match self.by(&way, shown).await {
+                Ok(()) if way.is_of_the_primary() => return Ok(JobResult::OfThePrimary),
+                Ok(()) => return Ok(JobResult::Restored { way: way.to_string() }),
+                Err(why) => {
+                    let why = format!("{}: {}", way.name(), why.trim());
+                    tracing::warn!("cannot make a copy by {why}");
+                    reasons.push(why);
+                }
+            }
+        }
+        Err(reasons.join("; "))
+    }
+
+    async fn by(&mut self, way: &CopyMethod, shown: &ShownProgress) -> Result<(), String> {
+        let text = |error: &dyn std::fmt::Display| error.to_string();
+        let path = self.data_dir.path().to_owned();
+        let empty = matches!(
+            self.data_dir.contents(),
+            DirectoryContents::Missing | DirectoryContents::Empty
+        );
+        let target = if empty { path.clone() } else { beside(&path, "new") };
+        if !empty {
+            remove(&target).await.map_err(|error| text(&error))?;
+        }
+        self.request.copy.data_dir = DataDir::new(&target);
+        let (old, request) = (self.data_dir.clone(), self.request.clone());
+        blocking(move || make_way(&old, &request).map_err(|error| text(&error))).await?;
+        tracing::info!("making a copy by {}", way.name());
+        if *way == CopyMethod::PgBackRest {
+            self.request.backup = self.newest_backup().await;
+        }
+        self.fill(way, shown).await?;
+        self.finish(way).await?;
+        if empty {
+            return Ok(());
+        }
+        let old = beside(&path, "old");
+        remove(&old).await.map_err(|error| text(&error))?;
+        swap(&path, &target, &old).map_err(|error| {
+            format!(
+                "the new copy in {} is complete, but cannot be moved into place: {error}",
+                target.display()
+            )
+        })?;
+        remove(&old).await.map_err(|error| text(&error))
+    }
+
+    /// The archive's newest backup may be of data that were given up, or of another cluster. A standby cluster may know
+    /// no history yet.
+    async fn newest_backup(&self) -> Option<String> {
+        let history = GroupHistory {
+            lineage: &self.lineage,
+            timeline: self.lineage.entry(self.epoch)?.timeline,
+        };
+        let listed = catalog::read(self.request.archive.as_ref()?, &self.request.copy.owner).await;
+        listed.ok()?.into_iter().rfind(|backup| history.has(backup))?.label
+    }
+
+    /// Runs the program as long as it makes progress.
+    async fn fill(&self, way: &CopyMethod, shown: &ShownProgress) -> Result<(), String> {
+        let command = way.command(&self.request).ok_or("the archive has no backups to restore")?;
+        let mut transfer = RunningTransfer::start(command, way.name(), way.reader())
+            .map_err(|error| in_full(&error))?;
+        let mut seen = self.mark(&transfer).await;
+        let mut since = Instant::now();
+        let pause = (self.max_wait / POLLS).min(LONGEST_POLL);
+        loop {
+            tokio::select! {
+                ended = transfer.wait() => return ended.map(drop).map_err(|error| in_full(&error)),
+                () = sleep(pause) => {}
+            }
+            let now = self.mark(&transfer).await;
+            let (transferred, _, bytes) = now;
+            let known = transferred != TransferProgress::default();
+            shown.send_replace(Some(if known {
+                way.in_bytes(transferred, self.bytes)
+            } else {
+                (bytes, self.bytes.max(bytes))
+            }));
+            let is_late = since.elapsed() >= self.max_wait;
+            if now != seen || is_late && way.is_of_the_primary() && self.awaits_checkpoint().await {
+                (seen, since) = (now, Instant::now());
+            } else if is_late {
+                transfer.cancel(END_TIMEOUT).await;
+                let seconds = self.max_wait.as_secs();
+                return Err(format!("it made no progress for {seconds} s and was killed"));
+            }
+        }
+    }
+
+    /// Another attempt would only wait for another checkpoint.
+    async fn awaits_checkpoint(&self) -> bool {
+        let Some(primary) = &self.primary else { return false };
+        let Ok(session) = PostgresSession::connect(primary, SQL_LIMIT).await else { return false };
+        session.holds_copy_for_checkpoint().await.unwrap_or_default()
+    }
+
+    /// The values that show progress: the reported progress, the lines of output, and the size of the files.
+    async fn mark(&self, transfer: &RunningTransfer) -> (TransferProgress, u64, u64) {
+        let transferred = *transfer.progress().borrow();
+        let options = &self.request.options;
+        let spaces = options.tablespaces.iter().map(|space| space.location.clone());
+        let mut all: Vec<PathBuf> = options.wal_dir.iter().cloned().chain(spaces).collect();
+        all.push(self.request.copy.data_dir.path().to_owned());
+        let written = tokio::task::spawn_blocking(move || {
+            all.iter().map(|dir| super::disk_space::tree_size(dir)).sum()
+        });
+        (transferred, transfer.lines(), written.await.unwrap_or_default())
+    }
+
+    /// The final steps of all methods: check the copy, prepare it as a standby and sync it to disk.
+    async fn finish(&self, way: &CopyMethod) -> Result<(), String> {
+        let copy = &self.request.copy;
+        check::check(copy, &self.expected, way.is_of_the_primary()).await?;
+        self.own_files.bring_back(copy).await?;
+        if !way.is_of_the_primary() {
+            let copy = copy.clone();
+            let BackupOptions { wal_dir, tablespaces, .. } = self.request.options.clone();
+            blocking(move || {
+                check::check_tablespaces(&copy.data_dir, &tablespaces)?;
+                check::tidy(&copy, wal_dir.as_deref())
+            })
+            .await?;
+        }
+        if let Some(log) = self.expected.log() {
+            let (own, log) = (copy.clone(), log.clone());
+            blocking(move || check::write_histories(&own, &log)).await?;
+        }
+        prepare(&copy.data_dir, &copy.owner).map_err(|error| error.to_string())?;
+        if self.request.archive.is_some() && self.primary.is_some() {
+            let (dir, owner, whole) =
+                (copy.data_dir.clone(), copy.owner.clone(), way.is_of_the_primary());
+            blocking(move || {
+                let last = || ask_about_unmarked(&dir, None, &owner);
+                let asked = ask_again(&dir).and_then(|()| if whole { last() } else { Ok(()) });
+                asked.map_err(|error| error.to_string())
+            })
+            .await?;
+            self.bring_unarchived().await?;
+        }
+        copy.data_dir.admit_group().map_err(|error| error.to_string())?;
+        logs::bring_back(copy, &self.data_dir).await;
+        sync(&copy.data_dir).await
+    }
+
+    /// Adds WAL that is not archived yet. No method copies WAL from before its own start.
+    async fn bring_unarchived(&self) -> Result<(), String> {
+        let copy = &self.request.copy;
+        let (Some(log), Some(primary)) = (self.expected.log(), &self.primary) else {
+            return Ok(());
+        };
+        let control = copy.control_data().await.map_err(|error| error.to_string())?;
+        let history = log.history()?;
+        let brought = unarchived::bring(copy, &control, &history, primary).await;
+        let brought = brought.map_err(|error| error.to_string())?;
+        if brought > 0 {
+            tracing::info!("also copied {brought} WAL files that are not archived yet");
+        }
+        Ok(())
+    }
+}
+
+/// Removes parts of the old copy outside the data directory, since both cannot be in one place. They were checked to
+/// belong to this node. The target directories exist and are empty afterwards.
+fn make_way(old: &DataDir, request: &CopyRequest) -> std::io::Result<()> {
+    let options = &request.options;
+    if let Some(dir) = &options.wal_dir {
+        // Without the link, the disk check does not write to that directory.
+        let link = old.wal_dir();
+        if std::fs::symlink_metadata(&link).is_ok_and(|meta| meta.is_symlink()) {
+            std::fs::remove_file(&link)?;
+        }
+        storage::empty_wal_dir(dir)?;
+    }
+    let empty =
+        |space: &OutsideTablespace| storage::empty_tablespace(&space.location, &space.directory);
+    options.tablespaces.iter().try_for_each(empty)?;
+    let ServerInstance { data_dir, owner, .. } = &request.copy;
+    data_dir.create(owner).map_err(std::io::Error::other)?;
+    let spaces = options.tablespaces.iter().map(|space| &space.location);
+    for dir in options.wal_dir.iter().chain(spaces) {
+        durable::create_dir(dir, 0o700, owner).map_err(std::io::Error::other)?;
+    }
+    Ok(())
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
+}
+
+fn swap(data: &Path, new: &Path, old: &Path) -> std::io::Result<()> {
+    std::fs::rename(data, old)?;
+    if let Err(error) = std::fs::rename(new, data) {
+        std::fs::rename(old, data)?;
+        return Err(error);
+    }
+    let parent = data.parent().unwrap_or(Path::new("/"));
+    std::fs::File::open(parent)?.sync_all()
+}
+
+async fn remove(path: &Path) -> std::io::Result<()> {
+    match tokio::fs::remove_dir_all(path).await {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,272 @@
+//! The guard: stops a primary whose lease has ended (docs/internals/safety.md, rule 12).
+//!
+//! It is a separate task that never waits for the disk, for PostgreSQL or for the monitor, so it works whatever the
+//! agent is doing. It uses an immediate shutdown, does not wait for sessions, and kills processes that do not end.
+
+use crate::clock;
+use fsm::Millis;
+use fsm::node::lease::PrimaryLease;
+use postgres::postmaster::{Postmaster, ServerSignal};
+use shared::ids::{Epoch, NodeId};
+use shared::settings::GroupTimers;
+use shared::spec::SyncSpec;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// How many times the lease is checked within its duration.
+const TICKS: u64 = 8;
+
+/// How long an immediate shutdown may take before the processes are killed.
+const TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The status of the running PostgreSQL, passed from the agent to the guard.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PrimaryStatus {
+    /// The server may accept writes.
+    pub writable: bool,
+    /// The epoch in which this node is the primary and its server accepts sessions. While the lease is valid, a
+    /// server that does not answer does not change this.
+    pub primary_epoch: Option<Epoch>,
+    /// The spec whose barrier has been passed.
+    pub in_force: Option<SyncSpec>,
+    /// The lease duration of the formation.
+    pub lease_ms: u64,
+    /// No lease is needed: commits do not wait for standbys, and an operator has declared the monitor lost.
+    pub suspended: bool,
+    /// The timers of the formation, after the first assignment.
+    pub timers: Option<GroupTimers>,
+}
+
+/// The lease, shared by the link (which renews it), the agent (which adds proofs of the standbys) and the guard.
+#[derive(Clone, Debug)]
+pub struct LeaseGuard {
+    lease: Arc<Mutex<PrimaryLease>>,
+    changed: Arc<Notify>,
+    /// `None` before the agent's first look.
+    status: watch::Sender<Option<PrimaryStatus>>,
+    /// The number of primaries that the guard has stopped.
+    fences: watch::Sender<u64>,
+    /// The process ID of the last postmaster that the guard has stopped or is stopping.
+    fenced: watch::Sender<Option<i32>>,
+}
+
+impl Default for LeaseGuard {
+    fn default() -> Self {
+        Self {
+            lease: Arc::default(),
+            changed: Arc::default(),
+            status: watch::Sender::new(None),
+            fences: watch::Sender::new(0),
+            fenced: watch::Sender::new(None),
+        }
+    }
+}
+
+impl LeaseGuard {
+    pub fn update(&self, change: impl FnOnce(&mut PrimaryLease)) {
+        let status = self.status().unwrap_or_default();
+        let ends = |lease: &PrimaryLease| {
+            let of_group = lease.fence_at(status.in_force.as_ref(), status.lease_ms, None);
+            [of_group, lease.turn_fence_at()].map(|end| end.unwrap_or(Millis(u64::MAX)))
+        };
+        let mut lease = self.lock();
+        let before = ends(&lease);
+        change(&mut lease);
+        // The guard finds a later end when it checks again.
+        if ends(&lease).iter().zip(before).any(|(end, before)| *end < before) {
+            self.changed.notify_one();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, PrimaryLease> {
+        self.lease.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn set_status(&self, status: PrimaryStatus) {
+        self.status.send_if_modified(|before| {
+            let status = Some(status);
+            let changed = *before != status;
+            *before = status;
+            changed
+        });
+        self.changed.notify_one();
+    }
+
+    /// The last status from the agent; `None` before its first look.
+    pub fn status(&self) -> Option<PrimaryStatus> {
+        self.status.borrow().clone()
+    }
+
+    /// The number of primaries that the guard has stopped.
+    pub fn fences(&self) -> watch::Receiver<u64> {
+        self.fences.subscribe()
+    }
+
+    /// The process ID of the last postmaster that the guard has stopped or is stopping.
+    pub fn fenced(&self) -> Option<i32> {
+        *self.fenced.borrow()
+    }
+
+    fn writable(&self) -> bool {
+        self.status.borrow().as_ref().is_some_and(|status| status.writable)
+    }
+
+    /// The end of the lease; `None` if there is no limit.
+    pub fn until(&self) -> Option<Millis> {
+        let status = self.status().unwrap_or_default();
+        if status.suspended {
+            return self.lock().turn_until();
+        }
+        self.lock().until(status.in_force.as_ref(), status.lease_ms)
+    }
+
+    /// When a serving primary has to be stopped; `woke` as in [`PrimaryLease::fence_at`].
+    fn fence_at(&self, woke: Option<Millis>) -> Option<Millis> {
+        let status = self.status().unwrap_or_default();
+        if status.suspended {
+            return self.lock().turn_fence_at();
+        }
+        self.lock().fence_at(status.in_force.as_ref(), status.lease_ms, woke)
+    }
+
+    /// Whether the lease is valid.
+    pub fn holds(&self) -> bool {
+        self.until().is_none_or(|until| clock::now() < until)
+    }
+
+    /// Whether the lease lasts long enough for a primary to start: it is stopped shortly before the end.
+    pub fn lasts(&self) -> bool {
+        self.fence_at(None).is_none_or(|at| clock::now() < at)
+    }
+
+    /// Whether the lease of the site ends because the archive has not answered.
+    pub fn awaits_archive(&self) -> bool {
+        self.lock().awaits_archive(clock::now())
+    }
+
+    /// Whether the replies of the standbys prove the lease at present.
+    pub fn is_proven(&self) -> bool {
+        let status = self.status().unwrap_or_default();
+        self.lock().is_proven(status.in_force.as_ref(), status.lease_ms, clock::now())
+    }
+
+    /// Whether clients may be sent to a primary with these streaming standbys.
+    pub fn is_backed(&self, in_force: Option<&SyncSpec>, streaming: &BTreeSet<NodeId>) -> bool {
+        self.lock().is_backed(in_force, streaming, clock::now())
+    }
+
+    /// Whether the monitor has granted a lease that is still valid.
+    pub fn is_granted(&self) -> bool {
+        self.lock().is_granted(clock::now())
+    }
+
+    /// Whether an operator has suspended the lease.
+    pub fn is_suspended(&self) -> bool {
+        self.status.borrow().as_ref().is_some_and(|status| status.suspended)
+    }
+
+    fn why_over(&self) -> &'static str {
+        let turn = self.lock().turn_until();
+        if self.awaits_archive() {
+            "the archive has not answered within the lease of this site"
+        } else if turn.is_some_and(|until| clock::now() >= until) {
+            "another site has taken over"
+        } else {
+            "the lease has expired and no standby confirms this primary"
+        }
+    }
+
+    /// Whether the standbys should renew the lease. The monitor does so before half of it has passed. Without the monitor
+    /// there is no reason to wait that long, and a busy host needs the time.
+    pub fn runs_out(&self, has_monitor: bool) -> bool {
+        let quarters = if has_monitor && self.is_granted() { 2 } else { 3 };
+        let margin = self.status().unwrap_or_default().lease_ms * quarters / 4;
+        let soon = self.until().is_some_and(|until| until.since(clock::now()) < margin);
+        self.writable() && soon
+    }
+
+    /// Whether this node serves as the primary with a valid lease.
+    pub fn serves(&self) -> bool {
+        self.writable() && self.holds()
+    }
+
+    /// The epoch in which this node is the primary, if its lease is valid and its server accepts sessions.
+    pub fn primary_epoch(&self) -> Option<Epoch> {
+        let primary_epoch = self.status.borrow().as_ref().and_then(|status| status.primary_epoch);
+        primary_epoch.filter(|_| self.serves())
+    }
+}
+
+/// Runs until the keeper ends.
+pub async fn run(lease: LeaseGuard, postmaster: watch::Receiver<Option<Postmaster>>) {
+    let mut sleep = ProcessSleep::default();
+    loop {
+        let changed = lease.changed.notified();
+        let now = clock::now();
+        sleep.observe(&lease, now);
+        match lease.fence_at(sleep.woke) {
+            Some(at) if lease.writable() && now >= at => {
+                let running = postmaster.borrow().clone();
+                if let Some(running) = running.filter(Postmaster::is_alive) {
+                    lease.fenced.send_replace(Some(running.pid()));
+                    fence(&running, lease.why_over()).await;
+                    lease.fences.send_modify(|count| *count += 1);
+                }
+                changed.await;
+            }
+            Some(at) if lease.writable() => {
+                // CLOCK_BOOTTIME continues during a suspend of the machine: the loop checks the time after every
+                // wake-up.
+                let left = at.since(now).clamp(1, sleep.tick_ms);
+                drop(tokio::time::timeout(Duration::from_millis(left), changed).await);
+            }
+            Some(_) | None => changed.await,
+        }
+    }
+}
+
+/// Detects that this process or the machine was suspended when the lease ended.
+#[derive(Debug)]
+struct ProcessSleep {
+    observed_at: Millis,
+    /// The longest interval between two checks while the process is awake and serves.
+    tick_ms: u64,
+    /// When the process woke after the lease had ended; cleared when there is a valid lease again.
+    woke: Option<Millis>,
+}
+
+impl Default for ProcessSleep {
+    fn default() -> Self {
+        Self { observed_at: clock::now(), tick_ms: 1, woke: None }
+    }
+}
+
+impl ProcessSleep {
+    fn observe(&mut self, lease: &LeaseGuard, now: Millis) {
+        let overslept = now.since(self.observed_at) > self.tick_ms.saturating_mul(2);
+        let ended = lease.writable() && !lease.holds();
+        if !ended {
+            self.woke = None;
+        } else if overslept && self.woke.is_none() {
+            self.woke = Some(now);
+            tracing::warn!(
+                duration_ms = now.since(self.observed_at),
+                "the keeper was paused for {} ms, longer than its lease: checking whether this node is still the primary",
+                now.since(self.observed_at)
+            );
+        }
+        self.observed_at = now;
+        self.tick_ms = (lease.status().unwrap_or_default().lease_ms / TICKS).max(1);
+    }
+}
+
+async fn fence(postmaster: &Postmaster, why: &str) {
+    tracing::error!(pid = postmaster.pid(), "{why}: stopping PostgreSQL immediately");
+    let stages =
+        [(ServerSignal::ImmediateStop, TIMEOUT), (ServerSignal::Kill, Duration::from_secs(5))];
+    if let Err(error) = postmaster.stop(&stages).await {
+        tracing::error!("cannot stop PostgreSQL: {error}");
+    }
+}

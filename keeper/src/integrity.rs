@@ -1,0 +1,5 @@
+//! Whether the local data can be trusted.
+
+pub mod consistency;
+pub mod continuity;
+pub mod damage;

@@ -1,0 +1,166 @@
+//! Checks that the files of the cluster are complete and undamaged: tablespaces and page checksums.
+//!
+//! PostgreSQL starts without a tablespace and serves the rest (docs/internals/postgres-facts.md, section 15). If the
+//! directory of a tablespace is missing, a standby ends before it replays a change in it. It loses nothing, continues
+//! when the disk is back, and its log stays valid. If there is an empty directory instead, the standby creates new
+//! files in it, and the replayed changes are lost when the disk is back. So a standby runs only if there is no
+//! directory in that place, and a primary is not started at all. The monitor decides the consequences for commits and
+//! elections.
+
+mod tablespaces;
+
+use crate::clock;
+use crate::disk::disk;
+use crate::error::StepError;
+use crate::member::LocalMember;
+use crate::server::LocalServer;
+use crate::server::observe::ServerFacts;
+use crate::state::file::{load_json, save_json};
+use fsm::Millis;
+use fsm::node::{LocalData, ServerFault};
+use postgres::session::{PostgresSession, SessionError};
+use shared::report::DataDamage;
+use std::path::PathBuf;
+use tablespaces::{KnownTablespaces, MissingTablespace};
+
+/// In the state directory of the keeper.
+const FILE: &str = "tablespaces.json";
+/// How often the server is queried for checksum failures, which no event reports.
+const CHECKSUM_INTERVAL_MS: u64 = 2000;
+
+#[derive(Debug, Default)]
+pub struct DamageWatch {
+    found: DataDamage,
+    /// When PostgreSQL was last queried for checksum failures.
+    checksums_at: Option<Millis>,
+}
+
+impl DamageWatch {
+    pub fn found(&self) -> &DataDamage {
+        &self.found
+    }
+
+    /// Checks for missing tablespaces.
+    pub fn check_tablespaces(
+        &mut self,
+        local: &LocalMember,
+        server: &mut LocalServer,
+        facts: &ServerFacts,
+    ) {
+        let missing = match facts.data {
+            LocalData::Present { .. } => missing_tablespaces(local, server, facts.state.is_some()),
+            LocalData::Unusable => Vec::new(),
+            LocalData::Empty | LocalData::Rebuilding => {
+                // The failures of the old data say nothing about the next copy.
+                self.found.checksum_failures.clear();
+                self.checksums_at = None;
+                Vec::new()
+            }
+        };
+        let is_standby = facts.state.as_ref().is_some_and(|state| state.in_recovery);
+        if is_standby
+            && missing.iter().any(|space| space.is_replaced)
+            && server.record_fault(local, ServerFault::ReplacedTablespace)
+        {
+            tracing::error!(
+                node.id = local.id().0,
+                "stopping PostgreSQL, it would replay into the wrong directory: {}",
+                sentences(&missing).join("; ")
+            );
+        }
+        self.found.missing = sentences(&missing);
+    }
+
+    pub async fn detect_checksum_failures(
+        &mut self,
+        server: &mut LocalServer,
+    ) -> Result<(), SessionError> {
+        let now = clock::now();
+        if self.checksums_at.is_some_and(|at| now.since(at) < CHECKSUM_INTERVAL_MS) {
+            return Ok(());
+        }
+        self.checksums_at = Some(now);
+        self.found.checksum_failures = server.session().await?.checksum_failures().await?;
+        Ok(())
+    }
+
+    /// Fails if the primary lacks a tablespace that a copy or a rewind would take from it: this node may have the
+    /// only copy. If an operator requests a new copy, the data here is given up.
+    pub async fn check_source_is_sound(
+        &self,
+        local: &LocalMember,
+        source: &PostgresSession,
+    ) -> Result<(), StepError> {
+        let found = source.tablespace_files().await?;
+        if let Some(lost) = found.iter().find(|space| !space.is_there) {
+            return Err(StepError::NotSo(format!(
+                "the primary lacks the files of tablespace {}: mount its disk there",
+                lost.location.display()
+            )));
+        }
+        let copy = local.persisted().map_or(0, |persisted| persisted.assignment.orders.copy);
+        if local.state().rebuilding || copy > local.state().done.copy {
+            return Ok(());
+        }
+        let name = &local.config().name;
+        if let Some(missing) = self.found.missing.first() {
+            return Err(StepError::NotSo(format!(
+                "{missing}; mount its disk, or replace the data of this node with `pgtandem reinit {name}`"
+            )));
+        }
+        let known: KnownTablespaces = disk(|| load_json(&tablespaces_file(local)))?;
+        let only_here = found
+            .iter()
+            .find(|space| !space.has_files && known.with_files().any(|oid| oid == space.oid));
+        match only_here {
+            Some(space) => Err(StepError::NotSo(format!(
+                "tablespace {} has files here and none on the primary; if they are not needed, remove them with `pgtandem reinit {name}`",
+                space.location.display()
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Fails if PostgreSQL must not be started with the present tablespaces.
+pub fn check_tablespaces_to_start(
+    local: &LocalMember,
+    server: &LocalServer,
+    standby: bool,
+) -> Result<(), StepError> {
+    let missing = missing_tablespaces(local, server, false);
+    if missing.is_empty() || standby && missing.iter().all(|space| !space.is_replaced) {
+        return Ok(());
+    }
+    Err(StepError::NotSo(format!("{}; mount its disk", sentences(&missing).join("; "))))
+}
+
+/// Checks the tablespaces, and stores those that are present.
+fn missing_tablespaces(
+    local: &LocalMember,
+    server: &LocalServer,
+    is_running: bool,
+) -> Vec<MissingTablespace> {
+    let path = tablespaces_file(local);
+    let before: KnownTablespaces = disk(|| load_json(&path)).unwrap_or_else(|error| {
+        tracing::warn!("cannot read the list of known tablespaces: {error}");
+        KnownTablespaces::default()
+    });
+    let mut known = before.clone();
+    let missing = disk(|| known.observe(&server.instance().data_dir, is_running));
+    if known != before {
+        match disk(|| save_json(&path, &known, &server.instance().owner)) {
+            Ok(()) => local.notices().clear("tablespaces"),
+            Err(error) => local.notices().warn("tablespaces", error.to_string()),
+        }
+    }
+    missing
+}
+
+fn tablespaces_file(local: &LocalMember) -> PathBuf {
+    local.passfile().with_file_name(FILE)
+}
+
+fn sentences(missing: &[MissingTablespace]) -> Vec<String> {
+    missing.iter().map(|space| space.text.clone()).collect()
+}

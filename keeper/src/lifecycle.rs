@@ -1,0 +1,7 @@
+//! Creates, starts and promotes the server, and prepares its stop.
+
+pub mod checkpoint;
+pub mod create;
+pub mod promote;
+pub mod skipped;
+pub mod start;

@@ -1,0 +1,125 @@
+//! Creates a cluster, or adopts an existing one.
+
+use crate::copies::DataCopies;
+use crate::copies::disk_space::{claim_wal_dir, outside_wal_dir};
+use crate::copies::restored::begin_from_origin;
+use crate::disk::disk;
+use crate::error::StepError;
+use crate::integrity::continuity::ContinuityWatch;
+use crate::member::LocalMember;
+use crate::pgconfig::ServerConfiguration;
+use crate::roles::{self, superuser};
+use crate::server::LocalServer;
+use fsm::node::ManagedFile;
+use postgres::instance::InitOptions;
+use postgres::postmaster::Postmaster;
+use postgres::storage;
+use std::path::Path;
+use std::time::Duration;
+
+/// Creates a cluster with the roles of pgtandem before its first start, so that no HBA rule has to admit a client
+/// for that.
+pub async fn initialise(
+    local: &mut LocalMember,
+    server: &mut LocalServer,
+    pgconfig: &mut ServerConfiguration,
+    copies: &mut DataCopies,
+    continuity: &mut ContinuityWatch,
+) -> Result<(), StepError> {
+    let auth = |default: &str| local.config().auth.clone().unwrap_or_else(|| default.to_owned());
+    let options = InitOptions {
+        superuser: local.config().superuser.clone(),
+        auth_local: auth("peer"),
+        auth_host: auth("scram-sha-256"),
+        wal_dir: outside_wal_dir(local, server),
+    };
+    claim_wal_dir(local, server)?;
+    if local.state().rebuilding {
+        remove_half_made(server, options.wal_dir.as_deref())?;
+    }
+    continuity.expect_any_server(local)?;
+    local.persist(|state| state.rebuilding = true)?;
+    if let Some(origin) = local.config().origin.clone() {
+        let job = begin_from_origin(local, server, origin)?;
+        copies.run(server, job);
+        return Err(StepError::NotYet("the restore"));
+    }
+    let made = server.instance().initdb(&options).await;
+    if made.is_ok() {
+        server.instance().single_user(&roles_sql(local, server)?, superuser::LIMIT).await?;
+    }
+    local.persist(|state| state.rebuilding = false)?;
+    server.forget_server();
+    made?;
+    let file = ManagedFile::SEALED;
+    pgconfig.configure(local, server, &file).await
+}
+
+/// Adopts an existing cluster: first the roles, then the files. The presence of the files shows that the adoption
+/// is complete.
+pub async fn adopt(
+    local: &mut LocalMember,
+    server: &mut LocalServer,
+    pgconfig: &mut ServerConfiguration,
+    continuity: &mut ContinuityWatch,
+) -> Result<(), StepError> {
+    let roles = roles_sql(local, server)?;
+    if server.running().is_none() {
+        continuity.expect_any_server(local)?;
+        // After a crash it begins with a recovery, which another attempt would only repeat.
+        server.instance().single_user(&roles, Duration::MAX).await?;
+    } else {
+        make_roles(local, server, &roles).await?;
+    }
+    server.forget_control();
+    let file = ManagedFile::SEALED;
+    pgconfig.configure(local, server, &file).await
+}
+
+/// Removes the remains of an earlier attempt. initdb would refuse them, and the data was never used.
+fn remove_half_made(server: &LocalServer, wal_dir: Option<&Path>) -> Result<(), StepError> {
+    let data_dir = server.instance().data_dir.path();
+    let removed = disk(|| {
+        wal_dir.map_or(Ok(()), storage::empty_wal_dir)?;
+        storage::empty_half_made(data_dir)
+    });
+    removed.map_err(|error| {
+        let dir = data_dir.display();
+        StepError::NotSo(format!("cannot empty {dir}, where initdb was interrupted: {error}"))
+    })
+}
+
+async fn make_roles(
+    local: &LocalMember,
+    server: &LocalServer,
+    roles: &str,
+) -> Result<(), StepError> {
+    let running = server.running();
+    let instance = running.as_ref().map_or(server.instance(), Postmaster::instance);
+    let name = &local.config().superuser;
+    let failed = |why| {
+        let text =
+            format!("cannot create pgtandem's roles in the running cluster as {name}: {why}");
+        StepError::NotSo(text)
+    };
+    superuser::make_roles(instance, name, roles).await.map_err(failed)
+}
+
+fn roles_sql(local: &LocalMember, server: &LocalServer) -> Result<String, StepError> {
+    let passwords = local.state().passwords.as_ref();
+    let missing = || StepError::NotSo("the passwords of the roles are missing".to_owned());
+    let mut sql = roles::create_sql(passwords.ok_or_else(missing)?);
+    if let Some(name) = &local.config().dbname
+        && name != "postgres"
+    {
+        // `CREATE DATABASE` has no `IF NOT EXISTS`. A new cluster does not have the database yet.
+        if !is_existing_cluster(local, server) {
+            sql += &roles::database(name);
+        }
+    }
+    Ok(sql)
+}
+
+fn is_existing_cluster(local: &LocalMember, server: &LocalServer) -> bool {
+    server.running().is_some() || !local.state().rebuilding
+}

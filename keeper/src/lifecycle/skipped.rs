@@ -1,0 +1,59 @@
+//! The history files of skipped timelines (rule 8) for an `archive_command` of the operator. A restore finds the newest
+//! timeline by counting up, and would end at the first missing file. pgtandem's own archive has `archive::history_files`.
+
+use crate::archive::queue;
+use crate::disk::disk;
+use crate::error::StepError;
+use crate::member::LocalMember;
+use crate::server::LocalServer;
+use postgres::timelines;
+use shared::history::ServerHistory;
+use shared::ids::TimelineId;
+
+/// Fills the placeholders of a promotion, and marks them to be archived. No standby has fetched them yet, so all
+/// nodes get the same contents.
+pub(super) async fn archive_skipped(
+    local: &LocalMember,
+    server: &mut LocalServer,
+    history: &ServerHistory,
+) -> Result<(), StepError> {
+    if local.config().archive.is_some()
+        || server.session().await?.current_setting("archive_mode").await? == "off"
+    {
+        return Ok(());
+    }
+    let (dir, owner) = (&server.instance().data_dir, &server.instance().owner);
+    disk(|| {
+        for timeline in timelines::fill_placeholders(dir, history, owner)? {
+            let name = timelines::history_file(timeline);
+            queue::ask_about(dir, &name, owner).map_err(|error| {
+                StepError::NotSo(format!("cannot mark {name} to be archived: {error}"))
+            })?;
+        }
+        Ok(())
+    })
+}
+
+/// A server that was promoted by hand has archived a file under the skipped number. That one closes the gap too,
+/// and a command that refuses to replace it would hold up all WAL.
+pub async fn maintain_skipped_timelines(local: &LocalMember, server: &mut LocalServer) {
+    let primary =
+        local.persisted().filter(|known| known.is_primary() && local.config().archive.is_none());
+    let Some(promoted) = primary.and_then(|known| known.promoted.clone()) else { return };
+    let Some(parent) = promoted.ancestors.last() else { return };
+    let Ok(Some(file)) = async { server.session().await?.archiver_fails_at().await }.await else {
+        return;
+    };
+    let mut skipped = (parent.timeline.0 + 1..promoted.timeline.0).map(TimelineId);
+    if !skipped.any(|timeline| timelines::history_file(timeline) == file) {
+        return;
+    }
+    // The archive has taken the file before it, so it works.
+    let (dir, own) = (&server.instance().data_dir, timelines::history_file(promoted.timeline));
+    if disk(|| queue::is_done(dir, &own) && queue::skip(dir, &file).is_ok()) {
+        local.notices().repaired(format!(
+            "archive_command rejects {file}, so the keeper has skipped it: if the archive has no file of that name, copy it there from pg_wal, or a restore ends before timeline {}",
+            promoted.timeline
+        ));
+    }
+}

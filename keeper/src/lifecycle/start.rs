@@ -1,0 +1,101 @@
+//! Prepares the files and the options with which PostgreSQL starts.
+
+use crate::auto_conf;
+use crate::disk::disk;
+use crate::error::StepError;
+use crate::integrity::continuity::ContinuityWatch;
+use crate::integrity::damage::check_tablespaces_to_start;
+use crate::member::LocalMember;
+use crate::pgconfig::managed::{self, has_no_connection_info, read_managed};
+use crate::pgconfig::settings::{allow_slots, lacking_settings};
+use crate::server::LocalServer;
+use postgres::postmaster::{PostmasterError, end_children};
+use postgres::timelines::skipped::SkippedTimelines;
+use postgres::{config, timelines};
+use std::time::Duration;
+
+/// The wait for the exit of the last postmaster is interrupted this often, so that a new goal is accepted meanwhile.
+const EXIT_SLICE: Duration = Duration::from_millis(50);
+
+/// A standby without an upstream must replay all of its log. These options override a delay or a
+/// recovery target that an operator has set.
+const TO_THE_END: &[&str] = &[
+    "recovery_min_apply_delay=0",
+    "recovery_target=",
+    "recovery_target_lsn=",
+    "recovery_target_name=",
+    "recovery_target_time=",
+    "recovery_target_xid=",
+];
+
+/// Starts PostgreSQL, without waiting until it accepts connections.
+pub async fn start(
+    local: &mut LocalMember,
+    server: &mut LocalServer,
+    continuity: &mut ContinuityWatch,
+    standby: bool,
+) -> Result<(), StepError> {
+    if server.running().is_some() {
+        return Ok(());
+    }
+    if !server.exits_within(EXIT_SLICE).await {
+        return Err(StepError::NotYet("the exit of the last postmaster"));
+    }
+    match end_children(server.instance()).await {
+        // The next look finds the server after it has written its lock file.
+        Err(PostmasterError::Another { .. }) => {
+            return Err(StepError::NotYet("the server that was started outside pgtandem"));
+        }
+        outcome => outcome?,
+    }
+    check_tablespaces_to_start(local, server, standby)?;
+    let control = server.instance().control_data().await?;
+    let instance = server.instance().clone();
+    disk(|| -> Result<(), StepError> {
+        postgres::durable::create_dir(&instance.socket_dir, 0o755, &instance.owner)?;
+        config::ensure_included(&instance.data_dir, &instance.owner)?;
+        config::write_start_file(&instance.data_dir, &instance.owner)?;
+        auto_conf::forget(&instance.data_dir, &instance.owner, auto_conf::is_of_replication)?;
+        if standby {
+            auto_conf::forget(&instance.data_dir, &instance.owner, auto_conf::is_of_standby)?;
+            instance.data_dir.set_standby(&instance.owner)?;
+            if let Some(skipped) = SkippedTimelines::find(&instance.data_dir, &control) {
+                skipped.replace(&instance.data_dir, &instance.owner)?;
+            }
+        } else {
+            instance.data_dir.clear_standby()?;
+        }
+        // If a placeholder were the newest history file, a standby could not start.
+        timelines::remove_trailing_placeholders(&instance.data_dir, &control)?;
+        Ok(())
+    })?;
+    allow_slots(server).await?;
+    let mut settings = lacking_settings(server, &control).await;
+    server.begin_run();
+    warn_of_raised(local, &settings);
+    continuity.expect_own_server(local, server)?;
+    if standby && has_no_connection_info(server) {
+        settings.extend(TO_THE_END.iter().map(|setting| (*setting).to_owned()));
+    }
+    // The log of a standby that gets no WAL cannot grow, so its end stays known.
+    let file = read_managed(server).as_ref().map(managed::read);
+    if standby && file.is_some_and(|file| managed::is_sealed_standby(local, &file)) {
+        server.await_mark();
+    } else {
+        server.open_log();
+    }
+    let file = server.instance().data_dir.join(config::START_FILE);
+    settings.push(format!("config_file={}", file.display()));
+    server.spawn(settings).await
+}
+
+fn warn_of_raised(local: &LocalMember, settings: &[String]) {
+    if !settings.is_empty() {
+        let settings = settings.join(" ");
+        let text = format!(
+            "PostgreSQL was started with {settings}, since the primary has more than this node's files: set it for all nodes with `pgtandem config set {settings}`, and restart this node"
+        );
+        tracing::warn!(node.id = local.id().0, "{text}");
+        local.notices().warn("raised", text);
+    }
+}

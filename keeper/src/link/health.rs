@@ -1,0 +1,376 @@
+//! Checks continuously whether the local PostgreSQL and its storage work: a server can hang without ending, and a
+//! disk can accept writes without storing them.
+//!
+//! This is a separate task, since the agent blocks if the disk hangs. Its findings go to the link, which reports them
+//! even then. `fsm::node::health` evaluates them. The whole process may also have been suspended, so it checks for
+//! that before it reports a failure.
+//!
+//! A new connection costs PostgreSQL a process and a login, which is more than all other work on an idle server. So
+//! the checks use a persistent connection. It is replaced from time to time, and immediately if it is slow or the
+//! postmaster was suspended: existing sessions continue then, but no new ones are accepted.
+
+use super::state::LinkState;
+use crate::clock;
+use crate::roles::lock_waits::{end_lock_waits, ended_waits};
+use crate::roles::{self, KnownPasswords};
+use fsm::Millis;
+use fsm::node::health::LocalHealth;
+use postgres::activity::{ProcessWork, WorkWatch};
+use postgres::instance::ServerInstance;
+use postgres::log_file;
+use postgres::postmaster::Postmaster;
+use postgres::session::{PostgresSession, SessionError, SessionTarget};
+use postgres::storage::{self, FreeSpace};
+use shared::goal::NodeGoal;
+use shared::settings::{GroupSettings, GroupTimers};
+use std::io::{self, Read as _};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+/// The lifetime of the persistent connection. A postmaster can hang without being suspended, which only a new
+/// connection detects.
+const RENEWAL_MS: u64 = 10_000;
+
+/// How often within the node timeout a session that does not answer is examined.
+const LOCK_ATTEMPTS: u32 = 3;
+
+#[derive(Clone, Debug, Default)]
+pub struct HealthFindings {
+    /// Why PostgreSQL cannot serve here, if there is a reason.
+    pub failure: Option<String>,
+    /// Since when PostgreSQL or its storage has not answered.
+    pub silent_since: Option<Millis>,
+    /// When the checkpoint or the shutdown of a primary that drains last advanced.
+    pub drained_at: Option<Millis>,
+    /// A postmaster that has ended each new session with an error for longer than a failover takes, and the error.
+    pub broken: Option<(i32, String)>,
+}
+
+#[derive(Debug)]
+pub struct HealthWatch {
+    /// The instance whose storage is checked.
+    pub instance: ServerInstance,
+    pub passwords: KnownPasswords,
+    /// The running postmaster; without one only the storage is checked.
+    pub postmaster: watch::Receiver<Option<Postmaster>>,
+    /// When a stop, or the work before it, last advanced.
+    pub stop_advanced: watch::Sender<Option<Millis>>,
+    /// The source of the timers.
+    pub link_state: watch::Receiver<LinkState>,
+    /// The findings. Receivers are notified only of a change of `failure`.
+    pub health: watch::Sender<HealthFindings>,
+    /// The free space of each file system at the last successful check.
+    pub disks: watch::Sender<Vec<FreeSpace>>,
+}
+
+/// `Err` contains what came instead of an answer.
+type HealthAnswer = Result<(), SessionError>;
+
+/// The checks that are running.
+#[derive(Debug, Default)]
+struct OpenChecks {
+    connection: Option<JoinHandle<ServerWord>>,
+    /// The connection for the next check.
+    kept: Option<KeptSession>,
+    write: Option<JoinHandle<io::Result<()>>>,
+    /// The last answer, if it was an error of the server.
+    fault: Option<String>,
+}
+
+/// A connection that has answered.
+#[derive(Debug)]
+struct KeptSession {
+    session: PostgresSession,
+    opened: Millis,
+}
+
+/// When the next check begins: once in each report interval, if possible with an answer of the monitor. The process is
+/// awake then, and waking it costs more than the check.
+#[derive(Clone, Copy, Debug)]
+struct CheckTime {
+    /// With an answer.
+    earliest: Millis,
+    /// Without one.
+    latest: Millis,
+}
+
+impl CheckTime {
+    fn after(check: Millis, was_answered: bool, interval_ms: u64) -> Self {
+        if was_answered {
+            let (earliest, latest) = (interval_ms * 3 / 4, interval_ms * 5 / 4);
+            Self { earliest: check.plus(earliest), latest: check.plus(latest) }
+        } else {
+            Self { earliest: check, latest: check.plus(interval_ms) }
+        }
+    }
+
+    fn is_due(self, now: Millis, is_answered: bool) -> bool {
+        now >= if is_answered { self.earliest } else { self.latest }
+    }
+}
+
+impl HealthWatch {
+    /// Runs until the keeper ends.
+    pub async fn run(mut self) {
+        let mut local = LocalHealth::default();
+        let mut asked = OpenChecks::default();
+        let mut of: Option<Postmaster> = None;
+        let mut next = CheckTime { earliest: Millis(0), latest: Millis(0) };
+        let mut is_answered = false;
+        let mut checkpointer = WorkWatch::checkpointer();
+        loop {
+            let now = clock::now();
+            // A server that is being stopped is no longer in the channel, but still has to be checked until it has
+            // ended.
+            let running = self.postmaster.borrow_and_update().clone().or(of.clone());
+            let running = running.filter(Postmaster::is_alive);
+            let pid = |server: &Option<Postmaster>| server.as_ref().map(Postmaster::pid);
+            if pid(&running) != pid(&of) {
+                // The results of the former server do not count for the new one. A running write to the disk
+                // continues.
+                local.postgres.succeed();
+                (asked.connection, asked.kept, asked.fault) = (None, None, None);
+                of = running;
+            }
+            if next.is_due(now, is_answered) {
+                self.ask(&mut local, &mut asked, of.as_ref(), now);
+                self.observe_stop(&mut checkpointer, of.as_ref()).await;
+                next = CheckTime::after(now, is_answered, self.timers().report_interval_ms);
+            }
+            self.publish(&local, pid(&of).zip(asked.fault.clone()), now);
+            let pause = self.pause(&local, next.latest, now);
+            is_answered = self.wait(&mut local, &mut asked, pause).await;
+            if clock::now().since(now) > pause.saturating_add(self.timers().report_interval_ms) {
+                local.resume(clock::now());
+            }
+        }
+    }
+
+    /// The agent cannot observe this, since it waits for the shutdown.
+    async fn observe_stop(&self, checkpointer: &mut WorkWatch, of: Option<&Postmaster>) {
+        let answer = self.link_state.borrow().answer.as_ref().map(|it| it.assignment.clone());
+        let drains = answer.is_some_and(|it| it.goal == NodeGoal::Seal { drain: true });
+        let is_stopping = self.postmaster.borrow().is_none();
+        if let Some(server) = of.filter(|_| drains || is_stopping)
+            && checkpointer.observe(server.pid()).await == ProcessWork::Advanced
+        {
+            self.stop_advanced.send_replace(Some(clock::now()));
+        }
+        self.health.send_if_modified(|health| {
+            health.drained_at = self.stop_advanced.borrow().filter(|_| drains);
+            false
+        });
+    }
+
+    fn timers(&self) -> GroupTimers {
+        let link_state = self.link_state.borrow();
+        let timers = link_state.answer.as_ref().map(|answer| answer.assignment.timers);
+        timers.unwrap_or_else(|| GroupSettings::default().timers())
+    }
+
+    /// Milliseconds until the next scheduled check.
+    fn pause(&self, local: &LocalHealth, next: Millis, now: Millis) -> u64 {
+        let end = |since: Millis| since.plus(self.timers().node_timeout_ms);
+        let max_wait = local.silent_since().map(end).filter(|end| *end > now);
+        max_wait.map_or(next, |end| end.min(next)).since(now).max(1)
+    }
+
+    fn ask(
+        &self,
+        local: &mut LocalHealth,
+        asked: &mut OpenChecks,
+        of: Option<&Postmaster>,
+        now: Millis,
+    ) {
+        if let Some(server) = of.filter(|_| asked.connection.is_none()) {
+            local.postgres.begin(now);
+            let target = roles::keeper_at(server.instance(), &self.passwords.borrow());
+            let old = |kept: &KeptSession| now.since(kept.opened) >= RENEWAL_MS;
+            let kept = asked.kept.take().filter(|kept| !old(kept));
+            asked.connection = Some(tokio::spawn(ask(kept, (target, server.pid()), self.timers())));
+        }
+        if asked.write.is_none() {
+            local.storage.begin(now);
+            let ServerInstance { data_dir: dir, owner, log_path, .. } = self.instance.clone();
+            let disks = self.disks.clone();
+            asked.write = Some(tokio::task::spawn_blocking(move || {
+                // The free space can be read even if writes fail.
+                disks.send_replace(storage::free_space(&dir)?);
+                if let Err(error) = log_file::bound(&log_path, &owner) {
+                    tracing::debug!("cannot shorten {}: {error}", log_path.display());
+                }
+                storage::probe(&dir, &owner)
+            }));
+        }
+    }
+
+    /// Waits for a result, for a new server, or for `pause` milliseconds; `true`: the link has news instead.
+    async fn wait(&mut self, local: &mut LocalHealth, asked: &mut OpenChecks, pause: u64) -> bool {
+        let OpenChecks { connection, kept, write, fault } = asked;
+        tokio::select! {
+            answer = finished(connection) => {
+                let (answer, session) = answer.unwrap_or_default();
+                *kept = session;
+                let error = answer.as_ref().and_then(|answer| answer.as_ref().err());
+                *fault = error.filter(|error| error.is_server_fault()).map(ToString::to_string);
+                match answer {
+                    Some(Ok(())) => local.postgres.succeed(),
+                    Some(Err(error)) => local.postgres.fail(error.to_string()),
+                    None => {}
+                }
+            },
+            written = finished(write) => match written {
+                Some(Ok(())) => local.storage.succeed(),
+                Some(Err(error)) => local.storage.fail(error.to_string()),
+                None => {}
+            },
+            _ = self.postmaster.changed() => {}
+            Ok(()) = self.link_state.changed() => return true,
+            () = tokio::time::sleep(Duration::from_millis(pause)) => {}
+        }
+        false
+    }
+
+    fn publish(&self, local: &LocalHealth, fault: Option<(i32, String)>, now: Millis) {
+        let timeout_ms = self.timers().node_timeout_ms;
+        let failure = local.failure(now, timeout_ms);
+        let broken = fault.filter(|_| local.failure(now, timeout_ms * 2).is_some());
+        self.health.send_if_modified(|health| {
+            let was = health.failure.is_some();
+            match (&failure, was) {
+                (Some(why), false) => tracing::error!("this node cannot serve: {why}"),
+                (None, true) => tracing::info!("PostgreSQL and its storage respond again"),
+                (Some(_), true) | (None, false) => {}
+            }
+            let is_new = was != failure.is_some();
+            health.broken = broken;
+            (health.failure, health.silent_since) = (failure, local.silent_since());
+            is_new
+        });
+    }
+}
+
+/// Waits for the end of a task and removes it; waits forever if there is none. A cancelled task has no result.
+async fn finished<T>(task: &mut Option<JoinHandle<T>>) -> Option<T> {
+    let Some(running) = task else { return std::future::pending().await };
+    let outcome = running.await;
+    *task = None;
+    outcome.ok()
+}
+
+/// The answer of a server (`None` if there was none), and the connection for the next check.
+type ServerWord = (Option<HealthAnswer>, Option<KeptSession>);
+
+/// Checks over the persistent connection, and also over a new one if the first is slow. The first answer counts: a
+/// server that was blocked for a moment answers the existing session before it accepts a new one. If the postmaster
+/// was suspended, an answer from an existing session does not count.
+async fn ask(
+    kept: Option<KeptSession>,
+    (target, pid): (SessionTarget, i32),
+    timers: GroupTimers,
+) -> ServerWord {
+    let limit = timers.node_timeout();
+    let Some(kept) = kept else { return ask_new_session(&target, pid, limit).await };
+    let beside = async {
+        tokio::time::sleep(timers.report_interval()).await;
+        ask_new_session(&target, pid, limit).await
+    };
+    let answer = tokio::select! {
+        // Longer than the check over the new connection can take.
+        answer = kept.session.ping(limit * 2) => answer,
+        reply = beside => return reply,
+    };
+    if answer.is_ok() && !is_stopped(pid) {
+        return (Some(Ok(())), Some(kept));
+    }
+    ask_new_session(&target, pid, limit).await
+}
+
+/// An error counts as an answer if the server is starting, has too many connections, or rejects only the keeper. So does
+/// a new session that waits for a lock.
+async fn ask_new_session(target: &SessionTarget, pid: i32, limit: Duration) -> ServerWord {
+    let (opened, ended) = (clock::now(), ended_waits());
+    let waits_for_lock = async {
+        loop {
+            tokio::time::sleep(limit / LOCK_ATTEMPTS).await;
+            if end_lock_waits(pid).await {
+                return;
+            }
+        }
+    };
+    let connected = tokio::select! {
+        connected = PostgresSession::connect(target, limit) => connected,
+        () = waits_for_lock => return (Some(Ok(())), None),
+    };
+    match connected {
+        Ok(session) => (Some(Ok(())), Some(KeptSession { session, opened })),
+        Err(SessionError::Timeout { .. }) => (None, None),
+        // The agent has found the wait first, and has ended this session with its own.
+        Err(_) if ended_waits() != ended => (Some(Ok(())), None),
+        Err(error @ SessionError::Connect { .. }) if error.code().is_none() => {
+            (Some(Err(error)), None)
+        }
+        Err(error) if error.is_server_fault() => (Some(Err(error)), None),
+        Err(_) => (Some(Ok(())), None),
+    }
+}
+
+/// Whether a process was suspended by a signal or a debugger, or waits for a disk.
+fn is_stopped(pid: i32) -> bool {
+    // `pid (name) state ...` (proc_pid_stat(5)); the name may contain any character.
+    let mut start = [0; 64];
+    drop(
+        std::fs::File::open(format!("/proc/{pid}/stat"))
+            .and_then(|mut file| file.read_exact(&mut start)),
+    );
+    let stat = String::from_utf8_lossy(&start);
+    let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
+    matches!(state, Some('T' | 't' | 'D'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use postgres::process::ProcessHandle;
+    use rustix::process::Signal;
+
+    /// The times of the checks in 3 s, if answers arrive at these times.
+    fn checks(is_answered: fn(u64) -> bool) -> Vec<u64> {
+        let mut next = CheckTime::after(Millis(0), false, 500);
+        let is_check = |ms: &u64| {
+            let is_due = next.is_due(Millis(*ms), is_answered(*ms));
+            if is_due {
+                next = CheckTime::after(Millis(*ms), is_answered(*ms), 500);
+            }
+            is_due
+        };
+        (1..=3000).filter(is_check).collect()
+    }
+
+    #[test]
+    fn checks_follow_the_answers_and_continue_without_them() {
+        assert_eq!(checks(|ms| ms % 500 == 100), [100, 600, 1100, 1600, 2100, 2600]);
+        assert_eq!(checks(|ms| ms == 100), [100, 725, 1225, 1725, 2225, 2725]);
+        assert_eq!(checks(|ms| ms % 100 == 0), [100, 500, 900, 1300, 1700, 2100, 2500, 2900]);
+    }
+
+    #[tokio::test]
+    async fn a_suspended_process_differs_from_a_waiting_one() {
+        let mut child = tokio::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let process =
+            ProcessHandle::open(i32::try_from(child.id().unwrap()).unwrap()).unwrap().unwrap();
+        let becomes = async |stopped: bool| {
+            while is_stopped(process.pid()) != stopped {
+                tokio::task::yield_now().await;
+            }
+        };
+        let limit = Duration::from_secs(10);
+        tokio::time::timeout(limit, becomes(false)).await.unwrap();
+        process.signal(Signal::STOP).unwrap();
+        tokio::time::timeout(limit, becomes(true)).await.unwrap();
+        process.signal(Signal::CONT).unwrap();
+        tokio::time::timeout(limit, becomes(false)).await.unwrap();
+        child.kill().await.unwrap();
+    }
+}

@@ -1,0 +1,132 @@
+//! The configuration of the local PostgreSQL: the managed file, the access rules, the operator's settings, and TLS.
+
+pub mod archiving;
+pub(crate) mod encryption;
+pub mod files;
+mod given;
+pub(crate) mod inherited;
+pub(crate) mod managed;
+pub(crate) mod settings;
+pub mod validity;
+mod write;
+
+use crate::member::LocalMember;
+use crate::scope::ScopedValue;
+use crate::server::observe::ServerFacts;
+use crate::server::{LocalServer, ServerScopes};
+use fsm::Millis;
+use fsm::node::{LocalData, ManagedFile, PostmasterState};
+use given::GivenSettings;
+use managed::FileSources;
+use postgres::config::ManagedConfig;
+use shared::report::ServerFeatures;
+
+#[derive(Debug)]
+pub struct ServerConfiguration {
+    /// The HBA rules that were last written.
+    hba: Option<Vec<String>>,
+    settings: settings::SettingsApplier,
+    encryption: encryption::ServerEncryption,
+    files: ScopedValue<files::FileWatch>,
+    /// When the server last checked the files, and its `pg_conf_load_time()` then.
+    checked: ScopedValue<Option<(Millis, String)>>,
+    /// They stay until the next server has answered: an election may restart it.
+    features: ScopedValue<Option<ServerFeatures>>,
+    /// The server has had a sync set from outside pgtandem, and no barrier has been passed since.
+    is_overridden: ScopedValue<bool>,
+}
+
+impl ServerConfiguration {
+    pub fn new(scopes: &ServerScopes) -> Self {
+        Self {
+            hba: None,
+            settings: settings::SettingsApplier::new(&scopes.run),
+            encryption: encryption::ServerEncryption::default(),
+            files: scopes.data.value(),
+            checked: scopes.run.value(),
+            features: scopes.data.value(),
+            is_overridden: scopes.run.value(),
+        }
+    }
+
+    pub fn settings(&self) -> &settings::SettingsApplier {
+        &self.settings
+    }
+
+    pub fn encryption(&self) -> &encryption::ServerEncryption {
+        &self.encryption
+    }
+
+    pub fn features(&self) -> Option<&ServerFeatures> {
+        self.features.as_ref()
+    }
+
+    pub fn is_overridden(&self) -> bool {
+        *self.is_overridden
+    }
+
+    pub fn set_overridden(&mut self, is_overridden: bool) {
+        *self.is_overridden = is_overridden;
+    }
+
+    /// Whether this process has written the files of the present data directory.
+    pub fn is_written(&self) -> bool {
+        self.hba.is_some()
+    }
+
+    /// The data directory was replaced.
+    pub fn forget_written(&mut self) {
+        self.hba = None;
+    }
+
+    /// Reads what the managed file depends on, and compares it with the file that was found.
+    pub async fn observe(
+        &mut self,
+        local: &LocalMember,
+        server: &LocalServer,
+        managed: Option<&ManagedConfig>,
+        found: &ServerFacts,
+    ) -> ManagedFile {
+        let is_stopped = found.process == PostmasterState::Stopped;
+        if is_stopped
+            && matches!(found.data, LocalData::Present { .. })
+            && !server.awaits_failover(local)
+        {
+            self.read_settings_from_files(local, server).await;
+        }
+        self.encryption.observe(local, server, managed, found.state.is_some()).await;
+        if managed.is_some() {
+            self.ensure_own_settings(server);
+        }
+        self.file_in(local, server, managed)
+    }
+
+    fn sources<'a>(&'a self, local: &'a LocalMember, server: &'a LocalServer) -> FileSources<'a> {
+        FileSources {
+            local,
+            instance: server.instance(),
+            encryption: &self.encryption,
+            own: &self.files.own,
+        }
+    }
+
+    /// The content of the managed file, and whether it is up to date.
+    fn file_in(
+        &self,
+        local: &LocalMember,
+        server: &LocalServer,
+        managed: Option<&ManagedConfig>,
+    ) -> ManagedFile {
+        let unwritten = ManagedFile { upstream: None, spec: None, current: false, restore: false };
+        let Some(found) = managed else { return unwritten };
+        let file = managed::read(found);
+        let current = local.persisted().is_some_and(|persisted| {
+            let given =
+                self.settings_to_write(server, &persisted.assignment, &GivenSettings::read(found));
+            managed::render(self.sources(local, server), &persisted.assignment, &file, &given)
+                == *found
+                && self.hba == Some(managed::hba_rules(local, persisted, &given))
+        });
+        ManagedFile { current, ..file }
+    }
+}

@@ -1,0 +1,96 @@
+//! Whether the server could reload its configuration and start again. It shows that within milliseconds.
+
+use super::ServerConfiguration;
+use crate::clock;
+use crate::disk::disk;
+use crate::member::LocalMember;
+use crate::server::LocalServer;
+use fsm::Millis;
+use postgres::programs::PostgresProgram;
+use postgres::session::SessionError;
+use postgres::session::overview::ServerOverview;
+use postgres::session::settings::FileError;
+use shared::report::{FailedCondition, ReadyCondition};
+
+/// How often files are read that have shown no change: included files and packages are not watched.
+const CHECK_MS: u64 = 60_000;
+/// The same after a finding.
+const RETRY_MS: u64 = 10_000;
+
+const CHECK: &str = "server";
+
+impl ServerConfiguration {
+    pub async fn check_validity(
+        &mut self,
+        local: &LocalMember,
+        server: &mut LocalServer,
+        overview: &ServerOverview,
+        is_requested: bool,
+    ) {
+        let now = clock::now();
+        let pause = if local.notices().is_failing(CHECK) { RETRY_MS } else { CHECK_MS };
+        let is_known =
+            |(at, loaded): &(Millis, String)| *loaded == overview.loaded && now.since(*at) < pause;
+        if is_requested || !self.checked.as_ref().is_some_and(is_known) {
+            *self.checked = Some((now, overview.loaded.clone()));
+            self.read_own_settings(server);
+            match self.check_files(server).await {
+                Ok(failed) => local.notices().set_failed(CHECK, failed),
+                Err(error) => tracing::debug!("cannot check the configuration: {error}"),
+            }
+        }
+    }
+
+    async fn check_files(
+        &mut self,
+        server: &mut LocalServer,
+    ) -> Result<Vec<FailedCondition>, SessionError> {
+        let own_rules = server.instance().data_dir.join("pg_hba.conf");
+        let programs = PostgresProgram::ALL.map(|program| server.instance().programs.path(program));
+        let session = server.session().await?;
+        let mut failed: Vec<_> =
+            session.file_errors().await?.first().map(of_file).into_iter().collect();
+        failed.extend(session.rule_errors().await?.first().map(|it| {
+            ReadyCondition::Start.fails(format!(
+                "{}, line {}: {}; PostgreSQL loads no changed access rules and would not start: correct that line",
+                it.file, it.line, it.error
+            ))
+        }));
+        let (rules, places) =
+            (session.current_setting("hba_file").await?, session.library_places().await?);
+        let features = session.features().await?;
+        disk(|| {
+            if std::fs::canonicalize(&rules).ok() != own_rules.canonicalize().ok() {
+                failed.push(ReadyCondition::AccessRules.fails(format!(
+                    "PostgreSQL reads {rules}, which lacks the managed rules: remove hba_file from its configuration, and restart it"
+                )));
+            }
+            failed.extend(places.preloads.iter().filter(|it| !places.has(it)).map(|library| {
+                ReadyCondition::Start.fails(format!(
+                    "the preloaded library {library} is not installed, so PostgreSQL would not start: install its package"
+                ))
+            }));
+            failed.extend(programs.iter().find(|path| !path.is_file()).map(|path| {
+                let text = format!("{} is missing: install its package again", path.display());
+                ReadyCondition::Programs.fails(text)
+            }));
+        });
+        *self.features = Some(features);
+        Ok(failed)
+    }
+}
+
+/// PostgreSQL skips an invalid value at a reload. After any other error, it applies nothing.
+fn of_file(found: &FileError) -> FailedCondition {
+    let FileError { name, file, line, error } = found;
+    let file = file.as_deref().unwrap_or("postgresql.conf");
+    let line = line.map(|line| format!(", line {line}")).unwrap_or_default();
+    match name.as_ref().filter(|_| error == "setting could not be applied") {
+        Some(name) => ReadyCondition::Start.fails(format!(
+            "{file}{line}: invalid value of {name}; PostgreSQL would not start: correct it"
+        )),
+        None => ReadyCondition::Reload.fails(format!(
+            "{file}{line}: {error}; PostgreSQL ignores reloads and would not start, so neither its role nor the sync set can change: correct it"
+        )),
+    }
+}

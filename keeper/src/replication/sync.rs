@@ -1,0 +1,315 @@
+//! Rule 9: changes the sync spec so that every acknowledged commit satisfies the old spec or the new one. The signs
+//! are described in `docs/internals/postgres-facts.md`, sections 1, 2 and 5.
+
+use super::slots::end_old_admissions;
+use crate::error::StepError;
+use crate::member::LocalMember;
+use crate::pgconfig::ServerConfiguration;
+use crate::pgconfig::managed::{self, read_managed};
+use crate::server::LocalServer;
+use crate::{clock, roles};
+use fsm::Millis;
+use fsm::node::{ManagedFile, SyncProgress};
+use postgres::session::primary::{ProbeCommit, SYNC_WAIT, WalsenderRow};
+use postgres::session::{PostgresSession, SessionError};
+use shared::ids::Gen;
+use shared::lsn::Lsn;
+use shared::spec::SyncSpec;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+/// How long a step waits for the signs before the agent looks at the node again.
+const SIGNS_LIMIT: Duration = Duration::from_millis(1500);
+/// A walsender without a sign after this time is terminated. The standby connects again, and the new walsender reads
+/// the new configuration.
+const WALSENDER_TIMEOUT: Duration = Duration::from_millis(700);
+/// The signs appear within milliseconds, and no event reports them.
+const POLL: Duration = Duration::from_millis(2);
+/// The wait for the barrier is interrupted this often, so that a new goal is accepted meanwhile.
+const BARRIER_SLICE: Duration = Duration::from_millis(100);
+/// How often connections are freed for a standby. Clients may take them first.
+const FREE_AGAIN_MS: u64 = 500;
+/// A probe may wait indefinitely for a standby that is gone; it ends with its backend.
+const PROBE_LIMIT: Duration = Duration::from_hours(24 * 365);
+
+/// The steps of rule 9 on the running server.
+#[derive(Debug, Default)]
+pub struct SyncChange {
+    progress: SyncProgress,
+    /// A spec has been in force since the start.
+    settled: bool,
+    /// The barrier of a generation.
+    barrier: Option<(Gen, Lsn)>,
+    /// When connections were last freed for the admission of a standby.
+    freed_at: Option<Millis>,
+    probe: Option<ProbeTask>,
+}
+
+impl SyncChange {
+    pub fn progress(&self) -> SyncProgress {
+        self.progress
+    }
+
+    pub fn is_settled(&self) -> bool {
+        self.settled
+    }
+
+    /// The server has a sync set from outside pgtandem.
+    pub fn record_override(&mut self, pgconfig: &mut ServerConfiguration) {
+        self.progress = SyncProgress::Overridden;
+        pgconfig.set_overridden(true);
+    }
+
+    /// Step (i): blocks acknowledgements, and verifies that none is possible.
+    pub async fn block(
+        &mut self,
+        local: &LocalMember,
+        server: &mut LocalServer,
+        pgconfig: &mut ServerConfiguration,
+    ) -> Result<(), StepError> {
+        end_old_admissions(local, server).await?;
+        self.end_probe(server).await;
+        self.progress = SyncProgress::Unknown;
+        pgconfig.configure(local, server, &ManagedFile::SEALED).await?;
+        let wanted = SyncSpec::blocking_setting();
+        await_signs(server, &wanted, "the signs that no commit is acknowledged", |sender| {
+            sender.sync_priority == 0
+        })
+        .await?;
+        self.begin_probe(server).await?;
+        self.barrier = None;
+        self.progress = SyncProgress::Blocked;
+        Ok(())
+    }
+
+    /// Step (ii): allows the members of `spec` to acknowledge, and verifies it for all connected members.
+    pub async fn set_spec(
+        &mut self,
+        local: &LocalMember,
+        server: &mut LocalServer,
+        pgconfig: &mut ServerConfiguration,
+        spec: &SyncSpec,
+    ) -> Result<(), StepError> {
+        // The new content of the file is not in force for certain until its signs are present; the file is not
+        // written again before.
+        self.progress = SyncProgress::Unknown;
+        pgconfig
+            .configure(
+                local,
+                server,
+                &ManagedFile {
+                    upstream: None,
+                    spec: Some(spec.clone()),
+                    current: true,
+                    restore: false,
+                },
+            )
+            .await?;
+        let members = spec.standbys.clone();
+        await_signs(server, &spec.setting(), "the signs of the new sync spec", |sender| {
+            let named = roles::member_of(&sender.application_name);
+            named.is_none_or(|id| !members.contains(&id)) || sender.sync_priority != 0
+        })
+        .await?;
+        if spec.is_asynchronous() {
+            self.await_release(server).await?;
+        }
+        self.barrier = None;
+        self.progress = SyncProgress::Set(spec.generation);
+        Ok(())
+    }
+
+    /// Step (iii): waits until the new spec confirms everything before the barrier.
+    pub async fn barrier(
+        &mut self,
+        local: &LocalMember,
+        server: &mut LocalServer,
+        pgconfig: &mut ServerConfiguration,
+        spec: &SyncSpec,
+    ) -> Result<(), StepError> {
+        let barrier = match self.barrier {
+            Some((generation, barrier)) if generation == spec.generation => barrier,
+            _ => {
+                let session = server.session().await?;
+                // Without a new record the standbys send no reply, and waiting commits are not released.
+                session.write_record().await?;
+                let barrier = session.flush_lsn().await?;
+                self.barrier = Some((spec.generation, barrier));
+                barrier
+            }
+        };
+        let deadline = Instant::now() + BARRIER_SLICE;
+        loop {
+            let rows = server.session().await?.replication().await?;
+            let passed = rows.iter().filter(|row| {
+                let member = roles::member_of(&row.application_name);
+                row.state == "streaming"
+                    && member.is_some_and(|id| spec.standbys.contains(&id))
+                    && row.flush_lsn.is_some_and(|flushed| flushed >= barrier)
+            });
+            if passed.count() >= spec.required {
+                self.progress = SyncProgress::InForce(spec.generation);
+                self.settled = true;
+                pgconfig.set_overridden(false);
+                // Some minor versions reject this setting until its slots exist, which they do now.
+                if read_managed(server)
+                    .is_some_and(|it| it.setting(managed::STANDBY_SLOTS).is_some())
+                {
+                    server.reload();
+                }
+                return Ok(());
+            }
+            if Instant::now() > deadline {
+                self.free_connections(local, server, spec).await?;
+                return Err(StepError::NotYet("the barrier: standbys of the new sync spec"));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// The keeper of a standby needs a connection for its admission. Clients whose commits wait for that standby may
+    /// hold all connections, and would wait for ever.
+    async fn free_connections(
+        &mut self,
+        local: &LocalMember,
+        server: &mut LocalServer,
+        spec: &SyncSpec,
+    ) -> Result<(), StepError> {
+        let now = clock::now();
+        if self.freed_at.is_some_and(|at| now.since(at) < FREE_AGAIN_MS) {
+            return Ok(());
+        }
+        self.freed_at = Some(now);
+        let assignment = local.assignment()?;
+        let members = spec.standbys.iter().filter_map(|id| assignment.member(*id));
+        let wanted: Vec<_> = members.map(|it| it.id.admission_slot(it.admission)).collect();
+        let session = server.session().await?;
+        let slots = session.slots().await?;
+        if slots.iter().filter(|slot| wanted.contains(&slot.name)).count() >= spec.required {
+            return Ok(());
+        }
+        let ended = session.free_connections().await?;
+        if ended > 0 {
+            tracing::warn!(
+                "commits wait for a standby, and max_connections leaves no connection for its keeper: terminated {ended} sessions"
+            );
+        }
+        Ok(())
+    }
+
+    /// A waiting probe commit shows that the checkpointer has updated its flag too.
+    async fn begin_probe(&mut self, server: &mut LocalServer) -> Result<(), StepError> {
+        let session = server.connect().await?;
+        let pid = session.backend_pid();
+        let task = tokio::spawn(probe(session));
+        let probe = ProbeTask { pid, task };
+        let deadline = Instant::now() + SIGNS_LIMIT;
+        loop {
+            let waits = server.session().await?.backend_wait_event(pid).await?;
+            if waits.as_deref() == Some(SYNC_WAIT) {
+                self.probe = Some(probe);
+                return Ok(());
+            }
+            if probe.task.is_finished() || Instant::now() > deadline {
+                server.session().await?.terminate(pid).await?;
+                return Err(StepError::NotYet("the sign that commits wait"));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// For a change to asynchronous replication, a probe must return by itself without a warning. Otherwise a late
+    /// checkpointer could release commits of a later spec (C18).
+    async fn await_release(&mut self, server: &LocalServer) -> Result<(), StepError> {
+        let mut probe = if let Some(probe) = self.probe.take() {
+            probe
+        } else {
+            let session = server.connect().await?;
+            ProbeTask { pid: session.backend_pid(), task: tokio::spawn(probe(session)) }
+        };
+        match tokio::time::timeout(SIGNS_LIMIT, &mut probe.task).await {
+            Ok(Ok(true)) => Ok(()),
+            Ok(_) => Err(StepError::NotYet("a probe commit that was released")),
+            Err(_) => {
+                self.probe = Some(probe);
+                Err(StepError::NotYet("the release of the probe commit"))
+            }
+        }
+    }
+
+    async fn end_probe(&mut self, server: &mut LocalServer) {
+        if let Some(probe) = self.probe.take()
+            && !probe.task.is_finished()
+            && let Ok(session) = server.session().await
+            && let Err(error) = session.terminate(probe.pid).await
+        {
+            tracing::debug!("cannot cancel the old probe commit: {error}");
+        }
+    }
+}
+
+/// A new connection shows the setting; then the walsender of every member must show the sign. A row whose flush
+/// position is NULL always shows 0, so the step waits for it, and terminates the walsender if that does not
+/// change.
+async fn await_signs(
+    server: &mut LocalServer,
+    setting: &str,
+    what: &'static str,
+    sign: impl Fn(&WalsenderRow) -> bool,
+) -> Result<(), StepError> {
+    let begun = Instant::now();
+    let mut shown = false;
+    loop {
+        if !shown {
+            shown = server.connect().await?.current_setting("synchronous_standby_names").await?
+                == setting;
+        }
+        let session = server.session().await?;
+        let rows = session.replication().await?;
+        let missing: Vec<_> = rows
+            .iter()
+            .filter(|row| roles::member_of(&row.application_name).is_some())
+            .filter(|row| row.flush_lsn.is_none() || !sign(row))
+            .collect();
+        if shown && missing.is_empty() {
+            return Ok(());
+        }
+        if begun.elapsed() > WALSENDER_TIMEOUT && shown {
+            for row in missing {
+                tracing::warn!(
+                    pid = row.pid,
+                    "walsender {} of {} does not show the new sync spec, terminating it",
+                    row.pid,
+                    row.application_name
+                );
+                session.terminate(row.pid).await?;
+            }
+        }
+        if begun.elapsed() > SIGNS_LIMIT {
+            return Err(StepError::NotYet(what));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Returns whether a probe commit ended without a warning.
+async fn probe(session: PostgresSession) -> bool {
+    let outcome: Result<ProbeCommit, SessionError> = session.probe(PROBE_LIMIT).await;
+    matches!(outcome, Ok(ProbeCommit::Released))
+}
+
+/// A probe commit that waits in its own backend.
+#[derive(Debug)]
+struct ProbeTask {
+    /// The process ID of the backend.
+    pid: i32,
+    /// Returns whether the commit was released without a warning.
+    task: JoinHandle<bool>,
+}
+
+impl Drop for ProbeTask {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}

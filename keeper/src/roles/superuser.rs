@@ -1,0 +1,52 @@
+//! Runs statements as the superuser in a cluster that lacks the roles of pgtandem. The cluster's own HBA
+//! rules admit the superuser over the Unix socket.
+
+use postgres::instance::ServerInstance;
+use postgres::programs::PostgresProgram;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt as _;
+
+/// Enough for a few statements.
+pub(crate) const LIMIT: Duration = Duration::from_mins(1);
+
+/// Creates the database of the keepers if it is missing, and runs the statements that create the roles.
+pub(crate) async fn make_roles(
+    instance: &ServerInstance,
+    name: &str,
+    roles: &str,
+) -> Result<(), String> {
+    run(instance, name, "template1", super::OWN_DATABASE).await?;
+    run(instance, name, "postgres", roles).await.map(drop)
+}
+
+/// Returns the standard output of psql, or the error in one line. The error omits the statement, which may contain a
+/// secret.
+pub(crate) async fn run(
+    instance: &ServerInstance,
+    name: &str,
+    database: &str,
+    sql: &str,
+) -> Result<String, String> {
+    let mut command = postgres::run::command(instance, PostgresProgram::Psql);
+    command.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-d", database]);
+    command.arg("-h").arg(&instance.socket_dir).arg("-p").arg(instance.port.to_string());
+    command.arg("-U").arg(name).arg("--no-password");
+    command.env("PGOPTIONS", "-c default_transaction_read_only=off -c statement_timeout=0");
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let failed = |error: std::io::Error| format!("psql: {error}");
+    let mut child = command.kill_on_drop(true).spawn().map_err(failed)?;
+    if let Some(mut stdin) = child.stdin.take() {
+        // If psql cannot connect, it does not read its input; its error says why.
+        drop(stdin.write_all(sql.as_bytes()).await);
+    }
+    let output = tokio::time::timeout(LIMIT, child.wait_with_output())
+        .await
+        .map_err(|_| "psql does not exit".to_owned())?
+        .map_err(failed)?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+    }
+    let errors = String::from_utf8_lossy(&output.stderr);
+    Err(errors.lines().next().unwrap_or_default().to_owned())
+}

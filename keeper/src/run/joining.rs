@@ -1,0 +1,162 @@
+//! The first call of the monitor.
+
+use super::{dropped, state_failure};
+use crate::failure::KeeperFailure;
+use crate::identity;
+use crate::link::is_about;
+use crate::options::config::KeeperConfig;
+use crate::state::{AnnouncedNode, KeeperState, StateDirectory};
+use client::{ClientError, MonitorClient};
+use postgres::datadir::DirectoryContents;
+use postgres::instance::ServerInstance;
+use shared::api::{ApiError, ErrorReason, JoinAnswer, JoinRequest};
+use shared::report::DataState;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// How long a new node waits for a monitor that does not answer.
+pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a node waits for a monitor that is creating its database or is checking the former keeper process of this
+/// node. That process may be on an unreachable host, so this is longer than usual node timeouts.
+pub const BUSY_TIMEOUT: Duration = Duration::from_mins(1);
+
+pub const JOIN_RETRY: Duration = Duration::from_millis(250);
+
+/// Errors with which a monitor rejects a node that has joined before. The keeper continues to run after them.
+pub const STRANGE: [&str; 3] = ["unknown_node", "unknown_formation", "quarantine"];
+
+/// Errors of monitors that run and cannot decide. A node that has joined before does not wait for them.
+pub const POWERLESS: [&str; 2] = ["no_quorum", "outranked"];
+
+/// The node's request to join.
+pub async fn join_request(
+    config: &KeeperConfig,
+    instance: &ServerInstance,
+    state: &KeeperState,
+    rest: SocketAddr,
+) -> Result<JoinRequest, ApiError> {
+    let data = match instance.data_dir.contents() {
+        _ if state.rebuilding => DataState::Rebuilding,
+        DirectoryContents::Missing | DirectoryContents::Empty => DataState::Empty,
+        DirectoryContents::Unusable { .. } => DataState::Unusable,
+        DirectoryContents::Cluster { .. } => match instance.control_data().await {
+            Ok(control) => DataState::Present { system_identifier: control.system_identifier },
+            Err(_) if state.identity.is_some() => DataState::Unusable,
+            Err(error) => return Err(KeeperFailure::Pgdata.error(error.to_string())),
+        },
+    };
+    let host = if rest.ip().is_unspecified() { config.host.clone() } else { rest.ip().to_string() };
+    let host = if host.contains(':') { format!("[{host}]") } else { host };
+    Ok(JoinRequest {
+        protocol: config.protocol,
+        formation: config.formation.clone(),
+        name: config.name.clone(),
+        host: config.host.clone(),
+        port: config.port,
+        rest: format!("{host}:{}", rest.port()),
+        candidate_priority: config.candidate_priority,
+        replication_quorum: config.replication_quorum,
+        zone: config.zone.clone(),
+        token: config.join_token.clone(),
+        data,
+        standby: instance.data_dir.is_standby(),
+        identity: state.identity.clone(),
+        passwords: state.passwords.clone(),
+        unchanged: state.announced.as_ref() == Some(&config.announcement()),
+        process: Some(identity::describe(state)),
+        running: false,
+        replaces: None,
+        answers_there: false,
+        monitor_rank: state.monitor_rank,
+    })
+}
+
+pub async fn join(
+    client: &MonitorClient,
+    store: &StateDirectory,
+    state: &mut KeeperState,
+    request: &JoinRequest,
+) -> Result<(), ApiError> {
+    match join_with_retries(client, request, state.identity.is_none()).await {
+        Ok(answer) => {
+            state.identity = Some(answer.identity);
+            state.set_passwords(answer.passwords);
+            state.monitors = answer.monitors;
+            state.set_authority(answer.authority);
+            client.credentials().trust_certificates(state.authority.as_deref());
+            state.announced = Some(AnnouncedNode {
+                name: request.name.clone(),
+                host: request.host.clone(),
+                port: request.port,
+                zone: request.zone.clone(),
+            });
+            store.save(state).map_err(|error| state_failure(&error))
+        }
+        // A node that has joined before continues with its stored state.
+        Err(error)
+            if state.identity.is_some()
+                && let Some(why) = without_monitor(&error) =>
+        {
+            tracing::warn!("{why}; continuing with the last assignment");
+            identity::go_on_alone(store, state, request)
+                .await
+                .map_err(|error| state_failure(&error))
+        }
+        Err(error) if is_about(&error, &[ErrorReason::Copy.as_str()]) => {
+            Err(identity::record_copy(store, state, &error.to_api_error()))
+        }
+        Err(ClientError::Dropped) => {
+            Err(dropped(&format!("formation {}", request.formation), store.dir()))
+        }
+        Err(error) => Err(error.to_api_error()),
+    }
+}
+
+/// Why the node has no monitor at present, if that is what the error means.
+fn without_monitor(error: &ClientError) -> Option<String> {
+    if let ClientError::Unreachable { why, .. } = error {
+        Some(format!("cannot reach the monitor ({why})"))
+    } else if matches!(error, ClientError::Api { status: 503, .. }) {
+        Some(format!("no monitor can decide ({error})"))
+    } else {
+        // The monitor may be a new one, or may have lost its data.
+        is_about(error, &STRANGE).then(|| format!("the monitor rejected this node ({error})"))
+    }
+}
+
+/// All parts of a cluster may be started at the same time, so a new node waits some time for its monitor.
+async fn join_with_retries(
+    client: &MonitorClient,
+    request: &JoinRequest,
+    is_new: bool,
+) -> Result<JoinAnswer, ClientError> {
+    let began = tokio::time::Instant::now();
+    let mut is_reported = false;
+    loop {
+        let error = match client.join(request).await {
+            Ok(answer) => return Ok(answer),
+            Err(error) => error,
+        };
+        let passing = match &error {
+            ClientError::Unreachable { .. } => is_new,
+            ClientError::Api { .. } if is_about(&error, &POWERLESS) => is_new,
+            ClientError::Api { error, .. } => error.code == ErrorReason::Busy.code(),
+            ClientError::Dropped
+            | ClientError::Protocol { .. }
+            | ClientError::BadToken(_)
+            | ClientError::Setup(_) => false,
+        };
+        let is_starting = is_new && matches!(error, ClientError::Api { .. });
+        let is_busy = is_starting || request.identity.is_some() && is_about(&error, &["busy"]);
+        let max_wait = if is_busy { BUSY_TIMEOUT } else { JOIN_TIMEOUT };
+        if !passing || began.elapsed() > max_wait {
+            return Err(error);
+        }
+        if is_busy && !is_reported {
+            tracing::info!("waiting for the monitor: {error}");
+            is_reported = true;
+        }
+        tokio::time::sleep(JOIN_RETRY).await;
+    }
+}

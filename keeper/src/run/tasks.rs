@@ -1,0 +1,206 @@
+//! Connects the tasks of the keeper, and runs them until the agent ends.
+
+use super::claim::UnconfirmedClaim;
+use super::{RunUntil, signals};
+use crate::agent::{AgentChannels, AgentEnd, KeeperAgent, StopMode};
+use crate::archive::OpenGate;
+use crate::certificate::CertificateHolder;
+use crate::disk::disk;
+use crate::failure::KeeperFailure;
+use crate::fencing::guard::{self, LeaseGuard};
+use crate::fencing::watchdog::{HostWatchdog, WatchedServer};
+use crate::link::MonitorLink;
+use crate::link::health::{HealthFindings, HealthWatch};
+use crate::link::state::LinkState;
+use crate::member::LocalMember;
+use crate::node::LocalNode;
+use crate::options::config::KeeperConfig;
+use crate::rest::{self, RestInterface};
+use crate::server::LocalServer;
+use crate::state::attachment::{self, MonitorAttachment};
+use crate::state::{KeeperState, StateDirectory};
+use crate::{clock, destroy, identity};
+use client::MonitorClient;
+use postgres::instance::ServerInstance;
+use postgres::storage::FreeSpace;
+use program::thread::OwnThread;
+use shared::api::{ApiError, JoinRequest, NodeIdentity};
+use std::process::ExitCode;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+/// A node that has joined, with what was opened before that.
+pub(super) struct JoinedNode {
+    pub(super) identity: NodeIdentity,
+    pub(super) config: KeeperConfig,
+    pub(super) instance: ServerInstance,
+    pub(super) store: StateDirectory,
+    pub(super) state: KeeperState,
+    pub(super) client: MonitorClient,
+    pub(super) request: JoinRequest,
+    pub(super) attachment: MonitorAttachment,
+    pub(super) listener: TcpListener,
+    pub(super) watchdog: Option<HostWatchdog>,
+    pub(super) claimed: UnconfirmedClaim,
+}
+
+/// The other ends of the agent's channels.
+struct TaskChannels {
+    link: watch::Sender<LinkState>,
+    attachment: watch::Sender<MonitorAttachment>,
+    disks: watch::Sender<Vec<FreeSpace>>,
+    health: watch::Sender<HealthFindings>,
+    ending: watch::Sender<StopMode>,
+    reload: watch::Sender<()>,
+}
+
+pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<ExitCode, ApiError> {
+    let JoinedNode { identity, config, instance, store, state, client, watchdog, .. } = joined;
+    let gate = OpenGate::new(&config, &instance)
+        .map_err(|error| KeeperFailure::Archive.error(error.to_string()))?;
+    let place = (config.state_dir.clone(), instance.owner.clone());
+    let certificates = disk(|| CertificateHolder::open(place, &config.formation));
+    let local = LocalMember::new(identity.node_id, config, store, state, certificates.watch());
+    let server = LocalServer::new(&local, instance);
+    tokio::spawn(joined.claimed.keep(server.watch_postmaster()));
+
+    // The link and the health checks must continue while a disk hangs, and the guard must wait for no other task.
+    let (reporting, guarding) = (own_thread("reporting")?, own_thread("guard")?);
+    let (lease, stop_advanced) = (LeaseGuard::default(), watch::Sender::new(None));
+    guarding.spawn(guard::run(lease.clone(), server.watch_postmaster()));
+    if let Some(watchdog) = &watchdog {
+        let (postmaster, stop_advanced) = (server.watch_postmaster(), stop_advanced.subscribe());
+        watchdog.attach(lease.clone(), WatchedServer { postmaster, stop_advanced });
+    }
+    let (channels, tasks) = connect(joined.attachment);
+    let health = HealthWatch {
+        instance: server.instance().clone(),
+        passwords: local.watch_passwords(),
+        postmaster: server.watch_postmaster(),
+        stop_advanced: stop_advanced.clone(),
+        link_state: channels.link.clone(),
+        health: tasks.health,
+        disks: tasks.disks,
+    };
+    reporting.spawn(health.run());
+    let interface = rest_interface(&local, &server, &channels, &lease);
+    tokio::spawn(rest::serve(joined.listener, interface, certificates.server()));
+    tokio::spawn(
+        certificates.run_renewal_loop((client.clone(), identity.clone()), channels.link.clone()),
+    );
+    let link = MonitorLink {
+        client,
+        identity,
+        join: joined.request.into(),
+        attachment: channels.attachment.clone(),
+        keeper: identity::process().to_owned(),
+        outgoing: channels.outgoing.subscribe(),
+        health: channels.health.clone(),
+        link_state: tasks.link,
+        lease: lease.clone(),
+    };
+    // The link outlasts the agent by the time that the hooks need.
+    let _outgoing = channels.outgoing.clone();
+    reporting.spawn(link.run());
+    tokio::spawn(attachment::follow(local.config().state_dir.clone(), tasks.attachment));
+    tokio::spawn(signals::take(tasks.ending.clone(), tasks.reload));
+    if until == RunUntil::Reached {
+        tokio::spawn(end_when_reached(channels.outgoing.subscribe(), tasks.ending.clone()));
+    }
+    let node = LocalNode::new(local, server, stop_advanced);
+    let agent = KeeperAgent::new(node, channels, lease, watchdog, gate);
+    Ok(Box::pin(run_agent(agent, &tasks.ending)).await)
+}
+
+async fn run_agent(agent: KeeperAgent, ending: &watch::Sender<StopMode>) -> ExitCode {
+    let flush = agent.hooks().flush();
+    let ended = Box::pin(agent.run()).await;
+    let at_once = matches!(*ending.borrow(), StopMode::LeavePostgres | StopMode::Immediate);
+    match ended {
+        AgentEnd::Destroyed => return destroy::ended(),
+        AgentEnd::Dropped => {
+            tracing::info!("the node was dropped from its formation; stopping PostgreSQL");
+        }
+        AgentEnd::Requested if at_once => {}
+        AgentEnd::Requested => flush.await,
+    }
+    ExitCode::SUCCESS
+}
+
+fn own_thread(name: &str) -> Result<OwnThread, ApiError> {
+    OwnThread::start(name).map_err(|error| KeeperFailure::Internal.error(error.to_string()))
+}
+
+fn connect(attachment: MonitorAttachment) -> (AgentChannels, TaskChannels) {
+    let tasks = TaskChannels {
+        link: watch::Sender::default(),
+        attachment: watch::Sender::new(attachment),
+        disks: watch::Sender::default(),
+        health: watch::Sender::default(),
+        ending: watch::Sender::default(),
+        reload: watch::Sender::default(),
+    };
+    let agent = AgentChannels {
+        link: tasks.link.subscribe(),
+        attachment: tasks.attachment.subscribe(),
+        outgoing: watch::Sender::default(),
+        observed_at: watch::Sender::new(clock::now()),
+        step: watch::Sender::default(),
+        disks: tasks.disks.subscribe(),
+        health: tasks.health.subscribe(),
+        ending: tasks.ending.subscribe(),
+        reload: tasks.reload.subscribe(),
+    };
+    (agent, tasks)
+}
+
+fn rest_interface(
+    local: &LocalMember,
+    server: &LocalServer,
+    channels: &AgentChannels,
+    lease: &LeaseGuard,
+) -> RestInterface {
+    let mut given: Vec<_> = local.config().monitors.iter().map(ToString::to_string).collect();
+    if given.is_empty() {
+        given.clone_from(&local.state().monitors);
+    }
+    RestInterface {
+        id: local.id(),
+        name: local.config().name.to_string(),
+        report: channels.outgoing.subscribe(),
+        observed_at: channels.observed_at.subscribe(),
+        step: channels.step.subscribe(),
+        postmaster: server.watch_postmaster(),
+        health: channels.health.clone(),
+        link_state: channels.link.clone(),
+        lease: lease.clone(),
+        attachment: channels.attachment.clone(),
+        passwords: local.watch_passwords(),
+        certificate: local.watch_certificate(),
+        given: (given, local.state().attached.clone()),
+    }
+}
+
+async fn end_when_reached(
+    mut report: watch::Receiver<Option<shared::report::NodeReport>>,
+    ending: watch::Sender<StopMode>,
+) {
+    use shared::state::NodeState;
+    let there = |report: &Option<shared::report::NodeReport>| {
+        report.as_ref().is_some_and(|report| {
+            let state = report.state;
+            let serves =
+                matches!(state, NodeState::Single | NodeState::WaitPrimary | NodeState::Primary);
+            state == NodeState::Secondary || (serves && report.in_force.is_some())
+        })
+    };
+    loop {
+        if there(&report.borrow_and_update()) {
+            ending.send_replace(StopMode::Fast);
+            return;
+        }
+        // Most changes of a report are not urgent and send no signal.
+        drop(tokio::time::timeout(Duration::from_millis(100), report.changed()).await);
+    }
+}

@@ -1,0 +1,94 @@
+//! Starts, reloads, promotes and stops the postmaster. A stage of a stop is given up only if it makes no progress.
+
+use super::LocalServer;
+use crate::error::StepError;
+use crate::limits::{FAST_TIMEOUT, IMMEDIATE_TIMEOUT, KILL_TIMEOUT};
+use crate::member::LocalMember;
+use postgres::postmaster::{Postmaster, ServerSignal};
+use std::time::Duration;
+
+/// A signal, and how long the stop may make no progress after it.
+type StopStage = (ServerSignal, Duration);
+
+const FAST: StopStage = (ServerSignal::FastStop, FAST_TIMEOUT);
+const IMMEDIATE: StopStage = (ServerSignal::ImmediateStop, IMMEDIATE_TIMEOUT);
+const KILL: StopStage = (ServerSignal::Kill, KILL_TIMEOUT);
+
+impl LocalServer {
+    /// A new run begins. The end of the log stays known.
+    pub fn begin_run(&mut self) {
+        let log = std::mem::take(&mut self.run.log);
+        self.forget_server();
+        (self.run.log, self.written) = (log, None);
+        self.crashes.record_start();
+    }
+
+    pub async fn spawn(&mut self, settings: Vec<String>) -> Result<(), StepError> {
+        let postmaster = Postmaster::start_with(&self.instance, settings).await?;
+        self.postmaster.send_replace(Some(postmaster));
+        Ok(())
+    }
+
+    pub fn reload(&mut self) {
+        self.expect_replay();
+        self.scopes.configuration.end();
+        if let Some(postmaster) = self.running()
+            && let Err(error) = postmaster.signal(ServerSignal::Reload)
+        {
+            tracing::warn!("cannot reload PostgreSQL: {error}");
+        }
+    }
+
+    pub async fn request_promotion(&mut self) -> Result<(), StepError> {
+        let postmaster = self.running().ok_or(StepError::NotYet("a running standby"))?;
+        postmaster.promote().await?;
+        self.run.promoting = true;
+        Ok(())
+    }
+
+    /// A switchover does not wait for the exit of the postmaster.
+    pub async fn stop_fast(&mut self, local: &LocalMember) -> Result<(), StepError> {
+        self.stop(&[FAST, IMMEDIATE, KILL], local.drains()).await
+    }
+
+    pub async fn stop_immediately(&mut self) -> Result<(), StepError> {
+        self.stop(&[IMMEDIATE, KILL], false).await
+    }
+
+    /// Earlier crashes say nothing about the data that follow.
+    pub async fn stop_for_new_data(&mut self) -> Result<(), StepError> {
+        self.stop_immediately().await?;
+        self.crashes.forget();
+        Ok(())
+    }
+
+    /// Stops PostgreSQL for a restart.
+    pub async fn stop_to_restart(&mut self, local: &mut LocalMember) -> Result<(), StepError> {
+        let order = local.assignment()?.orders.restart;
+        self.stop_fast(local).await?;
+        local.persist(|state| state.done.restart = order)?;
+        Ok(())
+    }
+
+    pub async fn stop(&mut self, stages: &[StopStage], hands_over: bool) -> Result<(), StepError> {
+        self.await_exit().await;
+        let Some(postmaster) = self.running() else { return Ok(()) };
+        self.session = None;
+        // The keeper has requested this stop, so it must not count as a crash.
+        self.postmaster.send_replace(None);
+        let exited = tokio::select! {
+            stopped = postmaster.stop(stages) => Some(stopped),
+            () = postmaster.has_shut_down(), if hands_over => None,
+        };
+        self.forget_server();
+        match exited {
+            Some(Ok(_)) => {}
+            Some(Err(error)) => {
+                self.postmaster.send_replace(Some(postmaster));
+                return Err(error.into());
+            }
+            None => self.record_shutdown(postmaster),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,134 @@
+//! Observes the log and its replay, in whichever way the state of the server allows.
+
+use super::LocalServer;
+use super::log_end::SealedStandby;
+use crate::clock;
+use crate::member::LocalMember;
+use fsm::node::{LocalData, ManagedFile, PostmasterState};
+use postgres::session::overview::{ServerRole, StandbyOverview};
+use shared::history::ServerHistory;
+use shared::lsn::Lsn;
+
+/// An election after a crash is usually over within this time.
+const FAILOVER_MS: u64 = 1000;
+
+/// What a look has found before it turns to the log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FoundServer<'a> {
+    pub(super) data: &'a LocalData,
+    /// `None` before the cluster is adopted.
+    pub(super) file: Option<&'a ManagedFile>,
+    pub(super) process: PostmasterState,
+    /// `None` if it does not answer.
+    pub(super) role: Option<&'a ServerRole>,
+}
+
+impl LocalServer {
+    /// Returns the end of the last complete record on disk, if the files were read for it.
+    pub(super) async fn observe_log(
+        &mut self,
+        local: &LocalMember,
+        found: FoundServer<'_>,
+    ) -> Option<Lsn> {
+        let LocalData::Present { history, standby_signal, .. } = found.data else {
+            return self.ignore_log();
+        };
+        let Some(postmaster) = self.running().filter(|_| found.process != PostmasterState::Stopped)
+        else {
+            return self.observe_log_at_rest(local, found, history).await;
+        };
+        let is_running = found.process == PostmasterState::Running;
+        let recovers = *standby_signal || !is_running && self.crashes.was_starting();
+        let standby = match found.role {
+            Some(ServerRole::Standby(standby)) => Some(standby),
+            None if recovers => None,
+            Some(ServerRole::Primary { .. }) | None => return self.ignore_log(),
+        };
+        let replayed = standby.and_then(|standby| standby.replayed);
+        self.observe_startup(postmaster.pid(), standby.is_some()).await;
+        let restores = found.file.is_some_and(|file| file.restore);
+        if *standby_signal && !restores && found.file.is_some_and(|file| file.upstream.is_none()) {
+            self.observe_sealed_log(SealedStandby { history, process: found.process, replayed })
+                .await;
+        } else {
+            self.run.log.open();
+        }
+        // WAL from an archive is replayed as it arrives.
+        let may_lag = standby.is_none_or(|it| !restores && self.run.replay.may_lag(it));
+        if may_lag {
+            self.observe_open_log(history, standby.and_then(StandbyOverview::end));
+        }
+        let is_known = may_lag || self.run.log.end().lsn().is_some();
+        let end = self.run.log.extent.map(|extent| extent.end).filter(|_| is_known);
+        let position = replayed.or_else(|| self.position_without_sql(is_running, end));
+        self.record_replay(position, end);
+        if !is_running {
+            // Nothing holds up a server that accepts no connections.
+            self.run.replay.expect_progress();
+        }
+        end
+    }
+
+    /// Whether a primary has just crashed with more WAL than it may recover in place. Its report and its seal are urgent
+    /// then, and the end of its log is not: the election has the standbys.
+    pub fn awaits_failover(&self, local: &LocalMember) -> bool {
+        let (Some(persisted), Some(written), Some(redo)) =
+            (local.persisted(), self.written, self.redo())
+        else {
+            return false;
+        };
+        let assignment = &persisted.assignment;
+        self.crashes.down_since().is_some_and(|since| clock::now().since(since) < FAILOVER_MS)
+            && self.run.log.end().lsn().is_none()
+            && assignment.members.len() > 1
+            && self.speed.backlog(written.bytes_since(redo)).ms
+                > assignment.timers.restart_budget_ms
+    }
+
+    /// Whether this is a primary that was stopped cleanly.
+    pub(super) fn is_shut_down(&self, data: &LocalData) -> bool {
+        let state = self.run.control.as_ref().map(|control| control.state);
+        matches!(data, LocalData::Present { standby_signal: false, .. })
+            && state == Some(postgres::control::ClusterState::ShutDown)
+    }
+
+    fn ignore_log(&mut self) -> Option<Lsn> {
+        self.run.log.open();
+        self.record_replay(None, None);
+        None
+    }
+
+    async fn observe_log_at_rest(
+        &mut self,
+        local: &LocalMember,
+        found: FoundServer<'_>,
+        history: &ServerHistory,
+    ) -> Option<Lsn> {
+        if found.process != PostmasterState::Stopped {
+            // It has ended during this look.
+            return self.run.log.end().lsn();
+        }
+        if self.awaits_failover(local) {
+            self.record_replay(self.redo(), self.written);
+            return None;
+        }
+        self.observe_stopped_log(history).await;
+        let so_far = self.run.log.extent.map(|extent| extent.end);
+        self.record_replay(self.redo().filter(|_| !self.is_shut_down(found.data)), so_far);
+        self.run.log.end().lsn()
+    }
+
+    fn redo(&self) -> Option<Lsn> {
+        self.run.control.as_ref().map(|control| control.redo)
+    }
+
+    /// A running server that reads its last segment counts as having replayed it.
+    fn position_without_sql(&self, is_running: bool, end: Option<Lsn>) -> Option<Lsn> {
+        let control = self.run.control.as_ref()?;
+        let Some(segment) = self.replayed_segment() else {
+            return (!is_running).then_some(control.redo);
+        };
+        let last = end.filter(|end| end.bytes_since(segment) <= control.wal_segment_size);
+        Some(last.filter(|_| is_running).unwrap_or(segment.max(control.redo)))
+    }
+}

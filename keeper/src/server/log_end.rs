@@ -1,0 +1,190 @@
+//! The end of the local log (docs/internals/safety.md, rules 3 and 4), from files and processes. Neither replay nor SQL is
+//! needed: a server may have an hour of WAL to replay, and a lock on a catalog reaches all nodes with that WAL.
+//!
+//! What must hold: an end counts as final only if it was read after the log had ceased to grow. That is so if no
+//! process of the server is left that could write, if the keeper has started a standby without upstream since, or after the mark of
+//! [`postgres::replay_mark`].
+
+use super::LocalServer;
+use crate::clock;
+use crate::disk::disk;
+use fsm::Millis;
+use fsm::node::{LogEnd, PostmasterState};
+use postgres::control::ControlData;
+use postgres::control_file::ControlFile;
+use postgres::process;
+use postgres::replay_mark::ReplayMark;
+use postgres::wal::{LogExtent, WalFiles};
+use shared::history::ServerHistory;
+use shared::lsn::Lsn;
+use std::time::Duration;
+
+/// How often a log is read that still grows, or could not be read.
+const READ_AGAIN_MS: u64 = 500;
+/// How long the children of a dead postmaster may take to end by themselves.
+const ORPHANS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What is known of the log of the present server.
+#[derive(Clone, Debug, Default)]
+pub struct LogWatch {
+    /// The result of the last reading.
+    pub extent: Option<LogExtent>,
+    /// The log cannot grow beyond `extent`.
+    is_final: bool,
+    is_replayed: bool,
+    /// The last reading that gave no final end, and whether one was expected.
+    read_at: Option<(Millis, bool)>,
+    /// The mark was removed after the configuration had lost its upstream.
+    awaits_mark: bool,
+    /// The hash of the control file of a stopped server. An operator may replace its files.
+    control: Option<String>,
+    /// The position at which replay stood still, and the record there was checked.
+    checked_at: Option<Lsn>,
+}
+
+impl LogWatch {
+    pub fn end(&self) -> LogEnd {
+        match self.extent.filter(|_| self.is_final) {
+            Some(extent) if self.is_replayed => LogEnd::Replayed(extent.end),
+            Some(extent) => LogEnd::Final(extent.end),
+            None => LogEnd::Open,
+        }
+    }
+
+    /// The log may grow from now on.
+    pub fn open(&mut self) {
+        *self = Self { extent: self.extent, read_at: self.read_at, ..Self::default() };
+    }
+
+    fn is_due(&self, now: Millis, is_final: bool) -> bool {
+        self.read_at.is_none_or(|(at, was)| was != is_final || now.since(at) >= READ_AGAIN_MS)
+    }
+}
+
+/// A running standby without an upstream.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SealedStandby<'a> {
+    pub(super) history: &'a ServerHistory,
+    pub(super) process: PostmasterState,
+    /// Its replay position, if it answers queries.
+    pub(super) replayed: Option<Lsn>,
+}
+
+impl LocalServer {
+    /// Reads the log of a server that does not run.
+    pub(super) async fn observe_stopped_log(&mut self, history: &ServerHistory) {
+        let hash = disk(|| ControlFile::read(&self.instance.data_dir)).ok().map(|file| file.hash);
+        if self.run.log.control != hash {
+            if self.run.log.control.is_some() {
+                self.run.control = self.instance.control_data().await.ok();
+            }
+            self.run.log = LogWatch { control: hash, ..LogWatch::default() };
+        }
+        if self.run.log.is_final || !self.run.log.is_due(clock::now(), true) {
+            return;
+        }
+        let dir = self.instance.data_dir.canonical();
+        let has_just_crashed =
+            self.run.log.read_at.is_none() && self.crashes.down_since().is_some();
+        if has_just_crashed && !disk(|| process::postgres_in(&dir)).is_empty() {
+            // The report of a crash needs the amount of WAL, and must not wait for the remaining processes.
+            return self.observe_open_log(history, None);
+        }
+        self.run.log.read_at = Some((clock::now(), true));
+        process::end_postgres_in(&dir, ORPHANS_TIMEOUT).await;
+        if self.has_just_shut_down() || disk(|| process::postgres_in(&dir)).is_empty() {
+            self.read_log(history, None);
+            self.run.log.is_final = self.reaches_consistency(self.run.control.as_ref());
+        }
+    }
+
+    /// Waits for the mark, reads the log, and follows the replay.
+    pub(super) async fn observe_sealed_log(&mut self, standby: SealedStandby<'_>) {
+        let SealedStandby { history, process, replayed } = standby;
+        self.await_mark();
+        let Some(size) = self.run.control.as_ref().map(|it| it.wal_segment_size) else { return };
+        let mark = disk(|| ReplayMark::read(&self.instance.data_dir, size));
+        let mark = mark.filter(|_| self.run.log.awaits_mark);
+        let is_running = process == PostmasterState::Running;
+        if mark.is_some() && !self.run.log.is_final && self.run.log.is_due(clock::now(), true) {
+            self.run.log.read_at = Some((clock::now(), true));
+            self.read_log(history, replayed);
+            self.run.log.is_final = if is_running {
+                self.run.log.extent.is_some()
+            } else {
+                self.reaches_consistency(self.instance.control_data().await.ok().as_ref())
+            };
+        }
+        let reached = replayed.or(mark.and_then(|mark| mark.segment));
+        if let Some(reached) = reached.filter(|_| self.run.replay.stands_still()) {
+            self.check_next_records(history, reached);
+        }
+        let log = &mut self.run.log;
+        let Some(extent) = log.extent.as_mut().filter(|_| log.is_final) else { return };
+        extent.end = extent.end.max(replayed.unwrap_or_default());
+        // Without SQL the last segment is enough: a promotion and a new stream both begin after the last record.
+        let slack = if replayed.is_some() { 0 } else { size };
+        log.is_replayed |=
+            is_running && reached.is_some_and(|at| extent.end.bytes_since(at) <= slack);
+    }
+
+    /// Removes an earlier mark, once. The configuration has no upstream.
+    pub fn await_mark(&mut self) {
+        if !self.run.log.awaits_mark {
+            let cleared = disk(|| ReplayMark::clear(&self.instance.data_dir));
+            self.run.log.awaits_mark = cleared.is_ok();
+        }
+    }
+
+    /// Reads a log that may still grow, from time to time. It is known to reach `known`.
+    pub(super) fn observe_open_log(&mut self, history: &ServerHistory, known: Option<Lsn>) {
+        let log = &mut self.run.log;
+        if !log.is_final && log.is_due(clock::now(), false) {
+            log.read_at = Some((clock::now(), false));
+            self.read_log(history, known);
+        }
+    }
+
+    /// The log may grow from now on.
+    pub fn open_log(&mut self) {
+        self.run.log.open();
+    }
+
+    fn read_log(&mut self, history: &ServerHistory, known: Option<Lsn>) {
+        let Some(control) = &self.run.control else { return };
+        let files = WalFiles { dir: &self.instance.data_dir, control, history };
+        self.run.log.extent = disk(|| files.extent(known)).unwrap_or_else(|error| {
+            tracing::debug!("cannot find the end of the log: {error}");
+            None
+        });
+    }
+
+    /// Only the last segment was read. A damaged record before it ends the log for PostgreSQL.
+    fn check_next_records(&mut self, history: &ServerHistory, reached: Lsn) {
+        let (log, Some(control)) = (&mut self.run.log, &self.run.control) else { return };
+        let LogEnd::Final(end) = log.end() else { return };
+        if log.checked_at.replace(reached) == Some(reached) {
+            return;
+        }
+        let files = WalFiles { dir: &self.instance.data_dir, control, history };
+        if let Ok(Some(near)) = disk(|| files.end_near(reached))
+            && near.end < end
+        {
+            tracing::warn!(
+                "the WAL is damaged at {}: what follows, up to {end}, is lost",
+                near.end
+            );
+            log.extent = Some(near);
+        }
+    }
+
+    /// A copy or a rewound server may need WAL from its source first. Until then its log says nothing about its data.
+    fn reaches_consistency(&self, control: Option<&ControlData>) -> bool {
+        let has_label = disk(|| self.instance.data_dir.join(postgres::backup_label::FILE).exists());
+        control.zip(self.run.log.extent).is_some_and(|(control, extent)| {
+            !has_label
+                && !control.backup_end_required
+                && control.min_recovery_end <= Some(extent.end)
+        })
+    }
+}

@@ -1,0 +1,129 @@
+//! Observes the postmaster: whether it runs, and why it has ended.
+
+use super::LocalServer;
+use crate::backoff::Backoff;
+use crate::clock;
+use crate::disk::disk;
+use crate::member::LocalMember;
+use fsm::node::crashes::{RESTARTS, is_broken};
+use fsm::node::{PlanStep, PostmasterState};
+use postgres::pidfile::PidStatus;
+use postgres::postmaster::Postmaster;
+
+impl LocalServer {
+    /// Finds the postmaster, and records a crash if it has ended by itself. It is no crash if the guard stopped it
+    /// because its lease ended: a short cut must cause no failover.
+    pub async fn find_postmaster(
+        &mut self,
+        backoff: &mut Backoff,
+        fenced: Option<i32>,
+    ) -> Option<Postmaster> {
+        if let Some(running) = self.running() {
+            return Some(running);
+        }
+        let ended = self.postmaster.borrow().clone();
+        if let Some(ended) = ended {
+            self.postmaster.send_replace(None);
+            self.forget_server();
+            if fenced != Some(ended.pid()) {
+                self.record_end(backoff, &ended).await;
+            }
+        }
+        if self.exiting().is_some() {
+            return None;
+        }
+        match Postmaster::adopt(&self.instance).await {
+            Ok(Some(found)) => {
+                tracing::info!(pid = found.pid(), "found the running postmaster {}", found.pid());
+                self.forget_server();
+                self.written = None;
+                self.postmaster.send_replace(Some(found.clone()));
+                Some(found)
+            }
+            Ok(None) => None,
+            Err(error) => {
+                tracing::warn!("cannot check for a running PostgreSQL: {error}");
+                None
+            }
+        }
+    }
+
+    /// The server accepts no session at present. For a primary that is neither starting nor stopping, that means that a
+    /// child has crashed (`canAcceptConnections` in postmaster.c).
+    pub(super) async fn record_refusal(&mut self, backoff: &mut Backoff) {
+        let Some(postmaster) = self.running().filter(|_| self.written.is_some()) else { return };
+        if matches!(postmaster.status().await, Ok(Some(PidStatus::Ready))) {
+            self.end_crashed(postmaster.clone());
+            self.record_crash(backoff, &postmaster).await;
+        }
+    }
+
+    pub(super) fn record_ready(&mut self, backoff: &mut Backoff) {
+        self.crashes.record_ready();
+        for step in [PlanStep::StartStandby, PlanStep::StartPrimary] {
+            backoff.succeeded(&step);
+        }
+    }
+
+    pub fn is_broken(&self, local: &LocalMember) -> bool {
+        let budget = local.persisted().map_or(0, |p| p.assignment.timers.restart_budget_ms);
+        self.crashes.lacks_wal || is_broken(&self.crashes.times_as_standby(), clock::now(), budget)
+    }
+
+    /// Whether the server was stopped or restarted outside pgtandem: it has shut down in order, or it runs again.
+    async fn was_stopped(&self, ended: &Postmaster) -> bool {
+        if matches!(Postmaster::adopt(&self.instance).await, Ok(Some(_))) {
+            return true;
+        }
+        if let Some(requested) = ended.ended_by_request() {
+            return requested;
+        }
+        let control = self.instance.control_data().await;
+        control.is_ok_and(|control| control.state.is_clean())
+    }
+
+    async fn record_end(&mut self, backoff: &mut Backoff, ended: &Postmaster) {
+        if !self.was_stopped(ended).await {
+            return self.record_crash(backoff, ended).await;
+        }
+        tracing::warn!(
+            node.id = self.id.0,
+            "PostgreSQL on node {} was stopped or restarted outside pgtandem",
+            self.id
+        );
+        self.crashes.stopped(clock::now());
+    }
+
+    async fn record_crash(&mut self, backoff: &mut Backoff, ended: &Postmaster) {
+        let now = clock::now();
+        let standby = disk(|| self.instance.data_dir.is_standby());
+        let starting = self.crashes.was_starting();
+        let cause = ended.crash_cause(starting).await;
+        let suspects_data = cause.as_ref().map_or(starting, |cause| cause.suspects_data);
+        let why = cause.map(|cause| cause.words);
+        tracing::warn!(
+            node.id = self.id.0,
+            "PostgreSQL on node {} exited by itself: {}",
+            self.id,
+            why.as_deref().unwrap_or("no reason was logged")
+        );
+        self.crashes.ended(now, standby && suspects_data, why);
+        if starting || self.crashes.times().len() > RESTARTS {
+            let step = if standby { PlanStep::StartStandby } else { PlanStep::StartPrimary };
+            backoff.failed(&step, now);
+        }
+        if starting {
+            let outcome = self.instance.check_start().await;
+            self.crashes.checked(outcome.map_err(|error| error.to_string()));
+        }
+    }
+}
+
+pub(super) async fn status(postmaster: &Postmaster) -> PostmasterState {
+    match postmaster.status().await {
+        Ok(Some(PidStatus::Ready | PidStatus::Standby)) => PostmasterState::Running,
+        Ok(Some(PidStatus::Starting | PidStatus::Stopping) | None) | Err(_) => {
+            PostmasterState::Starting
+        }
+    }
+}
