@@ -87,8 +87,10 @@ impl CommandContext {
             monitors = file.monitors().to_vec();
             (socket, node) = (file.socket(), file.node());
         }
-        let login = logins.of(&monitors).filter(|_| socket.is_none());
-        if let Some(login) = login.filter(|_| !is_named) {
+        let login = if socket.is_none() { logins.of(&monitors) } else { None };
+        if let Some(login) = login
+            && !is_named
+        {
             login.add_monitors(&mut monitors);
         }
         if let Some(node) = &node
@@ -151,8 +153,10 @@ impl CommandContext {
 
     /// Stores the URLs of all monitors with the login, so that later commands work while one is down.
     pub fn learn(&self, list: &MonitorList) {
-        let Some(before) = self.login.as_ref().filter(|_| set_variable("PGTANDEM_TOKEN").is_none())
-        else {
+        if set_variable("PGTANDEM_TOKEN").is_some() {
+            return;
+        }
+        let Some(before) = self.login.as_ref() else {
             return;
         };
         let mut login = before.clone();

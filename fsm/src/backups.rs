@@ -62,7 +62,7 @@ pub fn starting_points<'a>(
     }
     backups.dedup_by_key(|backup| {
         let full = backup.label.as_deref().and_then(|label| label.split('_').next());
-        (full, backup.end.filter(|_| history.is_none()).map(|end| end.timeline))
+        (full, if history.is_none() { backup.end.map(|end| end.timeline) } else { None })
     });
     backups.truncate(MOST_TRIED);
     if matches!(target, RestoreTarget::Name(_)) && !backups.contains(&oldest) {

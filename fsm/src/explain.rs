@@ -22,8 +22,9 @@ use crate::group::detector::NodeHealth;
 use crate::group::eligibility::{maintenance, priority};
 use crate::group::record::{GroupPhase, GroupRecord, StandbyCluster};
 use damage::damage;
-use shared::api::GroupExplanation;
-use shared::ids::NodeId;
+use shared::api::{Blocker, GroupExplanation};
+use shared::ids::{NodeId, NodeName};
+use std::collections::BTreeSet;
 
 /// Explains a group, or one of its nodes.
 pub fn explain(group: &GroupSnapshot<'_>, node: Option<NodeId>) -> GroupExplanation {
@@ -96,12 +97,12 @@ fn explain_standby_cluster(record: &GroupRecord, cluster: &StandbyCluster) -> St
 fn explain_sync(record: &GroupRecord) -> String {
     let present = record.confirmed_spec().map(|spec| record.describe_spec(spec));
     let present = present.unwrap_or_else(|| "nothing yet".to_owned());
-    match record.newest_spec().filter(|_| !record.is_sync_settled()) {
-        Some(pending) => format!(
+    match record.newest_spec() {
+        Some(pending) if !record.is_sync_settled() => format!(
             "commits wait for {present}; a change to {} is in progress",
             record.describe_spec(pending)
         ),
-        None => format!("commits wait for {present}"),
+        Some(_) | None => format!("commits wait for {present}"),
     }
 }
 
@@ -138,7 +139,7 @@ fn explain_node(group: &GroupSnapshot<'_>, id: NodeId) -> Vec<String> {
     sentences.extend(failed.chain(group.further_rule(id)).map(|text| format!("{name}: {text}")));
     let limits = [priority(group, id), maintenance(group, id)];
     sentences.extend(limits.into_iter().flatten().map(|why| why.describe(name)));
-    if !node.replication_quorum {
+    if !node.preferences.replication_quorum {
         sentences.push(format!("commits never wait for {name}: its replication quorum is false"));
     }
     sentences
@@ -160,4 +161,12 @@ fn explain_failure(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
         String::new()
     };
     Some(format!("{name} cannot run PostgreSQL: {failed}{remedy}"))
+}
+
+fn blocker(record: &GroupRecord, code: &str, ids: &BTreeSet<NodeId>, text: String) -> Blocker {
+    Blocker { code: code.to_owned(), nodes: names(record, ids), text }
+}
+
+fn names(record: &GroupRecord, ids: &BTreeSet<NodeId>) -> Vec<NodeName> {
+    ids.iter().filter_map(|id| record.nodes.get(id)).map(|node| node.name.clone()).collect()
 }

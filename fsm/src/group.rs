@@ -6,7 +6,7 @@ mod backups;
 pub(crate) mod cascading;
 pub mod detector;
 pub mod election;
-pub(crate) mod eligibility;
+pub mod eligibility;
 pub mod foreign_slots;
 pub mod goals;
 mod intake;

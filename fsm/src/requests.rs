@@ -166,7 +166,9 @@ impl RequestContext<'_> {
     /// Refuses a second operation while one is in progress that can still end, or during an election.
     fn free(&self) -> Result<(), ApiError> {
         let record = self.group.record;
-        if let Some(operation) = record.operation.as_ref().filter(|_| !self.group.is_stuck()) {
+        if let Some(operation) = record.operation.as_ref()
+            && !self.group.is_stuck()
+        {
             let (id, kind) = (operation.id, operation.kind.name());
             let or_cancel =
                 if self.cancel(Some(id)).is_ok() { ", or run `pgtandem cancel`" } else { "" };

@@ -119,7 +119,7 @@ fn describe(
         outcome = PredictedOutcome::Waits;
         reason = format!("{primary} would be elected, and writes would wait: {why}");
     }
-    let writable_since = world.writable_since.filter(|_| obstacle.is_none());
+    let writable_since = if obstacle.is_none() { world.writable_since } else { None };
     Prediction {
         outcome,
         reason,

@@ -48,7 +48,7 @@ fn agree(world: &SimWorld) {
         assert!(own.sentences[0].starts_with(node.name.as_str()), "{own:?}");
         assert!(group.sentences.contains(&own.sentences[0]), "{group:?}");
         let zero = own.sentences.iter().any(|sentence| sentence.contains("candidate priority"));
-        assert_eq!(zero, node.candidate_priority == 0);
+        assert_eq!(zero, node.preferences.candidate_priority == 0);
     }
     let named = group.blocked_by.iter().flat_map(|blocker| &blocker.nodes);
     for name in named {
@@ -101,7 +101,7 @@ fn the_lag_in_time() {
         let row = report.replicas.iter_mut().find(|row| row.node == standby).unwrap();
         row.replay_lag_ms = measured;
         row.stalled_ms = stalled_ms;
-        row.replayed = end.filter(|_| replayed);
+        row.replayed = if replayed { end } else { None };
     };
     let shown = |world: &SimWorld, after| {
         let (record, view) = (&*world.monitor.record, &*world.monitor.view);

@@ -55,7 +55,7 @@ fn lineage() -> Lineage {
 }
 
 fn spec(required: usize) -> SyncSpec {
-    let standbys = OTHERS.into_iter().filter(|_| required > 0).collect();
+    let standbys = if required > 0 { OTHERS.into() } else { [].into() };
     SyncSpec { generation: Gen(7), epoch: Epoch(4), primary: OWN, required, standbys }
 }
 

@@ -188,7 +188,8 @@ fn the_reason_to_stay_at_the_primary_is_shown() {
     assert!(answer(primary, &name).contains("counts from the next one on"));
     assert_eq!(answer(node, "None"), format!("replicate-from of {own} is now none"));
     for other in [upstream, other] {
-        world.monitor.record_mut().nodes.get_mut(&other).unwrap().replication_quorum = false;
+        world.monitor.record_mut().nodes.get_mut(&other).unwrap().preferences.replication_quorum =
+            false;
     }
     assert!(
         wanting(&world, node)
@@ -369,7 +370,8 @@ fn back_to_the_primary_before_commits_become_asynchronous() {
 #[test]
 fn a_new_epoch_begins_with_all_nodes_at_the_primary() {
     let (mut world, [old, upstream, node, _]) = cascaded();
-    world.monitor.record_mut().nodes.get_mut(&upstream).unwrap().candidate_priority = 100;
+    world.monitor.record_mut().nodes.get_mut(&upstream).unwrap().preferences.candidate_priority =
+        100;
     world.monitor.tampered = false;
     world.monitor.decisions = Some(Vec::new());
     let to = Some(name(&world, upstream));

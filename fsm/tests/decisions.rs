@@ -231,7 +231,7 @@ fn every_assignment_can_be_reached() {
             // The state that the keeper had saved is kept if it is compatible.
             let known = world.machines.get(*id).and_then(|machine| machine.persisted.clone());
             let fresh = known.iter().all(|known| known.assignment.order <= assignment.order);
-            let known = known.filter(|_| fresh);
+            let known = if fresh { known } else { None };
             let mut persisted =
                 PersistedState::accept(known.as_ref(), &assignment).unwrap().or(known).unwrap();
             persisted.own = Some(*id);

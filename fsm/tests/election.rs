@@ -5,7 +5,7 @@ use crate::group::node;
 use fsm::group::GroupSnapshot;
 use fsm::group::election::{ElectionChoice, ElectionWait, choose, covers};
 use fsm::group::goals::{goal_of, lease};
-use fsm::group::record::{ElectionStage, ElectionState, NodeRecord};
+use fsm::group::record::{ElectionStage, ElectionState};
 use fsm::group::view::{NodeEvidence, ProbeResult};
 use fsm::group::{GroupPhase, GroupRecord, GroupView};
 use fsm::{Millis, Now};
@@ -66,7 +66,8 @@ fn record(peers: &[TestNode], specs: Vec<SyncSpec>) -> GroupRecord {
     record.lineage =
         Lineage(vec![LineageEntry { start, ..LineageEntry::reserved(Epoch(1), TimelineId(1)) }]);
     for (id, peer) in (1..).map(NodeId).zip(peers) {
-        let node = NodeRecord { candidate_priority: peer.priority, ..node(id) };
+        let mut node = node(id);
+        node.preferences.candidate_priority = peer.priority;
         record.nodes.insert(id, node);
     }
     record.validate().unwrap();
@@ -78,7 +79,7 @@ fn at(length: u64) -> LogPosition {
 }
 
 fn report(peer: &TestNode) -> NodeReport {
-    let position = Some(at(peer.length)).filter(|_| peer.has_data);
+    let position = if peer.has_data { Some(at(peer.length)) } else { None };
     NodeReport {
         state: NodeState::ReportLsn,
         sealed: peer.sealed.then_some(SealedLog { ticket: Ticket(9), position }),

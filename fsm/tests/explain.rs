@@ -41,9 +41,9 @@ fn a_healthy_group_has_no_problems() {
 fn the_first_problem_is_reported() {
     let mut world = world(3);
     let (first, second) = (standbys(&world)[0], standbys(&world)[1]);
-    node(&mut world, first).candidate_priority = 0;
+    node(&mut world, first).preferences.candidate_priority = 0;
     node(&mut world, first).maintenance = true;
-    node(&mut world, second).candidate_priority = 0;
+    node(&mut world, second).preferences.candidate_priority = 0;
     let found: Vec<_> = wanting(&world).into_iter().map(|w| (w.node, w.rule)).collect();
     let of = |id| Some(name(&world, id));
     let rules = [
@@ -58,8 +58,8 @@ fn the_first_problem_is_reported() {
 fn every_node_has_a_rank_and_a_reason() {
     let mut world = world(5);
     let [best, next, never, away] = standbys(&world)[..] else { panic!("four standbys") };
-    node(&mut world, best).candidate_priority = 100;
-    node(&mut world, never).candidate_priority = 0;
+    node(&mut world, best).preferences.candidate_priority = 100;
+    node(&mut world, never).preferences.candidate_priority = 0;
     let action =
         OperatorAction::Maintenance { node: name(&world, away), on: true, allow_failover: false };
     world.ask(&action);

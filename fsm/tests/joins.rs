@@ -123,7 +123,7 @@ fn a_returning_node_changes_only_its_address() {
     let (next, back) = joined(&record(), &moved);
     let node = &next.nodes[&NodeId(1)];
     assert_eq!(
-        (back.node, node.host.as_str(), node.candidate_priority),
+        (back.node, node.host.as_str(), node.preferences.candidate_priority),
         (NodeId(1), "elsewhere", 50)
     );
     assert_eq!(next.next_node, NodeId(2));
@@ -157,7 +157,7 @@ fn a_node_that_joins_is_alive() {
 fn a_join_keeps_an_operators_settings() {
     let mut record = record();
     let node = record.nodes.get_mut(&NodeId(1)).unwrap();
-    (node.port, node.zone) = (6000, Some("east".to_owned()));
+    (node.port, node.preferences.zone) = (6000, Some("east".to_owned()));
     node.name = "other".parse().unwrap();
     let again = JoinRequest { identity: Some(identity("secret")), unchanged: true, ..request(1) };
     let (same, back) = joined(&record, &again);
@@ -168,7 +168,10 @@ fn a_join_keeps_an_operators_settings() {
     assert_eq!(same.nodes[&NodeId(1)].rest, "[fd00::1]:6432");
     let (next, _) = joined(&record, &JoinRequest { unchanged: false, ..again });
     let node = &next.nodes[&NodeId(1)];
-    assert_eq!((node.port, &node.zone, &node.name), (request(1).port, &None, &request(1).name));
+    assert_eq!(
+        (node.port, &node.preferences.zone, &node.name),
+        (request(1).port, &None, &request(1).name)
+    );
 }
 
 #[test]

@@ -188,7 +188,7 @@ impl PredictedEnd {
                 && world.machines.get(*id).is_some_and(SimMachine::is_writable)
         };
         let confirmed = record.specs.iter().find(|spec| Some(spec.generation) == record.confirmed);
-        let confirmed = confirmed.filter(|_| record.primary.is_some_and(|id| serves(&id)));
+        let confirmed = if record.primary.is_some_and(|id| serves(&id)) { confirmed } else { None };
         let blocked = explain::blockers(&GroupSnapshot::new(record, view, now));
         Self {
             primary: record.primary.filter(serves).map(|id| name(world, id)),

@@ -35,7 +35,7 @@ fn without_primary(world: &SimWorld) -> Prediction {
 fn a_node_that_lacks_something_is_elected_only_if_no_other_can_be() {
     let mut world = healthy(3);
     let (b, c) = (standbys(&world)[0], standbys(&world)[1]);
-    world.monitor.record.change().nodes.get_mut(&b).unwrap().candidate_priority = 90;
+    world.monitor.record.change().nodes.get_mut(&b).unwrap().preferences.candidate_priority = 90;
     reported(&mut world, b).failed.push(ReadyCondition::Libraries.fails("no postgis"));
     assert_eq!(without_primary(&world).primary, Some(name(&world, c)));
     // The other one could not even follow, and commits need it.

@@ -81,9 +81,7 @@ fn member(id: NodeId) -> GroupMember {
 
 fn keepsake() -> MonitorBackup {
     let standing = NodePolicy {
-        zone: Some("east".to_owned()),
-        candidate_priority: 70,
-        replication_quorum: true,
+        preferences: shared::settings::NodePreferences::new(Some("east".to_owned()), 70, true),
         maintenance: false,
         dropping: false,
         cascade: CascadeState { replicate_from: Some(C), upstream: None, failed_attempts: 1 },
@@ -242,7 +240,10 @@ fn consistent_states_restore_the_serving_primary() {
     assert_eq!(record.next_node, NodeId(9), "that of a dropped node is not given again");
     for (id, node) in &record.nodes {
         assert_eq!(node.secret, format!("secret of {id}"));
-        assert_eq!((node.admission, node.candidate_priority, node.joined), (Ticket(9), 70, None));
+        assert_eq!(
+            (node.admission, node.preferences.candidate_priority, node.joined),
+            (Ticket(9), 70, None)
+        );
         assert_eq!((node.cascade.replicate_from, node.cascade.failed_attempts), (Some(C), 1));
     }
     let kept = keepsake();
@@ -310,7 +311,7 @@ fn a_missing_member_is_not_needed_if_the_others_are_enough() {
     assert_eq!(adopted(&remembers).record, record);
     assert_eq!((record.specs.clone(), record.confirmed), (vec![spec()], Some(Gen(7))));
     let node = &record.nodes[&C];
-    assert!(node.absent && node.secret.is_empty() && node.candidate_priority == 70);
+    assert!(node.absent && node.secret.is_empty() && node.preferences.candidate_priority == 70);
 }
 
 #[test]

@@ -15,7 +15,7 @@ pub fn missing(hook: &Hook) -> Option<String> {
     let HookTarget::Command { program, arguments } = &hook.target else { return None };
     let is_env = Path::new(program).file_name().is_some_and(|name| name == "env");
     let is_word = |word: &&String| !word.contains('=') && !word.starts_with('-');
-    let behind = arguments.iter().find(is_word).filter(|_| is_env);
+    let behind = if is_env { arguments.iter().find(is_word) } else { None };
     let what = match (is_there(program), behind) {
         (false, _) => "its program",
         (true, Some(behind)) if !is_there(behind) => "the program that env runs",

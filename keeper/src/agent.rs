@@ -289,7 +289,10 @@ impl KeeperAgent {
 
     fn reload(&mut self) {
         let is_due = self.channels.reload.has_changed().unwrap_or(false);
-        let Some(running) = self.node.server().running().filter(|_| is_due) else { return };
+        if !is_due {
+            return;
+        }
+        let Some(running) = self.node.server().running() else { return };
         self.channels.reload.mark_unchanged();
         match running.signal(ServerSignal::Reload) {
             Ok(()) => {

@@ -2,7 +2,7 @@
 //!
 //! PostgreSQL never calls an engine directly: `archive_command` and `restore_command` always call the gate,
 //! `pgtandem-keeper wal-push` and `wal-get`, which queries the keeper first. `fsm::node::archive` decides which files
-//! may be pushed and fetched. Not here: how copies are made from backups (`steps/copy.rs`).
+//! may be pushed and fetched. Not here: how copies are made from backups (`copies`).
 
 pub mod backups;
 mod client;

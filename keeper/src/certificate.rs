@@ -224,7 +224,8 @@ impl CertificateHolder {
                     Err(RenewalError::Client(ClientError::Api { status: 404, .. }))
                 );
                 next = Instant::now() + if issues_none { LONG_PAUSE } else { PAUSE };
-                let why = renewed.err().filter(|_| !issues_none).map(|error| error.to_string());
+                let why =
+                    if issues_none { None } else { renewed.err().map(|error| error.to_string()) };
                 if let Some(why) = why.as_ref().filter(|why| problem.as_ref() != Some(*why)) {
                     tracing::warn!("this node gets no new certificate: {why}");
                 }
@@ -240,8 +241,10 @@ impl CertificateHolder {
     }
 
     fn is_due(&self, link_state: &LinkState) -> bool {
-        let Some(answer) = link_state.answer.as_ref().filter(|_| link_state.unreachable.is_none())
-        else {
+        if link_state.unreachable.is_some() {
+            return false;
+        }
+        let Some(answer) = link_state.answer.as_ref() else {
             return false;
         };
         let present = self.present.borrow();
@@ -286,9 +289,9 @@ pub fn replicator_at(
 ) -> SessionTarget {
     let target = SessionTarget::tcp(&member.host, member.port, REPLICATOR, "postgres")
         .passwords(passwords.iter().map(|set| set.replicator.clone()));
-    match certificate.filter(|_| member.certified.postgres) {
-        Some(certificate) => certificate.verify(target, member),
-        None => target,
+    match certificate {
+        Some(certificate) if member.certified.postgres => certificate.verify(target, member),
+        Some(_) | None => target,
     }
 }
 

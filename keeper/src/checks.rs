@@ -3,7 +3,7 @@
 //!
 //! | what | observed | if it differs |
 //! |---|---|---|
-//! | include line, access rules, password file, certificate (`pgconfig::files`) | at each look, by their versions | written again |
+//! | include line, access rules, password file, certificate (`pgconfig::files`) | at each observation, by their versions | written again |
 //! | `synchronous_standby_names` of a primary (`server::observe`) | at each query | set again by rule 9 |
 //! | roles, grants, passwords (`role_repair`) | every 10 s, on the primary | restored |
 //! | errors in files, preloaded libraries, programs, collations (`pgconfig::validity`, `collations`) | after a change, and every 10 or 60 s | reported |

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// A query to the local PostgreSQL that takes longer counts as not answered.
 pub const SQL_LIMIT: Duration = Duration::from_secs(3);
 
-/// How long a look waits for PostgreSQL. If the answer is late, the next look queries again.
+/// How long an observation waits for PostgreSQL. If the answer is late, the next observation queries again.
 pub const QUERY_LIMIT: Duration = Duration::from_secs(1);
 
 /// A step with a limit that runs longer hangs. The slowest is initdb, with up to five minutes.

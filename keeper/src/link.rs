@@ -36,7 +36,7 @@ use urgent_changes::is_returning;
 /// A fraction of the report interval: the delay after a failed call, and the tolerance before an answer counts as
 /// overdue.
 const RETRY_SHARE: u32 = 4;
-/// News waits while so many calls are open: one that the monitor holds, and one with earlier news.
+/// An urgent report waits while so many calls are open: one that the monitor holds, and one with an earlier change.
 const CALLS: usize = 2;
 
 #[derive(Debug)]
@@ -220,7 +220,8 @@ impl MonitorLink {
         let link_state = self.link_state.borrow();
         let Ok(listed) = parse_monitor_urls(&link_state.listed.urls.join(",")) else { return };
         let is_present = link_state.listed.of(&self.attachment.borrow()).is_some();
-        if let Some(authority) = link_state.listed.authority.as_deref().filter(|_| is_present)
+        if let Some(authority) = link_state.listed.authority.as_deref()
+            && is_present
             && let Err(error) = self.client.credentials().trust_only(authority)
         {
             tracing::warn!("the monitor has sent an authority that cannot be used: {error}");

@@ -149,7 +149,7 @@ impl LocalMember {
 
     /// The connection of the replicator role to a member.
     pub fn source(&self, member: &GroupMember) -> CopySource {
-        let certificate = self.certificate().filter(|_| member.certified.postgres);
+        let certificate = if member.certified.postgres { self.certificate() } else { None };
         CopySource {
             verified: certificate.map(|certificate| VerifiedSource {
                 name: certificate.name_of(member.id),

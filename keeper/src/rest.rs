@@ -2,7 +2,7 @@
 //! (docs/reference/rest.md), for GET, HEAD and OPTIONS.
 //!
 //! It answers 200 if the condition of the path holds, else 503. Every answer uses the state at that moment
-//! (`snapshot`): the present lease, and a recent look at the node. `role` has the conditions of the paths, `wanted`
+//! (`snapshot`): the present lease, and a recent observation of the node. `role` has the conditions of the paths, `query`
 //! the query parameters, and `show` the documents. What must hold: nothing here changes anything, or waits for
 //! PostgreSQL, for the disk or for the monitor.
 
@@ -51,7 +51,7 @@ pub struct RestInterface {
     pub name: String,
     /// The newest report.
     pub report: watch::Receiver<Option<NodeReport>>,
-    /// When the agent started the look for this report.
+    /// When the agent started the observation for this report.
     pub observed_at: watch::Receiver<Millis>,
     /// The step that is running.
     pub step: watch::Receiver<Option<StepView>>,

@@ -2,7 +2,7 @@
 //! and the first node of a new group.
 //!
 //! What must hold: until it is installed, the copy changes no file of the node, and it never writes to an archive. Not
-//! here: standbys that are made from a backup (`steps/copy.rs`).
+//! here: standbys that are made from a backup (`copies`).
 
 mod install;
 mod replay;

@@ -218,7 +218,7 @@ fn watchdog(
 ) -> Option<HostWatchdog> {
     let device = config.watchdog.clone()?;
     let promoted = state.persisted.as_ref().filter(|persisted| persisted.promoted.is_some());
-    let primary = promoted.filter(|_| !instance.data_dir.is_standby());
+    let primary = if instance.data_dir.is_standby() { None } else { promoted };
     let claim = primary.map(|persisted| persisted.assignment.timers.lease());
     HostWatchdog::start(device, instance.data_dir.canonical(), claim)
         .inspect_err(|error| tracing::error!("cannot start the thread of the watchdog: {error}"))
@@ -235,7 +235,7 @@ fn monitors(
     let named = attachment.in_place_of(&given, state.attached.as_ref());
     state.apply_attachment(attachment, &given);
     // Later, the monitor's own list shows whether it offers HTTPS.
-    let token = config.join_token.as_deref().filter(|_| state.monitors.is_empty());
+    let token = if state.monitors.is_empty() { config.join_token.as_deref() } else { None };
     let named: Vec<_> = match named {
         Some(named) => named.iter().filter_map(|url| url.parse().ok()).collect(),
         None => config.monitors.iter().map(|url| url.for_token(token)).collect(),

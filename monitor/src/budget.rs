@@ -31,7 +31,7 @@ mod tests {
     #[test]
     fn a_burst_is_followed_by_the_rate() {
         let budget = RateBudget::<10, 5>::default();
-        let taken = |ms| (0..100).filter(|_| budget.take(Millis(ms))).count();
+        let taken = |ms| (0..100).map(|_| usize::from(budget.take(Millis(ms)))).sum::<usize>();
         assert_eq!([1000, 1009, 1020, 9000].map(taken), [5, 0, 2, 5]);
     }
 }

@@ -175,7 +175,8 @@ pub fn definition() -> clap::Command {
 }
 
 fn start(cli: MonitorCli, protocol: u32) -> Result<ExitCode, MonitorFailure> {
-    let Some(command) = cli.command.filter(|_| !cli.version) else {
+    let command = if cli.version { None } else { cli.command };
+    let Some(command) = command else {
         if !cli.version {
             return Err(MonitorFailure::NoCommand);
         }

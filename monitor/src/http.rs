@@ -23,7 +23,7 @@ use crate::service::MonitorService;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use error::HttpFailure;
-use routes::RouteAccess;
+use guard::RouteAccess;
 use std::sync::Arc;
 
 /// The result of a handler.

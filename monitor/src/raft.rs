@@ -18,6 +18,7 @@ mod proposals;
 mod state;
 #[cfg(test)]
 mod tests;
+mod types;
 
 pub(crate) use messages::{PeerNetwork, PeerRequest};
 
@@ -26,7 +27,6 @@ use crate::peers::{ExcludedMonitor, LocalMonitor, MonitorPeers, PeersView};
 use crate::store::replica::{LogChange, MonitorId, ReplicaDatabase, ReplicaStorage};
 use crate::store::{StoreEntry, StoreError, StoreWriter};
 use async_trait::async_trait;
-use engine::RaftEngine;
 use proposals::ProposalQueue;
 use shared::api::ApiError;
 use shared::backoff::RetryDelays;
@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
+use types::RaftEngine;
 
 /// The delay before the log is opened again after an error: initial and maximum.
 const RETRY: RetryDelays = RetryDelays::from_millis(100, 2000);

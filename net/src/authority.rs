@@ -8,13 +8,13 @@
 
 use crate::TlsError;
 use crate::fingerprint::Fingerprint;
-use crate::node::short_hash;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use sha2::{Digest as _, Sha256};
 use std::time::{Duration, SystemTime};
 use time::OffsetDateTime;
 
@@ -133,11 +133,22 @@ impl CertificateAuthority {
 
     /// When its certificate ends.
     pub fn ends_at(&self) -> Result<SystemTime, TlsError> {
-        crate::monitor::end_of(&self.root)
+        end_of(&self.root)
     }
 
     /// The fingerprint by which clients recognize the authority.
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.root)
     }
+}
+
+/// The first digits of the SHA-256 hash.
+pub(crate) fn short_hash(bytes: &[u8], digits: usize) -> String {
+    format!("{:x}", Sha256::digest(bytes)).chars().take(digits).collect()
+}
+
+pub(crate) fn end_of(certificate: &CertificateDer<'_>) -> Result<SystemTime, TlsError> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
+        .map_err(|error| TlsError::Pem(format!("not a certificate: {error}")))?;
+    Ok(parsed.validity().not_after.to_datetime().into())
 }

@@ -4,7 +4,7 @@
 //! pgtandem's programs name the authorities that they trust (RFC 8446, 4.2.4). So an operator's certificate that is
 //! introduced later, expires, or changes its authority does not separate the keepers from the monitor.
 
-use crate::authority::{CertificateAuthority, SERVER_AGE, leaf, new_key};
+use crate::authority::{CertificateAuthority, SERVER_AGE, end_of, leaf, new_key};
 use crate::fingerprint::{Fingerprint, fingerprints};
 use crate::node::{certified_key, server_config};
 use crate::trust::MONITOR_NAME;
@@ -67,12 +67,6 @@ impl CertificateFiles<'_> {
     }
 }
 
-pub(crate) fn end_of(certificate: &CertificateDer<'_>) -> Result<SystemTime, TlsError> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
-        .map_err(|error| TlsError::Pem(format!("not a certificate: {error}")))?;
-    Ok(parsed.validity().not_after.to_datetime().into())
-}
-
 impl CertificateAuthority {
     /// The configuration of the monitor's server, with a new certificate of this authority. pgtandem's own programs
     /// do not need the names: they are for browsers and other programs.
@@ -120,7 +114,8 @@ impl ResolvesServerCert for CertificateByTrust {
         if !trusts_own && !trusted.is_empty() {
             self.foreign.note();
         }
-        let chosen = self.of_operator.as_ref().filter(|_| !trusts_own).unwrap_or(&self.own);
+        let chosen =
+            if trusts_own { &self.own } else { self.of_operator.as_ref().unwrap_or(&self.own) };
         Some(Arc::clone(chosen))
     }
 }

@@ -3,7 +3,7 @@
 //! Each certificate has a name that only its node has, so a client that looks for a node accepts no answer of another
 //! one, whatever address it has. The private key never leaves the node's host.
 
-use crate::authority::{CertificateAuthority, leaf, new_key};
+use crate::authority::{CertificateAuthority, leaf, new_key, short_hash};
 use crate::fingerprint::certificates;
 use crate::trust::{ServerKind, TrustedAuthorities};
 use crate::{TlsError, provider};
@@ -13,7 +13,6 @@ use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::server::ResolvesServerCert;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
-use sha2::{Digest as _, Sha256};
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -46,11 +45,6 @@ pub fn node_name(formation: &str, node: u64) -> String {
 pub fn is_reserved(host: &str) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     host.contains('*') || host.ends_with(".pgtandem.internal")
-}
-
-/// The first digits of the SHA-256 hash.
-pub(crate) fn short_hash(bytes: &[u8], digits: usize) -> String {
-    format!("{:x}", Sha256::digest(bytes)).chars().take(digits).collect()
 }
 
 /// A new key, and the request for its certificate; both PEM.

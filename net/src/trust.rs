@@ -162,7 +162,7 @@ impl ServerCertVerifier for AuthorityVerifier {
                 .map_err(|error| Error::General(error.to_string()))?;
         let is_monitor = self.servers == ServerKind::Monitor && !self.trusted.all().is_empty();
         // Only an authority of pgtandem's own signs its names.
-        let monitor = ServerName::try_from(MONITOR_NAME).ok().filter(|_| is_monitor);
+        let monitor = if is_monitor { ServerName::try_from(MONITOR_NAME).ok() } else { None };
         let name = monitor.as_ref().unwrap_or(server_name);
         verifier.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
     }

@@ -35,7 +35,7 @@ impl CopySource {
     /// libpq looks for the certificate's name in `host`, and connects to `hostaddr`. It cannot resolve a host name for
     /// that, so such a host has its own name in the certificate.
     fn host_parameter(&self) -> &str {
-        let verified = self.verified.as_ref().filter(|_| is_address(&self.host));
+        let verified = if is_address(&self.host) { self.verified.as_ref() } else { None };
         verified.map_or(&self.host, |source| &source.name)
     }
 

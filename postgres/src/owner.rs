@@ -91,7 +91,7 @@ impl SystemUser {
     /// empty, and it has a separate process group and the working directory `/`. Environment variables that may
     /// contain a secret or change a PostgreSQL program are removed.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        let setpriv = switcher().filter(|_| self.must_switch() && self.has_name());
+        let setpriv = if self.must_switch() && self.has_name() { switcher() } else { None };
         let mut command = Command::new(setpriv.map_or(program.as_ref(), Path::as_os_str));
         if setpriv.is_some() {
             command.arg(format!("--reuid={}", self.uid)).arg(format!("--regid={}", self.gid));

@@ -118,7 +118,8 @@ impl ProgramDirectory {
 
     /// The same, but programs of the major version of an existing cluster come first: no others can run it.
     pub fn find_for(data: &DataDir, bin_dir: Option<&Path>) -> Result<Self, ProgramsError> {
-        let fitting = data.major().filter(|_| bin_dir.is_none()).and_then(Self::find_major);
+        let fitting =
+            if bin_dir.is_none() { data.major().and_then(Self::find_major) } else { None };
         fitting.map_or_else(|| Self::find(bin_dir), Ok)
     }
 

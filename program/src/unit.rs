@@ -69,7 +69,10 @@ pub fn arguments(
     let mut words = Vec::new();
     for option in command.get_arguments() {
         let id = option.get_id().as_str();
-        let Some(long) = option.get_long().filter(|_| !own.contains(&id)) else { continue };
+        if own.contains(&id) {
+            continue;
+        }
+        let Some(long) = option.get_long() else { continue };
         let source = given.value_source(id);
         if !matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable)) {
             continue;

@@ -47,6 +47,7 @@ use serde::{Deserialize, Serialize};
 
 /// An error, as the body of every answer that is not 2xx, and as `--json` output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[error("{message}")]
 pub struct ApiError {
     /// The exit code of the operator's command.
@@ -62,6 +63,7 @@ pub struct ApiError {
 
 /// A condition that blocks an operation or a decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Blocker {
     /// A code for programs.
     pub code: String,
@@ -73,6 +75,7 @@ pub struct Blocker {
 
 /// `GET /v1/formations/{f}/status`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct GroupStatus {
     /// The formation.
     pub formation: FormationId,
@@ -126,6 +129,7 @@ pub struct GroupStatus {
 
 /// The role of a standby cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StandbyClusterStatus {
     /// The cluster that it follows.
     pub of: String,
@@ -135,6 +139,7 @@ pub struct StandbyClusterStatus {
 
 /// The synchronous standbys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SyncStatus {
     /// `synchronous_standby_names` of the newest confirmed spec; `None` before the first.
     pub in_force: Option<String>,
@@ -150,6 +155,7 @@ pub struct SyncStatus {
 
 /// An operation under way.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OperationStatus {
     /// Its id.
     pub id: u64,
@@ -167,6 +173,7 @@ pub struct OperationStatus {
 
 /// A node in [`GroupStatus`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeStatus {
     /// Its id.
     pub id: NodeId,
@@ -186,6 +193,7 @@ pub struct NodeStatus {
     /// The state that the monitor has assigned.
     pub goal_state: NodeState,
     /// primary, standby or none.
+    #[cfg_attr(test, schemars(extend("enum" = ["primary", "standby", "none"])))]
     pub role: String,
     /// The name of the node that it streams from.
     pub upstream: Option<NodeName>,
@@ -197,6 +205,7 @@ pub struct NodeStatus {
     /// Whether it may be in the sync set.
     pub replication_quorum: bool,
     /// ok, bad or unknown.
+    #[cfg_attr(test, schemars(extend("enum" = ["ok", "bad", "unknown"])))]
     pub health: String,
     /// When its health was last checked.
     pub health_checked_at: Option<Timestamp>,
@@ -257,6 +266,7 @@ pub struct NodeStatus {
 
 /// How far the archive of a node is, as its keeper last reported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ArchiveStatus {
     /// The timeline of the last segment that is archived, as far as the keeper has confirmed it.
     pub timeline: Option<TimelineId>,
@@ -276,6 +286,7 @@ pub struct ArchiveStatus {
 
 /// Archive work that fails.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ArchiveFailing {
     /// The kind of work.
     pub work: ArchiveWork,

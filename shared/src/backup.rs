@@ -28,6 +28,7 @@ named! {
 
 /// A complete backup. Of one that a command took, only the times are known.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct StoredBackup {
     /// Its name in pgBackRest.
@@ -54,6 +55,7 @@ pub fn digest(backups: &[StoredBackup]) -> u32 {
 
 /// Work that may take hours, and so runs beside the operations of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "task", rename_all = "snake_case")]
 pub enum ArchiveTask {
     /// Takes a backup of the primary.
@@ -96,6 +98,7 @@ impl ArchiveTask {
 
 /// How far a keeper is with a task.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum TaskProgress {
     /// It has not ended.
@@ -119,6 +122,7 @@ pub enum TaskProgress {
 
 /// What a keeper does with the archive of its group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ArchiveAssignment {
     /// Identifies the group as the owner of an archive. A copy of its data does not have it.
@@ -135,6 +139,7 @@ pub struct ArchiveAssignment {
 
 /// A restore that was to set the group back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PastRestore {
     /// When the group stopped for it.
     pub at: Timestamp,
@@ -146,6 +151,7 @@ pub struct PastRestore {
 
 /// What a keeper can do with backups, and has done.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BackupReport {
     /// It has a program that takes backups.
@@ -165,6 +171,7 @@ pub struct BackupReport {
 
 /// The result of the last `backup verify`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct BackupVerification {
     /// When it ended.
     pub at: Timestamp,

@@ -38,6 +38,7 @@ named! {
 
 /// One entry of the event log. Durable; the ids have no gaps within a formation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct GroupEvent {
     /// From 1, per formation.
     pub id: u64,
@@ -68,5 +69,6 @@ pub struct GroupEvent {
     /// The reason, in a sentence for a DBA.
     pub reason: String,
     /// The facts that the decision was based on.
+    #[cfg_attr(test, schemars(extend("type" = ["object", "null"])))]
     pub evidence: serde_json::Value,
 }

@@ -5,7 +5,7 @@ use crate::history::Lineage;
 use crate::ids::{Epoch, Gen, NodeId, NodeName, SystemIdentifier, Ticket, TimelineId, counter};
 use crate::lsn::LogPosition;
 use crate::pgsettings::{NodeSettings, PostgresSettings};
-use crate::settings::{GroupSettings, GroupTimers};
+use crate::settings::{GroupSettings, GroupTimers, NodePreferences};
 use crate::site::SiteAssignment;
 use crate::spec::SyncSpec;
 use crate::state::NodeState;
@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 /// What a node should be. Every goal can be reached from every situation; the keeper finds the steps.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum NodeGoal {
     /// Nothing is decided yet: change nothing, start nothing.
@@ -129,6 +130,7 @@ pub enum CopyOrigin {
 
 /// Where a standby streams from.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum StandbyUpstream {
     /// The primary of the group.
@@ -171,6 +173,7 @@ impl StandbyUpstream {
 
 /// Where a node streams from while it is not the primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct CascadeState {
     /// The standby that the operator wants it to stream from; `None`: the primary.
@@ -186,6 +189,7 @@ pub struct CascadeState {
 
 /// A node of the group, as its peers see it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct GroupMember {
     /// Its id.
     pub id: NodeId,
@@ -206,6 +210,7 @@ pub struct GroupMember {
 
 /// The servers of a node that answer with its certificate, so that a client can verify them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct CertifiedServers {
     /// The keeper's REST interface.
@@ -226,6 +231,7 @@ impl CertifiedServers {
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AssignmentVersion {
     /// Incremented at each start of the monitor, at each election and at each decision.
     pub ticket: Ticket,
@@ -236,6 +242,7 @@ pub struct AssignmentVersion {
 /// Commands that a keeper executes once, each with the number of the operation that requested it. A command is due if
 /// its number is higher than the one that the keeper has completed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PendingCommands {
     /// Restart PostgreSQL.
@@ -254,6 +261,7 @@ pub struct PendingCommands {
 
 /// A goal with everything that the keeper needs to reach it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Assignment {
     /// Its version among all assignments to this node.
     pub order: AssignmentVersion,
@@ -297,6 +305,7 @@ pub struct Assignment {
 /// Operators' settings that the keepers do not use themselves. They store them for a monitor that loses its record
 /// (docs/internals/safety.md, rule 14).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MonitorBackup {
     /// The formation's settings.
     pub settings: GroupSettings,
@@ -327,13 +336,11 @@ fn yes() -> bool {
 
 /// The settings of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodePolicy {
-    /// Its location, for display.
-    pub zone: Option<String>,
-    /// 0 to 100.
-    pub candidate_priority: u8,
-    /// Whether it may be in the sync set.
-    pub replication_quorum: bool,
+    /// What an operator has set for it.
+    #[serde(flatten)]
+    pub preferences: NodePreferences,
     /// In maintenance.
     pub maintenance: bool,
     /// Being dropped.

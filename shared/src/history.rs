@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// One timeline of a server's own history, from its `.history` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct HistorySegment {
     /// Its number.
     pub timeline: TimelineId,
@@ -18,6 +19,7 @@ pub struct HistorySegment {
 
 /// A server's own history: the timelines it went through, oldest first, and the one it is on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServerHistory {
     /// The ancestors, oldest first.
     pub ancestors: Vec<HistorySegment>,
@@ -77,6 +79,7 @@ impl ServerHistory {
 
 /// An epoch of the group and its timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LineageEntry {
     /// The epoch.
     pub epoch: Epoch,
@@ -115,6 +118,7 @@ impl LineageEntry {
 
 /// Where an epoch continues another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct EpochStart {
     /// The epoch that it continues; `None` for the first.
     pub parent: Option<Epoch>,
@@ -124,6 +128,7 @@ pub struct EpochStart {
 
 /// All epochs of a group, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct Lineage(pub Vec<LineageEntry>);
 
@@ -158,7 +163,7 @@ impl Lineage {
         // A standby cluster may have learnt its first timeline from a backup, which has no history file.
         let start = entry.start.filter(|start| start.lsn > Lsn(0));
         let begins_elsewhere = start.zip(before).is_some_and(|(start, before)| {
-            let parent = start.parent.filter(|_| entry.consecutive.is_some());
+            let parent = if entry.consecutive.is_some() { start.parent } else { None };
             start.lsn != before.end
                 || parent.is_some_and(|parent| self.timeline_of(parent) != Some(before.timeline))
         });

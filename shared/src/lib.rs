@@ -15,6 +15,8 @@ pub mod ids;
 pub mod line;
 pub mod lsn;
 pub mod named;
+#[cfg(test)]
+mod openapi;
 pub mod pgsettings;
 pub mod report;
 pub mod settings;

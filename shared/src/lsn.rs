@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 /// A WAL location in bytes, written as PostgreSQL writes it (`16/B374D848`), also in JSON.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(with = "String"))]
 pub struct Lsn(pub u64);
 
 impl Lsn {
@@ -41,7 +42,7 @@ impl FromStr for Lsn {
         let part = |digits: &str| {
             // Without this check, a sign and any number of zeros would be accepted.
             let is_part = digits.len() <= 8 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-            let number = u32::from_str_radix(digits, 16).ok().filter(|_| is_part);
+            let number = if is_part { u32::from_str_radix(digits, 16).ok() } else { None };
             number.ok_or_else(invalid)
         };
         Ok(Self(u64::from(part(high)?) << 32 | u64::from(part(low)?)))
@@ -63,6 +64,7 @@ impl<'de> Deserialize<'de> for Lsn {
 /// Where a log ends: the epoch of its last record, then the location up to which WAL is on disk,
 /// compared in that order (rule 4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LogPosition {
     /// The epoch whose segment of the node's own history contains `lsn`.
     pub epoch: Epoch,

@@ -13,6 +13,7 @@ macro_rules! named {
         #[derive(
             Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
         )]
+        #[cfg_attr(test, derive(schemars::JsonSchema))]
         pub enum $enum_name {
             $(#[doc = $description] #[serde(rename = $name)] $variant,)*
         }

@@ -68,6 +68,7 @@ pub fn is_privileged(name: &str) -> bool {
 
 /// What operators have set: part of the durable record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PostgresSettings {
     /// The revision of the record at which a setting last changed; 0: never.
@@ -114,6 +115,7 @@ impl PostgresSettings {
 
 /// The settings that a node receives with its assignment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NodeSettings {
     /// See [`PostgresSettings::revision`].
@@ -138,6 +140,7 @@ impl NodeSettings {
 
 /// A server's values of one member of [`REQUIRED`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RequiredValue {
     /// The value it runs with.
     pub running: u64,
@@ -147,6 +150,7 @@ pub struct RequiredValue {
 
 /// What a keeper reports about the settings of its server; empty while the server is down.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct SettingsReport {
     /// The newest [`NodeSettings::revision`] that the server has loaded.
@@ -163,6 +167,7 @@ pub struct SettingsReport {
 
 /// Values that a server rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RefusedSettings {
     /// The [`NodeSettings::revision`] that they came with.
     pub revision: Revision,
@@ -172,6 +177,7 @@ pub struct RefusedSettings {
 
 /// The settings of one version of PostgreSQL (`pg_settings`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SettingCatalogue {
     /// `server_version`.
     pub version: String,
@@ -181,6 +187,7 @@ pub struct SettingCatalogue {
 
 /// A setting of PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct KnownSetting {
     /// bool, integer, real, enum or string.
     pub vartype: String,
@@ -202,6 +209,7 @@ pub struct KnownSetting {
 
 /// `GET /v1/formations/{f}/postgres-settings`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PostgresConfig {
     /// The formation.
     pub formation: FormationId,
@@ -218,6 +226,7 @@ pub struct PostgresConfig {
 
 /// A node in [`PostgresConfig`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeConfig {
     /// Its name.
     pub name: NodeName,

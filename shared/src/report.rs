@@ -32,6 +32,7 @@ use serde::{Deserialize, Serialize};
 
 /// What a keeper observes on its node. Facts only; the monitor decides.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts, each named where it is used")]
 pub struct NodeReport {
     /// [`crate::PROTOCOL`] of the sender.
@@ -155,6 +156,7 @@ pub struct NodeReport {
 
 /// The certificate with which the servers of a node answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServedCertificate {
     /// The fingerprints of the authorities that the node trusts. The first has signed the certificate.
     pub authorities: Vec<String>,
@@ -168,6 +170,7 @@ pub struct ServedCertificate {
 
 /// What the archive contains. PostgreSQL archives history files first, then segments in the order of the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ArchivedLog {
     /// The last segment.
@@ -178,6 +181,7 @@ pub struct ArchivedLog {
 
 /// The end of the archived WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ArchivedUpTo {
     /// Its timeline.
     pub timeline: TimelineId,
@@ -187,6 +191,7 @@ pub struct ArchivedUpTo {
 
 /// How far the archive of a node is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ArchiveView {
     /// What is archived, as far as this node has confirmed it.
@@ -206,6 +211,7 @@ pub struct ArchiveView {
 
 /// Archive work that fails and is retried.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ArchiveFailure {
     /// The kind of work.
     pub work: ArchiveWork,
@@ -217,6 +223,7 @@ pub struct ArchiveFailure {
 
 /// The kinds of work with an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ArchiveWork {
     /// Archiving a file.
@@ -230,6 +237,7 @@ pub enum ArchiveWork {
 /// What a keeper has stored about its group. A monitor that has lost its record rebuilds it from the saved states of
 /// all keepers (docs/internals/safety.md, rule 14).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SavedState {
     /// The newest assignment that it has accepted.
     pub assignment: Assignment,
@@ -298,6 +306,7 @@ impl NodeReport {
 
 /// WAL that left the group's history on a timeline of its own, after a manual promotion of this node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DivergedLog {
     /// The timelines of its history.
     pub history: ServerHistory,
@@ -307,6 +316,7 @@ pub struct DivergedLog {
 
 /// The assignment that a keeper has stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AcceptedAssignment {
     /// Its version.
     pub order: AssignmentVersion,
@@ -316,6 +326,7 @@ pub struct AcceptedAssignment {
 
 /// A durable seal (rule 3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SealedLog {
     /// The ticket of its election.
     pub ticket: Ticket,
@@ -325,6 +336,7 @@ pub struct SealedLog {
 
 /// A spec in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct InForce {
     /// Its epoch.
     pub epoch: Epoch,
@@ -334,6 +346,7 @@ pub struct InForce {
 
 /// A verified promotion: PostgreSQL is out of recovery and on the reserved timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct VerifiedPromotion {
     /// The epoch.
     pub epoch: Epoch,
@@ -351,6 +364,7 @@ pub struct VerifiedPromotion {
 
 /// What a data directory holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum DataState {
     /// Nothing: the node can be cloned, and is no witness (rule 11).
@@ -368,6 +382,7 @@ pub enum DataState {
 
 /// The state of the local PostgreSQL, for display and for failure detection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PostgresView {
     /// Whether it accepts connections.
@@ -397,6 +412,7 @@ pub struct PostgresView {
 
 /// The free space in a file system.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DiskSpace {
     /// A directory in the file system.
     pub path: String,
@@ -424,6 +440,7 @@ impl std::fmt::Display for DiskSpace {
 
 /// A row of pg_stat_replication for a member of the group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReplicaRow {
     /// The node.
     pub node: NodeId,
@@ -447,10 +464,12 @@ pub struct ReplicaRow {
 
 /// The keeper's present step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StepView {
     /// The name of the step, or what it waits for.
     pub name: String,
     /// The progress, if known: done and total, in bytes.
+    #[cfg_attr(test, schemars(with = "Option<[u64; 2]>"))]
     pub progress: Option<(u64, u64)>,
     /// For how long it has been running.
     pub elapsed_ms: u64,
@@ -462,6 +481,7 @@ pub struct StepView {
 
 /// For how long a primary may continue to serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Lease {
     /// For this time, from when the report was sent.

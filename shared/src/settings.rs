@@ -16,6 +16,7 @@ macro_rules! timers {
     )*) => {
         /// The stored settings: `None` means the default, or derived from `node-timeout`.
         #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+        #[cfg_attr(test, derive(schemars::JsonSchema))]
         #[serde(default)]
         pub struct GroupSettings {
             /// How many standbys each commit waits for; `None`: 0 with up to two data nodes, else 1.
@@ -30,6 +31,7 @@ macro_rules! timers {
 
         /// The timers in force.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+        #[cfg_attr(test, derive(schemars::JsonSchema))]
         pub struct GroupTimers {
             /// See [`GroupSettings::node_timeout_ms`].
             pub node_timeout_ms: u64,
@@ -371,6 +373,31 @@ impl GroupTimers {
     /// [`GroupTimers::node_timeout_ms`] as a duration.
     pub fn node_timeout(&self) -> Duration {
         Duration::from_millis(self.node_timeout_ms)
+    }
+}
+
+/// The plain values of [`NodeKey`]. The record and the keepers' copy of it have them as a whole.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct NodePreferences {
+    /// The node's location, such as a data center.
+    pub zone: Option<String>,
+    /// From 0 to 100. With 0 the node is never promoted automatically.
+    pub candidate_priority: u8,
+    /// Whether it may be in the sync set.
+    pub replication_quorum: bool,
+}
+
+impl NodePreferences {
+    /// Those of a node that joins with these options.
+    pub fn new(zone: Option<String>, candidate_priority: u8, replication_quorum: bool) -> Self {
+        Self { zone, candidate_priority, replication_quorum }
+    }
+}
+
+impl Default for NodePreferences {
+    fn default() -> Self {
+        Self { zone: None, candidate_priority: 50, replication_quorum: true }
     }
 }
 

@@ -12,7 +12,9 @@ use std::str::FromStr;
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(try_from = "u8", into = "u8")]
+#[cfg_attr(test, schemars(extend("enum" = [0, 1])))]
 pub enum SiteNumber {
     /// The site that was active first.
     #[default]
@@ -59,6 +61,7 @@ impl SiteNumber {
 
 /// Where a log ends. Timeline numbers increase over both sites, so ends can be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LogEnd {
     /// The timeline of the last record.
     pub timeline: TimelineId,
@@ -68,6 +71,7 @@ pub struct LogEnd {
 
 /// What a site has declared: the content of the file `pgtandem.term.TERM.SITE`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DeclaredTerm {
     /// Above all terms that either site had declared before.
     pub term: SiteTerm,
@@ -98,6 +102,7 @@ impl DeclaredTerm {
 
 /// The newest declaration of each site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct SiteTerms {
     /// Of the first site.
@@ -175,6 +180,7 @@ impl SiteTerms {
 
 /// How far a site is: the content of the file `pgtandem.beat.SITE`, which replaces the one before.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SiteBeat {
     /// The name of the site.
     pub site: String,
@@ -204,6 +210,7 @@ pub struct SiteBeat {
 
 /// The address of a node at another site.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SiteHost {
     /// The address of its PostgreSQL.
     pub host: String,
@@ -244,6 +251,7 @@ impl SiteBeat {
 
 /// What is known of the other site.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OtherSite {
     /// Its last beat.
     pub beat: SiteBeat,
@@ -253,6 +261,7 @@ pub struct OtherSite {
 
 /// What a keeper does for its site.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts, each named where it is used")]
 pub struct SiteAssignment {
     /// The name of the site.
@@ -295,6 +304,7 @@ pub struct SiteAssignment {
 
 /// What a keeper has read and done for its site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts, each named where it is used")]
 pub struct SiteReport {
@@ -332,6 +342,7 @@ impl SiteReport {
 
 /// The result of a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ClaimResult {
     /// The declared term.
     pub term: SiteTerm,

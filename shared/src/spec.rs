@@ -8,6 +8,7 @@ use std::fmt;
 
 /// `ANY required (standbys)` on `primary`; no standbys and 0 required means asynchronous.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SyncSpec {
     /// Its unique number.
     pub generation: Gen,

@@ -8,6 +8,7 @@ pub const SCHEMA: i64 = 5;
 
 /// The version of a program, and of what it is compatible with.
 #[derive(Clone, Copy, Debug, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ProgramVersion {
     /// The program.
     pub name: &'static str,

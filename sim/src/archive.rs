@@ -43,7 +43,10 @@ impl SimWorld {
     /// A standby that reads from the archive takes the next WAL.
     pub(crate) fn fetch_from_archive(&mut self, id: NodeId) {
         let Some(machine) = self.machines.get_mut(id) else { return };
-        let Some(log) = self.archive.as_ref().filter(|_| machine.view.file.restore) else { return };
+        if !machine.view.file.restore {
+            return;
+        }
+        let Some(log) = self.archive.as_ref() else { return };
         for _ in 0..=self.random.below(3) {
             if has_more(machine, log) {
                 machine.log.take_from(log);
@@ -61,7 +64,7 @@ impl SimWorld {
         let more = self.archive.as_ref().is_some_and(|log| has_more(machine, log));
         let end = machine.log.end();
         if machine.view.file.restore {
-            machine.asked = Some(end).filter(|_| machine.is_ready() && !more);
+            machine.asked = if machine.is_ready() && !more { Some(end) } else { None };
         }
         machine.view.archive = if machine.asked >= Some(end) {
             ArchiveState::Exhausted

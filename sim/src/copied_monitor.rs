@@ -83,7 +83,10 @@ impl SimWorld {
 
     /// What a keeper reports about its monitor if it is reachable.
     pub(crate) fn contact(&self, id: NodeId, is_reached: bool) -> Option<MonitorContact> {
-        let sent = self.answered.get(&id).filter(|_| is_reached)?;
+        if !is_reached {
+            return None;
+        }
+        let sent = self.answered.get(&id)?;
         if self.mutation == Mutation::IgnoresOtherMonitors {
             return None;
         }

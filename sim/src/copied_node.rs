@@ -146,7 +146,7 @@ impl TwinWorld {
         let Some(machine) = self.machines.get_mut(number) else { return };
         let Some(keeper) = machine.keeper.take() else { return };
         machine.is_on = !whole;
-        machine.last = Some(keeper.id.clone()).filter(|_| !whole);
+        machine.last = if whole { None } else { Some(keeper.id.clone()) };
         let evidence = self.view.nodes.entry(NODE).or_default();
         let is_last = evidence.report.as_ref().is_some_and(|report| report.keeper == keeper.id);
         evidence.closed |= is_last && !whole && !machine.is_cut;
@@ -166,7 +166,10 @@ impl TwinWorld {
     }
 
     fn asks(&self, machine: &TwinMachine) -> Option<JoinRequest> {
-        let keeper = machine.keeper.as_ref().filter(|_| !machine.is_cut)?;
+        if machine.is_cut {
+            return None;
+        }
+        let keeper = machine.keeper.as_ref()?;
         let (start, since) = (machine.starts, machine.since);
         let formation = self.record.formation.clone();
         Some(JoinRequest {

@@ -78,7 +78,9 @@ impl SimWorld {
         if matches!(machine.frozen, FrozenProcess::Keeper | FrozenProcess::Postgres) {
             machine.frozen = FrozenProcess::No;
         }
-        if let Some(before) = machine.persisted_before.take().filter(|_| forgets) {
+        if let Some(before) = machine.persisted_before.take()
+            && forgets
+        {
             machine.persisted = Some(before);
         }
         if self.reaches(MONITOR, id)

@@ -93,15 +93,19 @@ impl SimMachine {
         let answer = self.keeper.as_ref()?.heard.clone()?;
         self.make_good();
         let before = self.persisted.clone();
-        let mut known = before.clone().filter(|_| mutation != Mutation::Unordered);
-        if let Some(known) = known.as_mut().filter(|_| mutation == Mutation::NoGenerations) {
+        let mut known = if mutation == Mutation::Unordered { None } else { before.clone() };
+        if let Some(known) = known.as_mut()
+            && mutation == Mutation::NoGenerations
+        {
             known.assignment.order.generation = Gen(0);
         }
         let Ok(Some(mut next)) = PersistedState::accept(known.as_ref(), &answer.assignment) else {
             return None;
         };
         next.own = Some(self.id);
-        if let Some(before) = before.as_ref().filter(|_| mutation == Mutation::Unordered) {
+        if let Some(before) = before.as_ref()
+            && mutation == Mutation::Unordered
+        {
             if before.assignment == next.assignment {
                 return None;
             }
@@ -110,7 +114,7 @@ impl SimMachine {
         }
         let (order, goal) = (next.assignment.order, next.assignment.goal.clone());
         let line = format!("node {}: told {order:?} {goal:?}", self.id);
-        self.persisted_before = before.filter(|_| mutation == Mutation::ForgetSeal);
+        self.persisted_before = if mutation == Mutation::ForgetSeal { before } else { None };
         self.persisted = Some(next);
         Some(line)
     }
@@ -138,7 +142,10 @@ impl SimMachine {
         let writable = self.view.is_primary();
         let accepted = self.persisted.as_ref().map(|persisted| persisted.assignment.order);
         let Some(keeper) = self.keeper.as_mut() else { return };
-        if let Some(accepted) = accepted.filter(|_| !primary && !writable) {
+        if let Some(accepted) = accepted
+            && !primary
+            && !writable
+        {
             keeper.lease.end(accepted);
         }
         let heard = keeper.heard.is_some();
@@ -167,7 +174,9 @@ fn planned(machine: &SimMachine, mutation: Mutation) -> NodePlan {
         let next = NextAction::Wait("to be the primary again");
         return NodePlan { state: NodeState::DemoteTimeout, next };
     }
-    if let Some(step) = promotes_anyway(machine).filter(|_| trusts_strays(mutation)) {
+    if let Some(step) = promotes_anyway(machine)
+        && trusts_strays(mutation)
+    {
         return NodePlan { state: NodeState::PreparePromotion, next: NextAction::Do(step) };
     }
     plan(&machine.view, persisted)
@@ -186,7 +195,10 @@ fn promotes_anyway(machine: &SimMachine) -> Option<PlanStep> {
     };
     let promoted = persisted.promoted.as_ref().map(|promoted| promoted.epoch);
     let is_new = promoted != Some(persisted.assignment.epoch);
-    let server = machine.view.server.as_ref().filter(|_| is_new)?;
+    if !is_new {
+        return None;
+    }
+    let server = machine.view.server.as_ref()?;
     match (server.in_recovery, server.history.timeline == timeline) {
         (false, true) => Some(PlanStep::ConfirmPromotion),
         (true, false) if machine.view.replayed().is_some() => Some(PlanStep::Promote { timeline }),

@@ -208,7 +208,7 @@ impl SimKeeper {
         if let Some(sent) = sent {
             self.lease.grant(answer.lease, answer.assignment.order, Millis(sent));
         }
-        self.granted_at = sent.filter(|_| answer.lease.is_some());
+        self.granted_at = if answer.lease.is_some() { sent } else { None };
         if !answer.awaits_standbys && sent.is_some_and(|sent| self.lets_return(sent)) {
             self.returning = None;
         }

@@ -207,7 +207,7 @@ pub fn stop(view: &mut LocalView, fast: bool) {
     if view.process != PostmasterState::Stopped
         && let LocalData::Present { clean_end, .. } = &mut view.data
     {
-        *clean_end = end.filter(|_| fast);
+        *clean_end = if fast { end } else { None };
     }
     view.process = PostmasterState::Stopped;
     forget_server(view);
@@ -313,7 +313,9 @@ pub fn become_ready(view: &mut LocalView) {
 /// The mark of rule 3 appears, and the keeper reads the end of the log.
 pub fn show_mark(view: &mut LocalView, is_replayed: bool) {
     let standby = view.server.as_ref().filter(|server| server.in_recovery);
-    if let Some(end) = standby.and_then(|server| server.end).filter(|_| !gets_wal(&view.file)) {
+    if let Some(end) = standby.and_then(|server| server.end)
+        && !gets_wal(&view.file)
+    {
         view.end = if is_replayed { LogEnd::Replayed(end) } else { LogEnd::Final(end) };
     }
 }

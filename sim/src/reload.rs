@@ -34,7 +34,10 @@ impl SimWorld {
         let Some(machine) = self.machines.get_mut(id).filter(|m| m.is_writable()) else { return };
         let server = &mut machine.server;
         let Some(row) = server.rows.get(&walsender) else { return };
-        let Some(spec) = server.setting_of(row).filter(|_| server.counts(walsender, row)) else {
+        if !server.counts(walsender, row) {
+            return;
+        }
+        let Some(spec) = server.setting_of(row) else {
             return;
         };
         let counted = server.rows.iter().filter(|(node, row)| server.counts(**node, row));

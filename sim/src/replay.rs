@@ -70,7 +70,7 @@ impl SimMachine {
         let view = &mut self.view;
         let Some(keeper) = &mut self.keeper else { return };
         let replays = view.server.is_some() && view.file.upstream.is_none() && self.replay.left > 0;
-        keeper.replays_since = keeper.replays_since.or(Some(now)).filter(|_| replays);
+        keeper.replays_since = if replays { keeper.replays_since.or(Some(now)) } else { None };
         if let Some(since) = keeper.replays_since {
             view.stall = ReplayStall { ms: now.saturating_sub(since), released: true };
         }

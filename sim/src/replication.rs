@@ -39,7 +39,8 @@ impl SimWorld {
                 become_ready(&mut machine.view);
             }
             machine.refresh();
-            if let Some(keeper) = machine.keeper.as_mut().filter(|_| machine.view.server.is_some())
+            if let Some(keeper) = machine.keeper.as_mut()
+                && machine.view.server.is_some()
             {
                 keeper.down_since = None;
             }
@@ -146,7 +147,9 @@ impl SimWorld {
         }
         let flushed = machine.log.end();
         let stamp = machine.wall(now);
-        if let Some(upstream) = self.machines.get_mut(from).filter(|_| receiver.slot.is_some()) {
+        if let Some(upstream) = self.machines.get_mut(from)
+            && receiver.slot.is_some()
+        {
             let (end, now) = (upstream.log.end(), upstream.time(now));
             if let Some(row) = upstream.server.rows.get_mut(&id) {
                 if flushed > row.flushed || flushed >= end {
@@ -215,7 +218,7 @@ impl SimWorld {
         // itself has received it.
         let own = self.machines.get(id).and_then(|machine| machine.persisted.as_ref());
         let asks_node = self.monitor.record.quarantined || self.second.is_some();
-        let received = own.map(|own| &own.assignment.lineage).filter(|_| asks_node);
+        let received = if asks_node { own.map(|own| &own.assignment.lineage) } else { None };
         let lineage = received.unwrap_or(&self.monitor.record.lineage);
         let Some(epoch) = lineage.epoch_of(timeline) else {
             if !released.is_empty() {

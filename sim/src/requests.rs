@@ -32,7 +32,7 @@ impl SimWorld {
     /// A failover with accepted data loss. An operator who states that the old primary is fenced has switched off its
     /// host, and no client reaches it before it has received a later epoch.
     pub(crate) fn fail_over_with_loss(&mut self, fenced: bool) {
-        let old = self.monitor.record.primary.filter(|_| fenced && self.is_watched());
+        let old = if fenced && self.is_watched() { self.monitor.record.primary } else { None };
         if let Some(old) = old {
             self.crash_host(old);
             self.fenced.insert(old, self.monitor.record.epoch);
@@ -89,7 +89,13 @@ impl SimWorld {
     pub(crate) fn set_upstream(&mut self, id: NodeId) {
         let ids = self.ids();
         let other = self.random.pick(&ids).and_then(|other| self.name_of(other));
-        let new_upstream = other.filter(|_| !self.random.one_in(4)).map(|name| name.to_string());
+        let new_upstream = if let Some(name) = other
+            && !self.random.one_in(4)
+        {
+            Some(name.to_string())
+        } else {
+            None
+        };
         self.set_node(id, "replicate-from", new_upstream.as_deref().unwrap_or("none"));
     }
 
@@ -122,10 +128,17 @@ impl SimWorld {
             if let Some(keeper) = self.machines.get_mut(id).and_then(|m| m.keeper.as_mut()) {
                 keeper.leaving_since = None;
             }
-            if self.monitor.record.nodes.get(&id).is_some_and(|n| n.candidate_priority == 0) {
+            if self
+                .monitor
+                .record
+                .nodes
+                .get(&id)
+                .is_some_and(|n| n.preferences.candidate_priority == 0)
+            {
                 self.set_node(id, "candidate-priority", "50");
             }
-            if self.monitor.record.nodes.get(&id).is_some_and(|n| !n.replication_quorum) {
+            if self.monitor.record.nodes.get(&id).is_some_and(|n| !n.preferences.replication_quorum)
+            {
                 self.set_node(id, "replication-quorum", "true");
             }
         }

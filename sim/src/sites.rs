@@ -269,7 +269,7 @@ impl TwoSites {
         let looks = self.random.one_in(20) && !self.is_cut_off(site);
         let Some(world) = self.worlds.get_mut(site) else { return };
         let log = world.machines.get(id).and_then(|machine| self.archive.next_for(machine));
-        world.archive = log.filter(|_| looks);
+        world.archive = if looks { log } else { None };
     }
 
     /// The primary stores the WAL that its standbys have, as `may_push` permits.
@@ -310,7 +310,10 @@ impl TwoSites {
         }
         let Some(world) = self.worlds.get(site) else { return };
         let Some(machine) = world.machines.get(id) else { return };
-        let Some(keeper) = machine.keeper.as_ref().filter(|_| machine.is_kept()) else { return };
+        if !machine.is_kept() {
+            return;
+        }
+        let Some(keeper) = machine.keeper.as_ref() else { return };
         let (process, now) = (keeper.name.clone(), machine.time(world.now));
         let assignment = machine.persisted.as_ref().map(|persisted| &persisted.assignment);
         let work = assignment.and_then(|assignment| assignment.site.as_deref().cloned());
@@ -443,7 +446,10 @@ impl TwoSites {
     /// A stopped primary stores the rest of its log.
     fn stored(&mut self, site: usize, id: NodeId, work: &SiteAssignment) -> Option<LogEnd> {
         let machine = self.world(site)?.machines.get(id)?;
-        let (history, lsn) = machine.view.replayed().filter(|_| work.hands_over)?;
+        if !work.hands_over {
+            return None;
+        }
+        let (history, lsn) = machine.view.replayed()?;
         let end = LogEnd { timeline: history.timeline, lsn };
         if self.mutation != SiteMutation::EndsBeforeTheLog {
             let log = machine.log.clone();
@@ -457,7 +463,7 @@ impl TwoSites {
         let goal = &machine.persisted.as_ref()?.assignment.goal;
         let follows = matches!(goal, NodeGoal::FollowArchive { .. });
         let newest = self.archive.logs.iter().max_by_key(|log| log.timeline());
-        newest.filter(|_| follows).map(DiskLog::history)
+        if follows { newest.map(DiskLog::history) } else { None }
     }
 
     /// A lifecycle rule removes the files of all declarations.

@@ -67,7 +67,9 @@ impl SimWorld {
             machine.claimed = old.claimed;
             machine.done = old.done;
             machine.from_backup = old.from_backup;
-        } else if let Some(persisted) = machine.persisted.as_mut().filter(|_| !forgets) {
+        } else if let Some(persisted) = machine.persisted.as_mut()
+            && !forgets
+        {
             // The control file is not the one that the keeper last observed.
             persisted.doubt_log();
         }
@@ -97,7 +99,9 @@ impl SimWorld {
         for commit in commits {
             machine.log.push(commit);
         }
-        if let Some(persisted) = machine.persisted.as_mut().filter(|_| !skips_check) {
+        if let Some(persisted) = machine.persisted.as_mut()
+            && !skips_check
+        {
             persisted.doubt_log();
         }
         machine.refresh();
@@ -181,8 +185,12 @@ impl SimMachine {
         let has_answer = keeper.heard.is_some();
         let may_be_set_back =
             self.persisted.as_ref().is_some_and(|it| it.may_be_set_back(&self.view, has_answer));
-        keeper.returning = keeper.returning.filter(|_| may_be_set_back);
-        if let Some(returning) = keeper.returning.as_mut().filter(|_| is_known) {
+        if !may_be_set_back {
+            keeper.returning = None;
+        }
+        if let Some(returning) = keeper.returning.as_mut()
+            && is_known
+        {
             returning.known_at.get_or_insert(now);
         }
         keeper.returning.is_some()

@@ -230,7 +230,8 @@ impl WalkPlan {
             violation.map_or(Ok(()), |violation| Err((violation, group)))?;
         }
         let mut rounds = 0;
-        for (group, world) in course.worlds.iter_mut().enumerate().filter(|_| self.heals) {
+        let healed = if self.heals { &mut course.worlds[..] } else { &mut [] };
+        for (group, world) in healed.iter_mut().enumerate() {
             world.random = RandomSource::of_step(seed, usize::MAX - group);
             world.mend();
             rounds += converge(world).map_err(|violation| (violation, group))?;
@@ -441,7 +442,10 @@ fn write(world: &mut SimWorld, primary: NodeId) -> Option<RecordId> {
 /// a witness later, and no node could be proved to follow it.
 pub fn settled(world: &SimWorld) -> Option<NodeId> {
     let record = &world.monitor.record;
-    let primary = record.primary.filter(|_| record.phase == GroupPhase::Serving)?;
+    if record.phase != GroupPhase::Serving {
+        return None;
+    }
+    let primary = record.primary?;
     let log = &world.machines.get(primary)?.log;
     record.lineage.position(&log.history(), log.end())?;
     let serves = |id: NodeId| world.machines.get(id).is_some_and(SimMachine::is_writable);
@@ -468,9 +472,13 @@ fn has_its_upstream(record: &GroupRecord, id: NodeId) -> bool {
     let others = record.nodes.iter().filter(|(other, node)| {
         let direct =
             node.cascade.replicate_from.is_none_or(|chosen| record.primary == Some(chosen));
-        **other != id && record.primary != Some(**other) && node.replication_quorum && direct
+        **other != id
+            && record.primary != Some(**other)
+            && node.preferences.replication_quorum
+            && direct
     });
-    let needed = node.replication_quorum && others.count() < record.number_sync_standbys().max(1);
+    let needed = node.preferences.replication_quorum
+        && others.count() < record.number_sync_standbys().max(1);
     upstream == configured || (needed && upstream.is_none())
 }
 

@@ -264,7 +264,10 @@ impl SimWorld {
     /// The time until the end of a random lease, or just before or after it.
     pub fn until_lease_edge(&mut self) -> u64 {
         let held = self.machines.values().filter_map(|machine| {
-            let until = machine.right_until().filter(|_| machine.is_writable())?;
+            if !machine.is_writable() {
+                return None;
+            }
+            let until = machine.right_until()?;
             Some(machine.clock.when(until))
         });
         let awaited = self.clock.when(self.monitor.view.leases_end.0);
@@ -468,9 +471,11 @@ impl SimWorld {
         answers: impl Fn(&SimMachine) -> bool,
     ) -> ProbeResult {
         let at = Millis(self.monitor_now());
-        match self.machines.get(to).filter(|_| self.reaches(from, to)) {
-            Some(machine) if !there(machine) => ProbeResult::Refused(at),
-            Some(machine) if answers(machine) => ProbeResult::Answered(at),
+        match self.machines.get(to) {
+            Some(machine) if self.reaches(from, to) && !there(machine) => ProbeResult::Refused(at),
+            Some(machine) if self.reaches(from, to) && answers(machine) => {
+                ProbeResult::Answered(at)
+            }
             Some(_) | None => ProbeResult::Silent(at),
         }
     }

@@ -1,13 +1,13 @@
 //! `pgtandem get`, and the parsers for the names of settings.
 
-use super::settings;
+use super::settings::{self, formation_value, plain};
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::{output, text};
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use serde_json::{Map, Value, json};
-use shared::api::{FormationSettings, NodeStatus};
+use shared::api::NodeStatus;
 use shared::ids::NodeName;
 use shared::named::UnknownName;
 use shared::settings::{FormationKey, NodeKey};
@@ -82,24 +82,6 @@ fn node_value(node: &NodeStatus, key: NodeKey) -> Value {
         NodeKey::Name => json!(node.name),
         NodeKey::Host => json!(node.host),
         NodeKey::Port => json!(node.port),
-    }
-}
-
-/// The value in force, in the format of `pgtandem set`.
-pub fn formation_value(settings: &FormationSettings, key: FormationKey) -> Value {
-    if let Some(value) = settings.settings.backups.get(key) {
-        return json!(value);
-    }
-    let time = settings.timers.get(key);
-    time.map_or_else(|| json!(settings.number_sync_standbys), |ms| json!(text::duration(ms)))
-}
-
-/// A value for display.
-pub fn plain(value: &Value) -> String {
-    match value {
-        Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
-        Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
     }
 }
 

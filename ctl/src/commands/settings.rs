@@ -1,11 +1,11 @@
 //! `pgtandem settings`.
 
-use super::get::{formation_value, plain};
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::output;
-use crate::text::TextTable;
+use crate::text::{self, TextTable};
+use serde_json::{Value, json};
 use shared::api::FormationSettings;
 use shared::settings::FormationKey;
 
@@ -37,6 +37,24 @@ fn render(settings: &FormationSettings) -> String {
         ]);
     }
     table.render()
+}
+
+/// The value in force, in the format of `pgtandem set`.
+pub fn formation_value(settings: &FormationSettings, key: FormationKey) -> Value {
+    if let Some(value) = settings.settings.backups.get(key) {
+        return json!(value);
+    }
+    let time = settings.timers.get(key);
+    time.map_or_else(|| json!(settings.number_sync_standbys), |ms| json!(text::duration(ms)))
+}
+
+/// A value for display.
+pub fn plain(value: &Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => text.clone(),
+        Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
+    }
 }
 
 #[cfg(test)]

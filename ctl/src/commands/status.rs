@@ -99,7 +99,7 @@ pub fn render(status: &GroupStatus) -> String {
 pub fn in_force_by_name(status: &GroupStatus) -> String {
     // Until a new primary has confirmed its sync set, this is that of the former one.
     let is_former = status.primary.as_ref().is_some_and(|it| status.sync.members.contains(it));
-    let setting = status.sync.in_force.as_ref().filter(|_| !is_former);
+    let setting = if is_former { None } else { status.sync.in_force.as_ref() };
     setting.map_or_else(|| "-".to_owned(), |setting| by_name(status, setting))
 }
 

@@ -59,7 +59,9 @@ pub(super) fn warnings(group: &GroupSnapshot<'_>) -> Vec<String> {
     {
         warnings.push("no reporting node has data: unless a disk or a node returns, `pgtandem restore --to-latest` continues with what is archived".to_owned());
     }
-    if let Some(why) = archive.failure.as_ref().filter(|_| !record.is_following()) {
+    if let Some(why) = archive.failure.as_ref()
+        && !record.is_following()
+    {
         warnings
             .push(format!("the last backup has failed, `pgtandem backup now` repeats it: {why}"));
     }

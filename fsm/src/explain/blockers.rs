@@ -1,29 +1,16 @@
 //! The reasons why no primary takes writes, or why the current operation does not complete.
 
 use super::replay::{future_witnesses, replaying};
-use super::{damage, set_back, sites};
+use super::{blocker, damage, names, set_back, sites};
 use crate::group::GroupSnapshot;
 use crate::group::election::{ElectionChoice, ElectionWait, choose, missing, witnesses};
 use crate::group::eligibility::{Ineligible, NodeJob, disk_full, has_data};
 use crate::group::record::{GroupPhase, GroupRecord};
 use crate::recovery::rebuild;
 use shared::api::Blocker;
-use shared::ids::{Epoch, NodeId, NodeName};
+use shared::ids::{Epoch, NodeId};
 use shared::lsn::{LogPosition, Lsn};
 use std::collections::{BTreeMap, BTreeSet};
-
-pub(super) fn blocker(
-    record: &GroupRecord,
-    code: &str,
-    ids: &BTreeSet<NodeId>,
-    text: String,
-) -> Blocker {
-    Blocker { code: code.to_owned(), nodes: names(record, ids), text }
-}
-
-fn names(record: &GroupRecord, ids: &BTreeSet<NodeId>) -> Vec<NodeName> {
-    ids.iter().filter_map(|id| record.nodes.get(id)).map(|node| node.name.clone()).collect()
-}
 
 /// Lists why no primary takes writes, or why the current operation does not complete.
 pub fn blockers(group: &GroupSnapshot<'_>) -> Vec<Blocker> {

@@ -5,9 +5,10 @@ use super::damage::{damaged_pages, missing_files};
 use super::{explain_failure, replay};
 use crate::group::GroupSnapshot;
 use crate::group::detector::NodeHealth;
-use crate::group::eligibility::{Ineligible, disk_full, dropping, maintenance, priority, stopping};
+use crate::group::eligibility::{
+    Ineligible, MAX_CLOSE_LAG_BYTES, disk_full, dropping, maintenance, priority, stopping,
+};
 use crate::group::record::{GroupPhase, NodeRecord};
-use crate::group::sync::MAX_CLOSE_LAG_BYTES;
 use crate::recovery::contradicts;
 use shared::api::FailedCheck;
 use shared::ids::NodeId;
@@ -121,7 +122,10 @@ fn dead_primary(group: &GroupSnapshot<'_>) -> Option<String> {
 }
 
 fn unsettled(group: &GroupSnapshot<'_>) -> Option<String> {
-    let newest = group.record.newest_spec().filter(|_| !group.record.is_sync_settled())?;
+    if group.record.is_sync_settled() {
+        return None;
+    }
+    let newest = group.record.newest_spec()?;
     let spec = group.record.describe_spec(newest);
     Some(format!("the primary has not confirmed yet that the sync set is {spec}"))
 }
@@ -252,7 +256,7 @@ fn no_quorum(group: &GroupSnapshot<'_>, checked: &CheckedNode<'_>) -> Option<Str
         return Some(format!("commits never wait for {name}: it replicates from {upstream}"));
     }
     let text = format!("commits never wait for {name}: its replication quorum is false");
-    (!checked.node.replication_quorum).then_some(text)
+    (!checked.node.preferences.replication_quorum).then_some(text)
 }
 
 fn not_in_sync_set(group: &GroupSnapshot<'_>, checked: &CheckedNode<'_>) -> Option<String> {

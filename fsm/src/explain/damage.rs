@@ -1,6 +1,6 @@
 //! Missing files and damaged pages, each with advice for the operator.
 
-use super::blockers::blocker;
+use super::blocker;
 use crate::group::GroupSnapshot;
 use shared::api::Blocker;
 use shared::ids::NodeId;

@@ -1,7 +1,7 @@
 //! Nodes that are alive and only need time: they replay their WAL, or are not sealed yet. Waiting for them loses
 //! nothing, so no text about them advises to give up commits.
 
-use super::blockers::blocker;
+use super::blocker;
 use crate::group::GroupSnapshot;
 use crate::group::eligibility::has_data;
 use shared::api::{Blocker, ReplayStatus};

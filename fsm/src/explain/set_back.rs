@@ -1,6 +1,6 @@
 //! Logs that end before a position that they had already reached, each with advice for the operator.
 
-use super::blockers::blocker;
+use super::blocker;
 use super::replay::{future_witnesses, long_replay};
 use crate::group::GroupSnapshot;
 use crate::group::positions::min_position;

@@ -1,6 +1,6 @@
 //! The site of a group in `status`, and what a change of the active site waits for.
 
-use super::blockers::blocker;
+use super::blocker;
 use crate::group::GroupSnapshot;
 use crate::group::record::{OperationKind, SiteRecord};
 use crate::group::sites::ReplayWait;

@@ -61,7 +61,10 @@ pub fn is_writable(group: &GroupSnapshot<'_>) -> bool {
         let takes_writes = report.postgres.in_recovery == Some(false);
         report.postgres.running && takes_writes && report.failed.is_none()
     });
-    let Some(spec) = record.newest_spec().filter(|_| record.is_sync_settled()) else {
+    if !record.is_sync_settled() {
+        return false;
+    }
+    let Some(spec) = record.newest_spec() else {
         return false;
     };
     let streaming = spec.standbys.iter().filter(|id| group.replica(**id).is_some()).count();
@@ -74,7 +77,7 @@ pub fn is_writable(group: &GroupSnapshot<'_>) -> bool {
 /// The sync set in force, and a pending change of it.
 pub(crate) fn sync_status(record: &GroupRecord) -> SyncStatus {
     let in_force = record.confirmed_spec();
-    let pending = record.newest_spec().filter(|_| !record.is_sync_settled());
+    let pending = if record.is_sync_settled() { None } else { record.newest_spec() };
     let members = in_force.into_iter().flat_map(|spec| &spec.standbys);
     let name = |id: &NodeId| record.nodes.get(id).map(|node| node.name.clone());
     SyncStatus {
@@ -130,14 +133,14 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
         host: node.host.clone(),
         port: node.port,
         rest: node.rest.clone(),
-        zone: node.zone.clone(),
+        zone: node.preferences.zone.clone(),
         reported_state: node.reported_state,
         goal_state,
         role: role(postgres.in_recovery).to_owned(),
         upstream: upstream_of(&goal).filter(|upstream| *upstream != id).and_then(name_of),
         replicate_from: node.cascade.replicate_from.and_then(name_of),
-        candidate_priority: node.candidate_priority,
-        replication_quorum: node.replication_quorum,
+        candidate_priority: node.preferences.candidate_priority,
+        replication_quorum: node.preferences.replication_quorum,
         health: health.word().to_owned(),
         health_checked_at: Some(group.now.wall),
         last_report_at: report.and_then(|_| ago(group.now, silent_ms)),
@@ -303,7 +306,8 @@ fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> 
 fn warnings(group: &GroupSnapshot<'_>) -> Vec<String> {
     let record = group.record;
     let mut warnings: Vec<_> = record.standstill().into_iter().collect();
-    let candidates = record.nodes.values().filter(|node| node.candidate_priority > 0).count();
+    let candidates =
+        record.nodes.values().filter(|node| node.preferences.candidate_priority > 0).count();
     if record.nodes.len() > 1 && candidates < 2 {
         warnings.push(format!(
             "only {candidates} of {} nodes may be promoted automatically; give at least two a candidate priority above 0",

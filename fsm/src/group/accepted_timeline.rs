@@ -105,7 +105,10 @@ pub(super) fn choose(
     if diverged.log.history.timeline != timeline || report.failed.is_some() {
         return None;
     }
-    let Some(end) = diverged.log.end.filter(|_| group.view.is_sealed(candidate, ticket)) else {
+    if !group.view.is_sealed(candidate, ticket) {
+        return unanswered;
+    }
+    let Some(end) = diverged.log.end else {
         return unanswered;
     };
     let epoch = diverged.timelines.iter().fold(group.record.epoch, |epoch, _| epoch.next());

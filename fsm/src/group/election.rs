@@ -302,7 +302,7 @@ fn recovering_sources(
     proof: &CandidateProof,
 ) -> BTreeSet<NodeId> {
     let may_wait = election.loss().is_none() && !election.cannot_fetch.contains(&proof.candidate);
-    let own = witnesses.get(&proof.candidate).filter(|_| may_wait);
+    let own = if may_wait { witnesses.get(&proof.candidate) } else { None };
     let is_source = |(id, ahead): &(&NodeId, &LogPosition)| {
         let is_able = !group.is_dead(**id) && group.report(**id).is_some_and(has_data);
         let continues = |own| *ahead > own && group.record.lineage.is_prefix(*own, ahead.epoch);

@@ -5,9 +5,12 @@
 
 use super::detector::NodeHealth;
 use super::snapshot::GroupSnapshot;
-use super::sync::MAX_CLOSE_LAG_BYTES;
 use shared::ids::{NodeId, NodeName};
 use shared::report::{DataState, NodeReport};
+
+/// The largest lag of a standby that is close to its primary: one WAL segment of the default size. Commits and
+/// switchovers that need a standby with a larger lag would wait for long while it catches up.
+pub const MAX_CLOSE_LAG_BYTES: u64 = 16 * 1024 * 1024;
 
 /// A job for which a node may be needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -261,7 +264,7 @@ fn needs_primary(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
 }
 
 pub(crate) fn priority(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
-    (group.node(id)?.candidate_priority == 0).then_some(Ineligible::Priority)
+    (group.node(id)?.preferences.candidate_priority == 0).then_some(Ineligible::Priority)
 }
 
 pub(crate) fn disk_full(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {

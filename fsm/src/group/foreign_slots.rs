@@ -18,7 +18,10 @@ fn slots_of(view: &GroupView, id: NodeId) -> Option<&[ForeignSlot]> {
 /// The physical slots that every node should have, each with the position of its consumer. That may be connected to the
 /// copy on a standby. `None` while the slots of the primary are unknown.
 pub fn shared_slots(record: &GroupRecord, view: &GroupView) -> Option<Vec<(String, Lsn)>> {
-    let primary = record.primary.filter(|_| record.phase == GroupPhase::Serving)?;
+    if record.phase != GroupPhase::Serving {
+        return None;
+    }
+    let primary = record.primary?;
     let position = |slot: &ForeignSlot| {
         let all = record.nodes.keys().filter_map(|id| slots_of(view, *id)).flatten();
         let used = all.filter(|it| it.name == slot.name && it.shared && it.active);
@@ -50,7 +53,10 @@ impl GroupSnapshot<'_> {
 
     /// A warning if the next change of the primary would end a plain restore from streamed WAL.
     pub(crate) fn stream_without_histories(&self) -> Option<String> {
-        let why = self.why_skips().filter(|_| self.is_streamed())?;
+        let why = self.why_skips()?;
+        if !self.is_streamed() {
+            return None;
+        }
         Some(format!(
             "a change of the primary leaves a timeline number out, since {why}: a restore from the WAL that pg_receivewal or Barman stream needs the number of the newest timeline as recovery_target_timeline"
         ))

@@ -72,7 +72,7 @@ impl ObservedTerms {
         }
         let is_primary = matches!(goal, NodeGoal::Primary { .. });
         Some(Assignment {
-            elected_at: record.elected_at.filter(|_| is_primary),
+            elected_at: if is_primary { record.elected_at } else { None },
             order: record.order(),
             epoch: record.epoch,
             goal_state,
@@ -108,8 +108,8 @@ fn site_assignment(record: &GroupRecord, id: NodeId) -> Option<Box<SiteAssignmen
         is_undeclared: site.is_undeclared,
         is_shut_down: site.is_shut_down,
         link: site.link.clone(),
-        claim: site.claim.clone().filter(|_| speaker == Some(id)),
-        question: asked.filter(|_| speaker == Some(id)),
+        claim: if speaker == Some(id) { site.claim.clone() } else { None },
+        question: if speaker == Some(id) { asked } else { None },
         fenced: takeover.is_some_and(|takeover| takeover.fenced),
         hands_over: election.is_some_and(super::record::phase::ElectionState::ends_turn)
             && record.primary == Some(id),
@@ -132,9 +132,7 @@ fn archive_assignment(record: &GroupRecord, id: NodeId) -> Option<Box<ArchiveAss
 /// The settings that keepers store, in case the monitor loses its record.
 fn backup(record: &GroupRecord) -> MonitorBackup {
     let policy = |node: &NodeRecord| NodePolicy {
-        zone: node.zone.clone(),
-        candidate_priority: node.candidate_priority,
-        replication_quorum: node.replication_quorum,
+        preferences: node.preferences.clone(),
         maintenance: node.maintenance,
         dropping: node.dropping,
         cascade: node.cascade,
@@ -271,7 +269,7 @@ fn upstream_of(
     primary: NodeId,
     sync_member: bool,
 ) -> StandbyUpstream {
-    let standby = node.cascade.upstream.filter(|_| !sync_member);
+    let standby = if sync_member { None } else { node.cascade.upstream };
     match standby.filter(|id| *id != primary && record.nodes.contains_key(id)) {
         Some(node) => StandbyUpstream::Standby { node, primary },
         None => StandbyUpstream::Primary { node: primary },

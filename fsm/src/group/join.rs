@@ -11,6 +11,7 @@ use shared::event::EventKind;
 use shared::goal::{CascadeState, CertifiedServers, PendingCommands};
 use shared::ids::{NodeId, NodeName};
 use shared::report::DataState;
+use shared::settings::NodePreferences;
 use shared::state::NodeState;
 
 /// A join that was accepted.
@@ -196,7 +197,7 @@ fn addressed(node: &NodeRecord, request: &JoinRequest) -> NodeRecord {
         host: request.host.clone(),
         port: request.port,
         rest: request.rest.clone(),
-        zone: request.zone.clone(),
+        preferences: NodePreferences { zone: request.zone.clone(), ..node.preferences },
         process: request.process.clone(),
         ..node.clone()
     }
@@ -314,9 +315,11 @@ fn new_node(record: &GroupRecord, request: &JoinRequest, secret: &str, now: Now)
         host: request.host.clone(),
         port: request.port,
         rest: request.rest.clone(),
-        zone: request.zone.clone(),
-        candidate_priority: request.candidate_priority,
-        replication_quorum: request.replication_quorum,
+        preferences: NodePreferences::new(
+            request.zone.clone(),
+            request.candidate_priority,
+            request.replication_quorum,
+        ),
         secret: secret.to_owned(),
         absent: false,
         admission: record.ticket,

@@ -23,12 +23,15 @@ pub(super) fn record_positions(
 ) {
     let Some(report) = view.report(id).filter(|report| !report.behind) else { return };
     let postgres = &report.postgres;
-    let own = postgres
-        .timeline
-        .zip(postgres.replayed.max(postgres.complete))
-        .filter(|_| postgres.running);
+    let own = if postgres.running {
+        postgres.timeline.zip(postgres.replayed.max(postgres.complete))
+    } else {
+        None
+    };
     let mut reached: Vec<_> = own.into_iter().map(|at| (id, at)).collect();
-    if let Some(timeline) = postgres.timeline.filter(|_| record.primary == Some(id)) {
+    if let Some(timeline) = postgres.timeline
+        && record.primary == Some(id)
+    {
         let rows = report.replicas.iter().filter_map(|row| Some((row.node, row.replayed?)));
         reached.extend(rows.map(|(_, replayed)| (id, (timeline, replayed))));
     }
@@ -104,7 +107,7 @@ pub(super) fn expected_end(
     let end = record.lineage.position_on(postgres.timeline?, postgres.lsn?)?;
     let grows = report.streaming || postgres.running && postgres.in_recovery == Some(false);
     let seen = min_position(record, view, id).max(seen_by_primary(record, view, id));
-    seen.filter(|_| grows).max(Some(end))
+    if grows { seen.max(Some(end)) } else { Some(end) }
 }
 
 /// The end of a standby's log as the primary last saw it.
@@ -138,7 +141,10 @@ pub struct MissingLog {
 /// What the log of the recorded primary lacks of the WAL that a standby received from it. If anything is missing, the
 /// primary was set back.
 pub(crate) fn missing_from_primary(record: &GroupRecord, view: &GroupView) -> Option<MissingLog> {
-    let primary = record.primary.filter(|_| record.phase == GroupPhase::Serving)?;
+    if record.phase != GroupPhase::Serving {
+        return None;
+    }
+    let primary = record.primary?;
     view.missing.filter(|missing| view.report(primary).and_then(|it| it.end) == Some(missing.end))
 }
 

@@ -179,7 +179,7 @@ pub(crate) fn rank(
             is_usable: group.blocking_condition(*id).is_none() && node.failed_logins.is_empty(),
             is_ready: group.failed_conditions(*id).is_empty(),
             overdue_ms: Reverse(if is_overdue { replay_ms } else { 0 }),
-            priority: node.candidate_priority,
+            priority: node.preferences.candidate_priority,
             lost_slots: Reverse(group.slots_left_behind(*id).len()),
             replay_s: Reverse(replay_ms / 1000),
             position: *position,

@@ -3,7 +3,7 @@
 //! With `number_sync_standbys = 0`, commits wait for one standby while any is fit, and are asynchronous otherwise.
 //! From 1 on, they always wait for that many: writes block rather than lose durability.
 
-use super::eligibility::NodeJob;
+use super::eligibility::{MAX_CLOSE_LAG_BYTES, NodeJob};
 use super::record::GroupRecord;
 use super::snapshot::GroupSnapshot;
 use super::view::{NodeEvidence, is_streaming};
@@ -12,10 +12,6 @@ use shared::report::ReplicaRow;
 use shared::spec::SyncSpec;
 use shared::state::NodeState;
 use std::collections::BTreeSet;
-
-/// The largest lag of a standby that is close to its primary: one WAL segment of the default size. Commits and
-/// switchovers that need a standby with a larger lag would wait for long while it catches up.
-pub const MAX_CLOSE_LAG_BYTES: u64 = 16 * 1024 * 1024;
 
 impl<'a> GroupSnapshot<'a> {
     /// The spec that the current primary should have now, with the next generation.

@@ -69,7 +69,10 @@ impl SegmentRange {
         let in_segment = u64::from(low).checked_mul(segment_size)?;
         // The lower half counts segments within 4 GB.
         let start = (u64::from(high) << 32).checked_add(in_segment)?;
-        u32::try_from(in_segment).ok().filter(|_| segment_size > 0)?;
+        if segment_size == 0 {
+            return None;
+        }
+        u32::try_from(in_segment).ok()?;
         let end = Lsn(start.checked_add(segment_size)?);
         Some(Self { timeline, start: Lsn(start), end })
     }

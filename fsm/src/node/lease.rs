@@ -210,7 +210,8 @@ impl PrimaryLease {
     ) -> Option<Millis> {
         let by_group = self.group_until(in_force, lease_ms).map(|until| {
             let needs_standbys = in_force.is_some_and(|spec| spec.required > 0);
-            let moment = woke.filter(|_| needs_standbys).map(|woke| woke.plus(lease_ms / MOMENT));
+            let moment =
+                if needs_standbys { woke.map(|woke| woke.plus(lease_ms / MOMENT)) } else { None };
             let in_time = until.minus(lease_ms / STOP);
             in_time.max(moment.unwrap_or(in_time))
         });

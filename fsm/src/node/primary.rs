@@ -125,7 +125,7 @@ fn standby_history(view: &LocalView) -> Option<&ServerHistory> {
         Some(server) => server.in_recovery,
         None => matches!(view.end, LogEnd::Replayed(_)),
     };
-    view.history().filter(|_| in_recovery && !view.promoting)
+    if in_recovery && !view.promoting { view.history() } else { None }
 }
 
 /// Whether a log belongs to the group up to its very end, and so is the one with which its node was elected. If it
@@ -358,7 +358,7 @@ pub fn promotion(history: &ServerHistory, lineage: &Lineage, epoch: Epoch) -> Ve
     VerifiedPromotion {
         epoch,
         timeline: history.timeline,
-        parent: parent.filter(|_| !first),
+        parent: if first { None } else { parent },
         start: history.start(),
         ancestors: history.ancestors.clone(),
     }

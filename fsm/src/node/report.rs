@@ -30,7 +30,7 @@ pub fn report(
         accepted: Some(AcceptedAssignment { order: assignment.order, epoch: assignment.epoch }),
         sealed: sealed_log(view, persisted),
         in_force: in_force(view, persisted),
-        promoted: persisted.promoted.clone().filter(|_| view.is_writable()),
+        promoted: if view.is_writable() { persisted.promoted.clone() } else { None },
         failed: cannot_serve(view, persisted).map(str::to_owned).or(report.failed),
         diverged: diverged_log(view, persisted),
         behind: persisted.is_behind(view),

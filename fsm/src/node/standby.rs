@@ -226,7 +226,7 @@ fn from_archive(view: &LocalView, upstream: &goal::StandbyUpstream) -> NodePlan 
             NodePlan::step(state, PlanStep::Configure(ManagedFile::SEALED))
         }
         (PostmasterState::Starting | PostmasterState::Running, _) => {
-            let step = view.stall.remedy(ARCHIVE_STALL).filter(|_| view.server.is_some());
+            let step = if view.server.is_some() { view.stall.remedy(ARCHIVE_STALL) } else { None };
             let next = step.map_or(NextAction::Wait("WAL from the archive"), NextAction::Do);
             NodePlan::new(state, next)
         }

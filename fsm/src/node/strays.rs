@@ -40,7 +40,8 @@ impl PersistedState {
 
     /// Whether the log may have got such a timeline from an archive or a backup. The next admission compares it.
     pub(super) fn may_have_restored_stray(&self, view: &LocalView) -> bool {
-        let timeline = view.history().filter(|_| self.restored).map(|history| history.timeline);
+        let timeline =
+            if self.restored { view.history().map(|history| history.timeline) } else { None };
         let mut lineage = self.assignment.lineage.0.iter();
         lineage.any(|entry| Some(entry.timeline) == timeline && entry.consecutive.is_some())
     }

@@ -151,7 +151,7 @@ impl PersistedState {
         let before = before.cloned().unwrap_or_else(|| Self::of(assignment.clone()));
         // The WAL that it fetches does not come through its admission.
         let fetches = matches!(assignment.goal, NodeGoal::FastForward { .. });
-        let admitted = before.admitted.filter(|_| !fetches);
+        let admitted = if fetches { None } else { before.admitted };
         Ok(Some(Self { assignment: assignment.clone(), sealed, admitted, ..before }))
     }
 
@@ -466,14 +466,17 @@ pub enum SyncProgress {
 impl LocalView {
     /// The end of the node's log if it is established (rule 4), with the log's history.
     pub fn established(&self) -> Option<(&ServerHistory, Lsn)> {
-        let end = self.clean_end().or(self.end.lsn()).filter(|_| !self.is_writable())?;
+        if self.is_writable() {
+            return None;
+        }
+        let end = self.clean_end().or(self.end.lsn())?;
         Some((self.history()?, end))
     }
 
     /// The same if nothing is left to replay, so that the data are those of that position.
     pub fn replayed(&self) -> Option<(&ServerHistory, Lsn)> {
         let is_replayed = matches!(self.end, LogEnd::Replayed(_)) || self.clean_end().is_some();
-        self.established().filter(|_| is_replayed)
+        if is_replayed { self.established() } else { None }
     }
 
     fn clean_end(&self) -> Option<Lsn> {

@@ -5,6 +5,7 @@ use crate::Now;
 use crate::group::record::{ArchiveRecord, AutomationPause, GroupRecord, NodeRecord, SiteRecord};
 use shared::goal::{CascadeState, GroupMember, NodeGoal, NodePolicy, PendingCommands};
 use shared::ids::NodeId;
+use shared::settings::NodePreferences;
 use shared::state::NodeState;
 
 /// Restores the operators' settings, as far as a keeper has saved them.
@@ -95,11 +96,10 @@ fn restored_node(
 }
 
 fn restore_policy(node: &mut NodeRecord, policy: &NodePolicy) {
-    if node.joined.is_none() {
-        node.zone.clone_from(&policy.zone);
+    let reported = std::mem::replace(&mut node.preferences, policy.preferences.clone());
+    if node.joined.is_some() {
+        node.preferences.zone = reported.zone;
     }
-    node.candidate_priority = policy.candidate_priority;
-    node.replication_quorum = policy.replication_quorum;
     node.maintenance = policy.maintenance;
     node.dropping = policy.dropping;
     node.cascade = policy.cascade;
@@ -112,9 +112,7 @@ fn absent_node(member: &GroupMember) -> NodeRecord {
         host: member.host.clone(),
         port: member.port,
         rest: member.rest.clone(),
-        zone: None,
-        candidate_priority: 50,
-        replication_quorum: true,
+        preferences: NodePreferences::default(),
         secret: String::new(),
         absent: true,
         admission: member.admission,

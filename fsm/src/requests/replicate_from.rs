@@ -81,7 +81,10 @@ impl RequestContext<'_> {
         from: NodeId,
     ) -> Result<(), ApiError> {
         let record = self.group.record;
-        if record.primary == Some(id) || record.primary == Some(from) || !node.replication_quorum {
+        if record.primary == Some(id)
+            || record.primary == Some(from)
+            || !node.preferences.replication_quorum
+        {
             return Ok(());
         }
         let demanded = record.number_sync_standbys();

@@ -39,7 +39,7 @@ impl RequestContext<'_> {
             return Ok(self.already(format!("{key} of {name} is {value} already")));
         }
         let before = node_value(self.group.record, node, key);
-        let not_yet = self.not_yet(id, &changed).filter(|_| key == NodeKey::ReplicateFrom);
+        let not_yet = if key == NodeKey::ReplicateFrom { self.not_yet(id, &changed) } else { None };
         let not_yet = not_yet.map(|why| format!("; {why}")).unwrap_or_default();
         let mut next = self.group.record.clone();
         next.nodes.insert(id, changed);
@@ -67,11 +67,11 @@ impl RequestContext<'_> {
                         format!("'{value}' is not a number from 0 to 100"),
                     ));
                 }
-                changed.candidate_priority = priority;
+                changed.preferences.candidate_priority = priority;
             }
             NodeKey::ReplicationQuorum => {
-                changed.replication_quorum = parse(value, "true or false")?;
-                if !changed.replication_quorum
+                changed.preferences.replication_quorum = parse(value, "true or false")?;
+                if !changed.preferences.replication_quorum
                     && self.group.record.settings.number_sync_standbys.is_some()
                 {
                     self.keeps_enough(id, &node.name)?;
@@ -86,7 +86,7 @@ impl RequestContext<'_> {
             }
             NodeKey::Zone => {
                 check_zone(value)?;
-                changed.zone = (!value.is_empty()).then(|| value.to_owned());
+                changed.preferences.zone = (!value.is_empty()).then(|| value.to_owned());
             }
             NodeKey::Name => {
                 let name: NodeName = value.parse().map_err(|error: shared::ids::InvalidName| {
@@ -194,12 +194,12 @@ impl RequestContext<'_> {
 /// A setting of a node as text.
 fn node_value(record: &GroupRecord, node: &NodeRecord, key: NodeKey) -> String {
     match key {
-        NodeKey::CandidatePriority => node.candidate_priority.to_string(),
-        NodeKey::ReplicationQuorum => node.replication_quorum.to_string(),
+        NodeKey::CandidatePriority => node.preferences.candidate_priority.to_string(),
+        NodeKey::ReplicationQuorum => node.preferences.replication_quorum.to_string(),
         NodeKey::ReplicateFrom => {
             node.cascade.replicate_from.map_or_else(|| "none".to_owned(), |id| record.name_of(id))
         }
-        NodeKey::Zone => node.zone.clone().unwrap_or_default(),
+        NodeKey::Zone => node.preferences.zone.clone().unwrap_or_default(),
         NodeKey::Name => node.name.to_string(),
         NodeKey::Host => node.host.clone(),
         NodeKey::Port => node.port.to_string(),

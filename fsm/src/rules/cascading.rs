@@ -32,7 +32,9 @@ pub(super) fn reattached(context: &RuleContext<'_>) -> Option<RuleChange> {
         Some((*id, node, upstream, why_reattach(&context.group, *id, node, upstream)?))
     })?;
     let mut next = with_upstream(record, id, None);
-    if let Some(node) = next.nodes.get_mut(&id).filter(|_| reason.is_failed_attempt) {
+    if let Some(node) = next.nodes.get_mut(&id)
+        && reason.is_failed_attempt
+    {
         node.cascade.failed_attempts = node.cascade.failed_attempts.saturating_add(1);
     }
     let (from, to) = (record.name_of(upstream), primary_name(record));

@@ -329,7 +329,9 @@ fn end_of_command(
     let is_carried_out = command == operation.id && done >= command;
     // A failure of the old copy may be the reason for the new one, so it does not end the operation.
     let is_of_old_copy = copies && !is_carried_out;
-    if let Some(failed) = report.failed.as_ref().filter(|_| !is_of_old_copy) {
+    if let Some(failed) = report.failed.as_ref()
+        && !is_of_old_copy
+    {
         return Some((OperationOutcome::Failed, format!("{name}: {failed}")));
     }
     if copies && let Some(why) = no_source(group) {

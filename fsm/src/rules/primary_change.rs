@@ -271,7 +271,8 @@ fn reserve_timeline(next: &mut GroupRecord, group: &GroupSnapshot<'_>) {
     let reports = group.view.nodes.values().filter_map(|evidence| evidence.report.as_ref());
     let seen = reports.filter_map(|report| report.postgres.timeline).max().unwrap_or_default();
     let highest = next.highest_timeline.max(seen);
-    let consecutive = next.primary.filter(|_| group.is_streamed() && group.why_skips().is_none());
+    let consecutive =
+        if group.is_streamed() && group.why_skips().is_none() { next.primary } else { None };
     let free = TimelineId(highest.0.saturating_add(if consecutive.is_some() { 1 } else { 2 }));
     next.highest_timeline = next.site.as_ref().map_or(free, |site| site.own_timeline(free));
     let entry = LineageEntry::reserved(next.epoch, next.highest_timeline);

@@ -28,11 +28,11 @@ pub(super) fn adopted(context: &RuleContext<'_>) -> Option<RuleChange> {
     }
     let rebuilt = rebuild(&context.group).ok()?;
     let next = rebuilt.record;
-    let outcome = match next.primary.filter(|_| next.phase.election().is_none()) {
-        Some(primary) => {
+    let outcome = match next.primary {
+        Some(primary) if next.phase.election().is_none() => {
             format!("{} remains the primary of epoch {}", next.name_of(primary), next.epoch)
         }
-        None => format!("a primary after epoch {} is to be elected", next.epoch),
+        Some(_) | None => format!("a primary after epoch {} is to be elected", next.epoch),
     };
     let absent = if rebuilt.absent.is_empty() {
         String::new()

@@ -74,7 +74,7 @@ fn founder(group: &GroupSnapshot<'_>) -> Option<GroupFounder> {
             | DataState::Rebuilding
             | DataState::Unusable => return None,
         };
-        Some((is_empty, node.candidate_priority == 0, *id))
+        Some((is_empty, node.preferences.candidate_priority == 0, *id))
     });
     let (is_empty, _, id) = ranked.min()?;
     Some(GroupFounder { id, has_cluster: !is_empty })
@@ -199,7 +199,9 @@ pub(super) fn two_standbys(context: &RuleContext<'_>) -> Option<RuleChange> {
     let listed: Vec<_> = record
         .nodes
         .iter()
-        .filter(|(id, node)| **id != primary && node.replication_quorum && !node.dropping)
+        .filter(|(id, node)| {
+            **id != primary && node.preferences.replication_quorum && !node.dropping
+        })
         .map(|(id, _)| *id)
         .collect();
     // A node that returns to the primary from another standby is unavailable for a moment.

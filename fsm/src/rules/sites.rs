@@ -55,7 +55,9 @@ pub(super) fn terms_read(context: &RuleContext<'_>) -> Option<RuleChange> {
     let own = known.terms.of(known.number).cloned();
     let newest = other.clone().into_iter().chain(own).max_by_key(|declared| declared.term)?;
     let mut reason = describe(&newest);
-    if let Some(other) = other.filter(|_| is_overtaken) {
+    if let Some(other) = other
+        && is_overtaken
+    {
         reason = format!("{reason}: {} has taken over, so this site stops", other.site);
         stop_serving(&mut next, &other, context);
     } else if let Some(cluster) = next.standby_cluster_mut()

@@ -36,5 +36,5 @@ pub(super) fn obstacle(now: &GroupSnapshot<'_>, world: &PredictedWorld) -> Optio
     let whys: Vec<_> =
         standbys.iter().filter_map(|id| blocked(*id).or(locked_out(*id)).or(held(*id))).collect();
     let are_enough = standbys.len() - whys.len() >= world.record.number_sync_standbys();
-    blocked(primary).or(whys.into_iter().next().filter(|_| !are_enough))
+    if are_enough { blocked(primary) } else { blocked(primary).or(whys.into_iter().next()) }
 }

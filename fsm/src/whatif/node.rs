@@ -130,7 +130,7 @@ impl PredictedGroup<'_> {
         report.promoted = Some(VerifiedPromotion {
             epoch: assignment.epoch,
             timeline,
-            parent: before.filter(|_| reserved.is_some()).map(|position| position.epoch),
+            parent: if reserved.is_some() { before.map(|position| position.epoch) } else { None },
             start,
             ancestors: Vec::new(),
         });

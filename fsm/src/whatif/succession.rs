@@ -98,7 +98,7 @@ fn remarks(group: &GroupSnapshot<'_>, id: NodeId) -> Vec<&'static str> {
     if group.report(id).is_none_or(|report| !report.streaming) {
         remarks.push("it is not streaming now");
     }
-    if group.node(id).is_some_and(|node| !node.replication_quorum) {
+    if group.node(id).is_some_and(|node| !node.preferences.replication_quorum) {
         remarks.push("commits never wait for it: it would first fetch what it lacks");
     }
     remarks

@@ -3,10 +3,15 @@
 use super::assignments::{assignment, goals, spec};
 use super::bodies::bodies;
 use super::{NEW, UPSTREAM, memories};
+use fsm::Millis;
+use fsm::node::delay::{MonitorContact, StepDelay, StepSituation};
 use fsm::node::plan::NextAction;
 use fsm::node::primary::cannot_serve;
 use fsm::node::view::PersistedState;
-use fsm::node::{LocalData, LocalView, ManagedFile, NodePlan, PostmasterState, ServerState, plan};
+use fsm::node::{
+    LocalData, LocalView, ManagedFile, NodePlan, PlanStep, PostmasterState, ServerFault,
+    ServerState, plan,
+};
 use shared::goal::{self, NodeGoal};
 use shared::history::{EpochStart, HistorySegment, LineageEntry, ServerHistory};
 use shared::ids::{Epoch, TimelineId};
@@ -31,9 +36,10 @@ fn a_server_whose_files_were_removed_is_stopped_before_they_are_copied() {
             assignment.goal,
             NodeGoal::Wait | NodeGoal::Primary { .. } | NodeGoal::Dropped
         );
-        for persisted in memories(&assignment).into_iter().filter(|_| !others) {
+        let memories = if others { Vec::new() } else { memories(&assignment) };
+        for persisted in memories {
             let next = plan(&body, Some(&persisted)).next;
-            let stops = [fsm::node::PlanStep::StopFast, fsm::node::PlanStep::StopImmediate];
+            let stops = [PlanStep::StopFast, PlanStep::StopImmediate];
             assert!(stops.map(NextAction::Do).contains(&next), "{:?}: {next:?}", assignment.goal);
         }
     }
@@ -101,14 +107,65 @@ fn an_accepted_timeline_is_valid_on_its_node_only() {
     };
     let persisted = PersistedState { admitted: None, ..memories(&assignment).remove(0) };
     let next = |view: &LocalView| plan(view, Some(&persisted)).next;
-    let clone = NextAction::Do(fsm::node::PlanStep::Clone { from: UPSTREAM });
+    let clone = NextAction::Do(PlanStep::Clone { from: UPSTREAM });
     assert_eq!(next(&sealed(&[(1, 400)], 2, 500)), clone);
     assert_eq!(next(&sealed(&[(1, 400), (2, 450)], 3, 500)), clone);
     let admitted = |view: &LocalView| {
-        matches!(next(view), NextAction::Do(fsm::node::PlanStep::Admit { upstream: UPSTREAM, .. }))
+        matches!(next(view), NextAction::Do(PlanStep::Admit { upstream: UPSTREAM, .. }))
     };
     assert!(admitted(&sealed(&[], 1, 400)));
     assert!(admitted(&sealed(&[(1, 400), (2, 600)], NEW.0, 700)));
-    let rewind = NextAction::Do(fsm::node::PlanStep::Rewind { from: UPSTREAM });
+    let rewind = NextAction::Do(PlanStep::Rewind { from: UPSTREAM });
     assert_eq!(next(&sealed(&[], 1, 401)), rewind);
+}
+
+#[test]
+fn a_fault_stops_a_running_server_and_delays_no_immediate_stop() {
+    let at_once = NextAction::Do(PlanStep::StopImmediate);
+    for persisted in goals().iter().flat_map(memories) {
+        let goal = &persisted.assignment.goal;
+        for (body, _) in bodies() {
+            let next = |fault| plan(&LocalView { fault, ..body.clone() }, Some(&persisted)).next;
+            let (usual, broken) = (next(None), next(Some(ServerFault::BrokenSessions)));
+            let replaced = next(Some(ServerFault::ReplacedTablespace));
+            if body.process == PostmasterState::Stopped || *goal == NodeGoal::Maintenance {
+                assert_eq!([&broken, &replaced], [&usual; 2]);
+                continue;
+            }
+            assert_eq!(replaced, at_once);
+            if usual == at_once || matches!(goal, NodeGoal::Seal { .. }) {
+                assert_eq!(broken, usual);
+            } else if matches!(goal, NodeGoal::Primary { .. } | NodeGoal::Follow { .. }) {
+                assert_eq!(broken, NextAction::Do(PlanStep::StopFast));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_silent_monitor_delays_a_step_for_one_lease_at_most() {
+    let (view, persisted) = (&empty_view(), &memories(&goals()[0])[0]);
+    let postpones = |step: &PlanStep, ms, holds_lease| {
+        let contact = MonitorContact {
+            first_call_ms: Some(ms),
+            answer_age_ms: Some(u64::MAX),
+            has_new_assignment: false,
+        };
+        let situation = StepSituation {
+            view,
+            persisted,
+            contact,
+            holds_lease,
+            planned_ms: ms,
+            backlog: None,
+            is_failed: false,
+        };
+        StepDelay::default().postpones(step, &situation, Millis(ms))
+    };
+    let late = persisted.assignment.timers.lease_ms + 1;
+    for step in [PlanStep::StartPrimary, PlanStep::Promote { timeline: TimelineId(3) }] {
+        assert!(postpones(&step, 0, true) && !postpones(&step, late, true), "{step:?}");
+    }
+    assert!(postpones(&PlanStep::StartPrimary, late, false));
+    assert!(!postpones(&PlanStep::StopImmediate, 0, false));
 }

@@ -65,12 +65,11 @@ impl KeeperAgent {
                         self.maintain_settings(observed).await;
                     }
                     let since = self.action.since;
-                    let progress = self
-                        .node
-                        .server()
-                        .replay()
-                        .progress()
-                        .filter(|_| *what == StepView::REPLAY);
+                    let progress = if *what == StepView::REPLAY {
+                        self.node.server().replay().progress()
+                    } else {
+                        None
+                    };
                     self.show_step(what, progress, since);
                 }
                 // A primary that has to drain may wait long for its hook and still needs its lease.

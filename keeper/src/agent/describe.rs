@@ -16,7 +16,7 @@ use shared::site::SiteReport;
 const OVERRIDDEN: &str = "synchronous_standby_names was changed outside pgtandem.conf, so commits may be on this node alone; the keeper is putting the sync set in force again";
 
 impl KeeperAgent {
-    /// The report for this look. The link adds the call counters.
+    /// The report for this observation. The link adds the call counters.
     pub(super) fn describe(&mut self, observed: &NodeObservation, plan: &NodePlan) -> NodeReport {
         let mut of_node = self.node.describe(observed);
         if let Some((archive, readiness)) = self.archive.as_ref().zip(of_node.readiness.as_mut()) {
@@ -27,18 +27,21 @@ impl KeeperAgent {
             leaving: self.leaving_since.is_some(),
             room: self.channels.disks.borrow().iter().map(disk_space).collect(),
             vetoes: self.hooks.vetoes(),
-            step: self.channels.step.borrow().clone().filter(|_| plan.next != NextAction::Reached),
+            step: if plan.next == NextAction::Reached {
+                None
+            } else {
+                self.channels.step.borrow().clone()
+            },
             warnings: self.warnings(),
             archive: self.archive.as_ref().map(ArchiveClient::view),
             keeper_version: env!("CARGO_PKG_VERSION").to_owned(),
             saved: self.saved_state().map(Box::new),
             site: self.site_report().map(Box::new),
-            catalogue: self
-                .node
-                .pgconfig()
-                .settings()
-                .catalogue()
-                .filter(|_| self.wants_catalogue()),
+            catalogue: if self.wants_catalogue() {
+                self.node.pgconfig().settings().catalogue()
+            } else {
+                None
+            },
             ..of_node
         };
         report(&observed.view, self.node.persisted(), plan, measured)

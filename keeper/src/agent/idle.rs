@@ -1,9 +1,9 @@
 //! Waiting while the node has reached its goal. No event reports that a standby starts or stops streaming, so the
-//! keeper queries PostgreSQL four times in each report interval, with cheap statements. A complete look, with files
+//! keeper queries PostgreSQL four times in each report interval, with cheap statements. A complete observation, with files
 //! and a plan, follows only after a difference other than in positions, or shortly before the next report.
 //!
 //! An idle server is queried once for each answer of the monitor, and the end of a stream is that of its process. Its
-//! complete look follows after a difference, or after some intervals.
+//! complete observation follows after a difference, or after some intervals.
 //!
 //! What must hold: the proof of the lease is as fresh as rule 12 of docs/internals/safety.md requires. While the
 //! monitor grants the lease, the replies of the standbys add nothing to it.
@@ -23,7 +23,7 @@ use postgres::session::primary::WalsenderRow;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The time between the complete looks at an idle node, which detect changes of its files.
+/// The time between the complete observations of an idle node, which detect changes of its files.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What has ended a wait.
@@ -53,14 +53,14 @@ pub struct IdleServer {
 
 impl KeeperAgent {
     /// Whether the node only has to continue as it is. A primary that holds its lease only by its standbys needs
-    /// complete looks.
+    /// complete observations.
     pub(super) fn is_steady(&self) -> bool {
         let is_granted = !self.lease.serves() || self.lease.is_granted();
         let is_asked_to_reload = self.channels.reload.has_changed().unwrap_or(false);
         is_granted && !is_asked_to_reload && !self.needs_proof() && self.leaving_since.is_none()
     }
 
-    /// Waits until the next complete look is due.
+    /// Waits until the next complete observation is due.
     pub(super) async fn wait_while_steady(
         &mut self,
         observed: &NodeObservation,
@@ -119,7 +119,7 @@ impl KeeperAgent {
             && !self.node.local().state().claimed
     }
 
-    /// If the server is slow, a complete look follows and reports it.
+    /// If the server is slow, a complete observation follows and reports it.
     async fn is_unchanged(&mut self, observed: &NodeObservation, positions: Positions) -> bool {
         if !self.is_steady() {
             return false;

@@ -134,7 +134,10 @@ impl KeeperAgent {
             .is_some_and(|persisted| matches!(persisted.assignment.goal, NodeGoal::Primary { .. }));
         let accepted = self.node.persisted().map(|persisted| persisted.assignment.order);
         self.lease.update(|lease| {
-            if let Some(accepted) = accepted.filter(|_| !primary && !observed.view.is_primary()) {
+            if let Some(accepted) = accepted
+                && !primary
+                && !observed.view.is_primary()
+            {
                 lease.end(accepted);
             }
         });

@@ -44,8 +44,9 @@ impl KeeperAgent {
     }
 
     fn is_confirmed(&mut self, view: &LocalView) -> bool {
-        let Some(extent) = self.node.server().log().extent.filter(|_| view.established().is_some())
-        else {
+        let extent =
+            if view.established().is_some() { self.node.server().log().extent } else { None };
+        let Some(extent) = extent else {
             if matches!(view.data, LocalData::Present { .. }) {
                 let why = "the end of its WAL cannot be read from pg_wal";
                 self.node.server_mut().record_start_failure(Some(why));

@@ -31,7 +31,7 @@ pub async fn take(gate: Arc<ArchiveGate>) {
         };
         if let Some(epoch) = due {
             tokio::select! {
-                () = hedge(&gate, epoch) => {}
+                () = retry(&gate, epoch) => {}
                 () = over(&gate, epoch) => {
                     tracing::warn!("cancelled the backup of epoch {epoch}: this node is no longer the primary");
                     gate.condition.send_modify(|condition| condition.backup = None);
@@ -66,7 +66,7 @@ pub(super) async fn over(gate: &ArchiveGate, epoch: Epoch) {
     drop(facts.wait_for(|facts| !goes_on(facts)).await);
 }
 
-async fn hedge(gate: &ArchiveGate, epoch: Epoch) {
+async fn retry(gate: &ArchiveGate, epoch: Epoch) {
     let mut failures = 0;
     loop {
         let began = Instant::now();
@@ -81,8 +81,10 @@ async fn hedge(gate: &ArchiveGate, epoch: Epoch) {
                 }
                 gate.condition.send_modify(|condition| {
                     // A restore from this backup does not need the missing WAL before it.
-                    let gap = condition.gap.take().filter(|_| !taken);
-                    (condition.backup, condition.gap) = (None, gap);
+                    if taken {
+                        condition.gap = None;
+                    }
+                    condition.backup = None;
                 });
                 gate.remember(|known| known.backed_up = epoch).await;
                 return;

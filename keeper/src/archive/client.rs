@@ -152,13 +152,13 @@ impl ArchiveClient {
         !self.sites.borrow().has_read
     }
 
-    /// Waits for news about the sites.
+    /// Waits for a change of the sites.
     pub async fn site_changed(&mut self) {
         // The sender exists as long as the keeper.
         drop(self.sites.changed().await);
     }
 
-    /// Passes the last look to the gate.
+    /// Passes the last observation to the gate.
     pub fn show(&self, facts: GateFacts) {
         self.facts.send_if_modified(|before| {
             let facts = Some(facts);
@@ -195,7 +195,7 @@ pub fn gate_facts(
     let is_replayed = persisted.restored || observed.view.file.restore;
     Some(GateFacts {
         persisted,
-        in_force: in_force.filter(|_| server.is_some()),
+        in_force: if server.is_some() { in_force } else { None },
         flushed: flushed.collect::<Vec<(_, Lsn)>>(),
         history: server.map(|server| server.history.clone()),
         checkpointed: observed.view.checkpointed,
@@ -208,11 +208,11 @@ pub fn gate_facts(
             .zip(observed.postgres.lsn)
             .map(|(timeline, lsn)| LogEnd { timeline, lsn }),
         ends_at: ends_at(observed),
-        replayed: observed
-            .view
-            .history()
-            .cloned()
-            .filter(|_| local.follows_archive() && is_replayed),
+        replayed: if local.follows_archive() && is_replayed {
+            observed.view.history().cloned()
+        } else {
+            None
+        },
     })
 }
 

@@ -1,4 +1,4 @@
-//! The keeper's side of the gate: answers `wal-push` and `wal-get` from the agent's last look and the present lease,
+//! The keeper's side of the gate: answers `wal-push` and `wal-get` from the agent's last observation and the present lease,
 //! and stores which files the archive has.
 //!
 //! What must hold: only `fsm::node::archive` permits a call, and only while a client of the gate waits for it. A file
@@ -55,7 +55,7 @@ const FOUND: &str = "archive.found";
 /// The size of `sun_path` without its last byte (unix(7)).
 const LONGEST_SOCKET: usize = 107;
 
-/// The part of the agent's last look that the gate needs.
+/// The part of the agent's last observation that the gate needs.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GateFacts {
     /// The accepted assignment.
@@ -87,7 +87,7 @@ pub struct ArchiveGate {
     pub archive: ArchiveConfig,
     pub instance: ServerInstance,
     pub state_dir: PathBuf,
-    /// `None` before the agent's first look.
+    /// `None` before the agent's first observation.
     pub facts: watch::Receiver<Option<GateFacts>>,
     /// The latest answers of the monitor.
     pub link_state: watch::Receiver<LinkState>,

@@ -44,7 +44,11 @@ pub fn waiting(dir: &DataDir) -> io::Result<Vec<String>> {
     for entry in fs::read_dir(status_dir(dir))? {
         let path = entry?.path();
         let name = path.file_stem().and_then(|name| name.to_str());
-        names.extend(name.filter(|_| has_mark(&path, READY)).map(str::to_owned));
+        if let Some(name) = name
+            && has_mark(&path, READY)
+        {
+            names.push(name.to_owned());
+        }
     }
     names.sort_by_key(|name| (!name.ends_with(".history"), name.clone()));
     Ok(names)

@@ -90,7 +90,7 @@ pub(super) async fn run_loop(gate: Arc<ArchiveGate>, known: watch::Sender<SiteKn
         facts.as_ref().is_some_and(|facts| facts.persisted.assignment.site.is_some())
     };
     while facts.wait_for(has_site).await.is_ok() {
-        // Slow work must not delay the next look at the declarations, on which the lease depends.
+        // Slow work must not delay the next observation of the declarations, on which the lease depends.
         tokio::join!(
             keeper.run_loop::<TermsWork>(),
             keeper.run_loop::<RightWork>(),

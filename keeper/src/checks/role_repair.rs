@@ -57,7 +57,8 @@ impl RoleWatch {
         self.end_repair(local).await;
         let goal = local.goal();
         let is_primary = matches!(goal, Some(NodeGoal::Primary { .. }));
-        let Some(passwords) = local.state().passwords.clone().filter(|_| is_primary) else {
+        let passwords = if is_primary { local.state().passwords.clone() } else { None };
+        let Some(passwords) = passwords else {
             return local.notices().set_failed(REPAIR, None);
         };
         let now = clock::now();
@@ -138,7 +139,7 @@ impl RoleWatch {
         verified.contains(&key) || scram::matches(verifier, password) && verified.insert(key)
     }
 
-    /// It runs beside the looks, since it may wait for a lock.
+    /// It runs beside the observations, since it may wait for a lock.
     fn begin_repair(
         &mut self,
         local: &LocalMember,

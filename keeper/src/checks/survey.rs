@@ -1,4 +1,4 @@
-//! The checks that need new connections, and so run rarely and beside the looks: a login at each member as after an
+//! The checks that need new connections, and so run rarely and beside the observations: a login at each member as after an
 //! election, and a visit of each database.
 
 use super::collations::of_collation;

@@ -52,10 +52,13 @@ pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiE
     let live = block_on(live(&address))?;
     let own = state.identity.as_ref().map(|identity| identity.node_id);
     let live = live.filter(|live| at(live, "/node_id") == json!(own));
-    let pid = std::fs::read_to_string(local.state_dir.join("keeper.lock"))
-        .ok()
-        .and_then(|text| text.trim().parse::<u32>().ok())
-        .filter(|_| live.is_some());
+    let pid = if live.is_some() {
+        std::fs::read_to_string(local.state_dir.join("keeper.lock"))
+            .ok()
+            .and_then(|text| text.trim().parse::<u32>().ok())
+    } else {
+        None
+    };
     let postmaster = PidFile::read(&DataDir::new(&local.pgdata)).ok().flatten();
     let running = postmaster.as_ref().is_some_and(|file| {
         postgres::process::is_postgres_of(file.pid, &DataDir::new(&local.pgdata).canonical())
@@ -77,7 +80,7 @@ pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiE
             "lease_suspended": state.suspended,
         },
         "postgres": {
-            "pid": postmaster.as_ref().filter(|_| running).map(|file| file.pid),
+            "pid": if running { postmaster.as_ref().map(|file| file.pid) } else { None },
             "data_dir": local.pgdata,
             "port": postmaster.as_ref().and_then(|file| file.port),
             "running": running,

@@ -86,7 +86,7 @@ impl ExpectedCopy {
                 "it belongs to another cluster: its system identifier is {own}, and must be {expected}"
             ));
         }
-        let log = self.log.as_ref().filter(|_| !found.is_of_the_primary);
+        let log = if found.is_of_the_primary { None } else { self.log.as_ref() };
         log.and_then(|log| log.why_not(found))
     }
 }

@@ -44,7 +44,7 @@ pub struct PrimaryStatus {
 pub struct LeaseGuard {
     lease: Arc<Mutex<PrimaryLease>>,
     changed: Arc<Notify>,
-    /// `None` before the agent's first look.
+    /// `None` before the agent's first observation.
     status: watch::Sender<Option<PrimaryStatus>>,
     /// The number of primaries that the guard has stopped.
     fences: watch::Sender<u64>,
@@ -94,7 +94,7 @@ impl LeaseGuard {
         self.changed.notify_one();
     }
 
-    /// The last status from the agent; `None` before its first look.
+    /// The last status from the agent; `None` before its first observation.
     pub fn status(&self) -> Option<PrimaryStatus> {
         self.status.borrow().clone()
     }
@@ -195,7 +195,7 @@ impl LeaseGuard {
     /// The epoch in which this node is the primary, if its lease is valid and its server accepts sessions.
     pub fn primary_epoch(&self) -> Option<Epoch> {
         let primary_epoch = self.status.borrow().as_ref().and_then(|status| status.primary_epoch);
-        primary_epoch.filter(|_| self.serves())
+        if self.serves() { primary_epoch } else { None }
     }
 }
 

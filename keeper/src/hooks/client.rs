@@ -138,7 +138,7 @@ impl HookClient {
         ClientRole::of(view, persisted).or(self.passed_on.as_ref().map(|facts| facts.role))
     }
 
-    /// Records that PostgreSQL has stopped, since no further look follows.
+    /// Records that PostgreSQL has stopped, since no further observation follows.
     pub fn record_end(&mut self) {
         let before = self.passed_on.clone().unwrap_or_default();
         self.pass_on(HookFacts { role: ClientRole::None, takes_writes: false, ..before });
@@ -146,8 +146,11 @@ impl HookClient {
 
     fn pass_on(&mut self, facts: HookFacts) {
         let is_new = self.passed_on.as_ref() != Some(&facts);
-        let Some(runner) = self.runner.as_ref().filter(|_| is_new) else { return };
-        // If the channel is full, the next look sends them again.
+        if !is_new {
+            return;
+        }
+        let Some(runner) = self.runner.as_ref() else { return };
+        // If the channel is full, the next observation sends them again.
         if runner.try_send(RunnerMessage::Facts(Box::new(facts.clone()))).is_ok() {
             self.passed_on = Some(facts);
         }

@@ -22,7 +22,7 @@ pub enum ClientRole {
 }
 
 impl ClientRole {
-    /// The role according to a look. `None` if PostgreSQL is starting, does not answer, or has not completed a
+    /// The role according to an observation. `None` if PostgreSQL is starting, does not answer, or has not completed a
     /// promotion: the last role then stays valid.
     pub fn of(view: &LocalView, persisted: &PersistedState) -> Option<Self> {
         match (view.process, &view.server) {

@@ -147,7 +147,7 @@ fn find_server(server: &LocalServer) -> Option<FoundData> {
 /// is its own, even if the server was started outside pgtandem.
 fn continues_own_log(local: &LocalMember, server: &LocalServer, history: &ServerHistory) -> bool {
     let is_primary = local.persisted().is_some_and(|persisted| persisted.promoted.is_some());
-    let known = local.state().landmark.as_ref().filter(|_| is_primary);
+    let known = if is_primary { local.state().landmark.as_ref() } else { None };
     known.is_some_and(|known| {
         disk(|| log_hash(server, history, known.at)).is_some_and(|hash| hash == known.hash)
     })

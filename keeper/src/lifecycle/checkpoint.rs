@@ -39,7 +39,8 @@ impl StopPreparation {
     /// If this fails, the shutdown checkpoint writes the pages.
     pub fn begin(&mut self, local: &LocalMember, server: &LocalServer) {
         let (target, advanced) = (server.target(), self.advanced.clone());
-        let timers = local.persisted().filter(|_| local.drains()).map(|it| it.assignment.timers);
+        let timers =
+            if local.drains() { local.persisted().map(|it| it.assignment.timers) } else { None };
         let max_wait = timers.map(|timers| Duration::from_millis(timers.max_replay_time_ms));
         *self.task = Some(tokio::spawn(async move {
             let written = async {

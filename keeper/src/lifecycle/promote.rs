@@ -18,7 +18,7 @@ use shared::report::PostgresView;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// How long the step polls for the end of recovery. After that the looks do, for as long as it takes.
+/// How long the step polls for the end of recovery. After that the observations do, for as long as it takes.
 const POLLED: Duration = Duration::from_secs(2);
 /// No event reports it, and writes wait.
 const POLL: Duration = Duration::from_millis(3);
@@ -152,7 +152,10 @@ pub async fn confirm_promotion(
 
 /// Only this node may have a segment that it did not receive completely, so the archive needs it from here.
 fn keep_for_archive(local: &LocalMember, server: &LocalServer, segment_size: u64) {
-    let Some(end) = server.log().end().lsn().filter(|_| local.config().archive.is_some()) else {
+    if local.config().archive.is_none() {
+        return;
+    }
+    let Some(end) = server.log().end().lsn() else {
         return;
     };
     let before = segment::number(end, segment_size);

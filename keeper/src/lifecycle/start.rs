@@ -42,7 +42,7 @@ pub async fn start(
         return Err(StepError::NotYet("the exit of the last postmaster"));
     }
     match end_children(server.instance()).await {
-        // The next look finds the server after it has written its lock file.
+        // The next observation finds the server after it has written its lock file.
         Err(PostmasterError::Another { .. }) => {
             return Err(StepError::NotYet("the server that was started outside pgtandem"));
         }

@@ -152,13 +152,14 @@ impl HealthWatch {
         let answer = self.link_state.borrow().answer.as_ref().map(|it| it.assignment.clone());
         let drains = answer.is_some_and(|it| it.goal == NodeGoal::Seal { drain: true });
         let is_stopping = self.postmaster.borrow().is_none();
-        if let Some(server) = of.filter(|_| drains || is_stopping)
+        if let Some(server) = of
+            && (drains || is_stopping)
             && checkpointer.observe(server.pid()).await == ProcessWork::Advanced
         {
             self.stop_advanced.send_replace(Some(clock::now()));
         }
         self.health.send_if_modified(|health| {
-            health.drained_at = self.stop_advanced.borrow().filter(|_| drains);
+            health.drained_at = if drains { *self.stop_advanced.borrow() } else { None };
             false
         });
     }
@@ -183,7 +184,9 @@ impl HealthWatch {
         of: Option<&Postmaster>,
         now: Millis,
     ) {
-        if let Some(server) = of.filter(|_| asked.connection.is_none()) {
+        if let Some(server) = of
+            && asked.connection.is_none()
+        {
             local.postgres.begin(now);
             let target = roles::keeper_at(server.instance(), &self.passwords.borrow());
             let old = |kept: &KeptSession| now.since(kept.opened) >= RENEWAL_MS;
@@ -205,7 +208,7 @@ impl HealthWatch {
         }
     }
 
-    /// Waits for a result, for a new server, or for `pause` milliseconds; `true`: the link has news instead.
+    /// Waits for a result, for a new server, or for `pause` milliseconds; `true`: the link has changed instead.
     async fn wait(&mut self, local: &mut LocalHealth, asked: &mut OpenChecks, pause: u64) -> bool {
         let OpenChecks { connection, kept, write, fault } = asked;
         tokio::select! {
@@ -235,7 +238,7 @@ impl HealthWatch {
     fn publish(&self, local: &LocalHealth, fault: Option<(i32, String)>, now: Millis) {
         let timeout_ms = self.timers().node_timeout_ms;
         let failure = local.failure(now, timeout_ms);
-        let broken = fault.filter(|_| local.failure(now, timeout_ms * 2).is_some());
+        let broken = if local.failure(now, timeout_ms * 2).is_some() { fault } else { None };
         self.health.send_if_modified(|health| {
             let was = health.failure.is_some();
             match (&failure, was) {

@@ -15,7 +15,7 @@ use fsm::node::{LocalView, LogEnd};
 use shared::lsn::LogPosition;
 use shared::report::{NodeReadiness, NodeReport};
 
-/// Facts that a look needs from other parts of the keeper.
+/// Facts that an observation needs from other parts of the keeper.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts, as in a view")]
 pub struct ObservationContext {

@@ -1,8 +1,8 @@
 //! `--create-replica`: the methods to make a copy, as the operator lists them. All methods share one trait: each is a
 //! program that fills a directory and reports its progress.
 //!
-//! The steps before and after are the same for every method, see `steps/copy.rs`. The checks of the result are in
-//! `steps/copy/check.rs`.
+//! The steps before and after are the same for every method, see `copies`. The checks of the result are in
+//! `copies/check.rs`.
 
 use crate::engine::ArchiveConfig;
 use crate::failure::KeeperFailure;

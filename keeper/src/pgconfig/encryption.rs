@@ -56,10 +56,12 @@ impl ServerEncryption {
         if local.config().postgres_tls == Some(PostgresTls::Off) {
             config.set("ssl", "off");
         }
-        let Some(certificate) = local.certificate().filter(|_| self.manages_encryption(local))
-        else {
+        let Some(certificate) = local.certificate() else {
             return;
         };
+        if !self.manages_encryption(local) {
+            return;
+        }
         let file = certificate.server_file().display().to_string();
         config.set_note(NOTE, certificate.mark());
         config.set("ssl", "on");

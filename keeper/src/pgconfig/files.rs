@@ -47,7 +47,9 @@ impl ServerConfiguration {
     pub(super) fn read_own_settings(&mut self, server: &LocalServer) {
         let (dir, files) = (&server.instance().data_dir, &mut *self.files);
         let is_busy = || files.is_read && is_being_written(&dir.join("postgresql.conf"));
-        if let Some(own) = disk(|| OwnSettings::read(dir).ok().filter(|_| !is_busy())) {
+        if let Ok(own) = disk(|| OwnSettings::read(dir))
+            && !disk(is_busy)
+        {
             (files.own, files.is_read) = (own, true);
         }
     }

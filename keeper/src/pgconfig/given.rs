@@ -38,7 +38,7 @@ impl GivenSettings {
         let names = config.note(NOTE).unwrap_or_default().split(' ');
         let value = |name: &str| Some((name.to_owned(), config.setting(name)?.to_owned()));
         let values: SettingValues = names.filter_map(value).collect();
-        let slots = config.setting(SLOTS).filter(|_| !values.contains_key(SLOTS));
+        let slots = if values.contains_key(SLOTS) { None } else { config.setting(SLOTS) };
         Self {
             revision: config.setting(MARK).and_then(|mark| mark.parse().ok()).unwrap_or_default(),
             hba: config
@@ -54,7 +54,9 @@ impl GivenSettings {
 
     /// Adds them to the file. Settings of pgtandem itself are not overridden.
     pub fn write(&self, config: &mut ManagedConfig) {
-        if let Some(slots) = self.slots.as_ref().filter(|_| !self.values.contains_key(SLOTS)) {
+        if let Some(slots) = self.slots.as_ref()
+            && !self.values.contains_key(SLOTS)
+        {
             config.set(SLOTS, slots);
         }
         if !self.hba.is_empty() {

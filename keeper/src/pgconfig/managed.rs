@@ -66,7 +66,7 @@ const SEALED: &[(&str, &str)] = &[
     ("recovery_min_apply_delay", "0"),
 ];
 
-/// How often a node of a standby cluster looks for new WAL in the archive. Each look starts some programs.
+/// How often a node of a standby cluster looks for new WAL in the archive. Each attempt starts some programs.
 const ARCHIVE_INTERVAL: &str = "3s";
 
 /// What the file depends on, besides the assignment.

@@ -315,7 +315,10 @@ impl ServerConfiguration {
 
     /// The server's first error about one of these rules, which are the last of the managed block.
     async fn rule_fault(&mut self, server: &LocalServer, rules: &[String]) -> Option<String> {
-        let block = self.hba.as_ref().filter(|_| !rules.is_empty())?;
+        if rules.is_empty() {
+            return None;
+        }
+        let block = self.hba.as_ref()?;
         let errors = server.open_session()?.rule_errors().await.ok()?;
         errors.iter().filter(|it| it.file.ends_with("/pg_hba.conf")).find_map(|it| {
             // The first line of the file is the mark of the block.

@@ -85,11 +85,11 @@ fn of_file(found: &FileError) -> FailedCondition {
     let FileError { name, file, line, error } = found;
     let file = file.as_deref().unwrap_or("postgresql.conf");
     let line = line.map(|line| format!(", line {line}")).unwrap_or_default();
-    match name.as_ref().filter(|_| error == "setting could not be applied") {
-        Some(name) => ReadyCondition::Start.fails(format!(
+    match name.as_ref() {
+        Some(name) if error == "setting could not be applied" => ReadyCondition::Start.fails(format!(
             "{file}{line}: invalid value of {name}; PostgreSQL would not start: correct it"
         )),
-        None => ReadyCondition::Reload.fails(format!(
+        Some(_) | None => ReadyCondition::Reload.fails(format!(
             "{file}{line}: {error}; PostgreSQL ignores reloads and would not start, so neither its role nor the sync set can change: correct it"
         )),
     }

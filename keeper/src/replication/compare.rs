@@ -164,9 +164,9 @@ async fn history_of(
     let assignment = local.assignment()?;
     // A standby has confirmed that it streams the timeline of the epoch; it cannot confirm more.
     let streamed = assignment.lineage.entry(assignment.epoch).map(|entry| entry.timeline);
-    let timeline = match streamed.filter(|_| matches!(local.follows_standby(), Ok(true))) {
-        Some(timeline) => timeline,
-        None => upstream.current_timeline().await?,
+    let timeline = match streamed {
+        Some(timeline) if matches!(local.follows_standby(), Ok(true)) => timeline,
+        Some(_) | None => upstream.current_timeline().await?,
     };
     let file = upstream.history_file(timeline).await?;
     ServerHistory::parse(timeline, &String::from_utf8_lossy(&file))

@@ -65,7 +65,7 @@ impl SlotKeeper {
         self.run.slots_at = Some(now);
         let Err(error) = self.try_slots(local, server, positions, end).await else { return };
         if server.open_session().is_none_or(PostgresSession::is_closed) {
-            // The next look says why the server is gone.
+            // The next observation says why the server is gone.
             tracing::debug!("cannot maintain the replication slots: {error}");
         } else {
             tracing::warn!("cannot maintain the replication slots: {error}");

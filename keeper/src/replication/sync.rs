@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// How long a step waits for the signs before the agent looks at the node again.
+/// How long a step waits for the signs before the agent observes the node again.
 const SIGNS_LIMIT: Duration = Duration::from_millis(1500);
 /// A walsender without a sign after this time is terminated. The standby connects again, and the new walsender reads
 /// the new configuration.

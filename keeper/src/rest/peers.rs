@@ -38,7 +38,7 @@ pub(super) async fn answer(State(source): State<SnapshotSource>, Path(id): Path<
     let (Some(member), Some(assigned)) = (member, assignment) else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    let certificate = snapshot.certificate.as_deref().filter(|_| member.certified.keeper);
+    let certificate = if member.certified.keeper { snapshot.certificate.as_deref() } else { None };
     let verified = certificate.map(|it| (Arc::clone(it.client()), it.name_of(member.id)));
     let question = b"GET /liveness HTTP/1.0\r\n\r\n";
     let keeper = reach(&member.rest, question, LONGEST_ANSWER, verified.as_ref());
@@ -110,7 +110,10 @@ async fn reach(
         }
     });
     let Some((word, answer)) = reached.await else { return ("silent", Vec::new()) };
-    let Some((first, stream)) = answer.filter(|_| more > 0) else { return (word, Vec::new()) };
+    if more == 0 {
+        return (word, Vec::new());
+    }
+    let Some((first, stream)) = answer else { return (word, Vec::new()) };
     let mut response = vec![first];
     // The first byte has shown that there is an answer; an incomplete rest is ignored.
     drop(timeout(REST_LIMIT, stream.take(more).read_to_end(&mut response)).await);

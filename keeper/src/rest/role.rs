@@ -2,7 +2,7 @@
 
 use super::query::StandbyConditions;
 use super::snapshot::NodeSnapshot;
-use fsm::group::sync::MAX_CLOSE_LAG_BYTES;
+use fsm::group::eligibility::MAX_CLOSE_LAG_BYTES;
 use shared::size::ByteSize;
 
 /// A standby with a larger lag is not ready, unless the query sets another limit. A new copy becomes ready when it has

@@ -1,7 +1,7 @@
 //! The state of this node at one moment, and its meaning for clients.
 //!
 //! What must hold: whether the node is the primary depends on the present lease, a running server and the monitor's
-//! newest assignment, and ends with any of them. All other answers need a recent look. Data from the monitor is used
+//! newest assignment, and ends with any of them. All other answers need a recent observation. Data from the monitor is used
 //! only as long as it is fresh.
 
 use crate::certificate::NodeCertificate;
@@ -19,14 +19,14 @@ use shared::spec::SyncSpec;
 use shared::state::NodeState;
 use std::sync::Arc;
 
-/// The agent's loop counts as stuck if it has not started a look for this long, in addition to the limit of the
-/// running step. A look takes at most a second, and a separate task reports a PostgreSQL or a disk that does not
+/// The agent's loop counts as stuck if it has not started an observation for this long, in addition to the limit of the
+/// running step. An observation takes at most a second, and a separate task reports a PostgreSQL or a disk that does not
 /// answer within the node timeout. So this detects only a keeper that cannot recover by itself. Restarting it has a
 /// cost in a container, where PostgreSQL is restarted with it.
 const STUCK_MS: u64 = 30_000;
 
 /// Standbys that streamed within this time cannot have been sealed and one of them promoted since: a seal, an
-/// election and a promotion together take longer. The agent looks ten times per second in this case.
+/// election and a promotion together take longer. The agent observes ten times per second in this case.
 const PROOF_MS: u64 = 500;
 
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ pub(super) struct NodeSnapshot {
     pub(super) certificate: Option<Arc<NodeCertificate>>,
     /// The time limit of the running step.
     pub(super) step_limit_ms: Option<u64>,
-    /// When the agent started its last look.
+    /// When the agent started its last observation.
     pub(super) observed_at: Millis,
     pub(super) now: Millis,
 }
@@ -86,12 +86,12 @@ impl NodeSnapshot {
         self.look_age_ms() <= limit
     }
 
-    /// The newest report, unless it is outdated. The agent looks about once in each report interval, and a look
+    /// The newest report, unless it is outdated. The agent observes about once in each report interval, and an observation
     /// waits a second for PostgreSQL. After twice that time, the loop is busy with something else or stuck.
     fn fresh(&self) -> Option<&NodeReport> {
         let query_limit = u64::try_from(QUERY_LIMIT.as_millis()).unwrap_or(u64::MAX);
         let limit = query_limit.saturating_mul(2).saturating_add(self.timers().report_interval_ms);
-        self.report.as_ref().filter(|_| self.look_age_ms() <= limit)
+        if self.look_age_ms() <= limit { self.report.as_ref() } else { None }
     }
 
     /// The epoch of this primary, or of the last assignment.
@@ -107,9 +107,9 @@ impl NodeSnapshot {
             && self.fresh().is_some_and(|report| report.postgres.running)
     }
 
-    /// Whether this is the writable primary of the newest epoch in its assignments. With a lease, the age of the look
+    /// Whether this is the writable primary of the newest epoch in its assignments. With a lease, the age of the observation
     /// does not matter: the lease ends by itself, and new assignments arrive meanwhile. If only standbys prove the
-    /// lease, they must have been streaming in a very recent look.
+    /// lease, they must have been streaming in a very recent observation.
     pub(super) fn is_primary(&self) -> bool {
         let is_wanted = self.assignment().is_none_or(|assigned| {
             // The agent ends the epoch after the checkpoint with which a primary begins to drain.
@@ -168,8 +168,10 @@ impl NodeSnapshot {
     /// The end of the primary's log according to the monitor.
     fn announced_end(&self) -> Option<Lsn> {
         let age = self.now.since(self.link_state.at?);
-        let answer =
-            self.link_state.answer.as_ref().filter(|_| age <= self.timers().node_timeout_ms)?;
+        if age > self.timers().node_timeout_ms {
+            return None;
+        }
+        let answer = self.link_state.answer.as_ref()?;
         let primary = answer.assignment.goal.primary()?;
         answer.flushed.iter().find(|(id, _)| *id == primary).map(|(_, end)| *end)
     }

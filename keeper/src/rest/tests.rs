@@ -286,7 +286,7 @@ async fn a_standby_that_must_not_get_clients() -> Result<()> {
         goal(NodeGoal::Follow { upstream }, NodeState::WaitMaintenance)(m);
     });
     answers("on its way to maintenance", Ok(before), &["/health"]).await?;
-    // By default a look is outdated after 2.5 s, because the keeper or its PostgreSQL is frozen.
+    // By default an observation is outdated after 2.5 s, because the keeper or its PostgreSQL is frozen.
     let young = with(standby(0)?, |m| m.observed_at = NOW.minus(2500));
     ensure!(status(&young, "/replica").await? == 200);
     let old = with(standby(0)?, |m| m.observed_at = NOW.minus(2501));
@@ -384,7 +384,7 @@ async fn requests_in_all_forms_are_answered() -> Result<()> {
 }
 
 /// A primary without contact to the monitor may have been replaced since its standbys last streamed. One with a
-/// granted lease has not been replaced, whatever the age of its last look.
+/// granted lease has not been replaced, whatever the age of its last observation.
 #[tokio::test]
 async fn a_primary_with_proof_by_standbys_only() -> Result<()> {
     for (granted, age, expected) in

@@ -57,7 +57,10 @@ impl ScratchCopy {
         self.allow_tablespaces(true)?;
         for link in storage::tablespace_links(&self.instance.data_dir) {
             let dir = fs::read_link(&link).unwrap_or_default();
-            let Some(location) = dir.parent().filter(|_| dir.ends_with(&self.subdirectory)) else {
+            if !dir.ends_with(&self.subdirectory) {
+                continue;
+            }
+            let Some(location) = dir.parent() else {
                 continue;
             };
             if let Some(name) = files_in(&dir) {

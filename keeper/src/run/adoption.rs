@@ -1,5 +1,5 @@
 //! Checks a cluster that existed before its keeper: what it is, what pgtandem will change, and what prevents the
-//! adoption. Nothing is changed here; the changes are in `steps/configure.rs`.
+//! adoption. Nothing is changed here; the changes are in `lifecycle/create.rs`.
 
 use crate::disk::disk;
 use crate::failure::KeeperFailure;

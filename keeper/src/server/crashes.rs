@@ -108,7 +108,10 @@ impl CrashHistory {
     /// The warning of a server that runs again. Its sessions were ended, and a failover would have said why.
     pub fn warning(&self, now: Millis) -> Option<String> {
         let is_recent = self.recent.last().is_some_and(|crash| now.since(crash.at) < KEPT_MS);
-        let why = self.why.as_deref().filter(|_| is_recent && self.down_since.is_none())?;
+        if !is_recent || self.down_since.is_some() {
+            return None;
+        }
+        let why = self.why.as_deref()?;
         Some(format!("PostgreSQL has crashed within the last {} minutes: {why}", KEPT_MS / 60_000))
     }
 

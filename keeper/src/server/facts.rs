@@ -8,7 +8,7 @@ use postgres::session::primary::WalsenderRow;
 use shared::ids::NodeId;
 use shared::report::PostgresView;
 
-/// The result of a look: the view for the plan, and the rest for the report.
+/// The result of an observation: the view for the plan, and the rest for the report.
 #[derive(Debug)]
 pub struct NodeObservation {
     pub view: LocalView,

@@ -17,7 +17,7 @@ use shared::site::LogEnd;
 /// How long an unreadable control file is not read again. Reading it starts a process.
 const READ_AGAIN_MS: u64 = 500;
 
-/// The files that a look reads. They are read in one step: before each blocking access, the runtime moves all other
+/// The files that an observation reads. They are read in one step: before each blocking access, the runtime moves all other
 /// tasks of the thread to another thread.
 #[derive(Debug)]
 pub(super) struct DataFiles {
@@ -30,7 +30,7 @@ pub(super) struct DataFiles {
 }
 
 impl LocalServer {
-    /// Reads the files that a look needs; `role` is the role of the running server.
+    /// Reads the files that an observation needs; `role` is the role of the running server.
     pub(super) async fn read_files(
         &mut self,
         local: &LocalMember,
@@ -44,7 +44,7 @@ impl LocalServer {
         disk(|| self.data_files(local, role))
     }
 
-    /// The control file as the last look has used it. Reading it starts a process.
+    /// The control file as the last observation has used it. Reading it starts a process.
     pub async fn known_control(&self) -> Result<ControlData, StepError> {
         match &self.run.control {
             Some(control) => Ok(control.clone()),
@@ -53,7 +53,10 @@ impl LocalServer {
     }
 
     pub fn least_replayed(&self, local: &LocalMember) -> Option<LogEnd> {
-        let control = self.run.control.as_ref().filter(|_| local.follows_archive())?;
+        if !local.follows_archive() {
+            return None;
+        }
+        let control = self.run.control.as_ref()?;
         Some(LogEnd { timeline: control.min_recovery_timeline?, lsn: control.min_recovery_end? })
     }
 
@@ -93,7 +96,8 @@ impl LocalServer {
     fn data_files(&self, local: &LocalMember, role: Option<&ServerRole>) -> DataFiles {
         let dir = &self.instance.data_dir;
         let contents = dir.contents();
-        let control = self.run.control.as_ref().filter(|_| needs_history(local, &contents, role));
+        let control =
+            if needs_history(local, &contents, role) { self.run.control.as_ref() } else { None };
         let history = control.and_then(|control| {
             let history = timelines::own_history(dir, control);
             let failed = |error| tracing::warn!("cannot read the timeline history: {error}");

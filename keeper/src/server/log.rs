@@ -12,7 +12,7 @@ use shared::lsn::Lsn;
 /// An election after a crash is usually over within this time.
 const FAILOVER_MS: u64 = 1000;
 
-/// What a look has found before it turns to the log.
+/// What an observation has found before it turns to the log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FoundServer<'a> {
     pub(super) data: &'a LocalData,
@@ -33,8 +33,9 @@ impl LocalServer {
         let LocalData::Present { history, standby_signal, .. } = found.data else {
             return self.ignore_log();
         };
-        let Some(postmaster) = self.running().filter(|_| found.process != PostmasterState::Stopped)
-        else {
+        let postmaster =
+            if found.process == PostmasterState::Stopped { None } else { self.running() };
+        let Some(postmaster) = postmaster else {
             return self.observe_log_at_rest(local, found, history).await;
         };
         let is_running = found.process == PostmasterState::Running;
@@ -59,7 +60,7 @@ impl LocalServer {
             self.observe_open_log(history, standby.and_then(StandbyOverview::end));
         }
         let is_known = may_lag || self.run.log.end().lsn().is_some();
-        let end = self.run.log.extent.map(|extent| extent.end).filter(|_| is_known);
+        let end = if is_known { self.run.log.extent.map(|extent| extent.end) } else { None };
         let position = replayed.or_else(|| self.position_without_sql(is_running, end));
         self.record_replay(position, end);
         if !is_running {
@@ -105,7 +106,7 @@ impl LocalServer {
         history: &ServerHistory,
     ) -> Option<Lsn> {
         if found.process != PostmasterState::Stopped {
-            // It has ended during this look.
+            // It has ended during this observation.
             return self.run.log.end().lsn();
         }
         if self.awaits_failover(local) {
@@ -114,7 +115,8 @@ impl LocalServer {
         }
         self.observe_stopped_log(history).await;
         let so_far = self.run.log.extent.map(|extent| extent.end);
-        self.record_replay(self.redo().filter(|_| !self.is_shut_down(found.data)), so_far);
+        let position = if self.is_shut_down(found.data) { None } else { self.redo() };
+        self.record_replay(position, so_far);
         self.run.log.end().lsn()
     }
 
@@ -129,6 +131,6 @@ impl LocalServer {
             return (!is_running).then_some(control.redo);
         };
         let last = end.filter(|end| end.bytes_since(segment) <= control.wal_segment_size);
-        Some(last.filter(|_| is_running).unwrap_or(segment.max(control.redo)))
+        if is_running && last.is_some() { last } else { Some(segment.max(control.redo)) }
     }
 }

@@ -44,10 +44,10 @@ pub struct LogWatch {
 
 impl LogWatch {
     pub fn end(&self) -> LogEnd {
-        match self.extent.filter(|_| self.is_final) {
-            Some(extent) if self.is_replayed => LogEnd::Replayed(extent.end),
-            Some(extent) => LogEnd::Final(extent.end),
-            None => LogEnd::Open,
+        match self.extent {
+            Some(extent) if self.is_final && self.is_replayed => LogEnd::Replayed(extent.end),
+            Some(extent) if self.is_final => LogEnd::Final(extent.end),
+            Some(_) | None => LogEnd::Open,
         }
     }
 
@@ -104,7 +104,7 @@ impl LocalServer {
         self.await_mark();
         let Some(size) = self.run.control.as_ref().map(|it| it.wal_segment_size) else { return };
         let mark = disk(|| ReplayMark::read(&self.instance.data_dir, size));
-        let mark = mark.filter(|_| self.run.log.awaits_mark);
+        let mark = if self.run.log.awaits_mark { mark } else { None };
         let is_running = process == PostmasterState::Running;
         if mark.is_some() && !self.run.log.is_final && self.run.log.is_due(clock::now(), true) {
             self.run.log.read_at = Some((clock::now(), true));
@@ -116,11 +116,16 @@ impl LocalServer {
             };
         }
         let reached = replayed.or(mark.and_then(|mark| mark.segment));
-        if let Some(reached) = reached.filter(|_| self.run.replay.stands_still()) {
+        if let Some(reached) = reached
+            && self.run.replay.stands_still()
+        {
             self.check_next_records(history, reached);
         }
         let log = &mut self.run.log;
-        let Some(extent) = log.extent.as_mut().filter(|_| log.is_final) else { return };
+        if !log.is_final {
+            return;
+        }
+        let Some(extent) = log.extent.as_mut() else { return };
         extent.end = extent.end.max(replayed.unwrap_or_default());
         // Without SQL the last segment is enough: a promotion and a new stream both begin after the last record.
         let slack = if replayed.is_some() { 0 } else { size };

@@ -186,7 +186,7 @@ impl LocalServer {
     ) {
         let is_clean = process == PostmasterState::Stopped && self.is_shut_down(data);
         if let LocalData::Present { history, clean_end, standby_signal, .. } = data {
-            *clean_end = end.filter(|_| is_clean);
+            *clean_end = if is_clean { end } else { None };
             postgres.in_recovery = standby_signal.then_some(true);
             postgres.timeline = Some(end.map_or(history.timeline, |end| history.timeline_at(end)));
             postgres.lsn = end;
@@ -222,7 +222,7 @@ impl LocalServer {
                 postgres.received = standby.received;
                 postgres.replayed = standby.replayed;
                 let follows = streaming || local.follows_archive();
-                postgres.upstream_end = standby.upstream_end.filter(|_| follows);
+                postgres.upstream_end = if follows { standby.upstream_end } else { None };
                 postgres.timeline = end.map(|end| history.timeline_at(end));
                 ServerState { in_recovery: true, history, end, streaming }
             }

@@ -51,7 +51,10 @@ impl LocalServer {
     /// The server accepts no session at present. For a primary that is neither starting nor stopping, that means that a
     /// child has crashed (`canAcceptConnections` in postmaster.c).
     pub(super) async fn record_refusal(&mut self, backoff: &mut Backoff) {
-        let Some(postmaster) = self.running().filter(|_| self.written.is_some()) else { return };
+        if self.written.is_none() {
+            return;
+        }
+        let Some(postmaster) = self.running() else { return };
         if matches!(postmaster.status().await, Ok(Some(PidStatus::Ready))) {
             self.end_crashed(postmaster.clone());
             self.record_crash(backoff, &postmaster).await;

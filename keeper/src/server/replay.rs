@@ -40,7 +40,8 @@ impl Default for ReplaySpeed {
 
 impl ReplaySpeed {
     fn measure(&mut self, position: Lsn, left: u64, now: Millis) {
-        let Some((at, from)) = self.since.filter(|_| left >= MEASURED_BACKLOG) else {
+        let known = if left >= MEASURED_BACKLOG { self.since } else { None };
+        let Some((at, from)) = known else {
             self.since = (left >= MEASURED_BACKLOG).then_some((now, position));
             return;
         };

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 const WARNING: &str = "the keeper's queries wait for a lock on a system catalog of the database postgres; until its holder ends, the sync set and the settings of this node cannot change. If this lasts, look for it in pg_locks and pg_prepared_xacts on the primary, from another database";
 
-/// An attempt to get an answer, beside the looks. Its result says first whether sessions had waited for a lock.
+/// An attempt to get an answer, beside the observations. Its result says first whether sessions had waited for a lock.
 #[derive(Debug)]
 pub struct PendingLogin(JoinHandle<(bool, Result<PostgresSession, SessionError>)>);
 

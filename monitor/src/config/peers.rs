@@ -115,8 +115,11 @@ impl SeveralOptions {
         }
         let secrets = self.secrets.as_deref().map(read_secrets).transpose()?;
         // Without other monitors, the variable may be meant for a keeper on the same host.
-        let token =
-            self.join_token.filter(|_| !join.is_empty()).map(|token| token.parse::<TokenText>());
+        let token = if join.is_empty() {
+            None
+        } else {
+            self.join_token.map(|token| token.parse::<TokenText>())
+        };
         let token = token.transpose();
         let token =
             token.map_err(|error| MonitorConfigError::Value(format!("--join-token: {error}")))?;
@@ -131,7 +134,7 @@ impl SeveralOptions {
 impl SeveralConfig {
     /// The monitor that founds a new set.
     pub fn founder(&self) -> Option<&str> {
-        self.peers.first().filter(|_| self.secrets.is_some()).map(String::as_str)
+        if self.secrets.is_some() { self.peers.first().map(String::as_str) } else { None }
     }
 
     /// The name by the position in `--peers`, so that it does not depend on the order of the starts.

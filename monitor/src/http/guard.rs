@@ -2,7 +2,6 @@
 
 use super::HttpState;
 use super::error::HttpFailure;
-use super::routes::RouteAccess;
 use crate::access::{RequestOrigin, Requester};
 use crate::secret;
 use crate::service::MonitorService;
@@ -161,4 +160,15 @@ pub(super) fn permit_action(
         }
         error
     })
+}
+
+/// Who may call a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RouteAccess {
+    /// Every client, unless the handler checks a secret of its own.
+    Unguarded,
+    /// Holders of this role. A node's secret counts as a viewer of the formation in the path.
+    Role(TokenRole),
+    /// Viewers and all nodes: the answer names monitors or formations, and has none of their contents.
+    Listing,
 }

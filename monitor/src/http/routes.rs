@@ -1,5 +1,6 @@
 //! The table of all routes: who may call each, and which monitor answers it. The router is built from it.
 
+use super::guard::RouteAccess;
 use super::{
     actions, dashboard, events, explanations, formations, health, metrics, monitors, nodes, stream,
     tokens,
@@ -13,17 +14,6 @@ use std::sync::Arc;
 const GET: MethodFilter = MethodFilter::GET;
 const POST: MethodFilter = MethodFilter::POST;
 const DELETE: MethodFilter = MethodFilter::DELETE;
-
-/// Who may call a route.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RouteAccess {
-    /// Every client, unless the handler checks a secret of its own.
-    Unguarded,
-    /// Holders of this role. A node's secret counts as a viewer of the formation in the path.
-    Role(TokenRole),
-    /// Viewers and all nodes: the answer names monitors or formations, and has none of their contents.
-    Listing,
-}
 
 /// A method and a path.
 pub(crate) struct ApiRoute {

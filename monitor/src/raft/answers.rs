@@ -1,9 +1,9 @@
 //! Answers the messages of other monitors.
 
 use super::RaftMonitor;
-use super::engine::RaftEngine;
 use super::machine::snapshot_of;
 use super::messages::{PeerAnswer, PeerMessage, PeerRequest};
+use super::types::RaftEngine;
 use crate::error::{store_unavailable, unavailable};
 use crate::peers::ExcludedMonitor;
 use crate::store::replica::{LogChange, MonitorId, TableCopy};

@@ -4,9 +4,9 @@
 //! when it returns.
 
 use super::RaftMonitor;
-use super::engine::RaftEngine;
 use super::messages::{PeerAnswer, PeerMessage, PreVote};
 use super::state::ReplicaState;
+use super::types::RaftEngine;
 use crate::peers::ExcludedMonitor;
 use crate::store::replica::MonitorId;
 use futures::StreamExt as _;

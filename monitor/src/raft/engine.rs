@@ -1,90 +1,16 @@
 //! Sets up openraft, and converts between its types and the stored ones.
 
-use super::RaftMonitor;
-use super::log::EngineLog;
-use super::machine::EngineMachine;
-use super::network::EngineNetwork;
 use crate::store::StoreError;
-use crate::store::replica::{
-    EntryBatch, EntryId, EntryOutcome, LeaderTerm, MemberSet, MonitorAddress, MonitorId,
-    ReplicaStorage, TableCopy,
-};
-use openraft::{
-    AnyError, AsyncRuntime, Config, LeaderId, LogId, Membership, OptionalSend, Raft,
-    SnapshotPolicy, StorageError, StorageIOError, TokioRuntime,
-};
-use std::sync::Arc;
+use crate::store::replica::{EntryId, LeaderTerm, MemberSet, MonitorAddress, MonitorId};
+use openraft::{AnyError, LeaderId, LogId, Membership, StorageError, StorageIOError};
 use std::time::Duration;
-use tokio::sync::Mutex;
 
 /// The log is shortened after this number of rows, to a tenth of it.
-const LOG_ROWS: u64 = if cfg!(test) { 100 } else { 10_000 };
+pub const LOG_ROWS: u64 = if cfg!(test) { 100 } else { 10_000 };
 /// The time limit of the engine's messages, which wait for the disk of another monitor.
-const MESSAGE_LIMIT: Duration = Duration::from_secs(30);
-
-openraft::declare_raft_types!(
-    pub(crate) EngineTypes:
-        D = EntryBatch,
-        R = Vec<EntryOutcome>,
-        NodeId = MonitorId,
-        Node = MonitorAddress,
-        SnapshotData = TableCopy,
-        AsyncRuntime = UntimedRuntime,
-);
+pub const MESSAGE_LIMIT: Duration = Duration::from_secs(30);
 
 pub(super) type EngineMembers = Membership<MonitorId, MonitorAddress>;
-pub(super) type EngineResult<T> = Result<T, StorageError<MonitorId>>;
-
-/// A running engine.
-#[derive(Clone)]
-pub(super) struct RaftEngine {
-    pub raft: Raft<EngineTypes>,
-    pub storage: Arc<dyn ReplicaStorage>,
-    /// Held while a copy of the tables is installed.
-    pub installing: Arc<Mutex<()>>,
-}
-
-impl RaftEngine {
-    pub(super) async fn start(
-        monitor: &Arc<RaftMonitor>,
-        storage: &Arc<dyn ReplicaStorage>,
-    ) -> anyhow::Result<Self> {
-        // Not validated, since the relations between the times are for timers. The longest election timeout is also the
-        // time for which votes are refused after a message of the leader; `election` decides that.
-        let config = Config {
-            enable_tick: false,
-            enable_elect: false,
-            election_timeout_min: 0,
-            election_timeout_max: 1,
-            heartbeat_interval: MESSAGE_LIMIT.as_secs() * 1000,
-            max_payload_entries: 64,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(LOG_ROWS),
-            max_in_snapshot_log_to_keep: LOG_ROWS / 10,
-            ..Config::default()
-        };
-        let stored = storage.stored().await?;
-        monitor.update(|state| state.load(&stored));
-        let log = EngineLog::new(monitor, storage);
-        let installing = Arc::clone(&log.installing);
-        let machine = EngineMachine::new(monitor, storage, stored.applied);
-        let network = EngineNetwork(Arc::clone(monitor));
-        let raft = Raft::new(stored.identity, Arc::new(config), network, log, machine).await?;
-        // The metrics have the members once the engine has answered.
-        raft.is_initialized().await?;
-        monitor.update(|state| state.metrics = raft.server_metrics());
-        Ok(Self { raft, storage: Arc::clone(storage), installing })
-    }
-
-    /// Waits until the engine has ended. Meanwhile `changed` is called when the members may have changed.
-    pub(super) async fn failure(&self, changed: impl Fn()) -> anyhow::Error {
-        let mut metrics = self.raft.server_metrics();
-        while metrics.changed().await.is_ok() {
-            changed();
-        }
-        let ended = self.raft.metrics().borrow().running_state.clone();
-        ended.map_or_else(Into::into, |()| anyhow::anyhow!("its task has stopped"))
-    }
-}
 
 impl From<StoreError> for StorageError<MonitorId> {
     fn from(error: StoreError) -> Self {
@@ -120,65 +46,5 @@ impl From<&EngineMembers> for MemberSet {
 impl From<MemberSet> for EngineMembers {
     fn from(members: MemberSet) -> Self {
         Self::new(members.voters, members.monitors)
-    }
-}
-
-/// Tokio, with one time limit for all messages. The engine would limit a vote to the shortest election timeout, so that
-/// no leader is elected while the disks are slow.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct UntimedRuntime;
-
-impl AsyncRuntime for UntimedRuntime {
-    type JoinError = tokio::task::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
-    type Sleep = tokio::time::Sleep;
-    type Instant = tokio::time::Instant;
-    type TimeoutError = tokio::time::error::Elapsed;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
-    type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
-    type OneshotSender<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotSender<T>;
-    type OneshotReceiverError = tokio::sync::oneshot::error::RecvError;
-    type OneshotReceiver<T: OptionalSend> = tokio::sync::oneshot::Receiver<T>;
-
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(
-        _: Duration,
-        call: F,
-    ) -> Self::Timeout<R, F> {
-        tokio::time::timeout(MESSAGE_LIMIT, call)
-    }
-
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
-        at: Self::Instant,
-        call: F,
-    ) -> Self::Timeout<R, F> {
-        tokio::time::timeout_at(at, call)
-    }
-
-    fn spawn<T>(task: T) -> Self::JoinHandle<T::Output>
-    where
-        T: Future + OptionalSend + 'static,
-        T::Output: OptionalSend + 'static,
-    {
-        tokio::spawn(task)
-    }
-
-    fn sleep(duration: Duration) -> Self::Sleep {
-        tokio::time::sleep(duration)
-    }
-
-    fn sleep_until(at: Self::Instant) -> Self::Sleep {
-        tokio::time::sleep_until(at)
-    }
-
-    fn is_panic(error: &Self::JoinError) -> bool {
-        error.is_panic()
-    }
-
-    fn thread_rng() -> Self::ThreadLocalRng {
-        TokioRuntime::thread_rng()
-    }
-
-    fn oneshot<T: OptionalSend>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>) {
-        TokioRuntime::oneshot()
     }
 }

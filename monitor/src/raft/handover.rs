@@ -1,9 +1,9 @@
 //! The leader hands over: on request, or because its disk has stalled. It leads until a majority has voted for the next.
 
 use super::RaftMonitor;
-use super::engine::RaftEngine;
 use super::messages::PeerMessage;
 use super::state::ReplicaState;
+use super::types::RaftEngine;
 use crate::store::StoreError;
 use crate::store::replica::MonitorId;
 use futures::future::join_all;

@@ -2,9 +2,9 @@
 //! 15): a voter that acknowledges one has not voted for a later leader yet.
 
 use super::RaftMonitor;
-use super::engine::RaftEngine;
 use super::messages::{LeaderHeartbeat, PeerAnswer, PeerMessage};
 use super::state::{KnownLeader, ReplicaState};
+use super::types::RaftEngine;
 use crate::error::store_failed;
 use crate::store::replica::{LeaderTerm, LogChange, MonitorId};
 use futures::future::join_all;
@@ -14,29 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// For how long a late heartbeat makes a follower more patient.
-const GAP_MEMORY: Duration = Duration::from_secs(10);
-
-/// The longest recent time between two heartbeats, and when it ended.
-#[derive(Default)]
-pub(super) struct HeartbeatGaps(Option<(Duration, Instant)>);
-
-impl HeartbeatGaps {
-    fn longest(&self) -> Duration {
-        self.0.filter(|(_, at)| at.elapsed() < GAP_MEMORY).map_or(Duration::ZERO, |(gap, _)| gap)
-    }
-
-    /// A gap of several timeouts was a lost connection, not a delay.
-    fn note(&mut self, gap: Duration, timeout: Duration) {
-        if gap >= self.longest() && gap < timeout * 3 {
-            self.0 = Some((gap, Instant::now()));
-        }
-    }
-
-    /// The silence after which the leader counts as lost. On overloaded hosts an election would only add to the load.
-    pub(super) fn max_wait(&self, timeout: Duration) -> Duration {
-        (self.longest() * 2).clamp(timeout, timeout * 3)
-    }
-}
+pub const GAP_MEMORY: Duration = Duration::from_secs(10);
 
 impl RaftMonitor {
     pub(super) async fn run_heartbeat_loop(&self, engine: &RaftEngine) -> Infallible {

@@ -1,7 +1,8 @@
 //! The engine's log and vote, in the storage.
 
 use super::RaftMonitor;
-use super::engine::{EngineResult, EngineTypes};
+use super::types::EngineResult;
+use super::types::EngineTypes;
 use crate::store::replica::{LeaderTerm, LogChange, LogRow, MonitorId, ReplicaStorage, RowContent};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{Entry, EntryPayload, LogId, LogState, OptionalSend, RaftLogReader, Vote};

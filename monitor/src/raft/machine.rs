@@ -1,7 +1,8 @@
 //! Applies committed entries: first to the tables, then to the memory of the monitor. The tables are the snapshot.
 
 use super::RaftMonitor;
-use super::engine::{EngineResult, EngineTypes};
+use super::types::EngineResult;
+use super::types::EngineTypes;
 use crate::store::StoreEntry;
 use crate::store::replica::{
     AppliedLog, EntryBatch, EntryOutcome, MonitorAddress, MonitorId, ReplicaStorage, TableCopy,

@@ -1,8 +1,8 @@
 //! Which monitors there are, and which of them vote: one, three or five. An even number tolerates no further loss.
 
 use super::RaftMonitor;
-use super::engine::RaftEngine;
 use super::state::ReplicaState;
+use super::types::RaftEngine;
 use crate::error::{not_leader, unavailable};
 use crate::peers::free_name;
 use crate::store::replica::{MonitorAddress, MonitorId};

@@ -1,7 +1,7 @@
 //! The messages between monitors.
 
 use super::RaftMonitor;
-use super::engine::EngineTypes;
+use super::types::EngineTypes;
 use crate::error::{internal, unavailable};
 use crate::peers::client::PeerClient;
 use crate::peers::{ExcludedMonitor, MonitorFacts};
@@ -151,7 +151,7 @@ impl RaftMonitor {
         let has_moved =
             to != own && self.context.urls.first().is_some_and(|url| url != stored.url());
         let position = others.iter().position(|url| Some(url) == tried.as_ref());
-        let next = others.get(position.map_or(0, |at| at + 1)).filter(|_| has_moved);
+        let next = if has_moved { others.get(position.map_or(0, |at| at + 1)) } else { None };
         if next != tried.as_ref() {
             self.update(|state| match next {
                 Some(url) => drop(state.detours.insert(to, url.clone())),

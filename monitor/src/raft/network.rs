@@ -2,9 +2,9 @@
 //! one that is down.
 
 use super::RaftMonitor;
-use super::engine::EngineTypes;
 use super::messages::PeerMessage;
 use super::state::{PeerState, ReplicaState};
+use super::types::EngineTypes;
 use crate::error::{store_failed, unavailable};
 use crate::store::replica::{LeaderTerm, MonitorAddress, MonitorId, NewestEvents, TableCopy};
 use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};

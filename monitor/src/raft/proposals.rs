@@ -1,8 +1,8 @@
 //! Entries on their way into the log. Those that wait together become one row, which costs one write to each disk.
 
 use super::RaftMonitor;
-use super::engine::RaftEngine;
 use super::state::ReplicaState;
+use super::types::RaftEngine;
 use crate::store::replica::{EntryBatch, EntryOutcome};
 use crate::store::{StoreEntry, StoreError};
 use shared::version::SCHEMA;

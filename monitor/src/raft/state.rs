@@ -1,8 +1,8 @@
 //! What a replica has stored and observed, and the role that follows from it.
 
-use super::engine::RaftEngine;
-use super::heartbeats::HeartbeatGaps;
+use super::heartbeats::GAP_MEMORY;
 use super::messages::{PeerAnswer, PeerReport};
+use super::types::RaftEngine;
 use crate::leadership::{ConfirmedLead, Leadership};
 use crate::peers::{ExcludedMonitor, MemberView, PeersView};
 use crate::store::replica::{
@@ -316,5 +316,27 @@ impl ReplicaState {
             members,
             other_history,
         }
+    }
+}
+
+/// The longest recent time between two heartbeats, and when it ended.
+#[derive(Default)]
+pub(super) struct HeartbeatGaps(Option<(Duration, Instant)>);
+
+impl HeartbeatGaps {
+    fn longest(&self) -> Duration {
+        self.0.filter(|(_, at)| at.elapsed() < GAP_MEMORY).map_or(Duration::ZERO, |(gap, _)| gap)
+    }
+
+    /// A gap of several timeouts was a lost connection, not a delay.
+    pub(super) fn note(&mut self, gap: Duration, timeout: Duration) {
+        if gap >= self.longest() && gap < timeout * 3 {
+            self.0 = Some((gap, Instant::now()));
+        }
+    }
+
+    /// The silence after which the leader counts as lost. On overloaded hosts an election would only add to the load.
+    pub(super) fn max_wait(&self, timeout: Duration) -> Duration {
+        (self.longest() * 2).clamp(timeout, timeout * 3)
     }
 }

@@ -158,8 +158,10 @@ impl MonitorService {
         let members = if peers.len() > 1 { self.view().members } else { return None };
         let is_member =
             |url: &&String| members.iter().any(|it| is_same_address(it.address.url(), url));
-        let missing =
-            peers.iter().find(|url| !is_member(url)).filter(|_| members.len() < peers.len())?;
+        if members.len() >= peers.len() {
+            return None;
+        }
+        let missing = peers.iter().find(|url| !is_member(url))?;
         Some(format!(
             "the monitor at {missing} is in --peers, but has not joined: start it on an empty directory, or remove it from that list"
         ))

@@ -148,7 +148,7 @@ pub(super) async fn begin_with(
         sqlx::query("DELETE FROM access_token WHERE id = $1").bind(&id).execute(&mut *sql).await?;
         let token = StoredToken {
             id,
-            formation: FIRST_FORMATION.parse().ok().filter(|_| role == TokenRole::Join),
+            formation: if role == TokenRole::Join { FIRST_FORMATION.parse().ok() } else { None },
             role,
             hash: sha256,
             created_at: now,

@@ -8,7 +8,7 @@ use shared::api::{
     SiteKey,
 };
 use shared::event::GroupEvent;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The contents of this file in all releases that have it.
 fn released(file: &str) -> Vec<String> {
@@ -19,20 +19,18 @@ fn released(file: &str) -> Vec<String> {
     found
 }
 
-/// The paths that `before` has and `now` lacks. Texts for display may differ: they are under `ignored`.
-fn missing(before: &Value, now: &Value, ignored: &[&str], path: &str) -> Vec<String> {
+/// The paths that `before` has and `now` lacks.
+fn missing(before: &Value, now: &Value, path: &str) -> Vec<String> {
     match (before, now) {
         (Value::Object(before), Value::Object(now)) => {
-            let kept = before.iter().filter(|(name, _)| !ignored.contains(&name.as_str()));
-            let found = kept.flat_map(|(name, value)| {
+            let found = before.iter().flat_map(|(name, value)| {
                 let now = now.get(name).unwrap_or(&Value::Null);
-                missing(value, now, ignored, &format!("{path}/{name}"))
+                missing(value, now, &format!("{path}/{name}"))
             });
             found.collect()
         }
         (Value::Array(before), Value::Array(now)) => {
-            let lacks =
-                |value: &&Value| !now.iter().any(|now| missing(value, now, ignored, "").is_empty());
+            let lacks = |value: &&Value| !now.iter().any(|now| missing(value, now, "").is_empty());
             before.iter().filter(lacks).map(|value| format!("{path}: {value}")).collect()
         }
         _ if before == now => Vec::new(),
@@ -47,7 +45,7 @@ fn keeps_all_fields<T: DeserializeOwned + Serialize>(file: &str) {
             let before = before.unwrap();
             let parsed: T = serde_json::from_value(before.clone()).unwrap();
             let now = serde_json::to_value(parsed).unwrap();
-            assert_eq!(missing(&before, &now, &[], file), [""; 0]);
+            assert_eq!(missing(&before, &now, file), [""; 0]);
         }
     }
 }
@@ -63,13 +61,50 @@ fn answers_have_the_fields_of_before() {
     keeps_all_fields::<SiteKey>("site-key.json");
 }
 
+/// What a description says to a program, one line for each value. References and alternatives are resolved, since the
+/// same schema can be written in several ways.
+fn statements(document: &Value, part: &Value, path: &str) -> BTreeSet<String> {
+    const FOR_PEOPLE: [&str; 5] = ["description", "summary", "title", "version", "example"];
+    let field = |(name, value): (&String, &Value)| match name.as_str() {
+        _ if path.ends_with("/properties") => {
+            statements(document, value, &format!("{path}/{name}"))
+        }
+        name if FOR_PEOPLE.contains(&name) => BTreeSet::new(),
+        // A type may contain itself.
+        "$ref" if path.matches("/properties").count() > 8 => BTreeSet::new(),
+        "$ref" => {
+            let target = document.pointer(value.as_str().unwrap().trim_start_matches('#'));
+            statements(document, target.unwrap_or_else(|| panic!("no {value}")), path)
+        }
+        // That is the default.
+        "additionalProperties" if value == true => BTreeSet::new(),
+        "anyOf" | "oneOf" | "allOf" => statements(document, value, path),
+        "const" => statements(document, value, &format!("{path}/enum")),
+        "parameters" => {
+            let parameter =
+                |it: &Value| statements(document, it, &format!("{path}?{}", it["name"]));
+            value.as_array().unwrap().iter().flat_map(parameter).collect()
+        }
+        _ => statements(document, value, &format!("{path}/{name}")),
+    };
+    match part {
+        Value::Object(fields) => fields.iter().flat_map(field).chain([path.to_owned()]).collect(),
+        Value::Array(items) => items.iter().flat_map(|it| statements(document, it, path)).collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+            [format!("{path}: {part}")].into()
+        }
+    }
+}
+
 #[test]
 fn the_description_of_the_api_has_all_that_it_had() {
-    let now: Value = serde_json::from_str(include_str!("../http/openapi.json")).unwrap();
-    let for_people = ["description", "summary", "title", "version", "example"];
+    let read = |text: &str| {
+        let document: Value = serde_json::from_str(text).unwrap();
+        statements(&document, &document, "")
+    };
+    let now = read(include_str!("../http/openapi.json"));
     for before in released("openapi.json") {
-        let before: Value = serde_json::from_str(&before).unwrap();
-        assert_eq!(missing(&before, &now, &for_people, ""), [""; 0]);
+        assert_eq!(&read(&before) - &now, BTreeSet::new());
     }
 }
 

@@ -211,7 +211,7 @@ impl SealSigns {
     }
 
     pub fn sealed_position(&self) -> Option<Lsn> {
-        self.position.filter(|_| self.is_sealed())
+        if self.is_sealed() { self.position } else { None }
     }
 }
 

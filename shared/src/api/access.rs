@@ -80,6 +80,7 @@ impl OperatorAction {
 /// `GET /v1/formations/{f}/tokens`: the tokens with which keepers join the formation, and those of operators. The
 /// token itself is only in the answer to its creation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AccessToken {
     /// The id, for revocation.
     pub id: String,
@@ -103,6 +104,7 @@ pub struct AccessToken {
 
 /// The body of `POST /v1/formations/{f}/tokens`; without one, a token for keepers that never expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CreateToken {
     /// What its holder may do.
     #[serde(default = "join")]
@@ -114,6 +116,7 @@ pub struct CreateToken {
 
 /// The answer to `POST /v1/https/require`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct HttpsRequired {
     /// Whether plain HTTP has ended.
     pub required: bool,
@@ -123,6 +126,7 @@ pub struct HttpsRequired {
 
 /// The answer to `POST /v1/authority/replace` and `DELETE /v1/authority/former`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AuthorityChange {
     /// Whether all nodes have certificates of the present authority, and trust the right ones.
     pub done: bool,
@@ -139,6 +143,7 @@ impl AuthorityChange {
 
 /// `GET /v1/authority`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AuthorityCertificate {
     /// The certificates of the authorities that certify the monitor and the nodes, as PEM.
     pub certificate: String,
@@ -146,6 +151,7 @@ pub struct AuthorityCertificate {
 
 /// The body of `POST /v1/nodes/{id}/certificate`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CertificateRequest {
     /// The certificate signing request (PEM). Only its key counts: the monitor knows the names.
     pub request: String,
@@ -153,6 +159,7 @@ pub struct CertificateRequest {
 
 /// The answer: the certificate of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct IssuedCertificate {
     /// The certificate, followed by those of the authorities (PEM).
     pub chain: String,

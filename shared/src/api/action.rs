@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 /// `POST /v1/formations/{f}/actions`: the operator's requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "action", rename_all = "snake_case")]
 pub enum OperatorAction {
     /// Hands over to `to`, or to the best candidate.
@@ -198,6 +199,7 @@ pub enum OperatorAction {
 
 /// The result of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum OperationOutcome {
     /// Completed as requested.
@@ -214,6 +216,7 @@ pub enum OperationOutcome {
 
 /// `GET /v1/formations/{f}/operations/{id}`, and the answer to an action.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OperationResult {
     /// Per formation; 0 if it was completed at once, or if there was nothing to do.
     pub id: u64,

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 /// The backups in the status of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BackupStatus {
     /// The end of the newest backup of the group's history.
@@ -28,6 +29,7 @@ pub struct BackupStatus {
 
 /// A running task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TaskStatus {
     /// Its id, as that of an operation.
     pub id: u64,
@@ -43,6 +45,7 @@ pub struct TaskStatus {
 
 /// `GET /v1/formations/{f}/backups`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct BackupList {
     /// Oldest first.
     pub backups: Vec<ListedBackup>,
@@ -53,6 +56,7 @@ pub struct BackupList {
 
 /// A backup in [`BackupList`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ListedBackup {
     /// The backup.
     #[serde(flatten)]

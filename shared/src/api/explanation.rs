@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// `GET /v1/formations/{f}/explain`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct GroupExplanation {
     /// The present state, one sentence each.
     pub sentences: Vec<String>,
@@ -24,6 +25,7 @@ pub struct GroupExplanation {
 
 /// The first check that fails, of a group or a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FailedCheck {
     /// The node; `None`: the group.
     pub node: Option<NodeName>,
@@ -35,6 +37,7 @@ pub struct FailedCheck {
 
 /// `GET` and `POST /v1/formations/{f}/checks`: whether a failover would work.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct GroupReadiness {
     /// The formation.
     pub formation: FormationId,
@@ -52,6 +55,7 @@ pub struct GroupReadiness {
 
 /// Which node would replace the primary if it failed now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Succession {
     /// The other nodes, in the order in which an election considers them; last those that it never considers.
     pub ranking: Vec<RankedNode>,
@@ -63,6 +67,7 @@ pub struct Succession {
 
 /// A node's rank in an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RankedNode {
     /// The node.
     pub node: NodeName,
@@ -79,6 +84,7 @@ pub struct RankedNode {
 
 /// How long writes would be interrupted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OutageEstimate {
     /// If the primary's host fails and nothing answers.
     pub host_ms: u64,
@@ -93,6 +99,7 @@ pub struct OutageEstimate {
 
 /// A prediction: part of `explain` with `if_dies`, and the answer of `POST /v1/formations/{f}/predictions`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Prediction {
     /// The decisions, in order.
     pub steps: Vec<PredictedStep>,
@@ -125,6 +132,7 @@ pub struct Prediction {
 
 /// A predicted decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PredictedStep {
     /// The time from now.
     pub after_ms: u64,
@@ -138,6 +146,7 @@ pub struct PredictedStep {
 
 /// The final state of a prediction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub enum PredictedOutcome {
     /// A primary accepts writes.
     #[serde(rename = "would_take_writes")]

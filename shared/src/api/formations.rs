@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// `GET /v1/formations/{f}/settings`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FormationSettings {
     /// The formation.
     pub formation: FormationId,
@@ -20,6 +21,7 @@ pub struct FormationSettings {
 
 /// `POST /v1/formations`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CreateFormation {
     /// Its name.
     pub name: FormationId,
@@ -30,6 +32,7 @@ pub struct CreateFormation {
 
 /// `GET /v1/formations`, and the answer to [`CreateFormation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FormationSummary {
     /// Its name.
     pub name: FormationId,
@@ -43,6 +46,7 @@ pub struct FormationSummary {
 
 /// The body of `GET /readyz`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReadyStatus {
     /// Whether the monitor serves requests.
     pub ready: bool,
@@ -58,8 +62,10 @@ pub struct ReadyStatus {
 
 /// The monitor's database.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StorageStatus {
     /// embedded or external.
+    #[cfg_attr(test, schemars(extend("enum" = ["embedded", "external"])))]
     pub kind: String,
     /// The postmaster's process id, if the database is embedded.
     pub pid: Option<i32>,

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 /// `POST /v1/join`: a keeper registers its node, or reports a new address. Joining again with the same `node_id` and
 /// secret changes only name and address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts, each named where it is used")]
 pub struct JoinRequest {
     /// [`crate::PROTOCOL`] of the sender.
@@ -26,6 +27,7 @@ pub struct JoinRequest {
     /// `host:port` of its keeper's REST interface.
     pub rest: String,
     /// 0 to 100; the highest is promoted first; 0: only by an operator.
+    #[cfg_attr(test, schemars(range(max = 100)))]
     pub candidate_priority: u8,
     /// Whether it may be in the sync set.
     pub replication_quorum: bool,
@@ -95,6 +97,7 @@ impl JoinRequest {
 /// A keeper process. A copy of a machine has the same identity; these fields distinguish the copy's keeper from the
 /// original's.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct KeeperProcess {
     /// Random per process, the `keeper` of its reports.
     pub id: String,
@@ -137,6 +140,7 @@ impl KeeperProcess {
 
 /// What a keeper authenticates with.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeIdentity {
     /// The formation; the id is unique within it.
     pub formation: FormationId,
@@ -170,6 +174,7 @@ impl std::fmt::Debug for NodeIdentity {
 
 /// The answer to a join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct JoinAnswer {
     /// The identity, which the keeper stores and sends with every report.
     pub identity: NodeIdentity,
@@ -188,6 +193,7 @@ pub struct JoinAnswer {
 
 /// `GET /v1/formations/{f}/members`: the addresses that clients connect to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MemberAddresses {
     /// All nodes.
     pub members: Vec<GroupMember>,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// `GET /v1/monitors`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MonitorList {
     /// The monitor that decides; `None`: there is no majority.
     pub leader: Option<NodeName>,
@@ -54,6 +55,7 @@ impl MonitorStatus {
 
 /// A monitor in [`MonitorList`]. Values are missing while it is not connected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MonitorStatus {
     /// Its name.
     pub name: NodeName,
@@ -107,6 +109,7 @@ named! {
 
 /// The body of `POST /v1/monitors/transfer`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TransferLeader {
     /// The next leader; `None`: the follower to which most keepers report.
     #[serde(default)]

@@ -7,6 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 /// One set for each formation. `Debug` hides them.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RolePasswords {
     /// Of `pgtandem_replicator`.
     pub replicator: String,
@@ -40,6 +41,7 @@ impl std::fmt::Debug for RolePasswords {
 
 /// The body of `POST /v1/formations/{f}/passwords`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct RotatePasswords {
     /// The key of another site, whose passwords are taken in place of new ones.
@@ -51,6 +53,7 @@ pub struct RotatePasswords {
 
 /// The answer, and that to `GET` of the same path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PasswordChange {
     /// Whether all keepers have the present passwords, and all servers unless this is a standby cluster.
     pub done: bool,

@@ -12,6 +12,7 @@ const NOTABLE_BYTES: u64 = 256 << 20;
 
 /// What a node still has to replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReplayStatus {
     /// From the replayed position to the end of its WAL.
     pub bytes: u64,
@@ -21,6 +22,7 @@ pub struct ReplayStatus {
 
 /// A replay that writes would wait for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PredictedReplay {
     /// The new primary, or a standby that its commits wait for.
     pub node: NodeName,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// What a standby cluster needs of the cluster that it follows: the output of `pgtandem-keeper site-key`. It contains
 /// passwords.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SiteKey {
     /// The name of the cluster.
     pub site: String,
@@ -25,6 +26,7 @@ pub struct SiteKey {
 
 /// The body of `POST /v1/formations/{f}/follow`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FollowSite {
     /// The name of the site that is to follow; `None`: that of the formation.
     #[serde(default)]
@@ -38,6 +40,7 @@ pub struct FollowSite {
 
 /// The site of a group, in its status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SiteStatus {
     /// Its name.
     pub name: String,

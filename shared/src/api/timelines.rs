@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 /// `GET /v1/formations/{f}/timelines`: the group's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct GroupTimelines {
     /// The formation.
     pub formation: FormationId,
@@ -23,6 +24,7 @@ pub struct GroupTimelines {
 
 /// What became of a timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TimelineState {
     /// The newest one, which the primary writes to, or wrote to last.
@@ -39,6 +41,7 @@ pub enum TimelineState {
 
 /// An epoch and its timeline, in [`GroupTimelines`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TimelineStatus {
     /// The epoch.
     pub epoch: Epoch,
@@ -70,6 +73,7 @@ pub struct TimelineStatus {
 
 /// A timeline that belongs to no epoch, in [`GroupTimelines`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StrayStatus {
     /// Its number.
     pub timeline: TimelineId,

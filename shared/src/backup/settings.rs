@@ -12,6 +12,7 @@ const MOST_KEPT: u32 = 9999;
 
 /// The settings of a formation for its backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BackupSettings {
     /// The times of full backups.
@@ -24,6 +25,7 @@ pub struct BackupSettings {
 
 /// Times in the syntax of cron, in UTC.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct BackupSchedule(String);
 

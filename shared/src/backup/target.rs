@@ -11,6 +11,7 @@ const LONGEST_NAME: usize = 63;
 
 /// The state to which a backup is restored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum RestoreTarget {
     /// The end of the archived WAL.

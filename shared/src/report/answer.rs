@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 /// The answer to a report.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[expect(clippy::struct_excessive_bools, reason = "independent fields of a message")]
 pub struct ReportAnswer<A = Arc<Assignment>> {
     /// The report's nonce.

@@ -8,6 +8,7 @@ const NOTABLE_MS: u64 = 1000;
 
 /// What a node still has to replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReplayBacklog {
     /// From the replayed position to the end of the local WAL.
     pub bytes: u64,

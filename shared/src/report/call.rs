@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 /// A report, with what `POST /v1/nodes/{id}/report` has in its URL and its headers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReportCall<Identity = NodeIdentity, Report = Box<NodeReport>> {
     /// The node and its secret.
     pub identity: Identity,
@@ -28,6 +29,7 @@ pub type ShortAnswer = ReportAnswer<TaggedAssignment>;
 
 /// An assignment, or a reference to it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TaggedAssignment {
     /// Random, and new at each change. A revision is not enough, since reports change assignments too.
     pub tag: u64,
@@ -37,6 +39,7 @@ pub struct TaggedAssignment {
 
 /// An error, as an HTTP answer would have it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FailedReport {
     /// The HTTP status.
     pub status: u16,

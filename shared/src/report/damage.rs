@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 /// Missing files, and pages that cannot be read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct DataDamage {
     /// Tablespaces whose files are missing, one sentence each, without a recommendation.

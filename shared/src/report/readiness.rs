@@ -33,6 +33,7 @@ named! {
 
 /// A condition that a node does not meet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FailedCondition {
     /// A [`ReadyCondition`], or one of a newer release.
     pub condition: String,
@@ -49,6 +50,7 @@ impl ReadyCondition {
 
 /// The findings of a keeper. Empty parts are not sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NodeReadiness {
     /// What it can determine alone.
@@ -79,6 +81,7 @@ pub struct NodeReadiness {
 
 /// The newest passwords that a keeper has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct HeldPasswords {
     /// See [`crate::api::RolePasswords::tag`].
     pub tag: u32,
@@ -89,6 +92,7 @@ pub struct HeldPasswords {
 
 /// A login of the replication role that has failed twice.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FailedLogin {
     /// The member.
     pub at: NodeId,
@@ -100,6 +104,7 @@ pub struct FailedLogin {
 
 /// What applications and tools get from a server if it is the primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ServerFeatures {
     /// It runs with `wal_level = logical`.
@@ -122,10 +127,12 @@ pub struct ServerFeatures {
 
 /// The line of an access rule, and a hash of its meaning. Its options are left out, since they may contain passwords.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RuleDigest(pub u32, pub u32);
 
 /// A replication slot that pgtandem does not use itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ForeignSlot {
     /// Its name.
     pub name: String,
@@ -141,6 +148,7 @@ pub struct ForeignSlot {
 
 /// The kinds of replication slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum SlotKind {
     /// The keepers copy it.
@@ -153,6 +161,7 @@ pub enum SlotKind {
 
 /// Something that another program had changed, and that the keeper has put right.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeRepair {
     /// A random number.
     pub id: u32,

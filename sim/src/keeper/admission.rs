@@ -91,7 +91,10 @@ impl SimWorld {
     pub(crate) fn confirm_upstream(&self, id: NodeId, from: NodeId) -> Option<&SimMachine> {
         let assignment = &self.machines.get(id)?.persisted.as_ref()?.assignment;
         let timeline = assignment.lineage.entry(assignment.epoch)?.timeline;
-        let upstream = self.machines.get(from).filter(|_| self.reaches(id, from))?;
+        if !self.reaches(id, from) {
+            return None;
+        }
+        let upstream = self.machines.get(from)?;
         if self.mutation == Mutation::CloneFromAny {
             let other = |m: &&SimMachine| m.id != id && m.is_ready() && self.reaches(id, m.id);
             return self.machines.values().filter(other).find(|m| m.id != from).or(Some(upstream));
@@ -104,7 +107,10 @@ impl SimWorld {
         let assignment = &self.machines.get(id)?.persisted.as_ref()?.assignment;
         let timeline = assignment.lineage.entry(assignment.epoch)?.timeline;
         let admission = assignment.member(from)?.admission;
-        let upstream = self.machines.get(from).filter(|_| self.reaches(id, from))?;
+        if !self.reaches(id, from) {
+            return None;
+        }
+        let upstream = self.machines.get(from)?;
         let streams = upstream.view.server.as_ref().is_some_and(|server| server.in_recovery)
             && upstream.server.receiver.as_ref().is_some_and(|r| r.slot == Some(admission));
         (streams && upstream.log.timeline() == timeline).then_some(upstream)
@@ -114,7 +120,10 @@ impl SimWorld {
     pub(super) fn upstream_lacks(&self, id: NodeId) -> Option<UpstreamMissing> {
         let machine = self.machines.get(id)?;
         let waits = machine.view.server.as_ref().is_some_and(|s| s.in_recovery && !s.streaming);
-        let upstream = machine.view.file.upstream.as_ref().filter(|_| waits)?;
+        if !waits {
+            return None;
+        }
+        let upstream = machine.view.file.upstream.as_ref()?;
         let (from, slot) = match upstream {
             ConfiguredUpstream::Member { node, admission } => (*node, Some((id, *admission))),
             ConfiguredUpstream::Fetch { node } => (*node, None),

@@ -27,7 +27,10 @@ impl SimWorld {
             machine.server = ServerMemory::default();
             (machine.replay_stuck, machine.replay) = (false, SimReplay::default());
             begin_copy(&mut machine.view, persisted);
-            if let Some(lsn) = end.filter(|_| !rewind && !skips_check) {
+            if let Some(lsn) = end
+                && !rewind
+                && !skips_check
+            {
                 persisted.min_position = Some(LogPosition { epoch, lsn });
             }
             machine.job = Some(MachineJob { from, epoch, restores });
@@ -63,7 +66,9 @@ impl SimWorld {
         let restores = job.restores && backup.is_some();
         machine.job = None;
         let (Some((log, file, wal_from)), false) = (source, broken) else { return false };
-        if let Some(backup) = backup.filter(|_| restores) {
+        if let Some(backup) = backup
+            && restores
+        {
             machine.restore(backup);
             self.say(|| format!("node {id}: restored from a backup"));
             return false;

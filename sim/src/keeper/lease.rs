@@ -83,7 +83,7 @@ impl SimMachine {
         let writable = self.is_writable();
         if let Some(keeper) = &mut self.keeper {
             let woke = keeper.woke.or(slept.then_some(now));
-            keeper.woke = woke.filter(|_| over && writable);
+            keeper.woke = if over && writable { woke } else { None };
         }
     }
 

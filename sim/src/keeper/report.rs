@@ -43,7 +43,9 @@ impl SimWorld {
         if mutation == Mutation::SaysDone {
             report.done = ordered;
         }
-        report.failed = report.failed.filter(|_| !strays);
+        if strays {
+            report.failed = None;
+        }
         keeper.calls.retain(|call| now < call.1 + limit);
         if keeper.calls.len() >= CALLS {
             return;
@@ -122,7 +124,8 @@ impl SimMachine {
 
     fn failed(&self, keeper: &SimKeeper, now: u64) -> Option<String> {
         let persisted = self.persisted.as_ref()?;
-        if let Some(since) = keeper.silent_since.filter(|_| self.frozen == FrozenProcess::Postgres)
+        if let Some(since) = keeper.silent_since
+            && self.frozen == FrozenProcess::Postgres
         {
             let mut local = LocalHealth::default();
             local.postgres.begin(Millis(since));
@@ -131,7 +134,7 @@ impl SimMachine {
         let down = CrashedServer {
             down_since: keeper.down_since,
             crashes: &[],
-            replay_ms: self.backlog().filter(|_| self.replay.left > 0).map_or(0, |it| it.ms),
+            replay_ms: if self.replay.left > 0 { self.backlog().map_or(0, |it| it.ms) } else { 0 },
             replayed_at: (self.view.process == PostmasterState::Starting && self.replay.left > 0)
                 .then_some(Millis(now)),
         };
@@ -146,7 +149,7 @@ impl SimMachine {
                 postgres.running = true;
                 postgres.in_recovery = Some(server.in_recovery);
                 postgres.lsn = server.end;
-                postgres.replayed = server.end.filter(|_| server.in_recovery);
+                postgres.replayed = if server.in_recovery { server.end } else { None };
                 postgres.timeline = if server.in_recovery {
                     server.end.map(|end| server.history.timeline_at(end))
                 } else {
@@ -164,7 +167,7 @@ impl SimMachine {
     }
 
     fn replicas(&self, now: u64) -> Vec<ReplicaRow> {
-        let rows = self.server.rows.iter().filter(|_| self.is_writable());
+        let rows = self.is_writable().then_some(&self.server.rows).into_iter().flatten();
         rows.map(|(node, row)| ReplicaRow {
             node: *node,
             state: "streaming".to_owned(),

@@ -11,7 +11,7 @@ fn check_elected(before: &GroupRecord, after: &GroupRecord) -> Result<(), String
         return Err("a primary that is no node was elected".to_owned());
     };
     let asked_for = election.preferred == Some(id);
-    if node.maintenance || (node.candidate_priority == 0 && !asked_for) {
+    if node.maintenance || (node.preferences.candidate_priority == 0 && !asked_for) {
         return Err(format!("{} was elected and may not be a primary", node.name));
     }
     Ok(())
@@ -23,7 +23,7 @@ fn check_cascade(before: &GroupRecord, after: &GroupRecord) -> Result<(), String
     let waited: BTreeSet<_> = present.flat_map(|spec| &spec.standbys).collect();
     for (id, node) in &after.nodes {
         let Some(upstream) = node.cascade.upstream else { continue };
-        let known = before.nodes.get(id).filter(|_| !before.quarantined);
+        let known = if before.quarantined { None } else { before.nodes.get(id) };
         if known.is_some_and(|known| known.cascade.upstream != Some(upstream))
             && known.is_some_and(|known| known.admission >= node.admission)
         {

@@ -135,7 +135,10 @@ impl MissingRule {
             record.phase,
             GroupPhase::Serving | GroupPhase::Electing(_) | GroupPhase::Forwarding { .. }
         );
-        let mut believed = Some(record.clone()).filter(|_| electing)?;
+        if !electing {
+            return None;
+        }
+        let mut believed = record.clone();
         match self.mutation {
             Mutation::IgnoreCovers => believed.specs.clear(),
             Mutation::IgnorePending => {
@@ -145,7 +148,8 @@ impl MissingRule {
             }
             Mutation::ZeroPriority if record.nodes.len() == 2 => {
                 for node in believed.nodes.values_mut() {
-                    node.candidate_priority = node.candidate_priority.max(1);
+                    node.preferences.candidate_priority =
+                        node.preferences.candidate_priority.max(1);
                 }
             }
             Mutation::NoPause => believed.paused = None,
@@ -256,7 +260,7 @@ impl MissingRule {
 /// Adds every node that is allowed in the sync set to each new one.
 fn count_cascaded(before: &GroupRecord, decided: &mut GroupRecord) {
     let cascaded = |(id, node): (&NodeId, &fsm::group::record::NodeRecord)| {
-        (node.replication_quorum && node.cascade.upstream.is_some()).then_some(*id)
+        (node.preferences.replication_quorum && node.cascade.upstream.is_some()).then_some(*id)
     };
     let more: Vec<_> = decided.nodes.iter().filter_map(cascaded).collect();
     let new = decided.specs.iter_mut().filter(|spec| spec.generation >= before.next_generation);
@@ -273,7 +277,7 @@ fn restore(record: &GroupRecord, decided: &mut GroupRecord) {
     decided.specs = record.specs.iter().cloned().chain(new).collect();
     for (id, node) in &mut decided.nodes {
         if let Some(before) = record.nodes.get(id) {
-            node.candidate_priority = before.candidate_priority;
+            node.preferences.candidate_priority = before.preferences.candidate_priority;
         }
     }
 }

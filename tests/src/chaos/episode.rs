@@ -71,12 +71,14 @@ pub fn episode(
         };
         let before = site.cluster().settled().await?;
         let workload = site.workload().await?;
-        let managed = site.cluster().nodes().iter().filter(|_| seed.is_multiple_of(4));
+        let managed = if seed.is_multiple_of(4) { site.cluster().nodes() } else { &[] };
+        let managed = managed.iter();
         let templates: Result<Vec<_>> =
             managed.map(|it| Ok(ConfigTemplate::of(it)?.repeat())).collect();
         let templates = templates?;
         let mut snapshots = HostSnapshots::default();
-        for node in site.cluster().nodes().iter().filter(|_| has_snapshots) {
+        let with_snapshots = if has_snapshots { site.cluster().nodes() } else { &[] };
+        for node in with_snapshots {
             snapshots.take(&site, node).await?;
         }
         for done in 1..=DISTURBANCES {

@@ -122,7 +122,10 @@ fn other(status: &GroupStatus, site: &SiteStatus, number: SiteNumber) -> SiteRow
         "unknown"
     };
     let ended = |it: &DeclaredTerm| {
-        let end = it.end.filter(|_| !it.active && it.term == site.terms.newest())?;
+        if it.active || it.term != site.terms.newest() {
+            return None;
+        }
+        let end = it.end?;
         Some(format!("{}:{} handed over", end.timeline, end.lsn))
     };
     let verb = if role == "active" { "written" } else { "reached" };

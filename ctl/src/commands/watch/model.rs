@@ -199,7 +199,9 @@ impl WatchScreen {
 
     /// Scrolls back by this number of events.
     pub fn older(&mut self, by: usize) {
-        if let Some(index) = self.bottom_index().filter(|_| !self.at_oldest) {
+        if let Some(index) = self.bottom_index()
+            && !self.at_oldest
+        {
             self.scroll_to(index.saturating_sub(by));
         }
     }
@@ -214,7 +216,7 @@ impl WatchScreen {
     fn scroll_to(&mut self, index: usize) {
         let events = &self.picture().events;
         let is_newest = index.saturating_add(1) >= events.len();
-        self.bottom = events.get(index).filter(|_| !is_newest).map(|event| event.id);
+        self.bottom = if is_newest { None } else { events.get(index).map(|event| event.id) };
     }
 
     /// The index of the last visible event; `None` if there are no events.

@@ -5,12 +5,12 @@ use shared::Timestamp;
 use shared::api::KeeperProcess;
 use shared::goal::{CascadeState, CertifiedServers, PendingCommands};
 use shared::ids::{NodeId, NodeName, Revision, Ticket};
+use shared::settings::NodePreferences;
 use shared::state::NodeState;
 use std::collections::BTreeMap;
 
 /// A data node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts, each named where it is used")]
 pub struct NodeRecord {
     /// Its name.
     pub name: NodeName,
@@ -20,12 +20,9 @@ pub struct NodeRecord {
     pub port: u16,
     /// `host:port` of its keeper's REST interface.
     pub rest: String,
-    /// Its location, such as a data center.
-    pub zone: Option<String>,
-    /// From 0 to 100. With 0 it is never promoted automatically.
-    pub candidate_priority: u8,
-    /// Whether it may be in the sync set.
-    pub replication_quorum: bool,
+    /// What an operator has set for it.
+    #[serde(flatten)]
+    pub preferences: NodePreferences,
     /// Its bearer token; empty until its keeper has joined (`absent`).
     pub secret: String,
     /// The monitor lost its record and has this node only from the reports of other nodes. Its own keeper has not yet

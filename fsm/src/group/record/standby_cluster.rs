@@ -51,7 +51,7 @@ impl StandbyCluster {
     pub(crate) fn goal_of(&self, id: NodeId) -> (NodeGoal, NodeState) {
         let is_leader = self.leader == Some(id);
         let state = if is_leader { NodeState::StandbyLeader } else { NodeState::Secondary };
-        let leader = self.leader.filter(|_| is_leader || self.is_replaying);
+        let leader = if is_leader || self.is_replaying { self.leader } else { None };
         (NodeGoal::FollowArchive { leader }, state)
     }
 }

@@ -41,7 +41,7 @@ impl GroupRecord {
         primary: Option<NodeId>,
     ) -> impl Iterator<Item = NodeId> {
         let eligible = self.nodes.iter().filter(move |(id, node)| {
-            Some(**id) != primary && node.replication_quorum && node.is_in_service()
+            Some(**id) != primary && node.preferences.replication_quorum && node.is_in_service()
         });
         eligible.map(|(id, _)| *id)
     }

@@ -12,7 +12,7 @@ use shared::ids::TimelineId;
 use shared::site::{SiteAssignment, SiteNumber};
 use std::time::Duration;
 
-/// Reading and writing the news.
+/// Reading and writing the beats.
 #[derive(Debug, PartialEq)]
 pub(super) struct HeartbeatWork {
     number: SiteNumber,
@@ -31,7 +31,7 @@ impl SiteWork for HeartbeatWork {
     fn of(facts: &GateFacts, site: &SiteAssignment) -> Self {
         let goal = &facts.persisted.assignment.goal;
         let leads = *goal == NodeGoal::FollowArchive { leader: facts.persisted.own };
-        let watched = site.terms.open_turn(site.number.other()).filter(|_| leads);
+        let watched = if leads { site.terms.open_turn(site.number.other()) } else { None };
         Self {
             number: site.number,
             follows: matches!(goal, NodeGoal::FollowArchive { .. }),

@@ -52,7 +52,7 @@ impl SiteWork for TermsWork {
     }
 }
 
-/// Obeying what the monitor knows and has ordered, between two looks at the archive.
+/// Obeying what the monitor knows and has ordered, between two readings of the archive.
 #[derive(Debug, PartialEq)]
 pub(super) struct RightWork {
     terms: SiteTerms,
@@ -77,7 +77,10 @@ impl TermsWork {
     fn pause(&self, keeper: &SiteKeeper<'_>) -> Duration {
         let known = keeper.known.borrow();
         let is_answered = self.question.is_none_or(|asked| known.report.answered == Some(asked));
-        let Some(at) = known.read_at.filter(|_| known.has_read && is_answered) else {
+        if !known.has_read || !is_answered {
+            return Duration::ZERO;
+        }
+        let Some(at) = known.read_at else {
             return Duration::ZERO;
         };
         interval(self.lease_ms).saturating_sub(Duration::from_millis(clock::now().since(at)))
@@ -189,7 +192,7 @@ impl SiteKeeper<'_> {
         }
     }
 
-    /// The looks and a claim read beside each other, so this adds to what is known, and replaces nothing.
+    /// The observations and a claim read beside each other, so this adds to what is known, and replaces nothing.
     async fn learn(&self, found: &SiteTerms) {
         let mut terms = self.terms();
         terms.merge(found);

@@ -8,7 +8,7 @@ use fsm::node::sites::{BeatWatch, ClaimStep, claim_step, living_turn, wait_ms};
 use shared::site::{DeclaredTerm, LogEnd, SiteAssignment, SiteNumber};
 use std::time::Duration;
 
-/// A look at the archive counts as recent for this time.
+/// A reading of the archive counts as recent for this time.
 const RECENT_MS: u64 = 1000;
 
 /// A change of the turn.
@@ -28,7 +28,7 @@ impl SiteWork for TurnWork {
     fn of(facts: &GateFacts, site: &SiteAssignment) -> Self {
         Self {
             number: site.number,
-            ends_at: facts.ends_at.filter(|_| site.hands_over),
+            ends_at: if site.hands_over { facts.ends_at } else { None },
             claim: site.claim.clone(),
             fenced: site.fenced,
             is_undeclared: site.is_undeclared,
@@ -37,8 +37,12 @@ impl SiteWork for TurnWork {
 
     async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, String> {
         keeper.known.send_modify(|known| {
-            known.report.declared = known.report.declared.filter(|_| self.claim.is_some());
-            known.report.stored = known.report.stored.filter(|_| self.ends_at.is_some());
+            if self.claim.is_none() {
+                known.report.declared = None;
+            }
+            if self.ends_at.is_none() {
+                known.report.stored = None;
+            }
         });
         if let Some(end) = self.ends_at
             && keeper.known.borrow().report.stored != Some(end)
@@ -75,7 +79,7 @@ impl TurnWork {
             known.report.declared.is_some_and(|result| result.term == claim.term)
         };
         let read_at = keeper.known.borrow().read_at;
-        // Before a turn begins, the monitor has asked for a look.
+        // Before a turn begins, the monitor has asked for an observation.
         let mut has_read = read_at.is_some_and(|at| clock::now().since(at) < RECENT_MS);
         let mut has_declared = false;
         while !is_done(&keeper.known.borrow()) {

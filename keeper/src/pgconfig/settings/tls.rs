@@ -48,7 +48,10 @@ async fn unusable(server: &LocalServer, path: &Path, is_key: bool) -> Option<Str
         let why = errors.trim().rsplit(": ").next().unwrap_or_default();
         return Some(format!("{why} (read as user {})", owner.name));
     }
-    let file = std::fs::metadata(path).ok().filter(|_| is_key)?;
+    if !is_key {
+        return None;
+    }
+    let file = std::fs::metadata(path).ok()?;
     is_too_open(file.mode(), file.uid() == 0)
         .then(|| "its mode must be 0600, or 0640 if it belongs to root".to_owned())
 }

@@ -60,7 +60,9 @@ impl SlotKeeper {
                     "the keeper has dropped replication slot {name}, which retained {retained} of WAL with {free} free{}",
                     whose.unwrap_or_default()
                 ));
-            } else if let Some(member) = member.filter(|_| !slot.is_active()) {
+            } else if let Some(member) = member
+                && !slot.is_active()
+            {
                 let limit = format_bytes(u64::midpoint(bytes, space.free).min(most));
                 let text = format!(
                     "it retains {retained} of WAL for {member}, and gives that up at about {limit}"

@@ -31,7 +31,9 @@ impl SlotKeeper {
         let is_primary = local.is_primary();
         let follows = matches!(local.assignment()?.goal, NodeGoal::Follow { .. });
         let mut missing = BTreeSet::new();
-        if let Some(wanted) = wanted.filter(|_| follows) {
+        if let Some(wanted) = wanted
+            && follows
+        {
             missing.extend(wanted.iter().map(|(name, _)| name.clone()));
             missing.retain(|name| !foreign.iter().any(|slot| slot.name == *name));
         }
@@ -90,7 +92,8 @@ impl SlotKeeper {
             Some(ForeignSlot { name, kind: slot.kind, from, active, shared })
         };
         *self.foreign = Some(foreign.iter().filter_map(describe).collect());
-        let promoted_at = local.assignment().ok().filter(|_| is_primary).and_then(|assignment| {
+        let of_primary = if is_primary { local.assignment().ok() } else { None };
+        let promoted_at = of_primary.and_then(|assignment| {
             let start = assignment.lineage.entry(assignment.epoch)?.start?;
             start.parent.map(|_| start.lsn)
         });

@@ -1,9 +1,10 @@
 //! The log and the tables on a real PostgreSQL.
 
 use super::memory::MemoryWorld;
-use crate::raft::engine::{EngineResult, EngineTypes};
 use crate::raft::log::EngineLog;
 use crate::raft::machine::EngineMachine;
+use crate::raft::types::EngineResult;
+use crate::raft::types::EngineTypes;
 use crate::raft::{RaftContext, RaftMonitor};
 use crate::store::replica::{
     AppliedLog, COPIED_TABLES, EntryBatch, EntryId, LeaderTerm, LogChange, LogRow,

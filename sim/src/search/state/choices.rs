@@ -110,7 +110,7 @@ impl SearchState {
             SearchRequest::Drop(node),
             SearchRequest::Restart(node),
             SearchRequest::Copy(node),
-            SearchRequest::Quorum(node, !known.replication_quorum),
+            SearchRequest::Quorum(node, !known.preferences.replication_quorum),
         ]);
     }
 }

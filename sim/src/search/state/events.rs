@@ -74,7 +74,7 @@ impl SearchState {
             }
             SearchRequest::AcceptLoss { fenced } => {
                 let before = self.decided();
-                let old = self.world.monitor.record.primary.filter(|_| fenced);
+                let old = if fenced { self.world.monitor.record.primary } else { None };
                 self.world.fail_over_with_loss(fenced);
                 if let Some(old) = old {
                     self.forget(old);

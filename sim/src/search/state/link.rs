@@ -89,7 +89,7 @@ impl SearchState {
         let mutation = self.world.mutation;
         let forgetful = machine.is_some_and(|machine| machine.persisted.is_none());
         let taken = mutation == Mutation::Unordered || mutation == Mutation::NoNonce && forgetful;
-        let process = present.filter(|_| taken).unwrap_or(process);
+        let process = if taken { present.unwrap_or(process) } else { process };
         self.hear(node, &process, ReportAnswer::clone(&answer), sent);
     }
 

@@ -222,7 +222,7 @@ fn check_seals(name: &str, lines: &NumberedLines<KeeperLine>, fit: &mut TraceFit
             KeeperDeed::Looked(pass) => {
                 let streaming = pass.view.server.as_ref().is_some_and(|server| server.streaming);
                 let is_running = pass.view.process != fsm::node::PostmasterState::Stopped;
-                pass.view.end.lsn().filter(|_| is_running).map(|end| (end, streaming))
+                if is_running { pass.view.end.lsn().map(|end| (end, streaming)) } else { None }
             }
         };
         if let (Some((before, _)), Some((end, streaming))) = (sealed, now)
