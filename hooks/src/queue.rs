@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The maximum number of pending notices per hook. A node changes its role a few times in an outage. More notices
 /// than this are only pending after a long failure of the receiver, and then the oldest are the least useful.
 const LONGEST: usize = 100;
-/// The delay after the first failure.
+/// With this limit, a receiver gets its notices within a minute of its return.
 const RETRY: RetryDelays = RetryDelays::from_millis(1000, 60_000);
 
 /// A notice for one hook.

@@ -219,7 +219,7 @@ impl KeeperAgent {
         {
             archive.show(facts);
         }
-        if observed.view.server.is_some() {
+        if observed.view.server.is_some() && observed.view.fault.is_none() {
             self.node.observe_checksums().await;
         }
         if let Some(job) = self.node.job() {

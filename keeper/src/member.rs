@@ -1,7 +1,7 @@
 //! This node as a member of its group: its options, its stored state with the assignment, and its credentials.
 
 mod history;
-pub(crate) mod passwords;
+mod passwords;
 
 use crate::certificate::{self, CertificateWatch, NodeCertificate};
 use crate::disk::disk;

@@ -7,7 +7,7 @@ mod given;
 pub(crate) mod inherited;
 pub(crate) mod managed;
 pub(crate) mod settings;
-pub mod validity;
+mod validity;
 mod write;
 
 use crate::member::LocalMember;

@@ -10,9 +10,9 @@ mod held_replay;
 mod log;
 mod log_end;
 pub mod observe;
-pub mod process;
-pub mod replay;
-pub(crate) mod session;
+mod process;
+mod replay;
+mod session;
 
 use crate::clock;
 use crate::member::LocalMember;

@@ -208,14 +208,12 @@ impl NodePlan {
 
 /// Decides the next action. It has a result for every view and every assignment.
 pub fn plan(view: &LocalView, persisted: Option<&PersistedState>) -> NodePlan {
-    if view.stopping {
-        return stop(view, persisted);
-    }
-    let Some(persisted) = persisted else {
-        return NodePlan::wait(NodeState::Init, "the monitor's first answer");
+    let plan = match persisted {
+        _ if view.stopping => stop(view, persisted),
+        Some(persisted) => for_goal(view, persisted),
+        None => NodePlan::wait(NodeState::Init, "the monitor's first answer"),
     };
-    let plan = for_goal(view, persisted);
-    let stop = view.fault.and_then(|fault| fault.stop(&persisted.assignment.goal));
+    let stop = view.fault.and_then(|fault| fault.stop(&persisted?.assignment.goal));
     match stop {
         // A primary without a lease must not get a slower stop.
         Some(stop)

@@ -51,8 +51,7 @@ pub async fn initialise(
     local.persist(|state| state.rebuilding = false)?;
     server.forget_server();
     made?;
-    let file = ManagedFile::SEALED;
-    pgconfig.configure(local, server, &file).await
+    pgconfig.configure(local, server, &ManagedFile::SEALED).await
 }
 
 /// Adopts an existing cluster: first the roles, then the files. The presence of the files shows that the adoption
@@ -72,8 +71,7 @@ pub async fn adopt(
         make_roles(local, server, &roles).await?;
     }
     server.forget_control();
-    let file = ManagedFile::SEALED;
-    pgconfig.configure(local, server, &file).await
+    pgconfig.configure(local, server, &ManagedFile::SEALED).await
 }
 
 /// Removes the remains of an earlier attempt. initdb would refuse them, and the data was never used.

@@ -70,7 +70,7 @@ impl LocalServer {
         Ok(())
     }
 
-    pub async fn stop(&mut self, stages: &[StopStage], hands_over: bool) -> Result<(), StepError> {
+    async fn stop(&mut self, stages: &[StopStage], hands_over: bool) -> Result<(), StepError> {
         self.await_exit().await;
         let Some(postmaster) = self.running() else { return Ok(()) };
         self.session = None;
