@@ -65,13 +65,15 @@ fn answers_have_the_fields_of_before() {
 /// same schema can be written in several ways.
 fn statements(document: &Value, part: &Value, path: &str) -> BTreeSet<String> {
     const FOR_PEOPLE: [&str; 5] = ["description", "summary", "title", "version", "example"];
+    // A type may contain itself.
+    if path.matches("/properties").count() > 8 {
+        return BTreeSet::new();
+    }
     let field = |(name, value): (&String, &Value)| match name.as_str() {
         _ if path.ends_with("/properties") => {
             statements(document, value, &format!("{path}/{name}"))
         }
         name if FOR_PEOPLE.contains(&name) => BTreeSet::new(),
-        // A type may contain itself.
-        "$ref" if path.matches("/properties").count() > 8 => BTreeSet::new(),
         "$ref" => {
             let target = document.pointer(value.as_str().unwrap().trim_start_matches('#'));
             statements(document, target.unwrap_or_else(|| panic!("no {value}")), path)

@@ -365,10 +365,23 @@ impl ClusterMonitor {
     }
 
     pub(super) async fn get_text(&self, path: &str) -> Result<(reqwest::StatusCode, String)> {
+        let answer = self.begin_get(path).await?;
+        Ok((answer.status(), answer.text().await?))
+    }
+
+    /// The present content of the dashboard, as HTML.
+    pub async fn dashboard(&self) -> Result<String> {
+        let (mut stream, mut event) = (self.begin_get("/dashboard/stream").await?, String::new());
+        while !event.split_once("data:").is_some_and(|(_, data)| data.contains("\n\n")) {
+            event += &String::from_utf8_lossy(&stream.chunk().await?.context("no event")?);
+        }
+        Ok(event)
+    }
+
+    async fn begin_get(&self, path: &str) -> Result<reqwest::Response> {
         let client = if self.access.is_secure() { &self.local } else { &self.http };
         // The client of the socket ignores the address.
-        let answer = client.get(format!("http://{}{path}", self.address())).send().await?;
-        Ok((answer.status(), answer.text().await?))
+        Ok(client.get(format!("http://{}{path}", self.address())).send().await?)
     }
 
     fn take(&self) -> Result<TestDaemon> {

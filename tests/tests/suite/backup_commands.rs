@@ -55,6 +55,8 @@ async fn the_schedule_follows_the_primary_and_old_backups_expire() -> Result<()>
         other => Err(format!("{other:?}")),
     };
     cluster.wait_within("a scheduled backup", 3 * DEADLINE, has_expired).await?;
+    let page = cluster.monitor().dashboard().await?;
+    ensure!(page.contains("Last backup") && page.contains("Restorable"), "{page}");
     let metrics = cluster.monitor().metrics().await?;
     ensure!(metrics.sum("group_backup_timestamp_seconds", "") > Some(0.0));
     ensure!(metrics.sum("group_backup_next_timestamp_seconds", "") > Some(0.0));
