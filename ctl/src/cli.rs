@@ -1,7 +1,8 @@
 //! Parses the command line, runs the command and returns its exit code.
 
 use crate::commands::Command;
-use crate::context::{CommandContext, CommonArgs};
+use crate::config::CommonArgs;
+use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::{other_tools, output, version};

@@ -1,10 +1,12 @@
 //! The configuration file. It may belong to a keeper or the monitor, so unknown keys are ignored.
 
-use crate::context::CommonArgs;
+use clap::builder::FalseyValueParser;
 use client::MonitorUrl;
 use program::file::{self, OtherKeys};
+use program::logging::LogFormat;
 use serde::Deserialize;
 use shared::api::NodeIdentity;
+use shared::ids::FormationId;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
@@ -119,6 +121,34 @@ impl CommandFile {
     pub fn monitors(&self) -> &[MonitorUrl] {
         if self.common.monitor.is_empty() { &self.advertise } else { &self.common.monitor }
     }
+}
+
+/// The options that every command takes.
+#[derive(Debug, Default, clap::Args)]
+#[command(next_help_heading = "Common options")]
+pub struct CommonArgs {
+    /// URLs of the monitor, separated by commas
+    #[arg(
+        long,
+        global = true,
+        env = "PGTANDEM_MONITOR",
+        value_name = "URL[,URL]",
+        value_delimiter = ','
+    )]
+    pub monitor: Vec<MonitorUrl>,
+    /// The formation [default: default]
+    #[arg(long, global = true, env = "PGTANDEM_FORMATION", value_name = "NAME")]
+    pub formation: Option<FormationId>,
+    /// Prints JSON, errors included
+    #[arg(long, global = true, env = "PGTANDEM_JSON", value_parser = FalseyValueParser::new())]
+    pub json: bool,
+    /// Format of the logs on standard error [default: text]
+    #[arg(long, global = true, env = "PGTANDEM_LOG_FORMAT", value_name = "FORMAT")]
+    pub log_format: Option<LogFormat>,
+    /// A TOML file with the keys monitor, formation, json and log-format, or a keeper's file [default: pgtandem.toml,
+    /// keeper.toml or monitor.toml in /etc/pgtandem, unless --monitor is given]
+    #[arg(long, global = true, env = "PGTANDEM_CONFIG", value_name = "FILE")]
+    pub config: Option<PathBuf>,
 }
 
 #[cfg(test)]

@@ -1,44 +1,15 @@
 //! What all commands need: the monitor, the formation, and the output format.
 
-use crate::config::{CommandFile, StoredNode};
+use crate::config::{CommandFile, CommonArgs, StoredNode};
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::login::{StoredLogin, StoredLogins};
-use clap::builder::FalseyValueParser;
 use client::{ClientCredentials, ClientOptions, MonitorClient, MonitorUrl};
 use program::logging::LogFormat;
 use shared::api::{MonitorList, NodeIdentity};
 use shared::ids::FormationId;
 use std::path::PathBuf;
 use std::sync::OnceLock;
-
-/// The options that every command takes.
-#[derive(Debug, Default, clap::Args)]
-#[command(next_help_heading = "Common options")]
-pub struct CommonArgs {
-    /// URLs of the monitor, separated by commas
-    #[arg(
-        long,
-        global = true,
-        env = "PGTANDEM_MONITOR",
-        value_name = "URL[,URL]",
-        value_delimiter = ','
-    )]
-    pub monitor: Vec<MonitorUrl>,
-    /// The formation [default: default]
-    #[arg(long, global = true, env = "PGTANDEM_FORMATION", value_name = "NAME")]
-    pub formation: Option<FormationId>,
-    /// Prints JSON, errors included
-    #[arg(long, global = true, env = "PGTANDEM_JSON", value_parser = FalseyValueParser::new())]
-    pub json: bool,
-    /// Format of the logs on standard error [default: text]
-    #[arg(long, global = true, env = "PGTANDEM_LOG_FORMAT", value_name = "FORMAT")]
-    pub log_format: Option<LogFormat>,
-    /// A TOML file with the keys monitor, formation, json and log-format, or a keeper's file [default: pgtandem.toml,
-    /// keeper.toml or monitor.toml in /etc/pgtandem, unless --monitor is given]
-    #[arg(long, global = true, env = "PGTANDEM_CONFIG", value_name = "FILE")]
-    pub config: Option<PathBuf>,
-}
 
 /// The options from flags, environment, login and file, in this order of precedence.
 #[derive(Debug)]

@@ -20,13 +20,12 @@ mod cancel;
 mod drops;
 mod maintenance;
 mod orders;
-mod other_monitor;
 mod pgsettings;
 mod quarantine;
 mod replicate_from;
+mod scope;
 mod settings;
 mod sites;
-mod standby_cluster;
 mod sync_demand;
 
 pub use backups::no_archive;
@@ -46,10 +45,7 @@ struct RequestContext<'a> {
 
 /// Decides on a request.
 pub fn apply(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Result<RequestReply, ApiError> {
-    if let Some(refusal) = other_monitor::refusal(group, action) {
-        return Err(refusal);
-    }
-    if let Some(refusal) = standby_cluster::refusal(group, action) {
+    if let Some(refusal) = scope::refusal(group, action) {
         return Err(refusal);
     }
     let request = RequestContext { group: *group };

@@ -4,6 +4,7 @@
 pub mod begin;
 mod check;
 pub mod disk_space;
+mod error;
 pub mod job;
 mod logs;
 mod make;
@@ -13,18 +14,18 @@ mod unarchived;
 
 use crate::backoff::Backoff;
 use crate::clock;
-use crate::disk::disk;
+use crate::disk::{disk, disk_in_task};
 use crate::error::StepError;
 use crate::member::LocalMember;
 use crate::pgconfig::ServerConfiguration;
 use crate::replication::admission::admit;
 use crate::server::LocalServer;
+use error::CopyError;
 use fsm::node::continuity::LastServer;
 use job::{BackgroundJob, JobResult};
 use own_files::SavedFiles;
 use postgres::datadir::DataDir;
 use postgres::instance::ServerInstance;
-use postgres::owner::SystemUser;
 use shared::goal::CopyOrigin;
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
@@ -99,7 +100,7 @@ impl DataCopies {
                 }
             }
             Err(error) => {
-                let text = format!("{name} failed: {}", error.trim());
+                let text = format!("{name} failed: {}", error.to_string().trim());
                 tracing::warn!("{text}");
                 local.notices().warn("rebuild", text);
                 backoff.failed(&step, clock::now());
@@ -113,11 +114,11 @@ async fn carry_over(
     local: &LocalMember,
     server: &LocalServer,
     copy: &ServerInstance,
-) -> Result<(), String> {
+) -> Result<(), CopyError> {
     logs::keep(server.instance()).await;
     saved_files(local).bring_back(copy).await?;
     logs::bring_back(copy, &server.instance().data_dir).await;
-    copy.data_dir.admit_group().map_err(|error| error.to_string())
+    Ok(copy.data_dir.admit_group()?)
 }
 
 fn saved_files(local: &LocalMember) -> SavedFiles {
@@ -194,14 +195,7 @@ async fn admit_rebuilt(
 }
 
 /// Syncs a new copy to disk, so that a power failure after its start loses nothing.
-async fn sync(dir: &DataDir) -> Result<(), String> {
+async fn sync(dir: &DataDir) -> Result<(), CopyError> {
     let dir = dir.clone();
-    let synced = tokio::task::spawn_blocking(move || postgres::storage::sync(&dir)).await;
-    synced.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
-}
-
-/// Makes a copy or a rewound server start as a standby, without an upstream until the monitor assigns one.
-fn prepare(dir: &DataDir, owner: &SystemUser) -> Result<(), postgres::durable::DurableError> {
-    dir.set_standby(owner)?;
-    Ok(())
+    Ok(disk_in_task(move || postgres::storage::sync(&dir)).await?)
 }

@@ -2,6 +2,7 @@
 
 pub mod call;
 pub(crate) mod catalog;
+pub mod error;
 
 use crate::failure::KeeperFailure;
 use crate::roles;

@@ -13,6 +13,7 @@ pub(crate) use scratch::{CopyPurpose, ScratchCopy};
 
 use crate::disk::disk_in_task;
 use crate::engine::catalog;
+use crate::engine::error::ArchiveError;
 use crate::options::create::{CopyMethod, MakesCopies as _};
 use crate::options::restore::BackupSource;
 use fsm::backups::{GroupHistory, starting_points};
@@ -35,12 +36,14 @@ const RESERVE: u64 = 1 << 30;
 
 /// Why there is no copy.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RestoreError {
+pub enum RestoreError {
     #[error("the replay has not found {0}: the archived WAL lacks it, or has a gap before it{1}")]
     NotReached(RestoreTarget, String),
     /// Another backup may work.
     #[error("{0}")]
     Unusable(String),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
     #[error("{0}")]
     Other(String),
 }
@@ -92,7 +95,7 @@ impl RestoreJob<'_> {
             return self.begin_with(&StoredBackup::default()).await;
         }
         let listed = catalog::read(&self.source.archive, &self.node().owner).await;
-        let mut listed = listed.map_err(RestoreError::Other)?;
+        let mut listed = listed?;
         listed
             .retain(|it| it.end.zip(self.timeline).is_none_or(|(end, last)| end.timeline <= last));
         let backups = starting_points(&listed, self.history, self.target);
@@ -161,8 +164,7 @@ impl RestoreJob<'_> {
         let (archive, ServerInstance { data_dir, owner, .. }) =
             (&self.source.archive, &self.copy.instance);
         let label = backup.label.as_deref().unwrap_or_default();
-        let spaces =
-            catalog::tablespaces(archive, owner, label).await.map_err(RestoreError::Other)?;
+        let spaces = catalog::tablespaces(archive, owner, label).await?;
         let (need, free) = (backup.data_bytes.unwrap_or_default(), data_dir.free_bytes());
         if let Some(free) = free.ok().filter(|free| spaces.is_empty() && *free < need) {
             let (need, free, dir) =

@@ -206,12 +206,6 @@ impl ServerInstance {
         let output = run::run(command, PostgresProgram::Postgres, "", CHECK_LIMIT).await?;
         Ok(output.stdout.trim().to_owned())
     }
-
-    /// Lets a crashed primary recover and stops it cleanly, without any client connection. The caller must have
-    /// removed `standby.signal`, which single-user mode does not support.
-    pub async fn crash_recover(&self, limit: Duration) -> Result<(), InstanceError> {
-        self.single_user("", limit).await
-    }
 }
 
 /// Sets messages to English, and keeps statements out of the log. Commits must not wait for standbys: the managed

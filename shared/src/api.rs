@@ -18,7 +18,7 @@ pub use access::{
     AccessToken, AuthorityCertificate, AuthorityChange, CertificateRequest, CreateToken,
     HttpsRequired, IssuedCertificate, TokenRole,
 };
-pub use action::{OperationOutcome, OperationResult, OperatorAction};
+pub use action::{ActionScope, OperationOutcome, OperationResult, OperatorAction};
 pub use backups::{BackupList, BackupStatus, ListedBackup, TaskStatus};
 pub use explanation::{
     FailedCheck, GroupExplanation, GroupReadiness, OutageEstimate, PredictedOutcome, PredictedStep,

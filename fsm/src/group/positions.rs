@@ -5,9 +5,8 @@
 //! The monitor stores these positions, so that they survive its restart.
 
 use super::record::{GroupPhase, GroupRecord};
-use super::view::GroupView;
+use super::view::{GroupView, MissingLog};
 use crate::Millis;
-use serde::{Deserialize, Serialize};
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
 
@@ -125,17 +124,6 @@ pub fn is_set_back(
     position: LogPosition,
 ) -> bool {
     min_position(record, view, id).is_some_and(|least| position < least)
-}
-
-/// What the log of the recorded primary lacks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct MissingLog {
-    /// Where its log ends.
-    pub end: LogPosition,
-    /// A node that has had more WAL.
-    pub node: NodeId,
-    /// The end of that node's log.
-    pub reached: LogPosition,
 }
 
 /// What the log of the recorded primary lacks of the WAL that a standby received from it. If anything is missing, the

@@ -1,7 +1,6 @@
 //! What the monitor observes of the nodes. It is lost when the process ends, so no durable decision may depend on its
 //! being kept. `intake` updates it.
 
-use super::positions::MissingLog;
 use super::record::OtherMonitor;
 use super::timings::FailoverProgress;
 use crate::{Millis, with_drift};
@@ -202,4 +201,15 @@ impl NodeEvidence {
 /// Whether a row of `pg_stat_replication` is a standby that can acknowledge commits.
 pub fn is_streaming(replica: &ReplicaRow) -> bool {
     replica.state == "streaming"
+}
+
+/// What the log of the recorded primary lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct MissingLog {
+    /// Where its log ends.
+    pub end: LogPosition,
+    /// A node that has had more WAL.
+    pub node: NodeId,
+    /// The end of that node's log.
+    pub reached: LogPosition,
 }

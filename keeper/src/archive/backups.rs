@@ -7,6 +7,8 @@
 use super::condition::FailingWork;
 use super::gate::{ArchiveGate, GateFacts, passfile};
 use super::probe::{self, list};
+use crate::disk::disk_in_task;
+use crate::engine::error::ArchiveError;
 use crate::engine::{ArchiveCall, server};
 use crate::roles::KEEPER;
 use fsm::node::archive::{is_confirmed_primary, is_undeclared};
@@ -106,7 +108,7 @@ async fn retry(gate: &ArchiveGate, epoch: Epoch) {
 }
 
 /// Takes a backup. Returns whether there is a program for it.
-pub(super) async fn back_up(gate: &ArchiveGate, kind: BackupKind) -> Result<bool, String> {
+pub(super) async fn back_up(gate: &ArchiveGate, kind: BackupKind) -> Result<bool, ArchiveError> {
     let is_ready =
         |facts: &Option<GateFacts>| facts.as_ref().is_some_and(|it| can_be_backed_up(gate, it));
     drop(gate.facts.clone().wait_for(is_ready).await);
@@ -116,8 +118,7 @@ pub(super) async fn back_up(gate: &ArchiveGate, kind: BackupKind) -> Result<bool
     if let Some(password) = password {
         let (path, owner) = (path.clone(), gate.instance.owner.clone());
         let write = move || write_passfile(&path, (KEEPER, &password), &[], &owner);
-        let written = tokio::task::spawn_blocking(write).await;
-        written.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+        disk_in_task(write).await?;
     }
     let server = server(&gate.instance, &path);
     let prepared = gate.archive.prepare_backup(&server);
@@ -133,7 +134,7 @@ pub(super) async fn back_up(gate: &ArchiveGate, kind: BackupKind) -> Result<bool
     // A backup also expires earlier ones.
     probe::check_owner(gate).await?;
     let started_at = chrono::Utc::now();
-    run(gate, &backup, "the backup").await.map_err(with_remedy)?;
+    run(gate, &backup, "the backup").await?;
     if !gate.archive.is_pgbackrest() {
         let taken =
             StoredBackup { started_at, finished_at: chrono::Utc::now(), ..StoredBackup::default() };
@@ -144,27 +145,24 @@ pub(super) async fn back_up(gate: &ArchiveGate, kind: BackupKind) -> Result<bool
     Ok(true)
 }
 
-fn with_remedy(error: String) -> String {
-    if error.contains("must be run on the repository host") {
-        return format!(
-            "with a repository host, the keeper needs pgBackRest 2.55 or later; until then take backups on that host: {error}"
-        );
-    }
-    error
-}
-
 /// Runs a command without a time limit; dropping the future ends it. Errors omit the command, which may contain a
 /// password.
-async fn run(gate: &ArchiveGate, call: &ArchiveCall, what: &str) -> Result<(), String> {
-    let ended = begin(gate, call, what)?.wait().await;
-    ended.map(drop).map_err(|error| error.to_string())
-}
-
-fn begin(gate: &ArchiveGate, call: &ArchiveCall, what: &str) -> Result<RunningTransfer, String> {
+async fn run(gate: &ArchiveGate, call: &ArchiveCall, what: &str) -> Result<(), ArchiveError> {
     let mut command = call.command(&gate.instance.owner);
     command.current_dir(gate.instance.data_dir.path());
     let begun = RunningTransfer::start(command, what, |_| None);
-    begun.map_err(|error| format!("{error}: {} is missing or cannot be run", call.program))
+    match begun.map_err(|error| ArchiveError::NoProgram(error, call.program.clone()))?.wait().await
+    {
+        Ok(_) => Ok(()),
+        Err(error) if needs_repository_host(&error.to_string()) => {
+            Err(ArchiveError::RepositoryHost(error))
+        }
+        Err(error) => Err(ArchiveError::Backup(error)),
+    }
+}
+
+fn needs_repository_host(output: &str) -> bool {
+    output.contains("must be run on the repository host")
 }
 
 #[cfg(test)]
@@ -172,6 +170,6 @@ mod tests {
     #[test]
     fn the_error_of_a_repository_host_names_the_version_that_helps() {
         let error = "ERROR: [072]: backup command must be run on the repository host";
-        assert!(super::with_remedy(error.to_owned()).contains("2.55"));
+        assert!(super::needs_repository_host(error));
     }
 }

@@ -2,7 +2,9 @@
 //! a log that PostgreSQL does not archive.
 
 use super::gate::{ArchiveGate, passfile};
+use crate::disk::disk_in_task;
 use crate::engine::call::{self, ArchiveOutcome};
+use crate::engine::error::ArchiveError;
 use crate::engine::{ArchiveCall, server};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::fs::OpenOptions;
@@ -15,7 +17,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 static FETCHES: AtomicU32 = AtomicU32::new(0);
 
 /// The content of a file in the archive; `None` if it does not exist there.
-pub(super) async fn fetch(gate: &ArchiveGate, name: &str) -> Result<Option<Vec<u8>>, String> {
+pub(super) async fn fetch(gate: &ArchiveGate, name: &str) -> Result<Option<Vec<u8>>, ArchiveError> {
     // Several files may be fetched at the same time, and each number is used again.
     let number = FETCHES.fetch_add(1, Ordering::Relaxed) % 32;
     let path = gate.state_dir.join(format!("archive.found.{number}"));
@@ -24,16 +26,21 @@ pub(super) async fn fetch(gate: &ArchiveGate, name: &str) -> Result<Option<Vec<u
         gate.archive.get(&server(&gate.instance, &passfile), name, &path.display().to_string());
     let fetched = run(gate, &call, 0).await;
     let content = match fetched.code {
-        Some(0) => tokio::fs::read(&path).await.map(Some).map_err(|error| error.to_string()),
+        Some(0) => tokio::fs::read(&path).await.map(Some).map_err(ArchiveError::Disk),
         Some(1) => Ok(None),
-        Some(_) | None => Err(fetched.message),
+        None if fetched.is_partly_read => Err(ArchiveError::PartlyRead(fetched.message)),
+        Some(_) | None => Err(ArchiveError::Engine(fetched.message)),
     };
     drop(tokio::fs::remove_file(&path).await);
     content
 }
 
 /// Stores a file with this content.
-pub(super) async fn store(gate: &ArchiveGate, name: &str, content: Vec<u8>) -> Result<(), String> {
+pub(super) async fn store(
+    gate: &ArchiveGate,
+    name: &str,
+    content: Vec<u8>,
+) -> Result<(), ArchiveError> {
     let path = gate.state_dir.join(name);
     let stored = write_and_push(gate, name, &path, content).await;
     // The next attempt writes it again.
@@ -46,7 +53,7 @@ async fn write_and_push(
     name: &str,
     path: &Path,
     content: Vec<u8>,
-) -> Result<(), String> {
+) -> Result<(), ArchiveError> {
     let bytes = u64::try_from(content.len()).unwrap_or(u64::MAX);
     let (to, owner) = (path.to_owned(), gate.instance.owner.clone());
     // The engine stores it durably, so this copy need not be. It is a new file, since an interrupted call may still be
@@ -57,8 +64,8 @@ async fn write_and_push(
         file.create_new(true).write(true).mode(0o600).open(&to)?.write_all(&content)?;
         owner.chown(&to).map_err(io::Error::other)
     };
-    let written = tokio::task::spawn_blocking(write).await.map_err(io::Error::other).flatten();
-    written.map_err(|error| format!("cannot prepare {name}: {error}"))?;
+    let written = disk_in_task(write).await;
+    written.map_err(|error| ArchiveError::cannot(format!("prepare {name}"), error))?;
     push(gate, name, path, bytes).await
 }
 
@@ -68,14 +75,16 @@ pub(super) async fn push(
     name: &str,
     path: &Path,
     bytes: u64,
-) -> Result<(), String> {
+) -> Result<(), ArchiveError> {
     let passfile = passfile(&gate.state_dir);
     let server = server(&gate.instance, &passfile);
     let call = gate.archive.push(&server, &path.display().to_string(), name);
     let pushed = run(gate, &call, bytes).await;
     match pushed.code {
         Some(0) => Ok(()),
-        Some(_) | None => Err(format!("cannot store {name}: {}", pushed.message)),
+        Some(_) | None => {
+            Err(ArchiveError::cannot(format!("store {name}"), ArchiveError::Engine(pushed.message)))
+        }
     }
 }
 

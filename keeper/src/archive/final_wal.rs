@@ -4,6 +4,7 @@
 
 use super::gate::{ArchiveGate, GateFacts};
 use super::{direct, history_files, queue};
+use crate::engine::error::ArchiveError;
 use fsm::node::archive::{WalFile, is_of_history};
 use postgres::segment;
 use shared::lsn::Lsn;
@@ -16,8 +17,8 @@ use tokio::time::timeout;
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Stores everything up to `end` that the archive does not have yet.
-pub(super) async fn store(gate: &ArchiveGate, end: LogEnd) -> Result<(), String> {
-    let Some(facts) = gate.facts.borrow().clone() else { return Err("starting".to_owned()) };
+pub(super) async fn store(gate: &ArchiveGate, end: LogEnd) -> Result<(), ArchiveError> {
+    let Some(facts) = gate.facts.borrow().clone() else { return Err(ArchiveError::Starting) };
     // The other site relies on this only after the declaration that the turn has ended, so the order does not matter.
     tokio::try_join!(
         store_waiting(gate, &facts, end, Duration::MAX),
@@ -29,7 +30,7 @@ pub(super) async fn store(gate: &ArchiveGate, end: LogEnd) -> Result<(), String>
 
 /// Stores the complete segments of a primary that may continue its timeline later. PostgreSQL begins a new segment for
 /// the shutdown checkpoint, so they have all commits.
-pub(super) async fn store_after_stop(gate: &ArchiveGate) -> Result<(), String> {
+pub(super) async fn store_after_stop(gate: &ArchiveGate) -> Result<(), ArchiveError> {
     let Some(facts) = gate.facts.borrow().clone() else { return Ok(()) };
     let Some(end) = facts.ends_at else { return Ok(()) };
     if !gate.condition.borrow().owner.admits(&facts.persisted) {
@@ -42,7 +43,7 @@ pub(super) async fn store_after_stop(gate: &ArchiveGate) -> Result<(), String> {
     store_waiting(gate, &facts, end, STOP_TIMEOUT).await?;
     let dir = gate.instance.data_dir.clone();
     let mark = move || queue::waiting(&dir)?.iter().try_for_each(|name| queue::skip(&dir, name));
-    crate::disk::disk_in_task(mark).await.map_err(|error| error.to_string())?;
+    crate::disk::disk_in_task(mark).await?;
     let lsn = Lsn(end.lsn.0 - end.lsn.0.checked_rem(facts.segment_size).unwrap_or_default());
     gate.record_archived(LogEnd { lsn, ..end }).await;
     Ok(())
@@ -54,11 +55,11 @@ async fn store_waiting(
     facts: &GateFacts,
     end: LogEnd,
     max_wait: Duration,
-) -> Result<(), String> {
-    let late = |_| format!("the archive has not answered for {} s", max_wait.as_secs());
+) -> Result<(), ArchiveError> {
+    let late = |_| ArchiveError::Timeout;
     let (dir, wal_dir) = (gate.instance.data_dir.clone(), gate.instance.data_dir.wal_dir());
     let waiting = crate::disk::disk_in_task(move || queue::waiting(&dir)).await;
-    let waiting = waiting.map_err(|error| format!("cannot list the waiting WAL: {error}"))?;
+    let waiting = waiting.map_err(|error| ArchiveError::cannot("list the waiting WAL", error))?;
     for name in waiting.iter().filter(|name| is_needed(facts, name)) {
         let path = wal_dir.join(name);
         timeout(max_wait, direct::push(gate, name, &path, facts.segment_size))
@@ -68,7 +69,11 @@ async fn store_waiting(
     timeout(max_wait, history_files::complete(gate, facts, end.timeline)).await.map_err(late)?
 }
 
-async fn store_last(gate: &ArchiveGate, facts: &GateFacts, end: LogEnd) -> Result<(), String> {
+async fn store_last(
+    gate: &ArchiveGate,
+    facts: &GateFacts,
+    end: LogEnd,
+) -> Result<(), ArchiveError> {
     let size = facts.segment_size;
     let used = end.lsn.0.checked_rem(size).unwrap_or_default();
     if used == 0 {
@@ -76,7 +81,7 @@ async fn store_last(gate: &ArchiveGate, facts: &GateFacts, end: LogEnd) -> Resul
     }
     let name = segment::name(end.timeline, end.lsn, size);
     let content = up_to(&gate.instance.data_dir.wal_dir().join(&name), used).await;
-    let content = content.map_err(|error| format!("cannot read {name}: {error}"))?;
+    let content = content.map_err(|error| ArchiveError::cannot(format!("read {name}"), error))?;
     direct::store(gate, &name, content).await
 }
 

@@ -5,9 +5,10 @@
 //! counts as stored only if the engine or another keeper has reported it.
 
 use super::condition::{ArchiveCondition, ArchiveMemory, FailingWork, MemoryFile, newest};
-use super::protocol::{ArchiveQuestion, ArchiveReply, ArchiveVerb, HOLD, LINE_LIMIT, socket};
+use super::protocol::{
+    ArchiveQuestion, ArchiveReply, ArchiveVerb, HOLD, LINE_LIMIT, StoreComparison, socket,
+};
 use super::queue;
-use super::store::StoreComparison;
 use crate::clock;
 use crate::engine::call::ArchiveOutcome;
 use crate::engine::{ArchiveConfig, server};

@@ -11,13 +11,14 @@ use super::backups::over;
 use super::condition::FailingWork;
 use super::gate::{ArchiveGate, GateFacts};
 use super::{direct, queue};
+use crate::disk::disk_in_task;
+use crate::engine::error::ArchiveError;
 use fsm::node::archive::is_confirmed_primary;
 use postgres::timelines::{history_before, history_file};
 use shared::backoff::RetryDelays;
 use shared::goal::Assignment;
 use shared::history::Lineage;
 use shared::ids::{Epoch, TimelineId};
-use std::io;
 use std::sync::Arc;
 
 /// The first and the longest delay between two attempts. It is short, so that an archive that works again gets the
@@ -86,7 +87,7 @@ pub(super) async fn complete(
     gate: &ArchiveGate,
     facts: &GateFacts,
     own: TimelineId,
-) -> Result<(), String> {
+) -> Result<(), ArchiveError> {
     let assignment = &facts.persisted.assignment;
     if gate.condition.borrow().histories_stored == Some(assignment.epoch) {
         return Ok(());
@@ -104,7 +105,7 @@ async fn own_is_stored(gate: &ArchiveGate, timeline: TimelineId) {
     let (dir, owner) = (gate.instance.data_dir.clone(), gate.instance.owner.clone());
     let file = name.clone();
     let ask = move || queue::ask_about(&dir, &file, &owner);
-    let asked = tokio::task::spawn_blocking(ask).await.map_err(io::Error::other).flatten();
+    let asked = disk_in_task(ask).await;
     if let Err(error) = asked {
         tracing::warn!("cannot mark {name} to be archived: {error}");
     }
@@ -127,11 +128,15 @@ fn record_failure(gate: &ArchiveGate, text: String) {
 
 /// Stores one file. If the archive has a different one, that one is kept, since it also closes the gap. It may come
 /// from another primary whose history was abandoned when data was given up.
-async fn store(gate: &ArchiveGate, own: TimelineId, timeline: TimelineId) -> Result<(), String> {
+async fn store(
+    gate: &ArchiveGate,
+    own: TimelineId,
+    timeline: TimelineId,
+) -> Result<(), ArchiveError> {
     let own = gate.instance.data_dir.wal_dir().join(history_file(own));
     let own = tokio::fs::read_to_string(own).await;
     let text =
-        history_before(&own.map_err(|error| format!("cannot prepare it: {error}"))?, timeline);
+        history_before(&own.map_err(|error| ArchiveError::cannot("prepare it", error))?, timeline);
     let name = history_file(timeline);
     match direct::fetch(gate, &name).await? {
         Some(found) if found != text.as_bytes() => Ok(()),

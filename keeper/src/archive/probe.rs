@@ -5,6 +5,7 @@ use super::condition::FailingWork;
 use super::direct;
 use super::gate::ArchiveGate;
 use crate::engine::catalog;
+use crate::engine::error::ArchiveError;
 use fsm::node::archive::{is_confirmed_primary, is_undeclared};
 use fsm::node::owner::ArchiveOwner;
 use fsm::node::view::PersistedState;
@@ -34,7 +35,7 @@ pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
     loop {
         let occasion = occasion_of(&gate);
         let check = gate.orders.borrow().as_ref().and_then(|orders| orders.check);
-        let result = probe(&gate).await;
+        let result = probe(&gate).await.map_err(|error| error.to_string());
         failures = if result.is_ok() { 0 } else { LASTING.min(failures + 1) };
         gate.condition.send_modify(|condition| {
             let is_due =
@@ -71,7 +72,7 @@ fn writes(persisted: &PersistedState) -> bool {
     is_confirmed_primary(persisted) && !is_undeclared(persisted)
 }
 
-async fn probe(gate: &ArchiveGate) -> Result<(), String> {
+async fn probe(gate: &ArchiveGate) -> Result<(), ArchiveError> {
     // pgBackRest needs the control file.
     let facts = gate.facts.borrow().clone().filter(|facts| !facts.rebuilding);
     let Some(persisted) = facts.map(|facts| facts.persisted) else { return Ok(()) };
@@ -89,7 +90,7 @@ async fn probe(gate: &ArchiveGate) -> Result<(), String> {
 }
 
 /// Reads whose archive it is, and fails if it is not this group's. The primary names its group there.
-pub(super) async fn check_owner(gate: &ArchiveGate) -> Result<(), String> {
+pub(super) async fn check_owner(gate: &ArchiveGate) -> Result<(), ArchiveError> {
     let _naming = gate.naming.lock().await;
     let Some(persisted) = gate.persisted() else { return Ok(()) };
     let Some(own) = persisted.assignment.archive.as_ref().map(|it| &it.owner) else {
@@ -104,9 +105,7 @@ pub(super) async fn check_owner(gate: &ArchiveGate) -> Result<(), String> {
     let owner = gate.condition.borrow().owner.clone();
     if result.is_ok() && !owner.admits(&persisted) {
         let whose = if let ArchiveOwner::Named(name) = &owner { name } else { "a site" };
-        result = Err(format!(
-            "the archive belongs to another group ({whose}), so nothing is stored there: restart the keepers with another stanza or directory, or without an archive; if that group is gone for good, run `pgtandem accept archive`"
-        ));
+        result = Err(ArchiveError::OtherOwner(whose.to_owned()));
     } else if result.is_ok()
         && writes(&persisted)
         && gate.lease.serves()
@@ -119,7 +118,7 @@ pub(super) async fn check_owner(gate: &ArchiveGate) -> Result<(), String> {
     }
     let blocks = is_confirmed_primary(&persisted) && !owner.admits(&persisted);
     gate.condition.send_modify(|condition| {
-        let error = if blocks { result.clone().err() } else { None };
+        let error = if blocks { result.as_ref().err().map(ToString::to_string) } else { None };
         condition.unowned =
             error.map(|error| FailingWork::again(condition.unowned.as_ref(), error));
     });
@@ -127,16 +126,13 @@ pub(super) async fn check_owner(gate: &ArchiveGate) -> Result<(), String> {
 }
 
 /// An operator has stated that the former owner is gone.
-pub(super) async fn claim(gate: &ArchiveGate, own: &str) -> Result<(), String> {
+pub(super) async fn claim(gate: &ArchiveGate, own: &str) -> Result<(), ArchiveError> {
     for site in [SiteNumber::First, SiteNumber::Second] {
         let text = direct::fetch(gate, &SiteBeat::file(site)).await?.unwrap_or_default();
         if let Ok(beat) = serde_json::from_slice::<SiteBeat>(&text)
             && (chrono::Utc::now() - beat.at).num_minutes() < LIVING_MINUTES
         {
-            return Err(format!(
-                "site {} has written to this archive within the last {LIVING_MINUTES} minutes",
-                beat.site
-            ));
+            return Err(ArchiveError::InUse { site: beat.site, minutes: LIVING_MINUTES });
         }
     }
     let naming = gate.naming.lock().await;
@@ -145,8 +141,8 @@ pub(super) async fn claim(gate: &ArchiveGate, own: &str) -> Result<(), String> {
     check_owner(gate).await
 }
 
-async fn read_owner(gate: &ArchiveGate) -> Result<ArchiveOwner, String> {
-    let unreadable = |why| format!("cannot read the archive: {why}");
+async fn read_owner(gate: &ArchiveGate) -> Result<ArchiveOwner, ArchiveError> {
+    let unreadable = |why| ArchiveError::cannot("read the archive", why);
     let mut found = direct::fetch(gate, OWNER).await;
     if found.is_err() && !gate.archive.is_pgbackrest() {
         direct::fetch(gate, NO_FILE).await.map_err(unreadable)?;
@@ -178,19 +174,17 @@ async fn read_owner(gate: &ArchiveGate) -> Result<ArchiveOwner, String> {
     Ok(ArchiveOwner::Unnamed)
 }
 
-async fn store_checked(gate: &ArchiveGate, file: &str, line: &str) -> Result<(), String> {
+async fn store_checked(gate: &ArchiveGate, file: &str, line: &str) -> Result<(), ArchiveError> {
     let content = format!("{line}\n").into_bytes();
     direct::store(gate, file, content.clone()).await?;
     if direct::fetch(gate, file).await? == Some(content) {
         return Ok(());
     }
-    Err(format!(
-        "the archive does not return the {file} that was just stored: it must replace files named pgtandem.beat.*, without a cache"
-    ))
+    Err(ArchiveError::StaleRead(file.to_owned()))
 }
 
 /// Reads the list of backups, if this node reports it. Commands have none.
-pub(super) async fn list(gate: &ArchiveGate) -> Result<(), String> {
+pub(super) async fn list(gate: &ArchiveGate) -> Result<(), ArchiveError> {
     let _listing = gate.listing.lock().await;
     if gate.orders.borrow().as_ref().is_none_or(|orders| orders.assigned.listed.is_none()) {
         gate.condition.send_modify(|condition| condition.catalog = None);

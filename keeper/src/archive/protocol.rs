@@ -1,9 +1,9 @@
 //! The protocol between `wal-push` or `wal-get` and the keeper: one line of JSON in each direction over a Unix socket
 //! in the state directory, and the result if a command was run.
 
-use super::store::StoreComparison;
 use crate::engine::ArchiveCall;
 use crate::engine::call::ArchiveOutcome;
+use fsm::node::archive::OnConflict;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -84,4 +84,15 @@ impl ArchiveOutcome {
         let text = format!("{what} {file} failed{how}: {}", self.message);
         text.trim_end_matches([':', ' ']).to_owned()
     }
+}
+
+/// How to compare a file with the one in the archive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoreComparison {
+    /// Fetches the file from the archive.
+    pub(crate) get: ArchiveCall,
+    /// The target of the fetch.
+    pub(crate) path: PathBuf,
+    /// What to do if the contents differ.
+    pub(crate) on_conflict: OnConflict,
 }

@@ -10,6 +10,7 @@ mod turn;
 use super::condition::FailingWork;
 use super::gate::{ArchiveGate, GateFacts};
 use crate::clock;
+use crate::engine::error::ArchiveError;
 use fsm::Millis;
 use fsm::node::lease::TurnRight;
 use fsm::node::sites::{BeatWatch, INTERVAL_MS};
@@ -71,7 +72,7 @@ trait SiteWork: PartialEq {
     fn of(facts: &GateFacts, site: &SiteAssignment) -> Self;
 
     /// Does it once. Returns the pause before the next time.
-    async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, String>;
+    async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, ArchiveError>;
 }
 
 fn work<W: SiteWork>(facts: Option<&GateFacts>) -> Option<W> {
@@ -138,12 +139,14 @@ impl SiteKeeper<'_> {
     }
 
     /// Logs the first of several failures, and reports them if they last.
-    fn note(&self, part: &'static str, error: Option<String>, failures: u32) {
+    fn note(&self, part: &'static str, error: Option<ArchiveError>, failures: u32) {
         self.gate.condition.send_if_modified(|condition| {
             let before = condition.sites.remove(part);
             match error {
                 Some(error) if failures == LASTING => {
-                    condition.sites.insert(part, FailingWork::again(before.as_ref(), error));
+                    condition
+                        .sites
+                        .insert(part, FailingWork::again(before.as_ref(), error.to_string()));
                 }
                 Some(error) if failures == 1 => tracing::warn!("{error}"),
                 Some(_) | None => {}

@@ -2,25 +2,13 @@
 //! all other files, pgBackRest replaces the existing file or rejects a partial segment forever, so these are compared
 //! first.
 
-use super::protocol::ArchiveQuestion;
+use super::protocol::{ArchiveQuestion, StoreComparison};
 use crate::engine::ArchiveCall;
 use crate::engine::call::{self, ArchiveOutcome};
 use fsm::node::archive::OnConflict;
-use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader};
-use std::path::{Path, PathBuf};
-
-/// How to compare a file with the one in the archive.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StoreComparison {
-    /// Fetches the file from the archive.
-    pub(crate) get: ArchiveCall,
-    /// The target of the fetch.
-    pub(crate) path: PathBuf,
-    /// What to do if the contents differ.
-    pub(crate) on_conflict: OnConflict,
-}
+use std::path::Path;
 
 /// Pushes a file unless the archive has a different one with its name.
 pub(crate) fn store(
@@ -58,7 +46,9 @@ impl StoreComparison {
     fn differs(&self) -> ArchiveOutcome {
         let message = "the archive has a file with this name and different contents".to_owned();
         match self.on_conflict {
-            OnConflict::LeaveOut => ArchiveOutcome { code: Some(0), message, left_out: true },
+            OnConflict::LeaveOut => {
+                ArchiveOutcome { code: Some(0), message, left_out: true, is_partly_read: false }
+            }
             OnConflict::Report => ArchiveOutcome { message, ..ArchiveOutcome::default() },
         }
     }
@@ -86,6 +76,7 @@ fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
 mod tests {
     use super::super::protocol::ArchiveVerb;
     use super::*;
+    use std::path::PathBuf;
 
     /// A test archive that replaces existing files, as pgBackRest does.
     struct ReplacingStore(tempfile::TempDir);

@@ -3,8 +3,9 @@
 
 use super::gate::{ArchiveGate, ArchiveOrders};
 use super::{backups, probe};
+use crate::engine::error::ArchiveError;
 use crate::limits::SQL_LIMIT;
-use crate::restore::{CopyPurpose, RestoreJob, RestoredCopy, ScratchCopy};
+use crate::restore::{CopyPurpose, RestoreError, RestoreJob, RestoredCopy, ScratchCopy};
 use crate::roles;
 use fsm::backups::GroupHistory;
 use fsm::node::archive::is_confirmed_primary;
@@ -16,6 +17,20 @@ use std::time::{Duration, Instant};
 
 /// If nothing is archived for this time, a restore continues with what the archive has.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, thiserror::Error)]
+enum TaskError {
+    #[error("this keeper has no program that restores")]
+    NoProgram,
+    #[error("the group has no data yet")]
+    NoData,
+    #[error("the monitor has not answered")]
+    NoAssignment,
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+}
 
 /// Identifies a task, also among those of other groups.
 pub(crate) fn mark_of(assigned: &ArchiveAssignment, id: u64) -> String {
@@ -58,10 +73,10 @@ async fn serve(gate: Arc<ArchiveGate>, purpose: Option<CopyPurpose>) {
         };
         let running = RunningTask { gate: &gate, id: *id };
         let work = async {
-            if let Err(text) = Box::pin(running.perform(task)).await {
-                tracing::warn!("{} failed: {text}", task.name());
+            if let Err(error) = Box::pin(running.perform(task)).await {
+                tracing::warn!("{} failed: {error}", task.name());
                 remove_copy(&gate, purpose).await;
-                running.report(TaskProgress::Failed { text });
+                running.report(TaskProgress::Failed { text: error.to_string() });
             }
             std::future::pending::<()>().await;
         };
@@ -95,7 +110,7 @@ struct RunningTask<'a> {
 }
 
 impl RunningTask<'_> {
-    async fn perform(&self, task: &ArchiveTask) -> Result<(), String> {
+    async fn perform(&self, task: &ArchiveTask) -> Result<(), TaskError> {
         let (gate, assignment) = (self.gate, self.assignment()?);
         let assigned = assignment.archive.clone().unwrap_or_default();
         match task {
@@ -125,25 +140,24 @@ impl RunningTask<'_> {
             ArchiveTask::Restore { .. } => {
                 let (copy, mark) =
                     (gate.copy_for(CopyPurpose::Restore), mark_of(&assigned, self.id));
-                let RestoredCopy { text, history } = if let Some(complete) =
-                    copy.of_task(&mark).await
-                {
-                    complete.result
-                } else {
-                    let restored = self.restore(&copy, task).await?;
-                    copy.mark(mark, restored.clone()).await.map_err(|error| error.to_string())?;
-                    restored
-                };
+                let RestoredCopy { text, history } =
+                    if let Some(complete) = copy.of_task(&mark).await {
+                        complete.result
+                    } else {
+                        let restored = self.restore(&copy, task).await?;
+                        copy.mark(mark, restored.clone()).await.map_err(ArchiveError::Disk)?;
+                        restored
+                    };
                 self.report(TaskProgress::Done { text, history: Some(history) });
             }
             ArchiveTask::Drill { port } => {
                 let copy = gate.copy_for(CopyPurpose::Drill);
                 let restored = self.restore(&copy, task).await?;
-                let server = copy.open(*port).await.map_err(|error| error.to_string())?;
+                let server = copy.open(*port).await?;
                 let own = gate.persisted().and_then(|known| assignment.member(known.own?));
                 let host = own.map_or("localhost", |own| &own.host);
                 self.done(format!("a copy takes writes at host={host} port={port} until `pgtandem site drill --end`: {}", restored.text));
-                return Err(server.failure().await.to_string());
+                return Err(server.failure().await.into());
             }
         }
         Ok(())
@@ -153,16 +167,15 @@ impl RunningTask<'_> {
         &self,
         copy: &ScratchCopy,
         task: &ArchiveTask,
-    ) -> Result<RestoredCopy, String> {
+    ) -> Result<RestoredCopy, TaskError> {
         let (gate, assignment) = (self.gate, self.assignment()?);
-        let source = gate.source.as_ref().ok_or("this keeper has no program that restores")?;
+        let source = gate.source.as_ref().ok_or(TaskError::NoProgram)?;
         if gate.persisted().is_some_and(|known| is_confirmed_primary(&known))
             && let Err(error) = self.archive_newest().await
         {
             tracing::warn!("restoring without the newest WAL: {error}");
         }
-        let mut history =
-            GroupHistory::present(&assignment.lineage).ok_or("the group has no data yet")?;
+        let mut history = GroupHistory::present(&assignment.lineage).ok_or(TaskError::NoData)?;
         let (mut stop, mut timeline) = (&RestoreTarget::Latest, None);
         if let ArchiveTask::Restore { target, from, onto } = task {
             (stop, history.timeline, timeline) = (target, *from, Some(*onto));
@@ -181,7 +194,7 @@ impl RunningTask<'_> {
             sql,
             show: &|step| self.show(step),
         };
-        job.run().await.map_err(|error| error.to_string())
+        Ok(job.run().await?)
     }
 
     /// The target may be in the present segment, and a replay finds a time only by a later commit.
@@ -204,13 +217,13 @@ impl RunningTask<'_> {
         }
     }
 
-    fn assignment(&self) -> Result<Assignment, &'static str> {
+    fn assignment(&self) -> Result<Assignment, TaskError> {
         let link_state = self.gate.link_state.borrow();
         link_state
             .answer
             .as_ref()
             .map(|answer| (*answer.assignment).clone())
-            .ok_or("the monitor has not answered")
+            .ok_or(TaskError::NoAssignment)
     }
 
     fn show(&self, text: String) {

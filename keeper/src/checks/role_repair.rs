@@ -2,7 +2,8 @@
 
 use crate::clock;
 use crate::member::LocalMember;
-use crate::roles::{self, superuser};
+use crate::roles;
+use crate::roles::superuser::{self, SuperuserError};
 use crate::scope::{ScopedValue, ValidityScope};
 use crate::server::LocalServer;
 use fsm::Millis;
@@ -30,7 +31,7 @@ pub(super) struct RoleWatch {
     /// Why the server rejects the keeper.
     rejection: ScopedValue<Option<String>>,
     /// A repair as the cluster's own superuser, and its cause.
-    repair: Option<(String, JoinHandle<Result<(), String>>)>,
+    repair: Option<(String, JoinHandle<Result<(), SuperuserError>>)>,
 }
 
 impl RoleWatch {
@@ -156,7 +157,7 @@ impl RoleWatch {
     async fn end_repair(&mut self, local: &LocalMember) {
         let repair = self.repair.take_if(|(_, task)| task.is_finished());
         let Some((why, task)) = repair else { return };
-        match task.await.unwrap_or_else(|error| Err(error.to_string())) {
+        match task.await.unwrap_or_else(|error| Err(SuperuserError::Process(error.into()))) {
             // If the cause is another, the rejection stays and is reported.
             Ok(()) if self.rejection.is_some() => {}
             Ok(()) => {

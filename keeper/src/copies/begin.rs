@@ -4,11 +4,12 @@ use super::disk_space::{
     check_space_to_clone, check_space_to_rewind, claim_tablespaces, claim_wal_dir, is_copy_faster,
     outside_wal_dir, own_tablespaces,
 };
+use super::error::CopyError;
 use super::job::{BackgroundJob, JobResult, begin_job};
 use super::own_files::SavedFiles;
-use super::{begin_rebuilding, check, logs, make, prepare, saved_files, sync};
+use super::{begin_rebuilding, check, logs, make, saved_files, sync};
 use crate::auto_conf;
-use crate::disk::disk;
+use crate::disk::{disk, disk_in_task};
 use crate::error::StepError;
 use crate::integrity::damage::DamageWatch;
 use crate::member::LocalMember;
@@ -163,20 +164,15 @@ pub async fn begin_rewind(
     let (instance, own_files) = (server.instance().clone(), saved_files(local));
     let (sender, progress) = watch::channel(None);
     let task = tokio::spawn(async move {
-        let mut child = rewind::start(&instance, &source, "postgres", options)
-            .map_err(|error| error.to_string())?;
+        let mut child = rewind::start(&instance, &source, "postgres", options)?;
         let watched = follow(child.progress(), sender);
         let ended = child.wait().await;
         watched.abort();
-        match ended {
-            Ok(RewindResult::Changed) => complete_rewind(&instance, early, &own_files)
-                .await
-                .map(|()| JobResult::OfThePrimary),
-            Ok(RewindResult::NotRequired) => {
-                Err("pg_rewind sees no divergence although there is one".to_owned())
-            }
-            Err(error) => Err(error.to_string()),
+        if matches!(ended?, RewindResult::NotRequired) {
+            return Err(CopyError::NoDivergence);
         }
+        complete_rewind(&instance, early, &own_files).await?;
+        Ok(JobResult::OfThePrimary)
     });
     begin_job(local, PlanStep::Rewind { from }, CopyOrigin::Node(from), progress, task).map(Some)
 }
@@ -273,18 +269,19 @@ async fn complete_rewind(
     instance: &ServerInstance,
     early: EarlyWal,
     own_files: &SavedFiles,
-) -> Result<(), String> {
+) -> Result<(), CopyError> {
     own_files.bring_back(instance).await?;
     let (dir, owner) = (instance.data_dir.clone(), instance.owner.clone());
-    let repaired = tokio::task::spawn_blocking(move || {
-        early.put_back(&dir, &owner).map_err(|error| format!("cannot restore the WAL: {error}"))?;
+    disk_in_task(move || {
+        early
+            .put_back(&dir, &owner)
+            .map_err(|error| CopyError::Cannot("restore the WAL", error))?;
         // The server may have been a primary, and must start as a standby.
-        prepare(&dir, &owner).map_err(|error| error.to_string())?;
+        dir.set_standby(&owner)?;
         // It may have the settings of the source.
-        auto_conf::forget(&dir, &owner, auto_conf::is_of_recovery)
-            .map_err(|error| error.to_string())
-    });
-    repaired.await.map_err(|error| error.to_string())??;
+        auto_conf::forget(&dir, &owner, auto_conf::is_of_recovery).map_err(CopyError::from)
+    })
+    .await?;
     logs::bring_back(instance, &instance.data_dir).await;
     sync(&instance.data_dir).await
 }

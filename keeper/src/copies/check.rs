@@ -5,6 +5,7 @@
 //! copied from the primary itself, once its end is established (rule 10).
 
 use super::StepError;
+use super::error::CopyError;
 use crate::auto_conf;
 use crate::disk::copy_all;
 use postgres::control::ControlData;
@@ -15,7 +16,7 @@ use postgres::session::PostgresSession;
 use postgres::session::primary::OutsideTablespace;
 use postgres::{backup_label, durable, storage, timelines};
 use shared::goal::Assignment;
-use shared::history::{Lineage, ServerHistory};
+use shared::history::{InvalidHistory, Lineage, ServerHistory};
 use shared::ids::{Epoch, SystemIdentifier, TimelineId};
 use shared::lsn::LogPosition;
 use std::path::Path;
@@ -92,8 +93,8 @@ impl ExpectedCopy {
 }
 
 impl ExpectedLog {
-    pub(super) fn history(&self) -> Result<ServerHistory, String> {
-        ServerHistory::parse(self.timeline, &self.history).map_err(|error| error.to_string())
+    pub(super) fn history(&self) -> Result<ServerHistory, InvalidHistory> {
+        ServerHistory::parse(self.timeline, &self.history)
     }
 
     /// Why a checkpoint does not belong to this log.
@@ -126,17 +127,17 @@ pub(super) async fn check(
     copy: &ServerInstance,
     expected: &ExpectedCopy,
     is_of_the_primary: bool,
-) -> Result<(), String> {
+) -> Result<(), CopyError> {
     let major = match copy.data_dir.contents() {
         DirectoryContents::Cluster { major } => major,
         DirectoryContents::Missing | DirectoryContents::Empty => {
-            return Err("it reported success, and the data directory is empty".to_owned());
+            return Err(CopyError::Empty);
         }
         DirectoryContents::Unusable { reason } => {
-            return Err(format!("its result is not a cluster: {reason}"));
+            return Err(CopyError::NoCluster(reason));
         }
     };
-    let control: ControlData = copy.control_data().await.map_err(|error| error.to_string())?;
+    let control: ControlData = copy.control_data().await?;
     let found = FoundCopy {
         major,
         system_identifier: control.system_identifier,
@@ -146,33 +147,34 @@ pub(super) async fn check(
             .map_or(control.checkpoint, |it| it.checkpoint),
         is_of_the_primary,
     };
-    expected.why_not(&found).map_or(Ok(()), |why| Err(format!("its result was rejected: {why}")))
+    expected.why_not(&found).map_or(Ok(()), |why| Err(CopyError::Rejected(why)))
 }
 
 /// Cleans a copy from elsewhere, so that it equals one from the primary. Blocks on the disk.
-pub(super) fn tidy(copy: &ServerInstance, wal_dir: Option<&Path>) -> Result<(), String> {
-    let text = |error: &dyn std::fmt::Display| error.to_string();
+pub(super) fn tidy(copy: &ServerInstance, wal_dir: Option<&Path>) -> Result<(), CopyError> {
     let (dir, owner) = (&copy.data_dir, &copy.owner);
     for name in LEFTOVERS {
-        durable::remove(&dir.join(name)).map_err(|error| text(&error))?;
+        durable::remove(&dir.join(name))?;
     }
-    auto_conf::forget(dir, owner, auto_conf::is_of_recovery).map_err(|error| text(&error))?;
+    auto_conf::forget(dir, owner, auto_conf::is_of_recovery)?;
     // No client would ever use the slots of the copied server, and they keep WAL.
     empty(&dir.join("pg_replslot"), owner)
-        .map_err(|error| format!("cannot empty pg_replslot: {error}"))?;
+        .map_err(|error| CopyError::Cannot("empty pg_replslot", error))?;
     settle_wal(&dir.wal_dir(), wal_dir, owner)?;
     let status = dir.wal_dir().join("archive_status");
-    durable::create_dir(&status, 0o700, owner).map(drop).map_err(|error| text(&error))
+    durable::create_dir(&status, 0o700, owner).map(drop).map_err(CopyError::Durable)
 }
 
 /// Writes the timeline history files. A copy contains at most the history of its own timeline, but may have to serve
 /// a node on an older one. Blocks on the disk.
-pub(super) fn write_histories(copy: &ServerInstance, expected: &ExpectedLog) -> Result<(), String> {
+pub(super) fn write_histories(
+    copy: &ServerInstance,
+    expected: &ExpectedLog,
+) -> Result<(), CopyError> {
     let newest = (expected.timeline, expected.history.as_str());
     // A backup may be as old as the first timeline, so every known history file is written.
     let first = expected.lineage.0.first().map_or(expected.timeline, |entry| entry.timeline);
-    timelines::write_histories(&copy.data_dir, first, newest, &copy.owner)
-        .map_err(|error| error.to_string())
+    Ok(timelines::write_histories(&copy.data_dir, first, newest, &copy.owner)?)
 }
 
 fn empty(dir: &Path, owner: &SystemUser) -> io::Result<()> {
@@ -185,7 +187,7 @@ fn empty(dir: &Path, owner: &SystemUser) -> io::Result<()> {
 
 /// Moves the WAL of a copy to its configured place. A symbolic link in the copied data points to the WAL of the
 /// copied server: on the same host, two servers would write there.
-fn settle_wal(own: &Path, wal_dir: Option<&Path>, owner: &SystemUser) -> Result<(), String> {
+fn settle_wal(own: &Path, wal_dir: Option<&Path>, owner: &SystemUser) -> Result<(), CopyError> {
     let found = fs::symlink_metadata(own);
     if found.as_ref().is_ok_and(fs::Metadata::is_symlink) {
         let leads_to = fs::canonicalize(own).ok();
@@ -194,17 +196,17 @@ fn settle_wal(own: &Path, wal_dir: Option<&Path>, owner: &SystemUser) -> Result<
             Ok(())
         } else {
             let to = fs::read_link(own).unwrap_or_default();
-            Err(format!(
-                "its result was rejected: pg_wal is a link to {}, which is not the WAL directory of this node (--waldir); it must leave WAL in pg_wal itself",
+            Err(CopyError::Rejected(format!(
+                "pg_wal is a link to {}, which is not the WAL directory of this node (--waldir); it must leave WAL in pg_wal itself",
                 to.display()
-            ))
+            )))
         };
     }
     // The backup has left out the directory, since it is not needed.
-    durable::create_dir(own, 0o700, owner).map_err(|error| error.to_string())?;
+    durable::create_dir(own, 0o700, owner)?;
     let Some(wal_dir) = wal_dir else { return Ok(()) };
     place_wal(own, wal_dir, owner)
-        .map_err(|error| format!("cannot move its WAL to {}: {error}", wal_dir.display()))
+        .map_err(|error| CopyError::WalNotMoved(wal_dir.to_owned(), error))
 }
 
 fn place_wal(own: &Path, wal_dir: &Path, owner: &SystemUser) -> io::Result<()> {
@@ -219,16 +221,16 @@ fn place_wal(own: &Path, wal_dir: &Path, owner: &SystemUser) -> io::Result<()> {
 pub(super) fn check_tablespaces(
     copy: &DataDir,
     spaces: &[OutsideTablespace],
-) -> Result<(), String> {
+) -> Result<(), CopyError> {
     for link in storage::tablespace_links(copy) {
         let to = fs::read_link(&link).unwrap_or_default();
         let known = spaces.iter().find(|space| space.location == to);
         if let Some(space) = known.filter(|space| !link.join(&space.directory).is_dir()) {
-            return Err(format!(
-                "its result was rejected: the tablespace in {} is missing, there is no {}",
+            return Err(CopyError::Rejected(format!(
+                "the tablespace in {} is missing, there is no {}",
                 to.display(),
                 space.directory
-            ));
+            )));
         }
     }
     Ok(())
@@ -299,7 +301,7 @@ mod tests {
         // A symbolic link from the copied data.
         for wal_dir in [None, Some(temp.path())] {
             let refused = settle_wal(&own, wal_dir, &owner).unwrap_err();
-            assert!(refused.contains("is a link to"), "{refused}");
+            assert!(refused.to_string().contains("is a link to"), "{refused}");
         }
         let missing = temp.path().join("other");
         settle_wal(&missing, None, &owner).unwrap();
@@ -317,7 +319,7 @@ mod tests {
         check_tablespaces(&dir, &spaces).unwrap();
         std::os::unix::fs::symlink(&location, dir.join("pg_tblspc/16385")).unwrap();
         let refused = check_tablespaces(&dir, &spaces).unwrap_err();
-        assert!(refused.contains("is missing"), "{refused}");
+        assert!(refused.to_string().contains("is missing"), "{refused}");
         fs::create_dir(location.join("PG_15_202209061")).unwrap();
         check_tablespaces(&dir, &spaces).unwrap();
         check_tablespaces(&dir, &[]).unwrap();

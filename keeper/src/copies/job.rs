@@ -1,5 +1,6 @@
 //! A copy or rewind that runs in the background.
 
+use super::error::CopyError;
 use crate::clock;
 use crate::error::StepError;
 use crate::member::LocalMember;
@@ -19,8 +20,8 @@ pub struct BackgroundJob {
     pub began: Millis,
     /// Bytes done and bytes in total.
     pub progress: watch::Receiver<Option<(u64, u64)>>,
-    pub task: JoinHandle<Result<JobResult, String>>,
-    pub outcome: Option<Result<JobResult, String>>,
+    pub task: JoinHandle<Result<JobResult, CopyError>>,
+    pub outcome: Option<Result<JobResult, CopyError>>,
 }
 
 impl BackgroundJob {
@@ -28,7 +29,7 @@ impl BackgroundJob {
     pub async fn ended(&mut self) {
         if self.outcome.is_none() {
             let ended = (&mut self.task).await;
-            self.outcome = Some(ended.unwrap_or_else(|error| Err(error.to_string())));
+            self.outcome = Some(ended.unwrap_or_else(|error| Err(error.into())));
         }
     }
 }
@@ -58,7 +59,7 @@ pub(super) fn begin_job(
     step: PlanStep,
     from: CopyOrigin,
     progress: watch::Receiver<Option<(u64, u64)>>,
-    task: JoinHandle<Result<JobResult, String>>,
+    task: JoinHandle<Result<JobResult, CopyError>>,
 ) -> Result<BackgroundJob, StepError> {
     let epoch = local.assignment()?.epoch;
     let source = match from {

@@ -4,11 +4,12 @@
 //! not used. The old data directory stays until the new one has been checked.
 
 use super::check::{self, ExpectedCopy};
+use super::error::CopyError;
 use super::job::JobResult;
 use super::own_files::SavedFiles;
-use super::{logs, prepare, sync, unarchived};
+use super::{logs, sync, unarchived};
 use crate::archive::queue::{ask_about_unmarked, ask_again};
-use crate::disk::beside;
+use crate::disk::{beside, disk_in_task};
 use crate::engine::catalog;
 use crate::limits::SQL_LIMIT;
 use crate::options::create::{CopyMethod, CopyRequest, MakesCopies as _};
@@ -20,7 +21,6 @@ use postgres::session::primary::OutsideTablespace;
 use postgres::session::{PostgresSession, SessionTarget};
 use postgres::transfer::{RunningTransfer, TransferProgress};
 use postgres::{durable, storage};
-use program::causes::in_full;
 use shared::history::Lineage;
 use shared::ids::Epoch;
 use std::path::{Path, PathBuf};
@@ -59,24 +59,23 @@ type ShownProgress = watch::Sender<Option<(u64, u64)>>;
 
 impl CopyTask {
     /// Makes the copy. The error contains the failure of each method.
-    pub(super) async fn run(mut self, shown: &ShownProgress) -> Result<JobResult, String> {
+    pub(super) async fn run(mut self, shown: &ShownProgress) -> Result<JobResult, CopyError> {
         let mut reasons = Vec::new();
         for way in self.ways.clone() {
             match self.by(&way, shown).await {
                 Ok(()) if way.is_of_the_primary() => return Ok(JobResult::OfThePrimary),
                 Ok(()) => return Ok(JobResult::Restored { way: way.to_string() }),
                 Err(why) => {
-                    let why = format!("{}: {}", way.name(), why.trim());
+                    let why = format!("{}: {}", way.name(), why.to_string().trim());
                     tracing::warn!("cannot make a copy by {why}");
                     reasons.push(why);
                 }
             }
         }
-        Err(reasons.join("; "))
+        Err(CopyError::AllMethods(reasons))
     }
 
-    async fn by(&mut self, way: &CopyMethod, shown: &ShownProgress) -> Result<(), String> {
-        let text = |error: &dyn std::fmt::Display| error.to_string();
+    async fn by(&mut self, way: &CopyMethod, shown: &ShownProgress) -> Result<(), CopyError> {
         let path = self.data_dir.path().to_owned();
         let empty = matches!(
             self.data_dir.contents(),
@@ -84,11 +83,11 @@ impl CopyTask {
         );
         let target = if empty { path.clone() } else { beside(&path, "new") };
         if !empty {
-            remove(&target).await.map_err(|error| text(&error))?;
+            remove(&target).await?;
         }
         self.request.copy.data_dir = DataDir::new(&target);
         let (old, request) = (self.data_dir.clone(), self.request.clone());
-        blocking(move || make_way(&old, &request).map_err(|error| text(&error))).await?;
+        disk_in_task(move || make_way(&old, &request)).await?;
         tracing::info!("making a copy by {}", way.name());
         if *way == CopyMethod::PgBackRest {
             self.request.backup = self.newest_backup().await;
@@ -99,14 +98,9 @@ impl CopyTask {
             return Ok(());
         }
         let old = beside(&path, "old");
-        remove(&old).await.map_err(|error| text(&error))?;
-        swap(&path, &target, &old).map_err(|error| {
-            format!(
-                "the new copy in {} is complete, but cannot be moved into place: {error}",
-                target.display()
-            )
-        })?;
-        remove(&old).await.map_err(|error| text(&error))
+        remove(&old).await?;
+        swap(&path, &target, &old).map_err(|error| CopyError::NotMoved(target, error))?;
+        Ok(remove(&old).await?)
     }
 
     /// The archive's newest backup may be of data that were given up, or of another cluster. A standby cluster may know
@@ -121,16 +115,15 @@ impl CopyTask {
     }
 
     /// Runs the program as long as it makes progress.
-    async fn fill(&self, way: &CopyMethod, shown: &ShownProgress) -> Result<(), String> {
-        let command = way.command(&self.request).ok_or("the archive has no backups to restore")?;
-        let mut transfer = RunningTransfer::start(command, way.name(), way.reader())
-            .map_err(|error| in_full(&error))?;
+    async fn fill(&self, way: &CopyMethod, shown: &ShownProgress) -> Result<(), CopyError> {
+        let command = way.command(&self.request).ok_or(CopyError::NoBackups)?;
+        let mut transfer = RunningTransfer::start(command, way.name(), way.reader())?;
         let mut seen = self.mark(&transfer).await;
         let mut since = Instant::now();
         let pause = (self.max_wait / POLLS).min(LONGEST_POLL);
         loop {
             tokio::select! {
-                ended = transfer.wait() => return ended.map(drop).map_err(|error| in_full(&error)),
+                ended = transfer.wait() => return ended.map(drop).map_err(CopyError::Program),
                 () = sleep(pause) => {}
             }
             let now = self.mark(&transfer).await;
@@ -146,8 +139,7 @@ impl CopyTask {
                 (seen, since) = (now, Instant::now());
             } else if is_late {
                 transfer.cancel(END_TIMEOUT).await;
-                let seconds = self.max_wait.as_secs();
-                return Err(format!("it made no progress for {seconds} s and was killed"));
+                return Err(CopyError::Stalled(self.max_wait.as_secs()));
             }
         }
     }
@@ -173,14 +165,14 @@ impl CopyTask {
     }
 
     /// The final steps of all methods: check the copy, prepare it as a standby and sync it to disk.
-    async fn finish(&self, way: &CopyMethod) -> Result<(), String> {
+    async fn finish(&self, way: &CopyMethod) -> Result<(), CopyError> {
         let copy = &self.request.copy;
         check::check(copy, &self.expected, way.is_of_the_primary()).await?;
         self.own_files.bring_back(copy).await?;
         if !way.is_of_the_primary() {
             let copy = copy.clone();
             let BackupOptions { wal_dir, tablespaces, .. } = self.request.options.clone();
-            blocking(move || {
+            disk_in_task(move || {
                 check::check_tablespaces(&copy.data_dir, &tablespaces)?;
                 check::tidy(&copy, wal_dir.as_deref())
             })
@@ -188,35 +180,33 @@ impl CopyTask {
         }
         if let Some(log) = self.expected.log() {
             let (own, log) = (copy.clone(), log.clone());
-            blocking(move || check::write_histories(&own, &log)).await?;
+            disk_in_task(move || check::write_histories(&own, &log)).await?;
         }
-        prepare(&copy.data_dir, &copy.owner).map_err(|error| error.to_string())?;
+        copy.data_dir.set_standby(&copy.owner)?;
         if self.request.archive.is_some() && self.primary.is_some() {
             let (dir, owner, whole) =
                 (copy.data_dir.clone(), copy.owner.clone(), way.is_of_the_primary());
-            blocking(move || {
-                let last = || ask_about_unmarked(&dir, None, &owner);
-                let asked = ask_again(&dir).and_then(|()| if whole { last() } else { Ok(()) });
-                asked.map_err(|error| error.to_string())
+            disk_in_task(move || {
+                ask_again(&dir)?;
+                if whole { ask_about_unmarked(&dir, None, &owner) } else { Ok(()) }
             })
             .await?;
             self.bring_unarchived().await?;
         }
-        copy.data_dir.admit_group().map_err(|error| error.to_string())?;
+        copy.data_dir.admit_group()?;
         logs::bring_back(copy, &self.data_dir).await;
         sync(&copy.data_dir).await
     }
 
     /// Adds WAL that is not archived yet. No method copies WAL from before its own start.
-    async fn bring_unarchived(&self) -> Result<(), String> {
+    async fn bring_unarchived(&self) -> Result<(), CopyError> {
         let copy = &self.request.copy;
         let (Some(log), Some(primary)) = (self.expected.log(), &self.primary) else {
             return Ok(());
         };
-        let control = copy.control_data().await.map_err(|error| error.to_string())?;
+        let control = copy.control_data().await?;
         let history = log.history()?;
-        let brought = unarchived::bring(copy, &control, &history, primary).await;
-        let brought = brought.map_err(|error| error.to_string())?;
+        let brought = unarchived::bring(copy, &control, &history, primary).await?;
         if brought > 0 {
             tracing::info!("also copied {brought} WAL files that are not archived yet");
         }
@@ -246,12 +236,6 @@ fn make_way(old: &DataDir, request: &CopyRequest) -> std::io::Result<()> {
         durable::create_dir(dir, 0o700, owner).map_err(std::io::Error::other)?;
     }
     Ok(())
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
 }
 
 fn swap(data: &Path, new: &Path, old: &Path) -> std::io::Result<()> {

@@ -1,6 +1,8 @@
 //! The configuration and the certificates of this host. A copy or a rewind replaces them by those of the source, so
 //! they are saved in the state directory meanwhile.
 
+use super::error::CopyError;
+use crate::disk::disk_in_task;
 use postgres::datadir::DataDir;
 use postgres::durable;
 use postgres::instance::ServerInstance;
@@ -39,16 +41,16 @@ impl SavedFiles {
 
     /// Puts the saved files into a copy, and removes those that only its source has. If PostgreSQL rejects them, the
     /// copy keeps the files of its source, since it may be the remedy for just that.
-    pub(super) async fn bring_back(&self, copy: &ServerInstance) -> Result<(), String> {
+    pub(super) async fn bring_back(&self, copy: &ServerInstance) -> Result<(), CopyError> {
         if !self.dir.exists() {
             return Ok(());
         }
-        let failed = |error| format!("cannot restore the configuration of this node: {error}");
+        let failed = |error| CopyError::Cannot("restore the configuration of this node", error);
         let (own, theirs) = (self.clone(), self.beside("source"));
         let ServerInstance { data_dir, owner, .. } = copy.clone();
         let exchange =
             move || theirs.save(&data_dir, &owner).and_then(|()| own.restore(&data_dir, &owner));
-        blocking(exchange).await.map_err(failed)?;
+        disk_in_task(exchange).await.map_err(failed)?;
         let is_rejected = matches!(copy.configured("port").await, Err(ProgramError::Failed { .. }));
         let (own, theirs, rejected) =
             (self.clone(), self.beside("source"), self.beside("rejected"));
@@ -60,7 +62,7 @@ impl SavedFiles {
             }
             theirs.discard()
         };
-        blocking(settle).await.map_err(failed)
+        disk_in_task(settle).await.map_err(failed)
     }
 
     /// Where the files are if the last rebuild could not use them. Blocks on the disk.
@@ -80,10 +82,6 @@ impl SavedFiles {
             _ => Ok(()),
         }
     }
-}
-
-async fn blocking(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
-    tokio::task::spawn_blocking(work).await?
 }
 
 fn copy_tree(from: &Path, to: &Path, owner: &SystemUser) -> io::Result<()> {

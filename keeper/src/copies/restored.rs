@@ -1,6 +1,7 @@
 //! The steps by which a restored copy becomes the data of this node.
 
 use super::disk_space::{claim_wal_dir, outside_wal_dir};
+use super::error::CopyError;
 use super::job::{BackgroundJob, JobResult, begin_job};
 use super::{begin_rebuilding, carry_over};
 use crate::archive::queue;
@@ -72,8 +73,7 @@ pub fn begin_from_origin(
     let task = tokio::spawn(async move {
         tokio::time::sleep(pause).await;
         let made = make(&origin, &copy, wal_dir).await;
-        made.and(copy.remove().await.map_err(|error| error.to_string()))
-            .map(|()| JobResult::OfNewGroup)
+        made.and(copy.remove().await.map_err(CopyError::from)).map(|()| JobResult::OfNewGroup)
     });
     begin_job(local, PlanStep::Restore, CopyOrigin::Archive, watch::channel(None).1, task)
 }
@@ -122,14 +122,14 @@ async fn give_own_files(
         }
         data_dir.set_standby(owner)
     })?;
-    carry_over(local, server, copy).await.map_err(StepError::NotSo)
+    carry_over(local, server, copy).await.map_err(|error| StepError::NotSo(error.to_string()))
 }
 
 async fn make(
     origin: &GroupOrigin,
     copy: &ScratchCopy,
     wal_dir: Option<PathBuf>,
-) -> Result<(), String> {
+) -> Result<(), CopyError> {
     let last = watch::Sender::new(String::new());
     let show = |step: String| {
         if last.send_replace(step.clone()) != step {
@@ -148,13 +148,12 @@ async fn make(
         sql: None,
         show: &show,
     };
-    let restored = job.run().await.map_err(|error| error.to_string())?;
+    let restored = job.run().await?;
     tracing::info!("{}", restored.text);
-    inherited::disown(&copy.instance)
-        .and_then(|()| inherited::end_archiving(&copy.instance))
-        .map_err(|error| error.in_full())?;
+    inherited::disown(&copy.instance)?;
+    inherited::end_archiving(&copy.instance)?;
     let task = crate::identity::process();
-    copy.mark(task.to_owned(), restored).await.map_err(|error| error.to_string())?;
-    let complete = copy.of_task(task).await.ok_or("the copy was removed")?;
-    copy.install(&complete, wal_dir).await.map_err(|error| error.to_string())
+    copy.mark(task.to_owned(), restored).await?;
+    let complete = copy.of_task(task).await.ok_or(CopyError::Removed)?;
+    Ok(copy.install(&complete, wal_dir).await?)
 }

@@ -23,7 +23,7 @@ const PART: u64 = 1 << 20;
 const ATTEMPTS: u32 = 3;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum UnarchivedError {
+pub enum UnarchivedError {
     /// The primary did not answer.
     #[error(transparent)]
     Session(#[from] SessionError),

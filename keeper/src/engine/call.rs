@@ -24,9 +24,6 @@ const END_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many lines and bytes of an engine's output are kept.
 const KEPT: (usize, usize) = (5, 2000);
 
-/// How the error begins if the repositories that could be read lack the file.
-pub const PARTLY_READ: &str = "cannot read a repository";
-
 /// The time limit for a file of this size.
 pub(crate) fn limit(bytes: u64) -> Duration {
     LIMIT.saturating_add(Duration::from_secs(bytes / SLOWEST))
@@ -69,7 +66,8 @@ pub(crate) fn outcome(output: &Output) -> ArchiveOutcome {
     if output.status.code() == Some(1)
         && let Some(warning) = message.lines().find(|line| is_about_repository(line))
     {
-        return failure(format!("{PARTLY_READ}: {}", warning.trim()));
+        let message = format!("cannot read a repository: {}", warning.trim());
+        return ArchiveOutcome { is_partly_read: true, ..failure(message) };
     }
     let (lines, bytes) = KEPT;
     // Those of pgBackRest would push out the cause.
@@ -83,9 +81,7 @@ pub(crate) fn outcome(output: &Output) -> ArchiveOutcome {
     }
     let message = message.get(from..).unwrap_or_default();
     match output.status.code() {
-        Some(code) => {
-            ArchiveOutcome { code: Some(code), message: message.to_owned(), left_out: false }
-        }
+        Some(code) => ArchiveOutcome { code: Some(code), ..failure(message.to_owned()) },
         None => failure(format!("it was terminated ({}) {message}", output.status)),
     }
 }
@@ -122,6 +118,9 @@ pub(crate) struct ArchiveOutcome {
     /// The archive has a different file with this name, and the local one is not needed.
     #[serde(default)]
     pub(crate) left_out: bool,
+    /// Some repositories cannot be read, and the others lack the file.
+    #[serde(skip)]
+    pub(crate) is_partly_read: bool,
 }
 
 #[cfg(test)]

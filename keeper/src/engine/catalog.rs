@@ -1,5 +1,6 @@
 //! The backups in a pgBackRest repository, from `pgbackrest info`.
 
+use super::error::ArchiveError;
 use super::{ArchiveConfig, call};
 use postgres::owner::SystemUser;
 use serde::Deserialize;
@@ -65,7 +66,7 @@ pub(crate) struct BackupTablespace {
 pub(crate) async fn read(
     archive: &ArchiveConfig,
     owner: &SystemUser,
-) -> Result<Vec<StoredBackup>, String> {
+) -> Result<Vec<StoredBackup>, ArchiveError> {
     Ok(info(archive, owner, None).await?.iter().filter_map(stored).collect())
 }
 
@@ -73,9 +74,9 @@ pub(crate) async fn tablespaces(
     archive: &ArchiveConfig,
     owner: &SystemUser,
     label: &str,
-) -> Result<Vec<BackupTablespace>, String> {
+) -> Result<Vec<BackupTablespace>, ArchiveError> {
     let found = info(archive, owner, Some(label)).await?.into_iter().find(|it| it.label == label);
-    let found = found.ok_or_else(|| format!("the archive no longer has backup {label}"))?;
+    let found = found.ok_or_else(|| ArchiveError::Expired(label.to_owned()))?;
     Ok(found.tablespace.unwrap_or_default())
 }
 
@@ -93,31 +94,29 @@ async fn info(
     archive: &ArchiveConfig,
     owner: &SystemUser,
     label: Option<&str>,
-) -> Result<Vec<BackupInfo>, String> {
+) -> Result<Vec<BackupInfo>, ArchiveError> {
     let mut command = archive.info(label).command(owner);
     let listed =
         match tokio::time::timeout(call::limit(0), command.kill_on_drop(true).output()).await {
             Ok(Ok(output)) if output.status.success() => {
                 parse(&String::from_utf8_lossy(&output.stdout))
             }
-            Ok(Ok(output)) => Err(call::outcome(&output).message),
-            Ok(Err(error)) => Err(format!("cannot run pgbackrest: {error}")),
-            Err(_) => Err("the archive does not answer".to_owned()),
+            Ok(Ok(output)) => Err(ArchiveError::Engine(call::outcome(&output).message)),
+            Ok(Err(error)) => Err(ArchiveError::cannot("run pgbackrest", error)),
+            Err(_) => Err(ArchiveError::Timeout),
         };
-    listed.map_err(|why| format!("cannot list the backups: {why}"))
+    listed.map_err(|why| ArchiveError::cannot("list the backups", why))
 }
 
 /// pgBackRest also succeeds if it cannot read a repository.
-fn parse(text: &str) -> Result<Vec<BackupInfo>, String> {
-    let [stanza]: [StanzaInfo; 1] =
-        serde_json::from_str(text).map_err(|error| error.to_string())?;
+fn parse(text: &str) -> Result<Vec<BackupInfo>, ArchiveError> {
+    let [stanza]: [StanzaInfo; 1] = serde_json::from_str(text)?;
     let mut all = stanza.repo.iter().map(|repo| &repo.status).chain([&stanza.status]);
     match all.find(|status| !READABLE.contains(&status.code)) {
-        Some(status) if stanza.backup.is_empty() => Err(format!(
-            "stanza {}: {}",
-            stanza.name,
-            status.message.lines().next().unwrap_or_default()
-        )),
+        Some(status) if stanza.backup.is_empty() => {
+            let cause = status.message.lines().next().unwrap_or_default();
+            Err(ArchiveError::Engine(format!("stanza {}: {cause}", stanza.name)))
+        }
         Some(_) | None => Ok(stanza.backup),
     }
 }

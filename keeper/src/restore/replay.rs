@@ -74,9 +74,7 @@ impl RestoreJob<'_> {
             return Err(server.failure().await);
         }
         if let Some(sql) = &self.sql {
-            superuser::run(copy, roles::KEEPER, "postgres", sql)
-                .await
-                .map_err(RestoreError::Other)?;
+            superuser::run(copy, roles::KEEPER, "postgres", sql).await.map_err(RestoreError::of)?;
         }
         server.0.stop(&[(ServerSignal::FastStop, LONGEST_STOP)]).await.map_err(RestoreError::of)?;
         let control = copy.control_data().await.map_err(RestoreError::of)?;

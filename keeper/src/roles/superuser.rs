@@ -10,12 +10,23 @@ use tokio::io::AsyncWriteExt as _;
 /// Enough for a few statements.
 pub(crate) const LIMIT: Duration = Duration::from_mins(1);
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SuperuserError {
+    #[error("psql: {0}")]
+    Process(#[from] std::io::Error),
+    #[error("psql does not exit")]
+    Timeout(#[from] tokio::time::error::Elapsed),
+    /// With the first line of the error.
+    #[error("{0}")]
+    Failed(String),
+}
+
 /// Creates the database of the keepers if it is missing, and runs the statements that create the roles.
 pub(crate) async fn make_roles(
     instance: &ServerInstance,
     name: &str,
     roles: &str,
-) -> Result<(), String> {
+) -> Result<(), SuperuserError> {
     run(instance, name, "template1", super::OWN_DATABASE).await?;
     run(instance, name, "postgres", roles).await.map(drop)
 }
@@ -27,26 +38,22 @@ pub(crate) async fn run(
     name: &str,
     database: &str,
     sql: &str,
-) -> Result<String, String> {
+) -> Result<String, SuperuserError> {
     let mut command = postgres::run::command(instance, PostgresProgram::Psql);
     command.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-d", database]);
     command.arg("-h").arg(&instance.socket_dir).arg("-p").arg(instance.port.to_string());
     command.arg("-U").arg(name).arg("--no-password");
     command.env("PGOPTIONS", "-c default_transaction_read_only=off -c statement_timeout=0");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let failed = |error: std::io::Error| format!("psql: {error}");
-    let mut child = command.kill_on_drop(true).spawn().map_err(failed)?;
+    let mut child = command.kill_on_drop(true).spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
         // If psql cannot connect, it does not read its input; its error says why.
         drop(stdin.write_all(sql.as_bytes()).await);
     }
-    let output = tokio::time::timeout(LIMIT, child.wait_with_output())
-        .await
-        .map_err(|_| "psql does not exit".to_owned())?
-        .map_err(failed)?;
+    let output = tokio::time::timeout(LIMIT, child.wait_with_output()).await??;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }
     let errors = String::from_utf8_lossy(&output.stderr);
-    Err(errors.lines().next().unwrap_or_default().to_owned())
+    Err(SuperuserError::Failed(errors.lines().next().unwrap_or_default().to_owned()))
 }

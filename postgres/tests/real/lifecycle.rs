@@ -179,7 +179,7 @@ async fn single_user_mode_does_not_wait_for_standbys_and_tells_errors() {
     let error = error.unwrap_err().to_string();
     assert!(error.contains("already exists") && !error.contains("secret"), "{error}");
     instance.data_dir.set_standby(&instance.owner).unwrap();
-    let error = instance.crash_recover(LIMIT).await.unwrap_err().to_string();
+    let error = instance.single_user("", LIMIT).await.unwrap_err().to_string();
     assert!(error.contains("standby mode"), "{error}");
 }
 

@@ -216,7 +216,7 @@ async fn a_diverged_old_primary_is_rewound() {
     // Otherwise pg_rewind might read the old timeline from the source.
     on_b.checkpoint(LIMIT).await.unwrap();
     assert_eq!(on_b.checkpoint_timeline().await.unwrap(), reserved);
-    a.crash_recover(LIMIT).await.unwrap();
+    a.single_user("", LIMIT).await.unwrap();
     assert_eq!(a.control_data().await.unwrap().state, ClusterState::ShutDown);
     let mut rewind = rewind::start(&a, &source(&b), "postgres", RewindOptions::default()).unwrap();
     let progress = rewind.progress();

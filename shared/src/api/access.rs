@@ -1,10 +1,8 @@
 //! Tokens, and what their holders may do.
 
-use super::OperatorAction;
 use crate::Timestamp;
 use crate::ids::NodeName;
 use crate::named::named;
-use crate::pgsettings::is_privileged;
 use serde::{Deserialize, Serialize};
 
 named! {
@@ -27,53 +25,6 @@ impl TokenRole {
     /// Whether the holder may do what needs the role `needed`.
     pub fn includes(self, needed: Self) -> bool {
         self == needed || (self > needed && needed >= Self::Viewer)
-    }
-}
-
-impl OperatorAction {
-    /// The role that a request needs. What cannot be undone, or gives access to the data, needs an admin.
-    pub fn needed_role(&self) -> TokenRole {
-        match self {
-            Self::Configure { .. } if self.privileged_setting().is_some() => TokenRole::Admin,
-            Self::Drop { .. }
-            | Self::SetAccessRules { .. }
-            | Self::SetSiteLink { .. }
-            | Self::AcceptTimeline { .. }
-            | Self::AcceptArchive
-            | Self::Restore { dry_run: false, .. }
-            | Self::Failover { allow_data_loss: true, .. }
-            | Self::PromoteSite { allow_data_loss: true, .. } => TokenRole::Admin,
-            Self::Switchover { .. }
-            | Self::Failover { allow_data_loss: false, .. }
-            | Self::InitSite { .. }
-            | Self::DemoteSite
-            | Self::SwitchSite
-            | Self::ShutDownSite
-            | Self::StartSite
-            | Self::BeginDrill { .. }
-            | Self::EndDrill
-            | Self::Backup { .. }
-            | Self::VerifyBackup { .. }
-            | Self::Restore { dry_run: true, .. }
-            | Self::Cancel { .. }
-            | Self::SetSiteFailover { .. }
-            | Self::PromoteSite { allow_data_loss: false, .. }
-            | Self::Promote { .. }
-            | Self::Maintenance { .. }
-            | Self::SetNode { .. }
-            | Self::SetFormation { .. }
-            | Self::Configure { .. }
-            | Self::Restart { .. }
-            | Self::Reinit { .. }
-            | Self::Pause
-            | Self::Resume => TokenRole::Operator,
-        }
-    }
-
-    /// The first setting in the request that only an admin may change.
-    pub fn privileged_setting(&self) -> Option<&str> {
-        let Self::Configure { changes, .. } = self else { return None };
-        changes.keys().map(String::as_str).find(|name| is_privileged(name))
     }
 }
 

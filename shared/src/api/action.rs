@@ -1,8 +1,10 @@
 //! What operators can request, and the results.
 
+use super::access::TokenRole;
 use crate::Timestamp;
 use crate::backup::{BackupKind, RestoreTarget};
 use crate::ids::{NodeName, Revision, TimelineId};
+use crate::pgsettings::is_privileged;
 use crate::site::SiteHost;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -195,6 +197,70 @@ pub enum OperatorAction {
         #[serde(default)]
         fenced: bool,
     },
+}
+
+/// What a request acts on. That decides where it is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ActionScope {
+    /// Only the monitor's record, so it is also accepted while nodes report to another monitor.
+    Record,
+    /// Nodes of any role.
+    Nodes,
+    /// The primary, so a standby cluster refuses it.
+    Primary,
+}
+
+impl OperatorAction {
+    /// The role that a request needs. What cannot be undone, or gives access to the data, needs an admin.
+    pub fn needed_role(&self) -> TokenRole {
+        self.facts().0
+    }
+
+    /// What the request acts on.
+    pub fn scope(&self) -> ActionScope {
+        self.facts().1
+    }
+
+    /// The first setting in the request that only an admin may change.
+    pub fn privileged_setting(&self) -> Option<&str> {
+        let Self::Configure { changes, .. } = self else { return None };
+        changes.keys().map(String::as_str).find(|name| is_privileged(name))
+    }
+
+    fn facts(&self) -> (TokenRole, ActionScope) {
+        use ActionScope::{Nodes, Primary, Record};
+        use TokenRole::{Admin, Operator};
+        let admin_if = |condition: bool| if condition { Admin } else { Operator };
+        match self {
+            Self::Configure { .. } => (admin_if(self.privileged_setting().is_some()), Record),
+            Self::SetAccessRules { .. } | Self::SetSiteLink { .. } => (Admin, Record),
+            Self::SetNode { .. }
+            | Self::SetFormation { .. }
+            | Self::SetSiteFailover { .. }
+            | Self::Pause
+            | Self::Resume => (Operator, Record),
+            Self::Drop { force, .. } => (Admin, if *force { Record } else { Nodes }),
+            Self::PromoteSite { allow_data_loss, .. } => (admin_if(*allow_data_loss), Nodes),
+            Self::Maintenance { .. }
+            | Self::Restart { .. }
+            | Self::Reinit { .. }
+            | Self::InitSite { .. }
+            | Self::DemoteSite
+            | Self::SwitchSite
+            | Self::ShutDownSite
+            | Self::StartSite
+            | Self::BeginDrill { .. }
+            | Self::EndDrill
+            | Self::VerifyBackup { .. }
+            | Self::Cancel { .. } => (Operator, Nodes),
+            Self::AcceptTimeline { .. } | Self::AcceptArchive => (Admin, Primary),
+            Self::Failover { allow_data_loss, .. } => (admin_if(*allow_data_loss), Primary),
+            Self::Restore { dry_run, .. } => (admin_if(!dry_run), Primary),
+            Self::Switchover { .. } | Self::Promote { .. } | Self::Backup { .. } => {
+                (Operator, Primary)
+            }
+        }
+    }
 }
 
 /// The result of an operation.

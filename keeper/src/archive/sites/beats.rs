@@ -3,16 +3,17 @@
 //! What must hold: a site begins to write it only in an archive that is known to be the shared one. So a beat shows that
 //! too, after the declarations have expired (docs/internals/safety.md, rule 22).
 
-use super::super::direct;
 use super::SiteKeeper;
+use crate::archive::direct;
 use crate::clock;
+use crate::engine::error::ArchiveError;
 use fsm::node::sites::{BeatWatch, DeclaredTimeline};
 use postgres::segment;
 use shared::site::{LogEnd, SiteBeat, SiteHost, SiteNumber};
 
 impl SiteKeeper<'_> {
     /// A site writes a beat twice within the lease, or every 10 seconds.
-    pub(super) async fn write_beat(&self, lease_ms: Option<u64>) -> Result<(), String> {
+    pub(super) async fn write_beat(&self, lease_ms: Option<u64>) -> Result<(), ArchiveError> {
         let now = clock::now();
         let interval = lease_ms.map_or(0, |ms| ms / 2 - ms / 8);
         if self.known.borrow().beat_at.is_some_and(|at| now.since(at) < interval) {
@@ -21,7 +22,7 @@ impl SiteKeeper<'_> {
         let Some((own, beat)) = self.next_beat() else { return Ok(()) };
         let file = SiteBeat::file(own);
         let store = async |beat: &SiteBeat| {
-            let text = serde_json::to_vec(beat).map_err(|error| error.to_string())?;
+            let text = serde_json::to_vec(beat)?;
             direct::store(self.gate, &file, text).await
         };
         let found = direct::fetch(self.gate, &file).await?;
@@ -33,9 +34,7 @@ impl SiteKeeper<'_> {
         }
         store(&beat).await?;
         if found.is_some() && found == self.known.borrow().replaced {
-            return Err(format!(
-                "the archive does not replace {file}, so the other site cannot tell whether this one runs: let the push command overwrite pgtandem.beat.*"
-            ));
+            return Err(ArchiveError::BeatNotReplaced(file));
         }
         self.known.send_if_modified(|known| {
             (known.beat_at, known.replaced) = (Some(now), found);
@@ -81,11 +80,14 @@ impl SiteKeeper<'_> {
         Some((site.number, beat))
     }
 
-    pub(super) async fn read_beat(&self, other: SiteNumber) -> Result<Option<SiteBeat>, String> {
+    pub(super) async fn read_beat(
+        &self,
+        other: SiteNumber,
+    ) -> Result<Option<SiteBeat>, ArchiveError> {
         let file = SiteBeat::file(other);
         let text = direct::fetch(self.gate, &file).await?;
         let beat = text.map(|text| serde_json::from_slice::<SiteBeat>(&text)).transpose();
-        let beat = beat.map_err(|error| format!("{file} in the archive is damaged: {error}"))?;
+        let beat = beat.map_err(|error| ArchiveError::Damaged(file, error))?;
         if let Some(end) = beat.as_ref().and_then(|beat| beat.archived) {
             self.gate.record_archived(end).await;
         }

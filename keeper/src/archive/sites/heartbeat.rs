@@ -4,6 +4,7 @@ use super::{SiteKeeper, SiteWork, interval, lease_ms};
 use crate::archive::direct;
 use crate::archive::gate::GateFacts;
 use crate::clock;
+use crate::engine::error::ArchiveError;
 use fsm::node::archive::is_confirmed_primary;
 use fsm::node::sites::{DeclaredTimeline, may_follow_beat};
 use shared::goal::{Assignment, NodeGoal};
@@ -42,7 +43,7 @@ impl SiteWork for HeartbeatWork {
         }
     }
 
-    async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, String> {
+    async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, ArchiveError> {
         let done = self.exchange(keeper).await;
         if done.is_err() {
             // The other site may also be unable to write.
@@ -58,7 +59,7 @@ impl SiteWork for HeartbeatWork {
 }
 
 impl HeartbeatWork {
-    async fn exchange(&self, keeper: &SiteKeeper<'_>) -> Result<(), String> {
+    async fn exchange(&self, keeper: &SiteKeeper<'_>) -> Result<(), ArchiveError> {
         if self.follows {
             keeper.read_timelines(self).await?;
         }
@@ -83,14 +84,14 @@ impl SiteKeeper<'_> {
     async fn timelines_after(
         &self,
         mut timeline: TimelineId,
-    ) -> Result<Vec<ServerHistory>, String> {
+    ) -> Result<Vec<ServerHistory>, ArchiveError> {
         let mut found = Vec::new();
         loop {
             timeline = TimelineId(timeline.0.saturating_add(1));
             let file = format!("{:08X}.history", timeline.0);
             let Some(text) = direct::fetch(self.gate, &file).await? else { return Ok(found) };
             let history = ServerHistory::parse(timeline, &String::from_utf8_lossy(&text));
-            found.push(history.map_err(|error| error.to_string())?);
+            found.push(history?);
         }
     }
 
@@ -99,7 +100,7 @@ impl SiteKeeper<'_> {
         &self,
         timeline: TimelineId,
         work: &HeartbeatWork,
-    ) -> Result<Option<ServerHistory>, String> {
+    ) -> Result<Option<ServerHistory>, ArchiveError> {
         let (mut found, other) = (self.timelines_after(timeline).await?, work.number.other());
         if found.is_empty() {
             return Ok(None);
@@ -133,7 +134,7 @@ impl SiteKeeper<'_> {
         }
     }
 
-    async fn read_timelines(&self, work: &HeartbeatWork) -> Result<(), String> {
+    async fn read_timelines(&self, work: &HeartbeatWork) -> Result<(), ArchiveError> {
         let Some(facts) = self.gate.facts.borrow().clone() else { return Ok(()) };
         let Assignment { lineage, epoch, .. } = &facts.persisted.assignment;
         let present = lineage.entry(*epoch).map(|entry| entry.timeline);

@@ -4,7 +4,8 @@ use super::{PAUSE, SiteKeeper, SiteWork, interval, last_read, lease_ms};
 use crate::archive::direct;
 use crate::archive::gate::GateFacts;
 use crate::clock;
-use crate::engine::call::PARTLY_READ;
+use crate::engine::error::ArchiveError;
+
 use fsm::node::lease::TurnRight;
 use fsm::node::sites::turn_right;
 use shared::ids::SiteTerm;
@@ -28,7 +29,7 @@ impl SiteWork for TermsWork {
         Self { number: site.number, question: site.question, lease_ms: lease_ms(site) }
     }
 
-    async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, String> {
+    async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, ArchiveError> {
         let pause = self.pause(keeper);
         if !pause.is_zero() {
             return Ok(pause);
@@ -37,7 +38,7 @@ impl SiteWork for TermsWork {
             keeper.hurry();
         }
         let read = tokio::time::timeout(READ_LIMIT, keeper.read_terms(self.number)).await;
-        let read = read.unwrap_or_else(|_| Err("the archive does not answer".to_owned()));
+        let read = read.unwrap_or(Err(ArchiveError::Timeout));
         keeper.known.send_if_modified(|known| {
             let before = (known.has_read, known.report.answered);
             known.has_read = true;
@@ -66,7 +67,7 @@ impl SiteWork for RightWork {
         Self { terms: site.terms.clone(), claim, is_undeclared: site.is_undeclared }
     }
 
-    async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, String> {
+    async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, ArchiveError> {
         keeper.obey();
         Ok(interval(None))
     }
@@ -100,7 +101,7 @@ impl SiteKeeper<'_> {
     }
 
     /// Reads all new declarations. The lease of this site begins again with that.
-    pub(super) async fn read_terms(&self, own: SiteNumber) -> Result<(), String> {
+    pub(super) async fn read_terms(&self, own: SiteNumber) -> Result<(), ArchiveError> {
         let began = clock::now();
         if !self.read_with_beat(own).await? {
             self.check_is_shared(own).await?;
@@ -114,7 +115,7 @@ impl SiteKeeper<'_> {
     }
 
     /// Reads the declarations in their files and in the beat of the other site. Returns whether that beat has any.
-    pub(super) async fn read_with_beat(&self, own: SiteNumber) -> Result<bool, String> {
+    pub(super) async fn read_with_beat(&self, own: SiteNumber) -> Result<bool, ArchiveError> {
         let (mut read, beat) = tokio::join!(self.read_upwards(), self.read_beat(own.other()));
         let Some(terms) = beat.ok().flatten().and_then(|beat| beat.terms) else {
             return read.map(|()| false);
@@ -126,13 +127,13 @@ impl SiteKeeper<'_> {
         }
         match read {
             // The other site stores its declarations in each repository in which it stores its beat.
-            Err(error) if error.starts_with(PARTLY_READ) => Ok(true),
+            Err(ArchiveError::PartlyRead(_)) => Ok(true),
             read => read.map(|()| true),
         }
     }
 
     /// A missing declaration proves nothing in an archive that was emptied or exchanged.
-    pub(super) async fn check_is_shared(&self, own: SiteNumber) -> Result<(), String> {
+    pub(super) async fn check_is_shared(&self, own: SiteNumber) -> Result<(), ArchiveError> {
         let Some((term, site)) = self.terms().newest_file() else { return Ok(()) };
         let file = DeclaredTerm::file(term, site);
         if direct::fetch(self.gate, &file).await?.is_some() {
@@ -145,13 +146,11 @@ impl SiteKeeper<'_> {
         if direct::fetch(self.gate, &SiteBeat::file(own)).await?.is_some() {
             return Ok(());
         }
-        Err(format!(
-            "the archive has neither {file} nor a beat, so it is not the one that the sites share; if it is their new one, run `pgtandem site promote --new-archive --fenced` at the active site"
-        ))
+        Err(ArchiveError::NotShared(file))
     }
 
     /// Reads from the first unknown term on, until neither site has declared a term.
-    async fn read_upwards(&self) -> Result<(), String> {
+    async fn read_upwards(&self) -> Result<(), ArchiveError> {
         let known = self.terms();
         // Two void turns can end with the same term, and only one of these files may have existed at the last reading.
         let is_behind = |site| {
@@ -168,7 +167,7 @@ impl SiteKeeper<'_> {
     }
 
     /// Reads what both sites have declared for a term. Returns whether there is anything.
-    pub(super) async fn read_pair(&self, term: SiteTerm) -> Result<bool, String> {
+    pub(super) async fn read_pair(&self, term: SiteTerm) -> Result<bool, ArchiveError> {
         let [first, second] = [SiteNumber::First, SiteNumber::Second];
         let found = tokio::join!(self.read_term(term, first), self.read_term(term, second));
         let (mut terms, mut errors) = (SiteTerms::default(), Vec::new());
@@ -180,13 +179,15 @@ impl SiteKeeper<'_> {
             }
         }
         let has_found = terms != SiteTerms::default();
-        let worst = errors.into_iter().min_by_key(|error| error.starts_with(PARTLY_READ));
-        if worst.as_ref().is_none_or(|error| error.starts_with(PARTLY_READ)) {
+        let worst = errors.into_iter().min_by_key(ArchiveError::is_partly_read);
+        if worst.as_ref().is_none_or(ArchiveError::is_partly_read) {
             self.learn(&terms).await;
         }
         match worst {
             // Later terms are still to be read.
-            Some(error) if has_found => Err(format!("term {term}: {error}")),
+            Some(error) if has_found => {
+                Err(ArchiveError::cannot(format!("read term {term}"), error))
+            }
             Some(error) => Err(error),
             None => Ok(has_found),
         }
@@ -217,10 +218,10 @@ impl SiteKeeper<'_> {
         &self,
         term: SiteTerm,
         site: SiteNumber,
-    ) -> Result<Option<DeclaredTerm>, String> {
+    ) -> Result<Option<DeclaredTerm>, ArchiveError> {
         let file = DeclaredTerm::file(term, site);
         let Some(text) = direct::fetch(self.gate, &file).await? else { return Ok(None) };
         let declared = serde_json::from_slice(&text);
-        declared.map(Some).map_err(|error| format!("{file} in the archive is damaged: {error}"))
+        declared.map(Some).map_err(|error| ArchiveError::Damaged(file, error))
     }
 }

@@ -4,6 +4,7 @@ use super::{INTERVAL, SiteKeeper, SiteKnowledge, SiteWork};
 use crate::archive::gate::GateFacts;
 use crate::archive::{direct, final_wal};
 use crate::clock;
+use crate::engine::error::ArchiveError;
 use fsm::node::sites::{BeatWatch, ClaimStep, claim_step, living_turn, wait_ms};
 use shared::site::{DeclaredTerm, LogEnd, SiteAssignment, SiteNumber};
 use std::time::Duration;
@@ -35,7 +36,7 @@ impl SiteWork for TurnWork {
         }
     }
 
-    async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, String> {
+    async fn perform(&self, keeper: &SiteKeeper<'_>) -> Result<Duration, ArchiveError> {
         keeper.known.send_modify(|known| {
             if self.claim.is_none() {
                 known.report.declared = None;
@@ -58,7 +59,7 @@ impl SiteWork for TurnWork {
 }
 
 impl TurnWork {
-    async fn check_other_is_lost(&self, keeper: &SiteKeeper<'_>) -> Result<(), String> {
+    async fn check_other_is_lost(&self, keeper: &SiteKeeper<'_>) -> Result<(), ArchiveError> {
         if !keeper.read_with_beat(self.number).await? {
             // That may have been an error.
             keeper.read_beat(self.number.other()).await?;
@@ -68,13 +69,14 @@ impl TurnWork {
         let Some(turn) = living_turn(self.number, &known.report.terms, seen.as_ref()) else {
             return Ok(());
         };
-        Err(format!(
-            "site {} is active in this archive, so this site archives nothing until its beats have ended: stop one of the two, or give this one another archive",
-            turn.site
-        ))
+        Err(ArchiveError::OtherSiteActive(turn.site.clone()))
     }
 
-    async fn declare(&self, keeper: &SiteKeeper<'_>, claim: &DeclaredTerm) -> Result<(), String> {
+    async fn declare(
+        &self,
+        keeper: &SiteKeeper<'_>,
+        claim: &DeclaredTerm,
+    ) -> Result<(), ArchiveError> {
         let is_done = |known: &SiteKnowledge| {
             known.report.declared.is_some_and(|result| result.term == claim.term)
         };
@@ -94,7 +96,7 @@ impl TurnWork {
             match claim_step(self.number, claim, &terms, has_declared) {
                 ClaimStep::Declare(declared) => {
                     let file = DeclaredTerm::file(declared.term, self.number);
-                    let text = serde_json::to_vec(&declared).map_err(|error| error.to_string())?;
+                    let text = serde_json::to_vec(&declared)?;
                     direct::store(keeper.gate, &file, text).await?;
                     has_declared = declared == *claim;
                     let wait = wait_ms(self.number, &terms, self.fenced);

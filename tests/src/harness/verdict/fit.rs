@@ -257,7 +257,7 @@ fn check_steps(name: &str, lines: &NumberedLines<KeeperLine>, fit: &mut TraceFit
 #[cfg(test)]
 mod tests {
     use super::*;
-    use fsm::group::positions::MissingLog;
+    use fsm::group::view::MissingLog;
     use fsm::node::LocalView;
     use fsm::rules;
     use fsm::trace::{LoopPass, StepOutcome};
