@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb
+.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm first-day test-drivers bench-balancer
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -72,8 +72,17 @@ all-besides:
 clean-machine: deb ## Run `make setup` on a new Debian, and a cluster from the packages
 	.ci/clean-machine
 
+first-day: deb ## Type the README on three new hosts with systemd, and check the packages with lintian
+	@.ci/setup first-day
+	lintian --fail-on error,warning target/deb/*.deb
+	.ci/first-day
+
+test-drivers: setup build ## Run pgjdbc, pgx and SQLAlchemy through a failover; installs Java and Go
+	@.ci/setup drivers
+	$(NEXTEST) --run-ignored only -E 'test(/^drivers::/)'
+
 soak: MINUTES = 30
-soak: setup build tools check-deep ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
+soak: setup build tools check-deep test-drivers first-day ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
 	target/debug/chaos --minutes $(MINUTES)
 	target/debug/chaos --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_NODE_TIMEOUT=1s target/debug/chaos --minutes $(MINUTES)
@@ -164,6 +173,10 @@ bench-clients: setup ## Measure the outage for real clients at a failover, for d
 	$(RELEASE_WITH) --bin bench_clients --bin client
 	target/release/bench_clients --rounds $(ROUNDS)
 
+bench-balancer: setup ## Count the connections that fail behind HAProxy in 50 switchovers and 20 failovers
+	$(RELEASE_WITH) --bin bench_balancer
+	target/release/bench_balancer
+
 bench-idle: setup ## Measure the CPU time of an idle cluster: IDLE_SECONDS=60 NODE_TIMEOUT=3s
 	$(RELEASE_WITH) --bin bench_idle
 	target/release/bench_idle --seconds $(IDLE_SECONDS) $(if $(NODE_TIMEOUT),--node-timeout $(NODE_TIMEOUT))
@@ -207,8 +220,16 @@ deb: $(addprefix $(BUILT)/,$(PROGRAMS)) ## Build Debian packages of these progra
 	rm -rf target/deb
 	install -d target/deb/source
 	cp -r deploy/debian target/deb/source/debian
+	cp LICENSE target/deb/source/debian/copyright
 	printf 'pgtandem (%s) unstable; urgency=medium\n\n  * See CHANGELOG.md.\n\n -- %s  %s\n' \
 	  "$$($(BUILT)/pgtandem --version | cut -d ' ' -f 2 | tr - '~')" \
 	  "$$(sed -n 's/^Maintainer: //p' deploy/debian/control)" "$$(date --rfc-email)" >target/deb/source/debian/changelog
 	cd target/deb/source && INSTALL='$(CURDIR)/deploy/install' PROGRAMS_DIR='$(CURDIR)/$(BUILT)' \
 	  dpkg-buildpackage --build=binary --no-sign
+
+rpm: $(addprefix $(BUILT)/,$(PROGRAMS)) ## Build RPM packages of these programs in target/rpm
+	@.ci/setup rpm
+	rm -rf target/rpm
+	rpmbuild --quiet -bb --define '_topdir $(CURDIR)/target/rpm' --define '_rpmdir %_topdir' \
+	  --define 'checkout $(CURDIR)' --define 'built $(CURDIR)/$(BUILT)' \
+	  --define "program_version $$($(BUILT)/pgtandem --version | cut -d ' ' -f 2 | tr - '~')" deploy/pgtandem.spec

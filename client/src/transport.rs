@@ -10,6 +10,7 @@ use crate::monitor_url::MonitorUrl;
 use reqwest::{Method, RequestBuilder, Response, header, redirect};
 use serde::Serialize;
 use shared::api::ApiError;
+use shared::span::format_duration;
 use std::error::Error as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -378,7 +379,7 @@ async fn whole(
 
 impl NoAnswer {
     pub(crate) fn late(limit: Duration) -> Self {
-        Self { why: format!("no answer within {} ms", limit.as_millis()), maybe_delivered: true }
+        Self { why: format!("no answer within {}", format_duration(limit)), maybe_delivered: true }
     }
 
     pub(crate) fn of(self, monitor: &MonitorUrl) -> ClientError {

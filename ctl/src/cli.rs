@@ -5,9 +5,9 @@ use crate::config::CommonArgs;
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
-use crate::{other_tools, output, version};
+use crate::{help, other_tools, output, version};
 use clap::error::ErrorKind;
-use clap::{CommandFactory as _, Parser};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 use program::logging;
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -32,13 +32,14 @@ pub fn main() -> ExitCode {
 
 /// The definition of the command line.
 pub fn definition() -> clap::Command {
-    PgtandemCli::command().version(env!("CARGO_PKG_VERSION"))
+    help::arranged(PgtandemCli::command()).version(env!("CARGO_PKG_VERSION"))
 }
 
 /// Runs the command that the arguments name.
 fn run(args: impl Iterator<Item = OsString>) -> CommandExit {
     let args: Vec<OsString> = args.collect();
-    let cli = match PgtandemCli::try_parse_from(&args) {
+    let matches = help::arranged(PgtandemCli::command()).try_get_matches_from(&args);
+    let cli = match matches.and_then(|matches| PgtandemCli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => {
             let as_json = args.iter().any(|arg| arg == "--json");
@@ -81,8 +82,7 @@ fn run_command(command: Command, context: &CommandContext) -> Result<CommandExit
 /// Help goes to standard output and exits with 0; errors in the arguments exit with 1.
 fn usage(error: &clap::Error, as_json: bool) -> CommandExit {
     if matches!(error.kind(), ErrorKind::DisplayHelp) {
-        // The reader may have closed the pipe.
-        drop(error.print());
+        program::arguments::print(error);
         return CommandExit::Done;
     }
     if as_json {
@@ -92,7 +92,7 @@ fn usage(error: &clap::Error, as_json: bool) -> CommandExit {
             true,
         );
     }
-    drop(error.print());
+    program::arguments::print(error);
     CommandExit::BadArguments
 }
 
@@ -117,6 +117,17 @@ mod tests {
     #[test]
     fn definition_is_sound() {
         PgtandemCli::command().debug_assert();
+    }
+
+    #[test]
+    fn the_help_has_all_commands_and_valid_examples() {
+        let help = definition().render_help().to_string();
+        for command in definition().get_subcommands() {
+            assert!(help.contains(&format!("\n  {} ", command.get_name())), "{help}");
+            for line in command.get_after_help().unwrap_or_default().to_string().lines().skip(1) {
+                PgtandemCli::try_parse_from(line.split_whitespace()).unwrap();
+            }
+        }
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! The configuration file. It may belong to a keeper or the monitor, so unknown keys are ignored.
+//! The configuration file. Unless it is named `pgtandem.toml`, it may belong to a keeper or the monitor, whose keys are
+//! ignored.
 
 use clap::builder::FalseyValueParser;
 use client::MonitorUrl;
@@ -10,8 +11,9 @@ use shared::ids::FormationId;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
+const OWN: &str = "pgtandem.toml";
 /// The files of this host that may name a monitor.
-const OF_HOST: [&str; 3] = ["pgtandem.toml", "keeper.toml", "monitor.toml"];
+const OF_HOST: [&str; 3] = [OWN, "keeper.toml", "monitor.toml"];
 
 /// What a file can set.
 #[derive(Debug, Default, clap::Args)]
@@ -30,6 +32,8 @@ pub struct CommandFile {
     pgdata: Option<PathBuf>,
     #[arg(long)]
     state_dir: Option<PathBuf>,
+    #[arg(long)]
+    socket_dir: Option<PathBuf>,
 }
 
 /// What a keeper has stored about its node. Only root and the owner of the cluster can read it.
@@ -43,6 +47,11 @@ pub struct StoredNode {
     /// The URLs of all monitors.
     #[serde(default)]
     monitors: Vec<String>,
+    /// From the keeper's file.
+    #[serde(skip)]
+    pub state_dir: PathBuf,
+    #[serde(skip)]
+    pub socket_dir: Option<PathBuf>,
 }
 
 impl StoredNode {
@@ -66,7 +75,14 @@ impl StoredNode {
 impl CommandFile {
     /// Reads a file, or returns the error in one line.
     pub fn read(path: &Path) -> Result<Self, String> {
-        file::read(path, OtherKeys::Skipped)
+        let is_own = path.file_name().is_some_and(|name| name == OWN);
+        file::read(path, if is_own { OtherKeys::Rejected } else { OtherKeys::Skipped })
+    }
+
+    /// The command's own file on this host, if this user may read it.
+    pub fn own() -> Result<Self, String> {
+        let path = file::of_host(OWN).filter(|path| std::fs::File::open(path).is_ok());
+        path.map_or_else(|| Ok(Self::default()), |path| Self::read(&path))
     }
 
     /// The first file of this host that names a monitor. If there is none, the error of the first invalid file, if
@@ -114,7 +130,9 @@ impl CommandFile {
             Some(pgdata.with_file_name(name))
         };
         let directory = self.state_dir.clone().or_else(beside)?;
-        serde_json::from_slice(&std::fs::read(directory.join("keeper.json")).ok()?).ok()
+        let stored =
+            serde_json::from_slice(&std::fs::read(directory.join("keeper.json")).ok()?).ok()?;
+        Some(StoredNode { state_dir: directory, socket_dir: self.socket_dir.clone(), ..stored })
     }
 
     /// The monitors that the file names.
@@ -142,10 +160,13 @@ pub struct CommonArgs {
     /// Prints JSON, errors included
     #[arg(long, global = true, env = "PGTANDEM_JSON", value_parser = FalseyValueParser::new())]
     pub json: bool,
+    /// Prints every event while an operation runs, not only its steps
+    #[arg(long, global = true, env = "PGTANDEM_VERBOSE", value_parser = FalseyValueParser::new())]
+    pub verbose: bool,
     /// Format of the logs on standard error [default: text]
     #[arg(long, global = true, env = "PGTANDEM_LOG_FORMAT", value_name = "FORMAT")]
     pub log_format: Option<LogFormat>,
-    /// A TOML file with the keys monitor, formation, json and log-format, or a keeper's file [default: pgtandem.toml,
+    /// A TOML file with the keys monitor, formation, json, verbose and log-format, or a keeper's file [default: pgtandem.toml,
     /// keeper.toml or monitor.toml in /etc/pgtandem, unless --monitor is given]
     #[arg(long, global = true, env = "PGTANDEM_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -214,6 +235,19 @@ mod tests {
         assert_eq!(beside("https://of-another-cluster").data_dir, None);
         let monitor = file("data-dir = '/m'\nadvertise = 'https://m1'");
         assert_eq!(file("monitor = 'm1'").beside(monitor).data_dir, Some("/m".into()));
+    }
+
+    #[test]
+    fn a_misspelt_key_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, key) in [(OWN, "cluster"), ("staging.toml", "formaton"), ("a.toml", "Formation")]
+        {
+            let path = dir.path().join(name);
+            std::fs::write(&path, format!("{key} = 'staging'")).unwrap();
+            assert!(CommandFile::read(&path).unwrap_err().contains(key));
+        }
+        let pasted = file::parse::<CommandFile>("formation\u{a0}= 'a'", OtherKeys::Skipped);
+        assert!(pasted.unwrap_err().contains("no-break space"));
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub struct CommandContext {
     pub formation: FormationId,
     /// Whether to print JSON.
     pub json: bool,
+    /// Whether to print all events of an operation.
+    pub verbose: bool,
     /// The format of logs.
     pub log_format: LogFormat,
     /// The user's login for these monitors.
@@ -27,7 +29,7 @@ pub struct CommandContext {
     /// The socket of the monitor on this host, if no other monitor is given.
     socket: Option<PathBuf>,
     /// The node on this host, if its keeper's file names the monitor.
-    node: Option<StoredNode>,
+    pub node: Option<StoredNode>,
     /// The error of a file of this host that may name the monitor.
     unusable_file: Option<String>,
     /// The first client that the command has used.
@@ -43,6 +45,14 @@ impl CommandContext {
         let given = given.map_err(configuration)?;
         let logins = StoredLogins::load().map_err(configuration)?;
         let mut monitors = args.monitor;
+        let uses_host = given.is_none() && monitors.is_empty();
+        let own = if uses_host {
+            CommandFile::own().map_err(configuration)?
+        } else {
+            CommandFile::default()
+        };
+        // It also counts if a login or another file names the monitor.
+        let own_formation = if own.monitors().is_empty() { own.common.formation } else { None };
         let mut unusable_file = None;
         let file = match given {
             Some(file) => file,
@@ -69,7 +79,7 @@ impl CommandContext {
         {
             node.add_monitors(&mut monitors);
         }
-        let formation = match args.formation.or(file.common.formation) {
+        let formation = match args.formation.or(own_formation).or(file.common.formation) {
             Some(formation) => formation,
             None => "default".parse().map_err(|error: shared::ids::InvalidName| {
                 CommandFailure::new(CommandExit::Internal, "default_formation", error.to_string())
@@ -79,6 +89,7 @@ impl CommandContext {
             monitors,
             formation,
             json: args.json || file.common.json,
+            verbose: args.verbose || file.common.verbose,
             log_format: args.log_format.or(file.common.log_format).unwrap_or_default(),
             login: login.cloned(),
             socket,

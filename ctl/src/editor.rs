@@ -25,11 +25,11 @@ pub fn write(text: &str) -> Result<PathBuf, CommandFailure> {
 }
 
 pub fn read(path: &Path) -> Result<String, CommandFailure> {
-    let bytes = std::fs::read(path)
+    let bytes = program::input::read(path)
         .map_err(|error| CommandFailure::new(CommandExit::Internal, "edit", error.to_string()))?;
     String::from_utf8(bytes).map_err(|_| {
         let message = "the text is not UTF-8: save it in that encoding";
-        CommandFailure::new(CommandExit::BadArguments, "bad_value", message)
+        CommandFailure::bad_value(message)
     })
 }
 

@@ -33,6 +33,11 @@ impl CommandFailure {
         })
     }
 
+    /// An argument or an input is wrong.
+    pub fn bad_value(message: impl Into<String>) -> Self {
+        Self::new(CommandExit::BadArguments, "bad_value", message)
+    }
+
     /// Whether the reader has closed the output, as `head` does: then no error is printed.
     pub fn is_closed_output(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
@@ -52,7 +57,11 @@ impl CommandFailure {
             Self::Output(_) => internal("output"),
             Self::Json(_) => internal("json"),
         };
-        ApiError { code: CommandExit::of_error(error.code).code(), ..error }
+        ApiError {
+            code: CommandExit::of_error(error.code).code(),
+            message: program::input::readable(&error.message),
+            ..error
+        }
     }
 }
 

@@ -1,6 +1,8 @@
 //! The operator's command `pgtandem`. It sends requests and prints the answers; the monitor validates every request.
 
 pub mod cli;
+mod help;
+mod progress;
 
 mod commands;
 mod config;

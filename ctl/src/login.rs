@@ -73,7 +73,7 @@ impl StoredLogins {
         let unusable = |why: &dyn std::fmt::Display| {
             format!("cannot use {}: {why}; log in again with 'pgtandem login URL'", path.display())
         };
-        match std::fs::read(path) {
+        match program::input::read(path) {
             Ok(text) => serde_json::from_slice(&text).map_err(|error| unusable(&error)),
             // After `sudo -u` or setpriv, HOME may be that of another user, whose logins are not for this one.
             Err(error)

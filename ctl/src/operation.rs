@@ -4,10 +4,10 @@
 //! end the wait: it may be restarting, and the operation is recorded. Only `--timeout` ends the wait, with outcome
 //! `timeout`.
 
-use crate::commands::events::EventPrinter;
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
+use crate::progress::{EventPrinter, PAUSE};
 use crate::{output, text};
 use client::{ClientError, MonitorClient, idempotency_key};
 use shared::api::{ApiError, OperationOutcome, OperationResult, OperatorAction};
@@ -17,8 +17,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// The longest `wait_ms` of a request.
 const LONG_POLL: Duration = Duration::from_secs(10);
-/// The delay after an answer that came too early, or after an error.
-pub const PAUSE: Duration = Duration::from_millis(300);
 /// Added to the time limit, for an answer that is already on its way.
 const LAST_ANSWER: Duration = Duration::from_millis(500);
 
@@ -76,7 +74,7 @@ pub async fn perform(
     let mut follower = if wait.no_wait || context.json {
         None
     } else {
-        Some(EventPrinter::from_now(&client, &context.formation).await?)
+        Some(EventPrinter::from_now(&client, context).await?)
     };
     let mut result = submit(&client, &context.formation, action, deadline).await?;
     if result.outcome == OperationOutcome::Accepted && !wait.no_wait {
@@ -94,6 +92,17 @@ pub async fn perform(
     }
     show(context, &result)?;
     Ok(CommandExit::of_outcome(result.outcome))
+}
+
+/// Requests the action, and waits for its result without printing anything.
+pub async fn result_of(
+    client: &MonitorClient,
+    formation: &FormationId,
+    action: &OperatorAction,
+    deadline: Instant,
+) -> Result<OperationResult, CommandFailure> {
+    let accepted = submit(client, formation, action, deadline).await?;
+    OperationWait { client, formation, deadline }.until_done(accepted).await
 }
 
 /// The deadline for a time limit in seconds.
@@ -205,7 +214,7 @@ pub fn show(context: &CommandContext, result: &OperationResult) -> Result<(), Co
     if context.json {
         return output::json(result);
     }
-    output::text(&render(result))
+    output::text(&format!("{} (formation {})", render(result), context.formation))
 }
 
 fn render(result: &OperationResult) -> String {

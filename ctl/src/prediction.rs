@@ -85,7 +85,7 @@ fn render(prediction: &Prediction) -> String {
 }
 
 fn step(step: &PredictedStep) -> String {
-    format!("{:>7} ms  {}: {}", step.after_ms, step.rule, step.reason)
+    format!("{:>10}  {}: {}", shared::span::format_ms(step.after_ms), step.rule, step.reason)
 }
 
 /// The final state, with details that it does not imply.
@@ -164,7 +164,7 @@ mod tests {
             .push(Prediction { reason: "it would end otherwise".to_owned(), ..prediction.clone() });
         assert_eq!(
             render(&prediction),
-            "   3000 ms  primary-dead: primary node1 failed\n\nit would end\n\
+            "       3 s  primary-dead: primary node1 failed\n\nit would end\n\
              or, equally likely: it would end otherwise\nno acknowledged commit would be lost"
         );
     }

@@ -1,5 +1,6 @@
 //! Formats values and tables.
 
+pub use shared::host::host_port;
 pub use shared::size::format_bytes as bytes;
 
 use shared::api::{Blocker, ReplayStatus};
@@ -67,11 +68,6 @@ pub fn blocker(blocker: &Blocker) -> String {
         [] => blocker.text.clone(),
         nodes => format!("{} ({})", blocker.text, names(nodes)),
     }
-}
-
-/// A host and port; IPv6 addresses in brackets.
-pub fn host_port(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// A time span in the format of settings.

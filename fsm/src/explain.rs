@@ -9,6 +9,7 @@ mod replay;
 mod set_back;
 mod sites;
 pub mod status;
+mod summary;
 pub mod timelines;
 
 pub use blockers::blockers;
@@ -24,6 +25,7 @@ use crate::group::record::{GroupPhase, GroupRecord, StandbyCluster};
 use damage::damage;
 use shared::api::{Blocker, GroupExplanation};
 use shared::ids::{NodeId, NodeName};
+use shared::span::format_ms;
 use std::collections::BTreeSet;
 
 /// Explains a group, or one of its nodes.
@@ -130,8 +132,11 @@ fn explain_node(group: &GroupSnapshot<'_>, id: NodeId) -> Vec<String> {
     sentences.extend(set_back(group, id));
     if let Some(report) = group.report(id) {
         if let Some(step) = &report.step {
-            sentences
-                .push(format!("{name} has been at step {} for {} ms", step.name, step.elapsed_ms));
+            sentences.push(format!(
+                "{name} has been at step {} for {}",
+                step.name,
+                format_ms(step.elapsed_ms)
+            ));
         }
         sentences.extend(report.warnings.iter().map(|warning| format!("{name}: {warning}")));
     }

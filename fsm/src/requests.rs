@@ -74,7 +74,12 @@ fn decide(request: &RequestContext<'_>, action: &OperatorAction) -> Result<Reque
         }
         OperatorAction::Maintenance { node, on: false, .. } => request.maintenance_off(node),
         OperatorAction::SetNode { node, key, value } => request.set_node(node, key, value),
-        OperatorAction::SetFormation { key, value } => request.set_formation(key, value),
+        OperatorAction::SetFormation { key, value, force } => {
+            request.set_formation(key, value, *force)
+        }
+        OperatorAction::CreateApplication { login, from } => {
+            request.create_application(login, from)
+        }
         OperatorAction::Configure { node, changes, if_revision, by } => {
             request.configure(&pgsettings::SettingsRequest {
                 node: node.as_ref(),
@@ -86,11 +91,7 @@ fn decide(request: &RequestContext<'_>, action: &OperatorAction) -> Result<Reque
         OperatorAction::SetAccessRules { rules, if_revision, by } => {
             request.set_access_rules(rules, *if_revision, by.as_deref())
         }
-        OperatorAction::Drop { node, force, destroy, .. } => match (force, destroy) {
-            (false, destroy) => request.drop_node(node, *destroy),
-            (true, false) => request.drop_by_force(node),
-            (true, true) => Err(destroyed_by_force(node)),
-        },
+        OperatorAction::Drop { node, force, destroy, .. } => request.remove(node, *force, *destroy),
         OperatorAction::AcceptTimeline { timeline, reason, fenced } => {
             request.accept_timeline(*timeline, reason.trim(), LossAccepted { fenced: *fenced })
         }
@@ -144,6 +145,19 @@ pub fn unknown_node(record: &GroupRecord, name: &NodeName) -> ApiError {
 }
 
 impl RequestContext<'_> {
+    fn remove(
+        &self,
+        node: &NodeName,
+        force: bool,
+        destroy: bool,
+    ) -> Result<RequestReply, ApiError> {
+        match (force, destroy) {
+            (false, destroy) => self.drop_node(node, destroy),
+            (true, false) => self.drop_by_force(node),
+            (true, true) => Err(destroyed_by_force(node)),
+        }
+    }
+
     fn named(&self, name: &NodeName) -> Result<(NodeId, &NodeRecord), ApiError> {
         let record = self.group.record;
         record.node_named(name).ok_or_else(|| unknown_node(record, name))

@@ -1,6 +1,7 @@
 //! The rules of the group state machine, in order: the first rule that fires is applied. Each event carries the name
 //! of the rule that caused it. A rule only reads its context; its result is a complete new record.
 
+mod application;
 mod backups;
 mod cascading;
 mod in_force;
@@ -568,6 +569,14 @@ pub const RULES: &[GroupRule] = &[
         conditions: "a backup, a restore or a drill has a result, or can no longer have one",
         next: "the same",
         fire: backups::task_done,
+    },
+    GroupRule {
+        name: "application-done",
+        phase: Any,
+        effect: Decides,
+        conditions: "the primary has created an application, or cannot",
+        next: "the same",
+        fire: application::application_done,
     },
     GroupRule {
         name: "restore-prepared",

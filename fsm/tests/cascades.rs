@@ -206,6 +206,7 @@ fn too_few_sync_standbys() {
     let set = |key: &str, value: &str| OperatorAction::SetFormation {
         key: key.to_owned(),
         value: value.to_owned(),
+        force: false,
     };
     let error = ask(&world, &set("number-sync-standbys", "2")).unwrap_err();
     assert_eq!(error.reason, "too_few_standbys");
@@ -324,6 +325,7 @@ fn back_to_the_primary_if_number_sync_standbys_needs_it() {
     let demand = OperatorAction::SetFormation {
         key: "number-sync-standbys".to_owned(),
         value: "2".to_owned(),
+        force: false,
     };
     done(&mut world, &demand);
     walk::converge(&mut world).unwrap();

@@ -37,6 +37,7 @@ fn assignment() -> Assignment {
         certified: goal::CertifiedServers::default(),
     };
     Assignment {
+        application: None,
         archive: None,
         elected_at: None,
         order: AssignmentVersion { ticket: Ticket(12), generation: Gen(7) },

@@ -86,6 +86,7 @@ fn decisions_are_sound() {
         "sync-overridden",
         "logins",
         "repaired",
+        "application-done",
     ];
     let unseen: Vec<_> = rules::RULES
         .iter()
@@ -148,7 +149,7 @@ fn a_longer_earlier_lease_is_recorded_until_it_has_ended() {
     walk::converge(&mut world).unwrap();
     for lease in ["1500ms", "1s"] {
         let value = lease.to_owned();
-        world.ask(&OperatorAction::SetFormation { key: "lease".to_owned(), value });
+        world.ask(&OperatorAction::SetFormation { key: "lease".to_owned(), value, force: false });
         assert_eq!(world.monitor.record.longest_lease_ms(), 2000, "{lease}");
     }
     world.crash_monitor(true);

@@ -90,7 +90,7 @@ fn situation(chance: &mut RandomSource, seed: u64) -> SimWorld {
     if chance.one_in(2) {
         let value = chance.below(3).to_string();
         let key = "number-sync-standbys".to_owned();
-        world.ask(&OperatorAction::SetFormation { key, value });
+        world.ask(&OperatorAction::SetFormation { key, value, force: false });
     }
     drive(&mut world);
     let primary = world.monitor.record.primary.unwrap();

@@ -105,6 +105,7 @@ fn keepsake() -> MonitorBackup {
 
 fn assignment(goal: NodeGoal) -> Assignment {
     Assignment {
+        application: None,
         archive: None,
         elected_at: None,
         order: AssignmentVersion { ticket: Ticket(20), generation: Gen(7) },

@@ -41,7 +41,7 @@ fn already(world: &SimWorld, action: &OperatorAction) {
 }
 
 fn set(key: &str, value: &str) -> OperatorAction {
-    OperatorAction::SetFormation { key: key.to_owned(), value: value.to_owned() }
+    OperatorAction::SetFormation { key: key.to_owned(), value: value.to_owned(), force: false }
 }
 
 fn set_node(node: NodeName, key: &str, value: &str) -> OperatorAction {

@@ -127,6 +127,7 @@ fn requests_that_would_block_writes_are_refused() {
         OperatorAction::SetFormation {
             key: "number-sync-standbys".to_owned(),
             value: "2".to_owned(),
+            force: false,
         },
     ] {
         let refusal = ask(&world, &action).unwrap_err();
@@ -138,6 +139,7 @@ fn requests_that_would_block_writes_are_refused() {
     let lower = OperatorAction::SetFormation {
         key: "number-sync-standbys".to_owned(),
         value: "0".to_owned(),
+        force: false,
     };
     done(&mut world, &lower);
     let action = drop_of(&world, alive);
@@ -229,7 +231,7 @@ fn a_new_primary_whose_keeper_is_gone_before_it_takes_writes_is_replaced() {
 fn maintenance_of_a_required_standby_keeps_commits_synchronous() {
     let mut world = healthy(2);
     let key = "number-sync-standbys".to_owned();
-    done(&mut world, &OperatorAction::SetFormation { key, value: "1".to_owned() });
+    done(&mut world, &OperatorAction::SetFormation { key, value: "1".to_owned(), force: false });
     let standby = standbys(&world)[0];
     kill(&mut world, standby);
     pass(&mut world, 5000, &[standby]);
@@ -274,4 +276,48 @@ fn a_restarted_primary_was_not_set_back() {
     world.messages = held;
     pass(&mut world, 1000, &[]);
     assert_eq!(world.monitor.record.epoch, epoch, "{}", walk::describe(&world));
+}
+
+#[test]
+fn an_operator_may_prefer_waiting_writes() {
+    let mut world = healthy(2);
+    let dead = standbys(&world)[0];
+    kill(&mut world, dead);
+    pass(&mut world, 5000, &[dead]);
+    assert_eq!(waits_for(&world), (0, 0));
+    let key = "number-sync-standbys".to_owned();
+    done(&mut world, &OperatorAction::SetFormation { key, value: "1".to_owned(), force: true });
+    pass(&mut world, 5000, &[dead]);
+    assert_eq!(waits_for(&world), (1, 0));
+    world.restart(dead);
+    pass(&mut world, 10_000, &[]);
+    assert_eq!(waits_for(&world), (1, 1));
+}
+
+#[test]
+fn a_pending_application_passes_to_the_next_primary() {
+    let mut world = healthy(3);
+    done(&mut world, &OperatorAction::Switchover { to: None });
+    for evidence in world.monitor.view_mut().nodes.values_mut() {
+        evidence.report.as_mut().unwrap().readiness.get_or_insert_default();
+    }
+    let login = serde_json::json!({ "user": "shop", "database": "shop", "verifier": "SCRAM-SHA-256$1:a$b:c" });
+    done(
+        &mut world,
+        &OperatorAction::CreateApplication {
+            login: serde_json::from_value(login).unwrap(),
+            from: Vec::new(),
+        },
+    );
+    let old = primary(&world);
+    kill(&mut world, old);
+    pass(&mut world, 10_000, &[old]);
+    let is_assigned = |world: &SimWorld, id| {
+        world.machines.get(id).unwrap().persisted.as_ref().unwrap().assignment.application.is_some()
+    };
+    let new = primary(&world);
+    assert!(new != old && is_assigned(&world, new));
+    done(&mut world, &OperatorAction::Cancel { id: None });
+    pass(&mut world, 1000, &[old]);
+    assert!(!is_assigned(&world, new) && world.monitor.record.postgres.hba.is_empty());
 }

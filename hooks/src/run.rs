@@ -156,7 +156,7 @@ async fn attend(
     input: &[u8],
 ) -> std::io::Result<Option<String>> {
     let pid = pid.ok_or_else(|| std::io::Error::other("it has no number"))?;
-    let process = watch(pidfd_open(pid, PidfdFlags::NONBLOCK)?)?;
+    let process = watch(pidfd_open(pid, PidfdFlags::empty())?)?;
     let stdin = child.stdin.take();
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
     let feed = async {

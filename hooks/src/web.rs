@@ -104,7 +104,8 @@ fn is_https(hook: &Hook) -> bool {
 
 fn authorities_in(path: &Path) -> Result<RootCertStore, WebError> {
     let failed = |why: String| WebError::Authorities { path: path.to_owned(), why };
-    let found = CertificateDer::pem_file_iter(path).map_err(|error| failed(in_full(&error)))?;
+    let content = program::input::read(path).map_err(|error| failed(in_full(&error)))?;
+    let found = CertificateDer::pem_slice_iter(&content);
     let mut roots = RootCertStore::empty();
     for certificate in found {
         let certificate = certificate.map_err(|error| failed(in_full(&error)))?;

@@ -32,6 +32,7 @@ use idle::WakeCause;
 use postgres::postmaster::ServerSignal;
 use postgres::storage::FreeSpace;
 use program::notify::NotifyLine;
+use shared::application::ApplicationReport;
 use shared::report::{NodeReport, StepView};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -86,6 +87,10 @@ pub struct AgentChannels {
     pub ending: watch::Receiver<StopMode>,
     /// Changes when PostgreSQL has to reload its configuration.
     pub reload: watch::Receiver<()>,
+    /// The result of the assigned application.
+    pub application: watch::Receiver<Option<ApplicationReport>>,
+    /// When HAProxy last asked whether this node takes new connections.
+    pub balancer_asked_at: watch::Sender<Option<Millis>>,
 }
 
 #[derive(Debug)]
@@ -336,6 +341,7 @@ impl KeeperAgent {
             _ = self.channels.link.changed() => return WakeCause::Answer,
             _ = self.channels.attachment.changed() => {}
             _ = self.channels.ending.changed() => {}
+            Ok(()) = self.channels.application.changed() => {}
             () = ended => {}
             () = self.node.job_ended() => {}
             () = self.hooks.answered() => {}

@@ -134,8 +134,7 @@ pub fn main(protocol: u32, arguments: impl Iterator<Item = OsString>) -> ExitCod
             return ExitCode::from(1);
         }
         Err(error) => {
-            // Nothing can be done about a closed terminal.
-            drop(error.print());
+            program::arguments::print(&error);
             return ExitCode::from(u8::from(error.use_stderr()));
         }
     };

@@ -3,6 +3,7 @@
 //! step is and whether the lease is valid.
 
 mod agent;
+mod application;
 mod archive;
 mod auto_conf;
 mod backoff;

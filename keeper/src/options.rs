@@ -1,6 +1,7 @@
 //! The options of a node: by flag, by environment, and in a TOML file, in that order.
 
 pub(crate) mod address;
+pub(crate) mod application;
 pub(crate) mod config;
 pub(crate) mod create;
 pub mod hook_events;
@@ -80,6 +81,8 @@ pub(crate) struct KeeperOptions {
     /// A database to create with a new cluster.
     #[arg(long, env = "PGTANDEM_DBNAME")]
     pub(crate) dbname: Option<String>,
+    #[command(flatten)]
+    pub(crate) application: application::ApplicationOptions,
     /// The managed block of `pg_hba.conf`: manage (a line per member), lan (own networks) or skip.
     #[arg(long, env = "PGTANDEM_HBA", value_enum)]
     pub(crate) hba: Option<HbaOptions>,
@@ -211,6 +214,7 @@ impl KeeperOptions {
             state_dir: own.state_dir.or(file.state_dir),
             rest_listen: own.rest_listen.or(file.rest_listen),
             dbname: own.dbname.or(file.dbname),
+            application: own.application.or(file.application),
             hba: own.hba.or(file.hba),
             postgres_tls: own.postgres_tls.or(file.postgres_tls),
             auth: own.auth.or(file.auth),
@@ -252,6 +256,7 @@ impl KeeperOptions {
     pub(crate) fn validate(&self, protocol: u32) -> Result<KeeperConfig, ApiError> {
         let options = self.merged()?;
         let bad = |text: String| KeeperFailure::BadValue.error(text);
+        let bad_name = |error: shared::ids::InvalidName| bad(error.to_string());
         let monitor = options.monitor.ok_or_else(|| missing("--monitor"))?;
         let monitors = parse_monitor_urls(&monitor).map_err(|error| bad(error.to_string()))?;
         let pgdata = absolute(options.pgdata.ok_or_else(|| missing("--pgdata"))?)?;
@@ -287,10 +292,8 @@ impl KeeperOptions {
             origin,
             protocol,
             monitors,
-            formation: formation
-                .parse()
-                .map_err(|e: shared::ids::InvalidName| bad(e.to_string()))?,
-            name: name.parse().map_err(|e: shared::ids::InvalidName| bad(e.to_string()))?,
+            formation: formation.parse().map_err(bad_name)?,
+            name: name.parse().map_err(bad_name)?,
             port,
             listen_addresses: listen_addresses.unwrap_or_else(|| listen(&host)),
             host,
@@ -304,6 +307,7 @@ impl KeeperOptions {
             replication_quorum: options.replication_quorum.unwrap_or(true),
             zone: options.zone,
             join_token: options.join_token,
+            application: options.application.validate(options.dbname.as_deref())?,
             dbname: options.dbname,
             hba: options.hba.unwrap_or_default(),
             postgres_tls: options.postgres_tls,

@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 /// Prints an error as one line on standard error, or as JSON on standard output if that was requested.
 pub(crate) fn complain(failure: &ApiError) {
-    let line = failure.message.lines().collect::<Vec<_>>().join(" ");
+    let line = program::input::readable(&failure.message).lines().collect::<Vec<_>>().join(" ");
     drop(writeln!(std::io::stderr(), "pgtandem-keeper: {line}"));
     if wants_json()
         && let Ok(text) = serde_json::to_string(failure)

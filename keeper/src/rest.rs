@@ -3,9 +3,10 @@
 //!
 //! It answers 200 if the condition of the path holds, else 503. Every answer uses the state at that moment
 //! (`snapshot`): the present lease, and a recent observation of the node. `role` has the conditions of the paths, `query`
-//! the query parameters, and `show` the documents. What must hold: nothing here changes anything, or waits for
+//! the query parameters, and `show` the documents. What must hold: nothing here changes the node, or waits for
 //! PostgreSQL, for the disk or for the monitor.
 
+mod agent;
 mod metrics;
 mod peers;
 mod query;
@@ -29,6 +30,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, get};
 use axum::{Json, Router};
 use fsm::Millis;
+use fsm::node::delay::ANNOUNCED_STOPS;
 use net::server::{ConnectionLimits, ServerCertificate, WebServer};
 use postgres::postmaster::Postmaster;
 use query::StandbyConditions;
@@ -66,26 +68,28 @@ pub struct RestInterface {
     pub certificate: watch::Receiver<Option<Arc<NodeCertificate>>>,
     /// The monitor in the keeper's options, and the one that an operator had set in its place.
     pub given: (Vec<String>, Option<AttachedMonitor>),
+    pub balancer_asked_at: watch::Sender<Option<Millis>>,
 }
 
 impl RestInterface {
     fn snapshot(&self) -> NodeSnapshot {
+        let step = latest(&self.step);
         NodeSnapshot {
             id: self.id,
             name: self.name.clone(),
-            has_server: self.postmaster.borrow().as_ref().is_some_and(Postmaster::is_alive),
-            is_unhealthy: self.health.borrow().failure.is_some(),
-            report: self.report.borrow().clone(),
-            link_state: self.link_state.borrow().clone(),
-            attachment: self
-                .attachment
-                .borrow()
-                .clone()
-                .beside(&self.given.0, self.given.1.as_ref()),
+            has_server: latest(&self.postmaster).as_ref().is_some_and(Postmaster::is_alive),
+            is_unhealthy: latest(&self.health).failure.is_some(),
+            report: latest(&self.report),
+            link_state: latest(&self.link_state),
+            attachment: latest(&self.attachment).beside(&self.given.0, self.given.1.as_ref()),
             passwords: self.passwords.clone(),
-            certificate: self.certificate.borrow().clone(),
-            step_limit_ms: self.step.borrow().as_ref().and_then(|step| step.limit_ms),
-            observed_at: *self.observed_at.borrow(),
+            certificate: latest(&self.certificate),
+            step_limit_ms: step.as_ref().and_then(|step| step.limit_ms),
+            is_about_to_stop: step
+                .as_ref()
+                .is_some_and(|step| ANNOUNCED_STOPS.iter().any(|stop| stop.name() == step.name)),
+            balancer_asked_at: self.balancer_asked_at.clone(),
+            observed_at: latest(&self.observed_at),
             now: clock::now(),
             granted: self.lease.is_granted() || self.lease.is_suspended(),
             lease_end: self.lease.until(),
@@ -96,6 +100,11 @@ impl RestInterface {
     }
 }
 
+/// A borrow lasts until the end of its statement. A second one there would wait for a writer that waits for the first.
+fn latest<T: Clone>(channel: &watch::Receiver<T>) -> T {
+    channel.borrow().clone()
+}
+
 /// Creates the snapshot for an answer.
 type SnapshotSource = Arc<dyn Fn() -> NodeSnapshot + Send + Sync>;
 
@@ -104,7 +113,9 @@ const ROLES: &[(&str, RequestedRole)] = &[
     ("/", RequestedRole::Primary),
     ("/primary", RequestedRole::Primary),
     ("/read-write", RequestedRole::Primary),
-    ("/leader", RequestedRole::Primary),
+    ("/master", RequestedRole::Primary),
+    ("/leader", RequestedRole::Leader),
+    ("/standby_leader", RequestedRole::StandbyLeader),
     ("/standby-leader", RequestedRole::StandbyLeader),
     ("/replica", RequestedRole::Replica),
     ("/read-only", RequestedRole::ReadOnly),
@@ -189,6 +200,9 @@ fn in_role(snapshot: &NodeSnapshot, role: RequestedRole, query: &QueryParameters
         Ok(StandbyConditions::default())
     };
     match wanted {
+        Ok(wanted) if query.contains_key("agent") => {
+            agent::answer(snapshot, role.holds(snapshot, &wanted))
+        }
         Ok(wanted) => {
             (status(role.holds(snapshot, &wanted)), Json(show::role(snapshot))).into_response()
         }

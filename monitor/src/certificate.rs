@@ -166,11 +166,13 @@ impl MonitorCertificate {
         &self,
         (formation, node): (&FormationId, NodeId),
         host: String,
+        balancer: Option<String>,
         request: &str,
     ) -> Result<IssuedCertificate, ApiError> {
         let present = self.present().ok_or_else(|| unavailable("the monitor is starting"))?;
         let name = node_name(formation.as_str(), node.0);
-        let issued = present.authority.certify_node(request, &name, &host).map_err(|error| {
+        let hosts: Vec<_> = [host.as_str()].into_iter().chain(balancer.as_deref()).collect();
+        let issued = present.authority.certify_node(request, &name, &hosts).map_err(|error| {
             let message = format!("cannot certify this request: {error}");
             ApiError::new(ErrorReason::BadValue, message)
         })?;
@@ -178,6 +180,7 @@ impl MonitorCertificate {
             chain: issued.chain,
             authorities: present.trusted.clone(),
             host,
+            balancer,
             renew_at: (SystemTime::now() + RENEWAL_AGE).into(),
             ends_at: issued.ends_at.into(),
         })

@@ -150,8 +150,7 @@ pub fn main(protocol: u32, arguments: impl Iterator<Item = OsString>) -> ExitCod
             return end(&MonitorFailure::Arguments(error), true);
         }
         Err(error) => {
-            // If the terminal is closed, there is nowhere to report the error.
-            drop(error.print());
+            program::arguments::print(&error);
             return ExitCode::from(u8::from(error.use_stderr()));
         }
     };

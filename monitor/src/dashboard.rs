@@ -1,6 +1,8 @@
 //! The HTML of the dashboard, from the same status, explanation and prediction as the operator's command. The script only
 //! receives it, and sends actions to the API.
 
+mod connect;
+mod curve;
 mod group;
 mod history;
 mod overview;
@@ -75,12 +77,4 @@ fn monitors(list: &MonitorList) -> Markup {
 
 fn warnings(all: impl IntoIterator<Item: maud::Render>) -> Markup {
     html! { ul.warnings { @for text in all { li { (text) } } } }
-}
-
-fn duration(ms: u64) -> String {
-    match ms {
-        ..1000 => format!("{ms} ms"),
-        1000..120_000 => format!("{}.{} s", ms / 1000, ms % 1000 / 100),
-        _ => format!("{} min", ms / 60_000),
-    }
 }

@@ -33,6 +33,8 @@ type HttpState = axum::extract::State<Arc<MonitorService>>;
 
 /// The limit for every request, whatever `wait_ms` it has.
 const LONGEST_WAIT_MS: u64 = 30_000;
+/// Without this header, nginx collects the events of a stream.
+const UNBUFFERED: (&str, &str) = ("x-accel-buffering", "no");
 
 /// The router with all paths.
 pub fn router(service: Arc<MonitorService>) -> Router {

@@ -14,6 +14,7 @@ mod group;
 mod hooks;
 mod http;
 mod https;
+mod lags;
 mod leadership;
 mod lock;
 mod metrics;

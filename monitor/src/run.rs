@@ -69,6 +69,7 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
     let (stop, stopping) = watch::channel(false);
     let service = Arc::new(MonitorService::new(identity(&config, &stopping), certificate));
     let local = prepare::local_socket(&config);
+    tokio::spawn(Arc::clone(&service).record_lags());
     let mut server = tokio::spawn(serve(listener, local, Arc::clone(&service), stopping));
     let embedded = tokio::select! {
         embedded = prepare::embedded(&config) => embedded?,

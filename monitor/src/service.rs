@@ -25,6 +25,7 @@ use crate::group::GroupHandle;
 use crate::group::probe::SharedProbes;
 use crate::hooks::HookAudience;
 use crate::https::{HttpsMigration, HttpsUse};
+use crate::lags::{self, LagHistory};
 use crate::leadership::{ConfirmedLead, Leadership};
 use crate::metrics::MonitorMetrics;
 use crate::positions::StoredPositions;
@@ -34,7 +35,9 @@ use fsm::group::GroupSnapshot;
 use monitors::SeveralMonitors;
 use postgres::embedded::EmbeddedServer;
 use shared::Timestamp;
-use shared::api::{ApiError, ErrorReason, GroupStatus, ReadyStatus, StorageStatus};
+use shared::api::{
+    ApiError, ErrorReason, GroupStatus, GroupSummary, ReadyStatus, StorageStatus, SummaryLevel,
+};
 use shared::ids::{FormationId, NodeName};
 use shared::settings::{GroupSettings, GroupTimers};
 use std::collections::HashMap;
@@ -105,6 +108,7 @@ pub struct MonitorService {
     catalogues: Arc<SharedCatalogues>,
     leadership: Arc<Leadership>,
     several: SeveralMonitors,
+    pub(crate) lags: LagHistory,
 }
 
 impl MonitorService {
@@ -115,6 +119,7 @@ impl MonitorService {
             https: HttpsMigration::new(identity.monitors.clone()),
             probes: Arc::new(SharedProbes::new(certificate.nodes())),
             catalogues: Arc::default(),
+            lags: LagHistory::default(),
             stretch: ReportStretch::default(),
             runtime: Handle::current(),
             identity,
@@ -351,6 +356,18 @@ impl MonitorService {
         status.warnings.extend(self.stretch.warning());
         status.monitors = self.monitors_for(timers).map(Box::new);
         status.warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));
+        if self.leadership().period().is_none() {
+            let text = "no monitor leads, so there is no failover and this status may be out of date: see `pgtandem monitors`".to_owned();
+            status.summary = Some(GroupSummary { level: SummaryLevel::Bad, text });
+        }
+    }
+
+    /// Runs until the monitor stops.
+    pub async fn record_lags(self: Arc<Self>) {
+        let mut stopping = self.stopping();
+        while tokio::time::timeout(lags::INTERVAL, stopping.wait_for(|it| *it)).await.is_err() {
+            self.lags.add(self.inspect_all(lags::sample).await.unwrap_or_default());
+        }
     }
 
     /// Whether a group's task has ended unexpectedly.

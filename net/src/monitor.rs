@@ -47,9 +47,11 @@ impl CertificateFiles<'_> {
         let unusable = |path: &Path, why: &dyn std::fmt::Display| {
             TlsError::Pem(format!("cannot use {}: {why}", path.display()))
         };
+        let content =
+            |path: &Path| program::input::read(path).map_err(|error| unusable(path, &error));
         let read = |path: &Path| {
-            let found = CertificateDer::pem_file_iter(path)
-                .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+            let found = CertificateDer::pem_slice_iter(&content(path)?)
+                .collect::<Result<Vec<_>, _>>()
                 .map_err(|error| unusable(path, &error))?;
             if found.is_empty() { Err(unusable(path, &"it has no certificate")) } else { Ok(found) }
         };
@@ -60,7 +62,8 @@ impl CertificateFiles<'_> {
         };
         let ends_at = chain.first().map_or(Ok(SystemTime::UNIX_EPOCH), end_of)?;
         chain.extend(root);
-        let key = PrivateKeyDer::from_pem_file(self.key).map_err(|e| unusable(self.key, &e))?;
+        let key = PrivateKeyDer::from_pem_slice(&content(self.key)?)
+            .map_err(|e| unusable(self.key, &e))?;
         let certified = CertifiedKey::from_der(chain, key, &provider())
             .map_err(|error| unusable(self.key, &error))?;
         Ok(OperatorCertificate { certified: Arc::new(certified), ends_at })

@@ -86,17 +86,20 @@ impl CertificateAuthority {
         &self,
         request: &str,
         name: &str,
-        host: &str,
+        hosts: &[&str],
     ) -> Result<NodeCertificate, TlsError> {
         let mut request = CertificateSigningRequestParams::from_pem(request)?;
         // The zone of a link-local address is valid on one host only.
-        let host = host.split('%').next().unwrap_or(host);
+        let hosts = hosts
+            .iter()
+            .filter_map(|host| host.split('%').next())
+            .filter(|host| !is_reserved(host));
         let mut names = vec![name.to_owned()];
-        names.extend((!is_reserved(host)).then(|| host.to_owned()));
+        names.extend(hosts.clone().map(ToOwned::to_owned));
         names.extend(["localhost", "127.0.0.1", "::1"].map(ToOwned::to_owned));
         request.params = leaf(name, NODE_AGE, &names)?;
         // Before version 15, libpq compares an address only with the DNS names.
-        if host.parse::<Ipv4Addr>().is_ok() {
+        for host in hosts.filter(|host| host.parse::<Ipv4Addr>().is_ok()) {
             request.params.subject_alt_names.push(SanType::DnsName(host.try_into()?));
         }
         let ends_at = request.params.not_after.into();
@@ -169,7 +172,7 @@ mod tests {
         let authority =
             CertificateAuthority::open(&StoredAuthority::create().unwrap(), None).unwrap();
         let request = NodeKey::create().unwrap().request;
-        let chain = authority.certify_node(&request, &node_name("a", 1), host).unwrap().chain;
+        let chain = authority.certify_node(&request, &node_name("a", 1), &[host]).unwrap().chain;
         let leaf = certificates(&chain).unwrap().remove(0);
         let (_, leaf) = x509_parser::parse_x509_certificate(&leaf).unwrap();
         format!("{:?}", leaf.subject_alternative_name().unwrap().unwrap().value.general_names)
@@ -196,7 +199,8 @@ mod tests {
         let authority =
             CertificateAuthority::open(&StoredAuthority::create().unwrap(), None).unwrap();
         damage::check_text("certificate-request.pem", |request| {
-            let issued = authority.certify_node(request, "node-1.a.pgtandem.internal", "10.0.0.1");
+            let issued =
+                authority.certify_node(request, "node-1.a.pgtandem.internal", &["10.0.0.1"]);
             issued.is_ok_and(|issued| fingerprints(&issued.chain).is_ok_and(|all| all.len() == 2))
         });
     }

@@ -118,12 +118,13 @@ impl ControlData {
         let mut command = run::command(instance, PostgresProgram::PgControldata);
         command.arg("-D").arg(instance.data_dir.path());
         let output = run::run(command, PostgresProgram::PgControldata, "", LIMIT).await?;
-        Self::parse(&output.stdout)
+        // From version 18 on, warnings go to standard error.
+        Self::parse(&(output.stdout + &output.stderr))
     }
 
     /// Parses the output of `pg_controldata` with `LC_ALL=C`.
     pub fn parse(text: &str) -> Result<Self, ControlError> {
-        if text.contains("Calculated CRC checksum does not match") {
+        if text.contains("CRC checksum does not match") {
             return Err(ControlError::Corrupt);
         }
         let lines = ControlLines(
@@ -295,5 +296,9 @@ mod tests {
         ));
         let torn = format!("WARNING: Calculated CRC checksum does not match value\n{STANDBY}");
         assert!(matches!(ControlData::parse(&torn), Err(ControlError::Corrupt)));
+        let of_18 = format!(
+            "{STANDBY}pg_controldata: warning: calculated CRC checksum does not match value"
+        );
+        assert!(matches!(ControlData::parse(&of_18), Err(ControlError::Corrupt)));
     }
 }

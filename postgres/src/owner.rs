@@ -145,9 +145,14 @@ impl SystemUser {
 /// The program that switches to a user with all its groups.
 fn switcher() -> Option<&'static Path> {
     static FOUND: OnceLock<Option<PathBuf>> = OnceLock::new();
+    // That of BusyBox cannot change the user.
+    let knows_groups = |path: &PathBuf| {
+        let help = std::process::Command::new(path).arg("--help").output();
+        help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--init-groups"))
+    };
     let find = || {
         let dirs = ["/usr/bin", "/bin", "/usr/local/bin"].into_iter();
-        dirs.map(|dir| Path::new(dir).join("setpriv")).find(|path| path.is_file())
+        dirs.map(|dir| Path::new(dir).join("setpriv")).find(knows_groups)
     };
     FOUND.get_or_init(find).as_deref()
 }

@@ -17,6 +17,7 @@ use crate::process::{self, ProcessHandle};
 use crate::programs::PostgresProgram;
 use crate::run::last_lines;
 use rustix::process::Signal as OsSignal;
+use shared::span::format_duration;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -118,7 +119,7 @@ pub enum PostmasterError {
         log: String,
     },
     /// The server was not ready in time; it continues to start.
-    #[error("the server is not ready after {} ms: {log}", limit.as_millis())]
+    #[error("the server is not ready after {}: {log}", format_duration(*limit))]
     NotReady {
         /// The time limit.
         limit: Duration,

@@ -4,6 +4,7 @@
 
 use crate::instance::ServerInstance;
 use crate::programs::PostgresProgram;
+use shared::span::format_duration;
 use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -31,7 +32,7 @@ pub enum ProgramError {
         source: io::Error,
     },
     /// The program exceeded its time limit and was killed.
-    #[error("{program} was killed after {} ms", limit.as_millis())]
+    #[error("{program} was killed after {}", format_duration(*limit))]
     Timeout {
         /// The program.
         program: PostgresProgram,

@@ -1,4 +1,4 @@
-//! The SCRAM verifiers of roles (RFC 5802, section 3), for ASCII passwords.
+//! The SCRAM verifiers of roles (RFC 5802, section 3).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,6 +12,11 @@ const MOST_ITERATIONS: u32 = 1 << 20;
 /// login pays for them, so it has one.
 pub fn verifier(random_password: &str, salt: &[u8]) -> String {
     derive(random_password, NonZeroU32::MIN, salt)
+}
+
+/// The verifier of any password, as `\password` of psql makes it.
+pub fn verifier_of_any(password: &str) -> String {
+    postgres_protocol::password::scram_sha_256(password.as_bytes())
 }
 
 /// Whether a verifier belongs to a password.

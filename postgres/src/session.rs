@@ -9,6 +9,7 @@
 
 use crate::instance::ServerInstance;
 use rustls::ClientConfig;
+use shared::span::format_duration;
 use std::collections::HashMap;
 use std::error::Error as _;
 use std::path::PathBuf;
@@ -21,6 +22,7 @@ use tokio_postgres::types::{FromSql, ToSql};
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Row, Socket, Statement};
 use verified::VerifiedServer;
 
+pub mod application;
 pub mod conditions;
 pub mod files;
 pub mod identify;
@@ -51,7 +53,7 @@ pub enum SessionError {
         source: tokio_postgres::Error,
     },
     /// There was no answer within the time limit.
-    #[error("no answer from {to} within {} ms while trying to {action}", limit.as_millis())]
+    #[error("no answer from {to} within {} while trying to {action}", format_duration(*limit))]
     Timeout {
         /// The host and the port.
         to: String,

@@ -4,10 +4,21 @@ use clap::Command;
 
 /// The error in one line, without the usage.
 pub fn wrong(error: &clap::Error) -> String {
-    let text = error.to_string();
+    let text = crate::input::readable(&error.to_string());
     let first = text.split("\n\n").next().unwrap_or_default();
     let first = first.strip_prefix("error: ").unwrap_or(first);
     first.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Prints help, or an error with the usage. The reader may have closed the pipe.
+pub fn print(error: &clap::Error) {
+    let text = error.to_string();
+    let readable = crate::input::readable(&text);
+    if error.use_stderr() && readable != text {
+        drop(std::io::Write::write_all(&mut std::io::stderr(), readable.as_bytes()));
+    } else {
+        drop(error.print());
+    }
 }
 
 /// Options of a single call, not of a program's configuration.

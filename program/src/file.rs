@@ -3,7 +3,7 @@
 //! Errors name the line and the key, and never show a secret. The caller decides on the precedence of flags,
 //! variables and file.
 
-use crate::arguments;
+use crate::{arguments, input};
 use clap::builder::{BoolishValueParser, Resettable, TypedValueParser as _};
 use clap::{Arg, Args, Command};
 use std::ffi::OsStr;
@@ -23,7 +23,7 @@ const NOT_IN_FILES: &str = "config";
 pub enum OtherKeys {
     /// Unknown keys are errors.
     Rejected,
-    /// Unknown keys belong to another program that uses the same file.
+    /// Unknown keys belong to another program that uses the same file, unless they look misspelt.
     Skipped,
 }
 
@@ -37,7 +37,7 @@ pub fn of_host(name: &str) -> Option<PathBuf> {
 
 /// Reads the options of a file, or returns the error in one line.
 pub fn read<T: Args>(path: &Path, others: OtherKeys) -> Result<T, String> {
-    let content = std::fs::read(path).map_err(|error| error.to_string());
+    let content = input::read(path).map_err(|error| error.to_string());
     let options = content.and_then(|content| parse(&text(content)?, others));
     options.map_err(|why| format!("cannot use {}: {why}", path.display()))
 }
@@ -57,8 +57,17 @@ pub fn parse<T: Args>(text: &str, others: OtherKeys) -> Result<T, String> {
     let mut words = Vec::new();
     for (key, value) in table(text)?.get_ref() {
         let name = key.get_ref().replace('_', "-");
-        let mut options = command.get_arguments().filter(|option| option.get_id() != NOT_IN_FILES);
-        let option = options.find(|option| option.get_long() == Some(&name));
+        let options = || command.get_arguments().filter(|option| option.get_id() != NOT_IN_FILES);
+        let option = options().find(|option| option.get_long() == Some(&name));
+        if option.is_none()
+            && let Some(meant) =
+                options().filter_map(Arg::get_long).find(|known| is_slip(&name, known))
+        {
+            return Err(format!(
+                "{}: there is no such option; is it {meant}?",
+                place(text, key.span().start)
+            ));
+        }
         if option.is_none() && others == OtherKeys::Skipped {
             continue;
         }
@@ -73,6 +82,12 @@ pub fn parse<T: Args>(text: &str, others: OtherKeys) -> Result<T, String> {
     let matches = command.try_get_matches_from(words);
     let options = matches.and_then(|matches| T::from_arg_matches(&matches));
     options.map_err(|error| arguments::wrong(&error))
+}
+
+/// Whether a key is a misspelling of a known one.
+fn is_slip(key: &str, known: &str) -> bool {
+    key.len() < 2 * known.len()
+        && strsim::osa_distance(&key.to_lowercase(), known) <= 1 + known.len() / 7
 }
 
 /// The error in a value. The value is omitted if it may be a secret.
@@ -125,7 +140,10 @@ fn flags(
 fn scalar(text: &str, value: &Spanned<DeValue<'_>>) -> Result<String, &'static str> {
     let written = || text.get(value.span()).unwrap_or_default().to_owned();
     match value.get_ref() {
-        DeValue::String(text) => Ok(text.to_string()),
+        DeValue::String(text) if text.len() > input::LONGEST_VALUE => {
+            Err("the value is longer than 64 kB")
+        }
+        DeValue::String(text) => Ok(text.trim_matches('\u{a0}').to_owned()),
         DeValue::Integer(number) => {
             let number = i64::from_str_radix(number.as_str(), number.radix());
             Ok(number.map_or_else(|_| written(), |number| number.to_string()))
@@ -173,7 +191,12 @@ fn place(text: &str, position: usize) -> String {
     let is_key = |key: &&str| key.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
     let key = line.split_once('=').map(|(key, _)| key.trim()).filter(is_key);
     let key = key.map(|key| format!(", {key}")).unwrap_or_default();
-    format!("line {}{key}", number + 1)
+    let pasted = if line.contains(['\u{a0}', '\u{202f}']) {
+        " (it has a no-break space: type a space instead)"
+    } else {
+        ""
+    };
+    input::readable(&format!("line {}{key}{pasted}", number + 1))
 }
 
 /// The content of a file, which must be UTF-8.

@@ -8,6 +8,7 @@ pub mod arguments;
 pub mod causes;
 pub mod file;
 pub mod gauges;
+pub mod input;
 pub mod logging;
 pub mod manual;
 pub mod notify;

@@ -125,6 +125,40 @@ pub struct GroupStatus {
     /// When this status was taken, by the monitor's clock.
     #[serde(default)]
     pub taken_at: Option<Timestamp>,
+    /// What happens, and what comes next; `None` from an older monitor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<GroupSummary>,
+}
+
+impl GroupStatus {
+    /// Whether lag and sync state of the standbys are current. They come from the primary's reports.
+    pub fn knows_replication(&self) -> bool {
+        let reports =
+            |node: &NodeStatus| self.primary.as_ref() == Some(&node.name) && node.health == "ok";
+        self.standby_cluster.is_some() || self.nodes.iter().any(reports)
+    }
+}
+
+/// The state of a group in one sentence.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct GroupSummary {
+    /// How urgent it is.
+    pub level: SummaryLevel,
+    /// The sentence.
+    pub text: String,
+}
+
+crate::named::named! {
+    /// How urgent the state of a group is.
+    SummaryLevel {
+        /// The group does its work.
+        Good => "good",
+        /// It does, but needs attention or is changing.
+        Warn => "warn",
+        /// It takes no writes, or may have stopped doing so.
+        Bad => "bad",
+    }
 }
 
 /// The role of a standby cluster.
@@ -262,6 +296,12 @@ pub struct NodeStatus {
     pub certificate_ends_at: Option<Timestamp>,
     /// Problems that need an operator's attention.
     pub warnings: Vec<String>,
+    /// Whether its PostgreSQL answers with a certificate of the monitor's authority.
+    #[serde(default)]
+    pub certified: bool,
+    /// The free space on the fullest of its disks.
+    #[serde(default)]
+    pub disk_free_bytes: Option<u64>,
 }
 
 /// How far the archive of a node is, as its keeper last reported.

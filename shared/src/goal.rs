@@ -1,5 +1,6 @@
 //! What the monitor assigns to a node: the goal with its parameters, and the version that orders assignments.
 
+use crate::application::ApplicationLogin;
 use crate::backup::ArchiveAssignment;
 use crate::history::Lineage;
 use crate::ids::{Epoch, Gen, NodeId, NodeName, SystemIdentifier, Ticket, TimelineId, counter};
@@ -300,6 +301,9 @@ pub struct Assignment {
     /// What the keeper stores for a monitor that loses its record; `None` from an older monitor.
     #[serde(rename = "keepsake", default)]
     pub backup: Option<Box<MonitorBackup>>,
+    /// An application that the primary has to create, with the id of its operation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application: Option<Box<(u64, ApplicationLogin)>>,
 }
 
 /// Operators' settings that the keepers do not use themselves. They store them for a monitor that loses its record

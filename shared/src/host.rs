@@ -48,6 +48,11 @@ fn is_short_address(text: &str) -> bool {
     text.parse::<Ipv4Addr>().is_err() && text.split('.').all(is_number)
 }
 
+/// A host and port; IPv6 addresses in brackets.
+pub fn host_port(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,8 +5,10 @@
 //! defines the terms.
 
 pub mod api;
+pub mod application;
 pub mod backoff;
 pub mod backup;
+pub mod balancer;
 pub mod event;
 pub mod goal;
 pub mod history;
@@ -22,6 +24,7 @@ pub mod report;
 pub mod settings;
 pub mod site;
 pub mod size;
+pub mod span;
 pub mod spec;
 pub mod state;
 pub mod version;

@@ -166,6 +166,9 @@ pub struct ServedCertificate {
     pub ends_at: Timestamp,
     /// Whether PostgreSQL answers with it; `None` while that is unknown.
     pub postgres: Option<bool>,
+    /// The load balancer's name in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub balancer: Option<String>,
 }
 
 /// What the archive contains. PostgreSQL archives history files first, then segments in the order of the WAL.

@@ -2,6 +2,7 @@
 //! unless they are set. The relations between timers that safety and stability require are checked here.
 
 use crate::backup::BackupSettings;
+use crate::balancer::BalancerAddress;
 use crate::named::named;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -27,6 +28,9 @@ macro_rules! timers {
             /// The schedules and the retention of backups.
             #[serde(skip_serializing_if = "BackupSettings::is_default")]
             pub backups: BackupSettings,
+            /// Where applications reach the load balancer.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            pub balancer: Option<Box<BalancerAddress>>,
         }
 
         /// The timers in force.
@@ -52,6 +56,8 @@ macro_rules! timers {
                 BackupIncremental => "backup-incremental",
                 /// How many full backups are kept; none: as pgBackRest is configured
                 BackupRetention => "backup-retention",
+                /// Name and port of the load balancer, for certificates and connection strings
+                Balancer => "balancer",
             }
         }
 
@@ -59,7 +65,7 @@ macro_rules! timers {
             /// The derived value as a fraction of `node-timeout`: numerator and denominator.
             pub const fn share(self) -> Option<(u64, u64)> {
                 match self {
-                    Self::NumberSyncStandbys | Self::NodeTimeout => None,
+                    Self::NumberSyncStandbys | Self::NodeTimeout | Self::Balancer => None,
                     Self::BackupFull | Self::BackupIncremental | Self::BackupRetention => None,
                     $(Self::$key => Some(($times, $parts)),)*
                 }
@@ -68,7 +74,7 @@ macro_rules! timers {
             /// The shortest and the longest time, in milliseconds.
             const fn range(self) -> Option<(u64, u64)> {
                 match self {
-                    Self::NumberSyncStandbys => None,
+                    Self::NumberSyncStandbys | Self::Balancer => None,
                     Self::BackupFull | Self::BackupIncremental | Self::BackupRetention => None,
                     Self::NodeTimeout => Some((300, 3_600_000)),
                     $(Self::$key => Some(($least, $most)),)*
@@ -91,6 +97,7 @@ macro_rules! timers {
             pub fn set_timer(&mut self, key: FormationKey, ms: Option<u64>) {
                 match key {
                     FormationKey::NumberSyncStandbys
+                    | FormationKey::Balancer
                     | FormationKey::BackupFull
                     | FormationKey::BackupIncremental
                     | FormationKey::BackupRetention => {}
@@ -110,6 +117,7 @@ macro_rules! timers {
                     FormationKey::BackupFull => self.backups.full.is_some(),
                     FormationKey::BackupIncremental => self.backups.incremental.is_some(),
                     FormationKey::BackupRetention => self.backups.retention.is_some(),
+                    FormationKey::Balancer => self.balancer.is_some(),
                 }
             }
         }
@@ -121,6 +129,7 @@ macro_rules! timers {
                     node_timeout_ms: DEFAULT_NODE_TIMEOUT_MS,
                     $($field: None,)*
                     backups: BackupSettings::default(),
+                    balancer: None,
                 }
             }
         }
@@ -130,6 +139,7 @@ macro_rules! timers {
             pub fn get(&self, key: FormationKey) -> Option<u64> {
                 match key {
                     FormationKey::NumberSyncStandbys
+                    | FormationKey::Balancer
                     | FormationKey::BackupFull
                     | FormationKey::BackupIncremental
                     | FormationKey::BackupRetention => None,
@@ -247,6 +257,21 @@ pub enum InvalidSettings {
 }
 
 impl GroupSettings {
+    /// The value of a setting that is neither a time nor `number-sync-standbys`.
+    pub fn text(&self, key: FormationKey) -> Option<String> {
+        if key == FormationKey::Balancer {
+            return Some(
+                self.balancer.as_ref().map_or_else(|| "none".to_owned(), ToString::to_string),
+            );
+        }
+        self.backups.get(key)
+    }
+
+    /// The name of the load balancer, for the certificates of the nodes.
+    pub fn balancer_host(&self) -> Option<&String> {
+        self.balancer.as_ref().map(|it| &it.host)
+    }
+
     /// The settings that result in these timers.
     #[must_use]
     pub fn with_timers(&self, timers: &GroupTimers) -> Self {

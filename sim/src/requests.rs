@@ -113,7 +113,11 @@ impl SimWorld {
     }
 
     pub(crate) fn set_formation(&mut self, key: &str, value: &str) {
-        self.ask(&OperatorAction::SetFormation { key: key.to_owned(), value: value.to_owned() });
+        self.ask(&OperatorAction::SetFormation {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            force: false,
+        });
     }
 
     /// Ends all faults: everything runs and is connected, automatic failover is active, and settings allow a primary.

@@ -53,7 +53,7 @@ impl SimStage {
 
     pub fn set_formation(&mut self, key: &str, value: &str) {
         let (key, value) = (key.to_owned(), value.to_owned());
-        self.world.ask(&OperatorAction::SetFormation { key, value });
+        self.world.ask(&OperatorAction::SetFormation { key, value, force: false });
     }
 
     /// The monitor cannot reach the primary, and an operator requests a failover. (Standbys that reach the primary

@@ -119,8 +119,11 @@ fn a_lowered_lease_is_waited_for_as_it_was() {
         };
         let (mut world, a, b) = asynchronous(&settings, mutation);
         world.set_cut(a, MONITOR, true);
-        world
-            .ask(&OperatorAction::SetFormation { key: "lease".to_owned(), value: "2s".to_owned() });
+        world.ask(&OperatorAction::SetFormation {
+            key: "lease".to_owned(),
+            value: "2s".to_owned(),
+            force: false,
+        });
         assert_eq!(world.monitor.record.settings.lease_ms, Some(2000));
         world.crash_monitor(true);
         world.restart(b);

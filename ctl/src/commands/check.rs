@@ -3,8 +3,9 @@
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
-use crate::operation::{PAUSE, deadline_after};
+use crate::operation::deadline_after;
 use crate::output;
+use crate::progress::PAUSE;
 use shared::api::GroupReadiness;
 use shared::ids::NodeName;
 use tokio::time::{Instant, sleep};

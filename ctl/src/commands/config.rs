@@ -12,8 +12,9 @@ pub(super) use show::notes;
 use crate::context::{self, CommandContext};
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
-use crate::operation::{self, PAUSE, WaitOptions, deadline_after, is_passing};
+use crate::operation::{self, WaitOptions, deadline_after, is_passing};
 use crate::output;
+use crate::progress::PAUSE;
 use client::MonitorClient;
 use shared::api::{OperationOutcome, OperationResult, OperatorAction};
 use shared::ids::{NodeName, Revision};
@@ -165,7 +166,7 @@ pub(super) async fn apply(
 
 /// Waits until all reachable nodes have loaded or rejected the newest settings. There is no event for that, since the
 /// record does not change.
-async fn until_applied(
+pub(super) async fn until_applied(
     context: &CommandContext,
     client: &MonitorClient,
     done: OperationResult,

@@ -103,7 +103,7 @@ impl DemoCommand {
             format!("{} monitors", self.monitors)
         };
         output::note(&format!(
-            "{monitors} and {} nodes in {}",
+            "starting {monitors} and {} nodes in {}",
             self.nodes,
             cluster.dir().display()
         ));
@@ -112,7 +112,7 @@ impl DemoCommand {
             cluster.start_node(number)?;
         }
         let mut demo_run =
-            DemoRun { client: client(cluster)?, formation: formation()?, json: context.json };
+            DemoRun { client: client(cluster)?, formation: formation()?, verbose: context.verbose };
         if self.monitors > 1 {
             demo_run.until(cluster, "monitor", |_| true).await?;
             let wanted = CreateToken { role: TokenRole::Monitor, expires_in_s: None };
@@ -123,7 +123,7 @@ impl DemoCommand {
             demo_run.client = client(cluster)?;
         }
         demo_run
-            .until(cluster, "a primary with synchronous standbys", |it| self.is_complete(it))
+            .until(cluster, "primary with synchronous standbys", |it| self.is_complete(it))
             .await?;
         Ok(demo_run)
     }
@@ -144,7 +144,7 @@ impl DemoCommand {
         let before = demo_run.status().await?;
         let old = before.primary.as_ref().map(ToString::to_string).unwrap_or_default();
         output::note(&format!(
-            "\n{old} is the primary: killing its keeper and its PostgreSQL (SIGKILL)"
+            "a client writes rows; {old} is the primary: killing its keeper and its PostgreSQL (SIGKILL)"
         ));
         let leader = before.monitors.and_then(|list| list.leader);
         let killed = Instant::now();
@@ -154,17 +154,17 @@ impl DemoCommand {
         }
         cluster.kill(&old)?;
         let after = demo_run
-            .until(cluster, "another primary that accepts writes", |status| {
+            .until(cluster, "new primary that accepts writes", |status| {
                 status.writable && status.primary.as_ref().is_some_and(|name| name.as_str() != old)
             })
             .await?;
         writer.acknowledged_since(Instant::now(), TIMEOUT).await.map_err(|e| fault(&e))?;
         let new = after.primary.as_ref().map(ToString::to_string).unwrap_or_default();
-        output::note(&format!("\n{new} took over; restarting the keeper of {old}"));
+        output::note(&format!("{new} took over; restarting the keeper of {old}"));
         cluster.restart(&old)?;
         cluster.restart_monitor()?;
         demo_run
-            .until(cluster, "the old primary as a standby", |status| self.is_complete(status))
+            .until(cluster, "return of the old primary", |status| self.is_complete(status))
             .await?;
         tokio::time::sleep(CALM).await;
         let ledger = writer.stop().await;
@@ -209,7 +209,7 @@ fn all_well(status: &GroupStatus, nodes: u8) -> bool {
 struct DemoRun {
     client: MonitorClient,
     formation: FormationId,
-    json: bool,
+    verbose: bool,
 }
 
 impl DemoRun {
@@ -217,7 +217,7 @@ impl DemoRun {
         Ok(self.client.status(&self.formation, None, 0).await?)
     }
 
-    /// Waits until the status satisfies `what`, and prints the table after each change of a state.
+    /// Waits until the status satisfies `what`, and prints its summary.
     async fn until(
         &self,
         cluster: &mut DemoCluster,
@@ -239,11 +239,16 @@ impl DemoRun {
             // Positions change all the time, so only states are compared.
             let states: Vec<_> =
                 status.nodes.iter().map(|node| (node.reported_state, node.goal_state)).collect();
-            if states != shown && !self.json {
+            if states != shown && self.verbose {
                 output::note(&format!("\n{}", super::status::render(&status)));
                 shown = states;
             }
             if holds(&status) {
+                if let Some(summary) = &status.summary
+                    && status.writable
+                {
+                    output::note(&format!("  {}", summary.text));
+                }
                 return Ok(status);
             }
         }

@@ -6,6 +6,7 @@ use crate::failure::CommandFailure;
 use crate::{output, prediction, text};
 use shared::api::{GroupExplanation, OutageEstimate, Succession};
 use shared::ids::NodeName;
+use shared::span::format_ms;
 
 /// Explains the current state, what the group is waiting for, and what would happen next
 #[derive(Debug, clap::Args)]
@@ -92,10 +93,11 @@ fn last(outage: &OutageEstimate) -> String {
     };
     let replay = match outage.replay_ms {
         0 => String::new(),
-        ms => format!(", including {ms} ms of replay"),
+        ms => format!(", including {} of replay", format_ms(ms)),
     };
     format!(
-        "writes would wait for about {} ms where its host dies, and {} ms where only its processes do{replay} ({known})",
-        outage.host_ms, outage.processes_ms
+        "writes would wait for about {} where its host dies, and {} where only its processes do{replay} ({known})",
+        format_ms(outage.host_ms),
+        format_ms(outage.processes_ms)
     )
 }

@@ -10,9 +10,11 @@ use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::output;
-use plan::{HaproxyChoices, HaproxyPlan, ListenAddress, RunAs};
+use plan::{HaproxyChoices, HaproxyPlan, HaproxyServer, HostPort, ListenAddress, RunAs};
+use postgres::owner::SystemUser;
 use serde_json::{Value, json};
-use shared::settings::parse_duration;
+use shared::ids::{FormationId, NodeName};
+use shared::settings::{GroupSettings, parse_duration};
 use shared::size::ByteSize;
 
 /// Prints a configuration of HAProxy for the formation
@@ -33,12 +35,16 @@ pub struct HaproxyCommand {
     /// Address of HAProxy's statistics page [default: none]
     #[arg(long, value_name = "ADDR:PORT")]
     stats: Option<ListenAddress>,
-    /// The user that HAProxy runs as when root starts it; packages of distributions have a user `haproxy` [default:
-    /// the user that starts it]
+    /// The user that HAProxy runs as when root starts it [default: haproxy, if this host has that user and you are root]
     #[arg(long, value_name = "USER[:GROUP]")]
     run_as: Option<RunAs>,
+    /// Time limit for connecting to a node, and the pause between two attempts; longer than a round trip to any node
+    /// [default: 100ms]
+    #[arg(long, value_name = "DURATION", value_parser = duration, allow_negative_numbers = true)]
+    connect_timeout: Option<u64>,
 }
 
+const CONNECT_MS: u64 = 100;
 /// A longer interval between checks would be useless.
 const LONGEST_INTERVAL_MS: u64 = 3_600_000;
 
@@ -62,7 +68,8 @@ impl HaproxyCommand {
             max_lag: self.max_lag,
             check_interval_ms: self.check_interval,
             stats: self.stats,
-            run_as: self.run_as,
+            run_as: self.run_as.or_else(packaged_user),
+            connect_ms: self.connect_timeout.unwrap_or(CONNECT_MS),
         };
         let plan = HaproxyPlan::new(&status, &settings.timers, choices)?;
         for node in plan.only_asked_locally() {
@@ -70,11 +77,10 @@ impl HaproxyCommand {
                 "pgtandem: the keeper of {node} listens only on its own host: for HAProxy on another host, change its --rest-listen"
             ));
         }
-        if plan.check.longest_ms() > settings.timers.lease_ms {
+        if plan.check.longest_ms() > 2 * settings.timers.node_timeout_ms {
             output::note(&format!(
-                "pgtandem: with these checks, HAProxy needs {} ms to detect a frozen primary, longer than its lease of {} ms: another primary may exist by then",
-                plan.check.longest_ms(),
-                settings.timers.lease_ms
+                "pgtandem: with these checks, HAProxy needs {} to detect a frozen primary: its sessions hang long after the failover",
+                shared::span::format_ms(plan.check.longest_ms())
             ));
         }
         let text = config::render(&plan);
@@ -85,6 +91,47 @@ impl HaproxyCommand {
         }
         Ok(CommandExit::Done)
     }
+}
+
+/// Only root can change the user.
+fn packaged_user() -> Option<RunAs> {
+    if SystemUser::current().uid != 0 {
+        return None;
+    }
+    SystemUser::by_name("haproxy").ok()?.name.parse().ok()
+}
+
+/// The configuration for nodes that do not run yet, with the default ports and timers.
+pub(super) fn of_new_nodes(
+    formation: FormationId,
+    nodes: &[(NodeName, String)],
+    port: u16,
+) -> String {
+    let at = |host: &str, port| HostPort { host: host.to_owned(), port };
+    let servers = nodes.iter().map(|(name, host)| HaproxyServer {
+        name: name.clone(),
+        postgres: at(host, 5432),
+        keeper: at(host, 8008),
+    });
+    let is_ipv6 = nodes.iter().any(|(_, host)| host.contains(':'));
+    let listen = |port| {
+        if is_ipv6 { ListenAddress::At(at("::", port)) } else { ListenAddress::Everywhere(port) }
+    };
+    let choices = HaproxyChoices {
+        listen_rw: listen(port),
+        listen_ro: listen(port.saturating_add(1)),
+        max_lag: ByteSize(16 << 20),
+        check_interval_ms: None,
+        stats: None,
+        run_as: packaged_user(),
+        connect_ms: CONNECT_MS,
+    };
+    config::render(&HaproxyPlan::of(
+        formation,
+        servers.collect(),
+        &GroupSettings::default().timers(),
+        choices,
+    ))
 }
 
 fn document(plan: &HaproxyPlan, text: &str) -> Value {

@@ -58,12 +58,8 @@ impl HbaCommand {
             HbaAction::Add { words, at, wait } => (with(&config.hba, &words.join(" "), at), wait),
             HbaAction::Remove { words, wait } => (without(&config.hba, &words.join(" ")), wait),
         };
-        apply(context, &request(&config, rules.map_err(bad_value)?), &wait).await
+        apply(context, &request(&config, rules.map_err(CommandFailure::bad_value)?), &wait).await
     }
-}
-
-fn bad_value(message: String) -> CommandFailure {
-    CommandFailure::new(CommandExit::BadArguments, "bad_value", message)
 }
 
 fn request(config: &PostgresConfig, rules: Vec<String>) -> OperatorAction {
@@ -145,7 +141,7 @@ async fn edit(
     let saved = format!("your text is saved in {}", path.display());
     let edited = async {
         editor::open(&path).await?;
-        let rules = parse(&editor::read(&path)?).map_err(bad_value)?;
+        let rules = parse(&editor::read(&path)?).map_err(CommandFailure::bad_value)?;
         apply(context, &request(config, rules), wait).await
     };
     let exit = edited.await.map_err(|failure| {

@@ -81,8 +81,9 @@ fn read_token() -> Result<String, CommandFailure> {
     if io::stdin().is_terminal() {
         output::note("token:");
     }
-    let mut token = String::new();
-    io::stdin().read_line(&mut token)?;
+    let token = program::input::read_line().map_err(|error| {
+        CommandFailure::bad_value(format!("cannot read the token from standard input: {error}"))
+    })?;
     if token.trim().is_empty() {
         let message = "no token was given: paste it, or use --token";
         return Err(CommandFailure::new(CommandExit::BadArguments, "missing_token", message));

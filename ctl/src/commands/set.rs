@@ -40,6 +40,9 @@ enum SetScope {
         /// Its new value; durations with a unit, such as 500ms, 3s, 1min; "default" resets it
         #[arg(allow_negative_numbers = true)]
         value: String,
+        /// Accepts an outage: a number-sync-standbys that needs standbys which are down, or another name of the balancer
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         wait: WaitOptions,
     },
@@ -52,8 +55,8 @@ impl SetCommand {
                 let value = spelled(key, value);
                 (OperatorAction::SetNode { node, key: key.as_str().to_owned(), value }, wait)
             }
-            SetScope::Formation { key, value, wait } => {
-                (OperatorAction::SetFormation { key: key.as_str().to_owned(), value }, wait)
+            SetScope::Formation { key, value, force, wait } => {
+                (OperatorAction::SetFormation { key: key.as_str().to_owned(), value, force }, wait)
             }
         };
         operation::perform(context, &action, &wait).await

@@ -41,7 +41,7 @@ fn render(settings: &FormationSettings) -> String {
 
 /// The value in force, in the format of `pgtandem set`.
 pub fn formation_value(settings: &FormationSettings, key: FormationKey) -> Value {
-    if let Some(value) = settings.settings.backups.get(key) {
+    if let Some(value) = settings.settings.text(key) {
         return json!(value);
     }
     let time = settings.timers.get(key);

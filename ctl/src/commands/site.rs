@@ -182,9 +182,7 @@ impl SiteCommand {
 
 fn parse_hosts(hosts: &[String]) -> Result<Vec<SiteHost>, CommandFailure> {
     let parsed: Result<Vec<SiteHost>, _> = hosts.iter().map(|host| host.parse()).collect();
-    parsed.map_err(|error| {
-        CommandFailure::new(CommandExit::BadArguments, "bad_value", error.to_string())
-    })
+    parsed.map_err(|error| CommandFailure::bad_value(error.to_string()))
 }
 
 async fn follow(
@@ -208,7 +206,7 @@ pub(super) fn read_key(path: &Path) -> Result<SiteKey, CommandFailure> {
         let message = format!("cannot use {}: {why}", path.display());
         CommandFailure::new(CommandExit::Configuration, "site_key", message)
     };
-    let text = std::fs::read_to_string(path).map_err(|error| unusable(&error))?;
-    serde_json::from_str(text.trim_start_matches('\u{feff}'))
+    let text = program::input::read(path).map_err(|error| unusable(&error))?;
+    serde_json::from_str(String::from_utf8_lossy(&text).trim_start_matches('\u{feff}'))
         .map_err(|_| unusable(&"it is not the output of `pgtandem-keeper site-key`"))
 }

@@ -5,10 +5,11 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::deadline_after;
 use crate::output;
-use crate::text::{TextTable, blocker, bytes, duration, host_port, or_dash, replay_bytes, yes_no};
+use crate::text::{TextTable, blocker, bytes, host_port, or_dash, replay_bytes, yes_no};
 use client::MonitorClient;
 use shared::api::{GroupStatus, NodeStatus, OperationStatus};
 use shared::ids::{NodeName, Revision};
+use shared::span::format_ms;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -73,7 +74,8 @@ async fn newer_than(
 
 /// A status as text.
 pub fn render(status: &GroupStatus) -> String {
-    let mut text = header(status);
+    let mut text = status.summary.as_ref().map(|it| format!("{}\n", it.text)).unwrap_or_default();
+    text.push_str(&header(status));
     text.push_str("\n\n");
     text.push_str(&nodes(status));
     let mut notes: Vec<String> =
@@ -164,12 +166,15 @@ fn nodes(status: &GroupStatus) -> String {
         "Sync",
     ]);
     for node in &status.nodes {
+        let is_current = status.knows_replication();
+        let (lag, sync) =
+            if is_current { (node.lag_bytes, node.sync_state.as_ref()) } else { (None, None) };
         table.row(vec![
             node.name.to_string(),
             node.id.to_string(),
             host_port(&node.host, node.port),
             format!("{}:{}", or_dash(node.timeline), or_dash(node.lsn)),
-            or_dash(node.lag_bytes.map(bytes)),
+            or_dash(lag.map(bytes)),
             replay_bytes(node.replay),
             connection(node).to_owned(),
             node.health.clone(),
@@ -177,7 +182,7 @@ fn nodes(status: &GroupStatus) -> String {
             node.goal_state.to_string(),
             node.candidate_priority.to_string(),
             yes_no(node.replication_quorum).to_owned(),
-            or_dash(node.sync_state.as_ref()),
+            or_dash(sync),
         ]);
     }
     table.render()
@@ -215,9 +220,9 @@ fn step(node: &NodeStatus) -> Option<String> {
         let (done, total) = (bytes(done), bytes(total));
         format!(", {done} of {total}")
     });
-    let elapsed = duration(step.elapsed_ms / 1000 * 1000);
+    let elapsed = format_ms(step.elapsed_ms.max(1000) / 1000 * 1000);
     let progress = progress.unwrap_or_default();
-    let limit = step.limit_ms.map(|ms| format!(" of {} at most", duration(ms)));
+    let limit = step.limit_ms.map(|ms| format!(" of {} at most", format_ms(ms)));
     let limit = limit.unwrap_or_default();
     let left = node.step_time_left().map(|left| format!(", {left}")).unwrap_or_default();
     Some(format!("{}: {}{progress}{left}, for {elapsed}{limit}", node.name, step.name))
@@ -318,7 +323,7 @@ node1  1   10.0.0.1:5432   2:0/3000060   0 B    0 B     read-only   ok      seco
 node2  2   10.0.0.2:5432   2:0/3000060   -      -       read-write  ok      primary     primary    50        yes     -
 node3  3   [fd00::3]:5433  -:-           16 MB  -       none        bad     catchingup  secondary  50        yes     -
 
-node3: clone, 1024 kB of 16 MB, for 12s
+node3: clone, 1024 kB of 16 MB, for 12 s
 operation 7: switchover node1, requested at 03:04:05, phase serving
   waits for: the standby to catch up (node1)
 warning: the monitor has no backup
@@ -336,7 +341,7 @@ warning: node3: its clock is 3 s behind
         fixture::replaying(&mut status);
         let text = render(&status);
         assert!(text.contains("0 B    2048 MB  read-only   ok      secondary"), "{text}");
-        let step = "node1: the replay of its WAL, 1024 MB of 3072 MB, about 12 s left, for 6s";
+        let step = "node1: the replay of its WAL, 1024 MB of 3072 MB, about 12 s left, for 6 s";
         assert!(text.contains(step), "{text}");
     }
 

@@ -3,7 +3,8 @@
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
-use crate::operation::{PAUSE, deadline_after};
+use crate::operation::deadline_after;
+use crate::progress::PAUSE;
 use crate::{output, text};
 use serde_json::json;
 use shared::api::{AuthorityChange, HttpsRequired};

@@ -1,11 +1,12 @@
 //! `pgtandem uri`: the nodes of a formation, as a connection string.
 //!
 //! [`client`] has what each client library accepts in a connection string; docs/guides/clients.md has what else it
-//! needs. Passwords are never printed.
+//! needs. Only `app create` prints a password.
 
 mod hosts;
-mod parameters;
-mod tls;
+mod notation;
+pub mod parameters;
+pub mod tls;
 
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
@@ -13,8 +14,11 @@ use crate::failure::CommandFailure;
 use crate::output;
 use clap::builder::NonEmptyStringValueParser;
 use hosts::{hosts, hosts_of_other_site};
-use parameters::{ClientLibrary, ClientTimeouts, UriParameter};
+use notation::render;
+use parameters::{ClientLibrary, ClientTimeouts};
 use serde_json::json;
+use shared::api::{FormationSettings, GroupStatus};
+use shared::application::ApplicationLogin;
 use tls::TlsOptions;
 
 /// Prints a connection string that finds the right server
@@ -36,6 +40,9 @@ pub struct UriCommand {
     /// Adds the nodes of the other site, so that clients find the primary after a change of the active site
     #[arg(long)]
     all_sites: bool,
+    /// Names the nodes, even if the formation has a load balancer
+    #[arg(long)]
+    direct: bool,
 }
 
 /// What a client logs in to.
@@ -47,6 +54,8 @@ struct ClientLogin {
     /// The user [default: none, the client's own]
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     user: Option<String>,
+    #[arg(skip)]
+    password: Option<String>,
 }
 
 /// How it gets there.
@@ -60,6 +69,9 @@ struct ConnectionOptions {
 
     #[command(flatten)]
     tls: TlsOptions,
+    /// The string names a load balancer, which holds connections while there is no primary.
+    #[arg(skip)]
+    is_held: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -106,7 +118,7 @@ enum UriServer {
 }
 
 impl UriCommand {
-    pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
+    pub async fn run(mut self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
         let monitors = context.client()?;
         let uris = match self.role.server() {
             None => {
@@ -116,13 +128,7 @@ impl UriCommand {
             Some(server) => {
                 self.client.check(&self.login, &self.options)?;
                 let status = monitors.status(&context.formation, None, 0).await?;
-                let timers = monitors.settings(&context.formation).await?.timers;
-                let parameters = self.client.parameters(server, &self.options, &timers);
-                let mut hosts = hosts(&status, server, self.client)?;
-                if self.all_sites {
-                    hosts.extend(hosts_of_other_site(&status, self.client)?);
-                }
-                render(hosts, self.client, &self.login, &parameters)
+                self.strings(server, &status, &monitors.settings(&context.formation).await?)?
             }
         };
         if context.json {
@@ -137,23 +143,57 @@ impl UriCommand {
         }
         Ok(CommandExit::Done)
     }
-}
 
-/// One URI with all hosts, or one for each.
-fn render(
-    hosts: Vec<String>,
-    client: ClientLibrary,
-    login: &ClientLogin,
-    parameters: &[UriParameter],
-) -> Vec<String> {
-    let user = login.user.as_ref().map(|user| format!("{}@", escape(user))).unwrap_or_default();
-    let database = client.path(&login.dbname);
-    let parameters: Vec<_> =
-        parameters.iter().map(|(key, value)| format!("{key}={}", escape(value))).collect();
-    let question = if parameters.is_empty() { "" } else { "?" };
-    let tail = format!("/{database}{question}{}", parameters.join("&"));
-    let hosts = if client.takes_several_hosts() { vec![hosts.join(",")] } else { hosts };
-    hosts.iter().map(|host| format!("postgres://{user}{host}{tail}")).collect()
+    fn strings(
+        &mut self,
+        server: UriServer,
+        status: &GroupStatus,
+        settings: &FormationSettings,
+    ) -> Result<Vec<String>, CommandFailure> {
+        let may_be_held = server == UriServer::Primary && !self.direct && !self.all_sites;
+        let balancer = if may_be_held { settings.settings.balancer.as_ref() } else { None };
+        self.options.is_held = balancer.is_some();
+        let mut hosts = match balancer {
+            Some(address) => vec![address.to_string()],
+            None => hosts(status, server, self.client)?,
+        };
+        if self.all_sites {
+            hosts.extend(hosts_of_other_site(status, self.client)?);
+        }
+        let parameters = self.client.parameters(server, &self.options, &settings.timers);
+        Ok(render(hosts, self.client, &self.login, &parameters))
+    }
+
+    /// The command for a new application.
+    pub(super) fn of_application(
+        client: ClientLibrary,
+        login: &ApplicationLogin,
+        password: Option<String>,
+        tls: TlsOptions,
+    ) -> Self {
+        let login = ClientLogin {
+            dbname: login.database.to_string(),
+            user: Some(login.user.to_string()),
+            password,
+        };
+        let options = ConnectionOptions { tls, ..ConnectionOptions::default() };
+        Self {
+            role: WantedServer::Primary,
+            client,
+            login,
+            options,
+            all_sites: false,
+            direct: false,
+        }
+    }
+
+    pub(super) fn into_strings(
+        mut self,
+        status: &GroupStatus,
+        settings: &FormationSettings,
+    ) -> Result<Vec<String>, CommandFailure> {
+        self.strings(UriServer::Primary, status, settings)
+    }
 }
 
 /// Percent-encodes all characters that a URI does not allow.
@@ -170,6 +210,9 @@ fn escape_but(text: &str, plain: &[u8]) -> String {
     };
     text.bytes().map(escape).collect()
 }
+
+/// A key and its value.
+type UriParameter = (&'static str, String);
 
 #[cfg(test)]
 mod tests {
@@ -210,6 +253,19 @@ mod tests {
              ?target_session_attrs=read-write&connect_timeout=2&tcp_user_timeout=4000\
              &keepalives_idle=1&keepalives_interval=1&keepalives_count=3"]
         );
+    }
+
+    #[test]
+    fn each_driver_has_its_notation() {
+        let line = |client| {
+            format!(
+                "--client {client} --dbname a;b --user u --sslmode verify-full --sslrootcert /r.crt"
+            )
+        };
+        let all = ["jdbc", "npgsql", "pgx", "sqlalchemy"]
+            .map(|client| uris(&line(client)).unwrap().concat());
+        insta::assert_snapshot!("drivers", all.join("\n"));
+        assert!(refusal("--client pgx --tcp-timeout 3").contains("--tcp-timeout"));
     }
 
     #[test]

@@ -25,6 +25,8 @@ use shared::{Span, Timestamp};
 pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
     let record = group.record;
     let is_serving = record.phase == GroupPhase::Serving;
+    let nodes: Vec<_> =
+        record.nodes.iter().map(|(id, node)| node_status(group, *id, node)).collect();
     GroupStatus {
         formation: record.formation.clone(),
         group: record.group,
@@ -45,7 +47,8 @@ pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
         sync: sync_status(record),
         operation: operation_status(group),
         lease_left: lease_left(group),
-        nodes: record.nodes.iter().map(|(id, node)| node_status(group, *id, node)).collect(),
+        summary: Some(super::summary::summary(group, &nodes)),
+        nodes,
         monitors: None,
         warnings: warnings(group),
         taken_at: Some(group.now.wall),
@@ -170,6 +173,8 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
         certificate_ends_at: report
             .and_then(|report| report.certificate.as_ref())
             .map(|served| served.ends_at),
+        certified: node.certified.postgres,
+        disk_free_bytes: report.and_then(|report| report.room.iter().map(|room| room.free).min()),
         warnings: node_warnings(group, id, &health),
     }
 }
@@ -279,6 +284,17 @@ fn expiry(report: &NodeReport, now: Now) -> Option<String> {
 
 fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> Vec<String> {
     let Some(report) = group.report(id) else { return Vec::new() };
+    // What it has last reported is out of date.
+    if let NodeHealth::Dead(why) = health {
+        let name = group.record.name_of(id);
+        if !is_writable(group) {
+            // It may have the only copy of a commit.
+            return vec![format!("{why}; start its keeper")];
+        }
+        return vec![format!(
+            "{why}; start its keeper, or give it up with `pgtandem drop node {name} --force`"
+        )];
+    }
     // Errors caused by missing files are not repeated, since the missing files have their own warnings.
     let is_new = |text: &&String| !report.damage.missing.iter().any(|m| text.contains(m.as_str()));
     let reported = report.warnings.iter().chain(&report.failed).filter(is_new);
@@ -286,9 +302,7 @@ fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> 
     for room in report.room.iter().filter(|room| !room.suffices()) {
         warnings.push(format!("{} is full: {room}", room.path));
     }
-    if let NodeHealth::Dead(why) = health {
-        warnings.push(why.clone());
-    }
+
     if group.record.primary == Some(id) {
         warnings.extend(group.address_advice());
     }

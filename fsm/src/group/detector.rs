@@ -8,6 +8,7 @@ use super::view::{GroupView, NodeEvidence, ProbeResult};
 use crate::Millis;
 use shared::ids::NodeId;
 use shared::settings::GroupTimers;
+use shared::span::format_ms;
 
 /// The health of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,7 +84,7 @@ pub fn health(view: &GroupView, id: NodeId, timers: &GroupTimers, now: Millis) -
     let is_long_enough =
         silence >= longest_silence(timers) || matches!(keeper, ProbeResult::Refused(_));
     if is_long_enough && !is_reached {
-        NodeHealth::Dead(format!("{why}; its last report came {silence} ms ago"))
+        NodeHealth::Dead(format!("{why}; its last report came {} ago", format_ms(silence)))
     } else {
         NodeHealth::Suspect
     }
@@ -98,6 +99,23 @@ pub(super) fn silence(
 ) -> Option<u64> {
     let last = view.nodes.get(&id)?.reported_at.max(view.watching_since);
     Some(now.since(last)).filter(|silence| *silence >= longest_silence(timers))
+}
+
+/// The time until a silent node is dead; `None` if it has answered a probe.
+pub(crate) fn time_left(
+    view: &GroupView,
+    id: NodeId,
+    timers: &GroupTimers,
+    now: Millis,
+) -> Option<u64> {
+    let evidence = view.nodes.get(&id)?;
+    let last = evidence.reported_at.max(view.watching_since);
+    let mut probes =
+        [&evidence.keeper, &evidence.postgres].into_iter().chain(evidence.peers.values());
+    if probes.any(|probe| matches!(probe.newer_than(last), ProbeResult::Answered(_))) {
+        return None;
+    }
+    Some(longest_silence(timers).saturating_sub(now.since(last)).max(1))
 }
 
 /// How long a node may be silent. An interruption slightly shorter than the node timeout must not make a node dead.

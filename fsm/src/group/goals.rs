@@ -71,6 +71,7 @@ impl ObservedTerms {
             (goal, goal_state) = (NodeGoal::Wait, NodeState::Init);
         }
         let is_primary = matches!(goal, NodeGoal::Primary { .. });
+        let application = if is_primary { record.application.as_ref() } else { None };
         Some(Assignment {
             elected_at: if is_primary { record.elected_at } else { None },
             order: record.order(),
@@ -86,6 +87,7 @@ impl ObservedTerms {
             settings: self.settings,
             site: site_assignment(record, id),
             archive: archive_assignment(record, id),
+            application: application.map(|it| Box::new((it.accepted.id, it.login.clone()))),
             backup: Some(Box::new(backup(record))),
         })
     }

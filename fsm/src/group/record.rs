@@ -2,6 +2,7 @@
 //!
 //! What the monitor observes of the nodes is in `view`.
 
+mod application;
 mod archive;
 mod decision;
 mod leases;
@@ -14,6 +15,7 @@ mod site;
 mod standby_cluster;
 mod standbys;
 
+pub use application::PendingApplication;
 pub use archive::{ArchiveRecord, TaskRecord};
 pub use decision::{ActionOrigin, EventNote, GroupDecision};
 pub use node::NodeRecord;
@@ -127,6 +129,9 @@ pub struct GroupRecord {
     /// The quarantine began with a rescue. The monitors that it replaced may still run, with the nodes that do not report.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rescued: bool,
+    /// Set while the primary creates an application.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application: Option<Box<PendingApplication>>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -207,6 +212,7 @@ impl GroupRecord {
             other_monitors: BTreeMap::new(),
             site: None,
             archive: None,
+            application: None,
             founded: 0,
             is_rescued: false,
         }

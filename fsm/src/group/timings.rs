@@ -5,6 +5,7 @@
 
 use crate::Millis;
 use serde::{Deserialize, Serialize};
+use shared::span::format_ms;
 
 /// The completed stages of the current or the next change of the primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -77,11 +78,12 @@ impl FailoverTimings {
 
 impl std::fmt::Display for FailoverTimings {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { detect, seal, elect, promote, first_commit } = self;
+        let [detect, seal, elect, promote, first_commit] =
+            [self.detect, self.seal, self.elect, self.promote, self.first_commit].map(format_ms);
         write!(
             f,
-            "the change of the primary took {} ms: {detect} to detect, {seal} to seal, {elect} to elect, {promote} to promote, {first_commit} to the first commit",
-            self.total()
+            "the change of the primary took {}: {detect} to detect, {seal} to seal, {elect} to elect, {promote} to promote, {first_commit} to the first commit",
+            format_ms(self.total())
         )
     }
 }

@@ -1,5 +1,5 @@
-//! Starts and promotions that are planned, but that the monitor's next answer may make unnecessary. A delay is always
-//! safe.
+//! Steps that are planned, but wait a moment: for an answer of the monitor that may make them unnecessary, or for a load
+//! balancer. A delay is always safe.
 
 use super::plan::PlanStep;
 use super::view::{LocalView, PersistedState};
@@ -13,6 +13,13 @@ pub const SHORT_WAIT_MS: u64 = 250;
 /// limits. The start syncs the file system, and its replay takes processor and disk.
 const RECOVERY_DELAY_MS: u64 = 1500;
 const LONGEST_RECOVERY_DELAY_MS: u64 = 5000;
+
+/// The steps before which a load balancer stops sending new connections.
+pub const ANNOUNCED_STOPS: [PlanStep; 2] = [PlanStep::StopFast, PlanStep::Restart];
+/// The time for its next question, and for the logins that have begun until then.
+const ANNOUNCEMENT_MS: u64 = shared::balancer::AGENT_INTERVAL_MS + 130;
+/// A load balancer that has not asked for this long is gone.
+const BALANCER_SILENCE_MS: u64 = 2000;
 
 /// The state of the calls to the monitor.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +57,8 @@ pub struct StepSituation<'a> {
     pub backlog: Option<ReplayBacklog>,
     /// The node has reported that its PostgreSQL cannot run.
     pub is_failed: bool,
+    /// When a load balancer last asked whether the node takes new connections.
+    pub balancer_asked_at: Option<Millis>,
 }
 
 /// Decides on delays.
@@ -82,6 +91,11 @@ impl StepDelay {
             // A keeper that was silent for `node-timeout` may have been replaced as the candidate.
             let was_silent = contact.answer_age_ms > Some(timers.node_timeout_ms);
             return contact.has_new_assignment || was_silent && planned_ms <= timers.lease_ms;
+        }
+        if ANNOUNCED_STOPS.contains(step) {
+            let has_balancer =
+                situation.balancer_asked_at.is_some_and(|at| now.since(at) < BALANCER_SILENCE_MS);
+            return has_balancer && view.is_primary() && planned_ms < ANNOUNCEMENT_MS;
         }
         if *step != PlanStep::StartStandby {
             return false;

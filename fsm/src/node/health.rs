@@ -4,6 +4,7 @@
 //! The time counts from the first check without an answer, so a short delay has no effect.
 
 use crate::Millis;
+use shared::span::format_ms;
 
 /// The checks of one component.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,11 +68,14 @@ impl LocalHealth {
         // If the disk hangs, PostgreSQL hangs too, so the disk is reported first.
         if let Some(ms) = self.storage.silence(now, timeout_ms) {
             let why = because(&self.storage);
-            return Some(format!("its storage has not finished a write for {ms} ms{why}"));
+            return Some(format!(
+                "its storage has not finished a write for {}{why}",
+                format_ms(ms)
+            ));
         }
         let ms = self.postgres.silence(now, timeout_ms)?;
         let why = because(&self.postgres);
-        Some(format!("PostgreSQL has not accepted a new connection for {ms} ms{why}"))
+        Some(format!("PostgreSQL has not accepted a new connection for {}{why}", format_ms(ms)))
     }
 }
 
@@ -86,7 +90,7 @@ mod tests {
         health.postgres.begin(Millis(3500));
         assert_eq!(health.failure(Millis(3999), 3000), None);
         let failure = health.failure(Millis(4000), 3000).unwrap();
-        assert_eq!(failure, "PostgreSQL has not accepted a new connection for 3000 ms");
+        assert_eq!(failure, "PostgreSQL has not accepted a new connection for 3 s");
         health.postgres.succeed();
         assert_eq!(health.failure(Millis(9000), 3000), None);
         health.postgres.begin(Millis(9000));
@@ -102,7 +106,7 @@ mod tests {
         let failure = health.failure(Millis(5000), 3000).unwrap();
         assert_eq!(
             failure,
-            "its storage has not finished a write for 4500 ms: Read-only file system"
+            "its storage has not finished a write for 4.5 s: Read-only file system"
         );
         assert_eq!(health.silent_since(), Some(Millis(0)));
     }

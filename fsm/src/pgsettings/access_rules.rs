@@ -1,6 +1,7 @@
 //! The syntax of the access rules that operators set for all nodes: lines of `pg_hba.conf`. Each server checks them
 //! again, since only it knows the options of its methods.
 
+use shared::application::{ApplicationLogin, OWN_NETWORKS};
 use std::net::IpAddr;
 
 /// PostgreSQL reads the rules for each connection, and each assignment contains them.
@@ -38,6 +39,26 @@ pub fn check_rule(text: &str) -> Result<String, String> {
     Ok(format!("{} {comment}", fields.join(" ")).trim_end().to_owned())
 }
 
+/// The rules that admit an application from these addresses, or else from the networks of the node.
+pub fn application_rules(
+    login: &ApplicationLogin,
+    from: &[String],
+    needs_tls: bool,
+) -> Result<Vec<String>, String> {
+    let (ApplicationLogin { user, database, .. }, kind) =
+        (login, if needs_tls { "hostssl" } else { "host" });
+    let rule = |address: &str| {
+        let mask =
+            address.parse::<IpAddr>().map_or("", |ip| if ip.is_ipv4() { "/32" } else { "/128" });
+        if address.is_empty() || address.contains(|c: char| c.is_whitespace() || c == '#') {
+            return Err(format!("'{address}' is not one network, such as 10.0.0.0/24"));
+        }
+        check_rule(&format!("{kind} {database} {user} {address}{mask} scram-sha-256"))
+    };
+    let addresses = from.iter().map(|address| address.trim());
+    addresses.chain(from.is_empty().then_some(OWN_NETWORKS)).map(rule).collect()
+}
+
 /// Whether two rules differ only by spaces and comments.
 pub fn is_same_rule(one: &str, other: &str) -> bool {
     matches!((fields(one), fields(other)), (Ok((one, _)), Ok((other, _))) if one == other)
@@ -54,8 +75,8 @@ fn fields(text: &str) -> Result<(Vec<String>, &str), String> {
                 comment = text.get(index..).unwrap_or_default();
                 break;
             }
-            ' ' | '\t' if !is_quoted && (field.is_empty() || field.ends_with(',')) => {}
-            ' ' | '\t' if !is_quoted => fields.push(std::mem::take(&mut field)),
+            ' ' | '\t' | '\u{a0}' if !is_quoted && (field.is_empty() || field.ends_with(',')) => {}
+            ' ' | '\t' | '\u{a0}' if !is_quoted => fields.push(std::mem::take(&mut field)),
             other => field.push(other),
         }
     }

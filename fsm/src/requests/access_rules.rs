@@ -1,10 +1,11 @@
 //! Changes of the access rules for all nodes. They share the revision of the PostgreSQL settings.
 
 use super::{RequestContext, RequestReply};
-use crate::group::record::EventNote;
-use crate::pgsettings::access_rules::{MOST_RULES, check_rule};
+use crate::group::record::{EventNote, PendingApplication};
+use crate::pgsettings::access_rules::{MOST_RULES, application_rules, check_rule};
 use serde_json::json;
-use shared::api::{ApiError, ErrorReason};
+use shared::api::{ApiError, ErrorReason, OperationOutcome};
+use shared::application::ApplicationLogin;
 use shared::event::EventKind;
 use shared::ids::Revision;
 
@@ -20,12 +21,7 @@ impl RequestContext<'_> {
         if after == *before {
             return Ok(self.already("the access rules are so already"));
         }
-        let is_older = |id: &_| self.group.report(*id).is_some_and(|it| it.readiness.is_none());
-        if let Some(id) = self.group.ids().find(is_older) {
-            let name = self.group.record.name_of(id);
-            let message = format!("the keeper of {name} does not support access rules; upgrade it");
-            return Err(ApiError::new(ErrorReason::ManagedSetting, message));
-        }
+        self.supports_access_rules()?;
         let only_in = |word: &str, one: &[String], other: &[String]| -> Vec<_> {
             let rules = one.iter().filter(|rule| !other.contains(rule));
             rules.map(|rule| format!("{word} '{rule}'")).collect()
@@ -41,6 +37,54 @@ impl RequestContext<'_> {
         next.postgres.hba = after;
         next.postgres.revision = self.next_settings_revision();
         Ok(self.done(next, note))
+    }
+
+    /// Whichever node is the primary creates the role and the database.
+    pub(super) fn create_application(
+        &self,
+        login: &ApplicationLogin,
+        from: &[String],
+    ) -> Result<RequestReply, ApiError> {
+        let (record, bad) =
+            (self.group.record, |why: String| ApiError::new(ErrorReason::BadValue, why));
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "+/=$:".contains(c);
+        if !login
+            .verifier
+            .strip_prefix("SCRAM-SHA-256$")
+            .is_some_and(|rest| rest.len() < 256 && rest.chars().all(is_plain))
+        {
+            return Err(bad("the verifier is not one of SCRAM-SHA-256".to_owned()));
+        }
+        self.has_primary()?;
+        let primary = record.primary.ok_or_else(super::no_primary_yet)?;
+        let has_tls = self.group.node(primary).is_some_and(|node| node.certified.postgres);
+        let rules = application_rules(login, from, has_tls).map_err(bad)?;
+        checked(&[record.postgres.hba.as_slice(), &rules].concat())?;
+        self.supports_access_rules()?;
+        if let Some(id) = record.application.as_ref().map(|other| other.accepted.id) {
+            let message = format!(
+                "operation {id} (app create) is in progress; `pgtandem cancel {id}` ends it"
+            );
+            return Err(ApiError::new(ErrorReason::Busy, message));
+        }
+        let (id, mut next) = (record.next_operation, record.clone());
+        let reason =
+            format!("creating the role {} and the database {}", login.user, login.database);
+        let accepted = self.result(id, OperationOutcome::Accepted, reason.clone());
+        next.application =
+            Some(Box::new(PendingApplication { accepted, login: login.clone(), rules }));
+        next.next_operation += 1;
+        Ok(self.continued(next, id, EventNote::new(EventKind::Operation, "operator", reason)))
+    }
+
+    fn supports_access_rules(&self) -> Result<(), ApiError> {
+        let is_older = |id: &_| self.group.report(*id).is_some_and(|it| it.readiness.is_none());
+        if let Some(id) = self.group.ids().find(is_older) {
+            let name = self.group.record.name_of(id);
+            let message = format!("the keeper of {name} does not support access rules; upgrade it");
+            return Err(ApiError::new(ErrorReason::ManagedSetting, message));
+        }
+        Ok(())
     }
 }
 

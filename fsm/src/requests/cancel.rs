@@ -33,6 +33,13 @@ impl RequestContext<'_> {
                 next.end_task(task, OperationOutcome::Failed, CANCELLED, now);
                 format!("operation {} ({}) is cancelled", task.id, task.task.name())
             }
+            (None, [])
+                if record.application.as_ref().is_some_and(|it| is_meant(it.accepted.id)) =>
+            {
+                next.end_application(OperationOutcome::Failed, CANCELLED, now);
+                "the creation of the application is cancelled; its role and its database may exist"
+                    .to_owned()
+            }
             (None, []) => return self.nothing_to_cancel(id),
             (None, several) => {
                 let all: Vec<_> =

@@ -133,7 +133,12 @@ impl RequestContext<'_> {
         Ok(())
     }
 
-    pub(super) fn set_formation(&self, key: &str, value: &str) -> Result<RequestReply, ApiError> {
+    pub(super) fn set_formation(
+        &self,
+        key: &str,
+        value: &str,
+        force: bool,
+    ) -> Result<RequestReply, ApiError> {
         let key = key.parse().map_err(|error| unknown_setting(&error, "formation"))?;
         let mut settings = self.group.record.settings.clone();
         self.change_settings(&mut settings, key, value)?;
@@ -143,6 +148,15 @@ impl RequestContext<'_> {
         if settings == self.group.record.settings {
             return Ok(self.already(format!("{key} is {value} already")));
         }
+        if let Some(former) = self.group.record.settings.balancer_host()
+            && settings.balancer_host() != Some(former)
+            && !force
+        {
+            let message = format!(
+                "the certificates of the nodes would lose the name {former} at once, and clients that verify it could not connect; add --force when they are ready for that"
+            );
+            return Err(ApiError::new(ErrorReason::BadValue, message));
+        }
         let mut next = GroupRecord { settings, ..self.group.record.clone() };
         if let Some(archive) = &mut next.archive {
             let (before, after) = (&self.group.record.settings.backups, &next.settings.backups);
@@ -150,7 +164,12 @@ impl RequestContext<'_> {
                 after.schedules().filter(|new| before.schedules().any(|old| old == *new)).collect();
             archive.due.retain(|kind, _| kept.iter().any(|(same, _)| same == kind));
         }
-        self.keeps_writing(&next, "`pgtandem status` shows when they are")?;
+        if !force {
+            self.keeps_writing(
+                &next,
+                "`pgtandem status` shows when they are; add --force to let writes wait until then",
+            )?;
+        }
         let note = EventNote::new(EventKind::Setting, "operator", format!("{key} is now {value}"))
             .change(formation_value(self.group.record, key), formation_value(&next, key));
         Ok(self.done(next, note))
@@ -167,7 +186,15 @@ impl RequestContext<'_> {
             return set.map_err(|error| ApiError::new(ErrorReason::BadValue, error.to_string()));
         }
         let value = Some(value).filter(|value| value.trim() != "default");
-        if key == FormationKey::NumberSyncStandbys {
+        if key == FormationKey::Balancer {
+            let address = value
+                .filter(|value| value.trim() != "none")
+                .map(str::parse::<shared::balancer::BalancerAddress>)
+                .transpose();
+            settings.balancer = address
+                .map_err(|error| ApiError::new(ErrorReason::BadValue, error.to_string()))?
+                .map(Box::new);
+        } else if key == FormationKey::NumberSyncStandbys {
             let number = value.map(|value| self.number_sync_standbys(value));
             settings.number_sync_standbys = number.transpose()?;
         } else {
@@ -208,7 +235,7 @@ fn node_value(record: &GroupRecord, node: &NodeRecord, key: NodeKey) -> String {
 
 /// A setting of a formation as text, in force.
 fn formation_value(record: &GroupRecord, key: FormationKey) -> String {
-    if let Some(value) = record.settings.backups.get(key) {
+    if let Some(value) = record.settings.text(key) {
         return value;
     }
     let time = record.settings.timers().get(key);

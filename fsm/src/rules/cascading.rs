@@ -7,6 +7,7 @@ use crate::group::record::{GroupRecord, NodeRecord, OperationKind};
 use shared::event::EventKind;
 use shared::goal::CascadeState;
 use shared::ids::NodeId;
+use shared::span::format_ms;
 
 struct ReattachReason {
     text: String,
@@ -96,10 +97,13 @@ fn why_reattach(
     }
     let too_long = |id| group.idle_for(id).filter(|ms| *ms >= group.timers.node_timeout_ms);
     if let Some(ms) = too_long(upstream) {
-        return Some(ReattachReason::plain(format!("{name} has not been streaming for {ms} ms")));
+        return Some(ReattachReason::plain(format!(
+            "{name} has not been streaming for {}",
+            format_ms(ms)
+        )));
     }
     if let Some(ms) = too_long(id) {
-        let text = format!("it has not been streaming from {name} for {ms} ms");
+        let text = format!("it has not been streaming from {name} for {}", format_ms(ms));
         return Some(ReattachReason { text, is_failed_attempt: true });
     }
     if !group.can_be_spared(id) {

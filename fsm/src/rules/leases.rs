@@ -4,6 +4,7 @@ use super::{RuleChange, RuleContext};
 use crate::group::record::GroupRecord;
 use crate::with_drift;
 use shared::event::EventKind;
+use shared::span::format_ms;
 
 /// No primary can still hold a lease from an earlier, longer setting, so a monitor that starts later need not wait
 /// for one.
@@ -16,8 +17,9 @@ pub(super) fn longer_leases_ended(context: &RuleContext<'_>) -> Option<RuleChang
     }
     let next = GroupRecord { earlier_lease_ms: 0, ..group.record.clone() };
     let reason = format!(
-        "leases of {} ms have ended: no primary holds one that is longer than the present {lease_ms} ms",
-        group.record.earlier_lease_ms
+        "leases of {} have ended: no primary holds one that is longer than the present {}",
+        format_ms(group.record.earlier_lease_ms),
+        format_ms(lease_ms)
     );
     Some(RuleChange { next, notes: vec![context.note(EventKind::Monitor, reason)] })
 }

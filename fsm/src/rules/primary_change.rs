@@ -16,6 +16,7 @@ use shared::history::{EpochStart, LineageEntry};
 use shared::ids::{NodeId, TimelineId};
 use shared::lsn::LogPosition;
 use shared::report::{DataState, NodeReport};
+use shared::span::format_ms;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The witnesses of an election, each with the end of its log.
@@ -69,7 +70,7 @@ pub(super) fn drain_given_up(context: &RuleContext<'_>) -> Option<RuleChange> {
             if context.phase_ms().min(drain_stalled_ms(group, primary)) < timeout_ms {
                 return None;
             }
-            format!("{name} has not stopped within the drain timeout of {timeout_ms} ms")
+            format!("{name} has not stopped within the drain timeout of {}", format_ms(timeout_ms))
         }
     };
     let mut next = seal_all(record, election);
@@ -182,10 +183,10 @@ fn passed_over(context: &RuleContext<'_>, winner: NodeId) -> Vec<EventNote> {
     });
     let note = |(id, other): &(NodeId, CandidateRank)| {
         let reason = format!(
-            "{} is passed over despite its candidate priority: it needs about {} s to replay its WAL, and max-replay-time is {} ms",
+            "{} is passed over despite its candidate priority: it needs about {} s to replay its WAL, and max-replay-time is {}",
             group.record.name_of(*id),
             other.replay_s.0,
-            group.timers.max_replay_time_ms
+            format_ms(group.timers.max_replay_time_ms)
         );
         context.note(EventKind::Node, reason).about(*id)
     };
@@ -443,7 +444,7 @@ fn why_lost(group: &GroupSnapshot<'_>, candidate: NodeId) -> Option<String> {
 pub(super) fn without_keeper(group: &GroupSnapshot<'_>, primary: NodeId) -> Option<String> {
     let silence_ms = group.silence(primary)?;
     let is_replaced = !group.record.has_taken_writes() && group.could_replace_primary();
-    is_replaced.then(|| format!("its keeper has not reported for {silence_ms} ms"))
+    is_replaced.then(|| format!("its keeper has not reported for {}", format_ms(silence_ms)))
 }
 
 /// The timeline reserved for the candidate stays reserved. Its spec must still be covered, since the hook may

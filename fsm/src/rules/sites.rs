@@ -15,6 +15,7 @@ use shared::event::EventKind;
 use shared::ids::NodeId;
 use shared::report::ArchiveWork;
 use shared::site::{DeclaredTerm, LogEnd, SiteNumber, SiteReport, SiteTerms};
+use shared::span::format_ms;
 use shared::spec::SyncSpec;
 use std::collections::BTreeSet;
 
@@ -108,8 +109,10 @@ pub(super) fn other_site_silent(context: &RuleContext<'_>) -> Option<RuleChange>
     }
     let next = taking_over(group, cluster, SiteTakeover { loss: true, ..SiteTakeover::default() });
     let reason = format!(
-        "site {} has written nothing to the archive for {silent_ms} ms: site {} takes over",
-        other.site, site.name
+        "site {} has written nothing to the archive for {}: site {} takes over",
+        other.site,
+        format_ms(silent_ms),
+        site.name
     );
     let note = context.note(EventKind::Site, reason);
     Some(RuleChange { next, notes: vec![note.evidence(json!({ "silent_ms": silent_ms }))] })

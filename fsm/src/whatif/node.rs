@@ -42,6 +42,8 @@ impl PredictedGroup<'_> {
         if report.failed.is_some() {
             return Some(report);
         }
+        report.done.restart = report.done.restart.max(assignment.orders.restart);
+        report.done.copy = report.done.copy.max(assignment.orders.copy);
         match &assignment.goal {
             NodeGoal::Wait | NodeGoal::FollowArchive { .. } => {
                 report.state = assignment.goal_state;

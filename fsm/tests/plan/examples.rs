@@ -152,6 +152,7 @@ fn a_silent_monitor_delays_a_step_for_one_lease_at_most() {
             has_new_assignment: false,
         };
         let situation = StepSituation {
+            balancer_asked_at: None,
             view,
             persisted,
             contact,

@@ -12,6 +12,7 @@ use fsm::node::{NodePlan, report};
 use postgres::storage::FreeSpace;
 use shared::report::{NodeReport, SavedState};
 use shared::site::SiteReport;
+use shared::span::format_ms;
 
 const OVERRIDDEN: &str = "synchronous_standby_names was changed outside pgtandem.conf, so commits may be on this node alone; the keeper is putting the sync set in force again";
 
@@ -19,8 +20,11 @@ impl KeeperAgent {
     /// The report for this observation. The link adds the call counters.
     pub(super) fn describe(&mut self, observed: &NodeObservation, plan: &NodePlan) -> NodeReport {
         let mut of_node = self.node.describe(observed);
-        if let Some((archive, readiness)) = self.archive.as_ref().zip(of_node.readiness.as_mut()) {
-            archive.add_to(readiness);
+        if let Some(readiness) = &mut of_node.readiness {
+            readiness.application.clone_from(&self.channels.application.borrow());
+            if let Some(archive) = &self.archive {
+                archive.add_to(readiness);
+            }
         }
         let measured = NodeReport {
             failed: self.failed(observed),
@@ -103,13 +107,14 @@ impl KeeperAgent {
             return None;
         }
         let recovery = (down.replay_ms > budget)
-            .then(|| format!(", needs about {} ms for its crash recovery", down.replay_ms));
+            .then(|| format!(", needs about {} for its crash recovery", format_ms(down.replay_ms)));
         let down = since.map_or(0, |since| now.since(since));
         let problem = self.action.last_error().map(|(_, error)| error.as_str());
         let data = self.node.local().notices().warning("data directory");
         let why = problem.or(data.as_deref()).or(crashes.why()).map(|why| format!(": {why}"));
         Some(format!(
-            "PostgreSQL has been down for {down} ms{}, and has exited by itself {} times recently{}",
+            "PostgreSQL has been down for {}{}, and has exited by itself {} times recently{}",
+            format_ms(down),
             recovery.unwrap_or_default(),
             times.len(),
             why.unwrap_or_default()

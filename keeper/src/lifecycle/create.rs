@@ -7,13 +7,17 @@ use crate::disk::disk;
 use crate::error::StepError;
 use crate::integrity::continuity::ContinuityWatch;
 use crate::member::LocalMember;
+use crate::options::application::FirstApplication;
 use crate::pgconfig::ServerConfiguration;
+use crate::pgconfig::encryption::would_manage_encryption;
 use crate::roles::{self, superuser};
 use crate::server::LocalServer;
 use fsm::node::ManagedFile;
+use fsm::pgsettings::access_rules::application_rules;
 use postgres::instance::InitOptions;
 use postgres::postmaster::Postmaster;
 use postgres::storage;
+use shared::application::ApplicationLogin;
 use std::path::Path;
 use std::time::Duration;
 
@@ -47,6 +51,7 @@ pub async fn initialise(
     let made = server.instance().initdb(&options).await;
     if made.is_ok() {
         server.instance().single_user(&roles_sql(local, server)?, superuser::LIMIT).await?;
+        create_application(local, server).await?;
     }
     local.persist(|state| state.rebuilding = false)?;
     server.forget_server();
@@ -72,6 +77,29 @@ pub async fn adopt(
     }
     server.forget_control();
     pgconfig.configure(local, server, &ManagedFile::SEALED).await
+}
+
+/// The access rules are ordinary lines of `pg_hba.conf`, which the standbys copy.
+async fn create_application(local: &LocalMember, server: &LocalServer) -> Result<(), StepError> {
+    let Some(FirstApplication { login, from }) = &local.config().application else { return Ok(()) };
+    let (ApplicationLogin { user, database, verifier, .. }, instance) = (login, server.instance());
+    let sql = format!(
+        "CREATE ROLE \"{user}\" LOGIN PASSWORD '{verifier}';\n\nCREATE DATABASE \"{database}\" OWNER \"{user}\";\n"
+    );
+    instance.single_user(&sql, superuser::LIMIT).await?;
+    let rules =
+        application_rules(login, from, would_manage_encryption(local)).map_err(StepError::NotSo)?;
+    disk(|| {
+        let before = std::fs::read_to_string(instance.data_dir.join("pg_hba.conf"));
+        let before = before
+            .map_err(|error| StepError::NotSo(format!("cannot read pg_hba.conf: {error}")))?;
+        instance.data_dir.write(
+            "pg_hba.conf",
+            format!("{before}{}\n", rules.join("\n")).as_bytes(),
+            &instance.owner,
+        )?;
+        Ok(())
+    })
 }
 
 /// Removes the remains of an earlier attempt. initdb would refuse them, and the data was never used.
@@ -109,6 +137,7 @@ fn roles_sql(local: &LocalMember, server: &LocalServer) -> Result<String, StepEr
     let mut sql = roles::create_sql(passwords.ok_or_else(missing)?);
     if let Some(name) = &local.config().dbname
         && name != "postgres"
+        && local.config().application.is_none()
     {
         // `CREATE DATABASE` has no `IF NOT EXISTS`. A new cluster does not have the database yet.
         if !is_existing_cluster(local, server) {

@@ -69,6 +69,8 @@ pub struct KeeperConfig {
     pub create_replica: Vec<CopyMethod>,
     /// How long a copy may make no progress.
     pub create_replica_timeout: Duration,
+    /// Created with a new cluster.
+    pub application: Option<super::application::FirstApplication>,
 }
 
 /// Contents of the managed block of `pg_hba.conf`.

@@ -124,18 +124,24 @@ impl ServerEncryption {
         Some(ServedCertificate {
             authorities: certificate.authorities(),
             host: issued.host.clone(),
+            balancer: issued.balancer.clone(),
             ends_at: issued.ends_at,
             postgres: found.map(|(_, found)| *found),
         })
     }
 
     fn manages_encryption(&self, local: &LocalMember) -> bool {
-        match local.config().postgres_tls {
-            Some(PostgresTls::Manage) => true,
-            Some(PostgresTls::Own | PostgresTls::Off) => false,
-            None => self.is_own == Some(false) && reaches_monitor_by_https(local),
-        }
+        would_manage_encryption(local)
+            && (local.config().postgres_tls.is_some() || self.is_own == Some(false))
     }
+}
+
+/// Whether a cluster without a certificate of its own gets that of the node.
+pub fn would_manage_encryption(local: &LocalMember) -> bool {
+    local
+        .config()
+        .postgres_tls
+        .map_or_else(|| reaches_monitor_by_https(local), |tls| tls == PostgresTls::Manage)
 }
 
 fn reaches_monitor_by_https(local: &LocalMember) -> bool {

@@ -16,6 +16,8 @@ pub(super) enum RequestedRole {
     Primary,
     /// The leader of a standby cluster.
     StandbyLeader,
+    /// One of these two.
+    Leader,
     /// A streaming standby.
     Replica,
     /// The primary or a streaming standby.
@@ -42,7 +44,7 @@ impl RequestedRole {
             | Self::ReadOnlySync
             | Self::Async
             | Self::Ready => true,
-            Self::Primary | Self::StandbyLeader | Self::Healthy => false,
+            Self::Primary | Self::StandbyLeader | Self::Leader | Self::Healthy => false,
         }
     }
 
@@ -52,6 +54,7 @@ impl RequestedRole {
         match self {
             Self::Primary => snapshot.is_primary(),
             Self::StandbyLeader => snapshot.is_standby_leader(),
+            Self::Leader => snapshot.is_primary() || snapshot.is_standby_leader(),
             Self::Replica => is_replica(),
             Self::ReadOnly => snapshot.is_primary() || snapshot.is_standby_leader() || is_replica(),
             Self::Sync => is_replica() && snapshot.is_member(),

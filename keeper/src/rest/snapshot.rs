@@ -30,6 +30,7 @@ const STUCK_MS: u64 = 30_000;
 const PROOF_MS: u64 = 500;
 
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct NodeSnapshot {
     pub(super) id: NodeId,
     pub(super) name: String,
@@ -54,6 +55,8 @@ pub(super) struct NodeSnapshot {
     /// When the agent started its last observation.
     pub(super) observed_at: Millis,
     pub(super) now: Millis,
+    pub(super) is_about_to_stop: bool,
+    pub(super) balancer_asked_at: tokio::sync::watch::Sender<Option<Millis>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -65,6 +65,8 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
     let link_state = LinkState { answer: Some(answer), at: Some(NOW), ..LinkState::default() };
     let report = NodeReport { state: goal_state, postgres, ..NodeReport::of_new_node("") };
     Ok(NodeSnapshot {
+        balancer_asked_at: tokio::sync::watch::Sender::default(),
+        is_about_to_stop: false,
         certificate: None,
         id: OWN,
         name: "node1".to_owned(),
@@ -177,8 +179,9 @@ async fn status(snapshot: &NodeSnapshot, path: &str) -> Result<u16> {
     Ok(status)
 }
 
-const PRIMARY: [&str; 4] = ["/", "/primary", "/read-write", "/leader"];
-const ALL: [&str; 16] = [
+const PRIMARY: [&str; 5] = ["/", "/master", "/primary", "/read-write", "/leader"];
+const ALL: [&str; 17] = [
+    "/master",
     "/",
     "/primary",
     "/read-write",
@@ -204,6 +207,38 @@ async fn answers(what: &str, snapshot: Result<NodeSnapshot>, expected: &[&str]) 
         let wanted = if expected.contains(&path) { 200 } else { 503 };
         let found = status(&snapshot, path).await?;
         ensure!(found == wanted, "{what}: {path} is {found}, not {wanted}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_leader_of_a_standby_cluster_has_the_paths_of_patroni() -> Result<()> {
+    let postgres =
+        PostgresView { running: true, in_recovery: Some(true), ..PostgresView::default() };
+    let leader = snapshot(
+        NodeGoal::FollowArchive { leader: Some(OWN) },
+        NodeState::StandbyLeader,
+        postgres,
+    )?;
+    for (path, wanted) in [("/leader", 200), ("/standby_leader", 200), ("/master", 503)] {
+        ensure!(status(&leader, path).await? == wanted, "{path}");
+    }
+    Ok(())
+}
+
+#[test]
+fn haproxy_is_notified_before_a_stop() -> Result<()> {
+    for (snapshot, words) in [
+        (primary()?, "up ready"),
+        (with(primary()?, |it| it.is_about_to_stop = true), "up drain"),
+        (with(primary()?, |it| it.is_unhealthy = true), "down"),
+    ] {
+        let answer = super::agent::answer(&snapshot, true);
+        let phrase = answer.extensions().get::<hyper::ext::ReasonPhrase>().context("no phrase")?;
+        ensure!(
+            phrase.as_bytes() == words.as_bytes()
+                && *snapshot.balancer_asked_at.borrow() == Some(NOW)
+        );
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 use super::claim::UnconfirmedClaim;
 use super::{RunUntil, signals};
 use crate::agent::{AgentChannels, AgentEnd, KeeperAgent, StopMode};
+use crate::application::ApplicationTask;
 use crate::archive::OpenGate;
 use crate::certificate::CertificateHolder;
 use crate::disk::disk;
@@ -25,6 +26,7 @@ use postgres::instance::ServerInstance;
 use postgres::storage::FreeSpace;
 use program::thread::OwnThread;
 use shared::api::{ApiError, JoinRequest, NodeIdentity};
+use shared::application::ApplicationReport;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -53,6 +55,7 @@ struct TaskChannels {
     health: watch::Sender<HealthFindings>,
     ending: watch::Sender<StopMode>,
     reload: watch::Sender<()>,
+    application: watch::Sender<Option<ApplicationReport>>,
 }
 
 pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<ExitCode, ApiError> {
@@ -84,6 +87,9 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
         disks: tasks.disks,
     };
     reporting.spawn(health.run());
+    let (postmaster, passwords) = (server.watch_postmaster(), local.watch_passwords());
+    let application = ApplicationTask { postmaster, passwords, report: tasks.application };
+    tokio::spawn(application.run(channels.link.clone()));
     let interface = rest_interface(&local, &server, &channels, &lease);
     tokio::spawn(rest::serve(joined.listener, interface, certificates.server()));
     tokio::spawn(
@@ -140,6 +146,7 @@ fn connect(attachment: MonitorAttachment) -> (AgentChannels, TaskChannels) {
         health: watch::Sender::default(),
         ending: watch::Sender::default(),
         reload: watch::Sender::default(),
+        application: watch::Sender::default(),
     };
     let agent = AgentChannels {
         link: tasks.link.subscribe(),
@@ -151,6 +158,8 @@ fn connect(attachment: MonitorAttachment) -> (AgentChannels, TaskChannels) {
         health: tasks.health.subscribe(),
         ending: tasks.ending.subscribe(),
         reload: tasks.reload.subscribe(),
+        application: tasks.application.subscribe(),
+        balancer_asked_at: watch::Sender::default(),
     };
     (agent, tasks)
 }
@@ -171,6 +180,7 @@ fn rest_interface(
         report: channels.outgoing.subscribe(),
         observed_at: channels.observed_at.subscribe(),
         step: channels.step.subscribe(),
+        balancer_asked_at: channels.balancer_asked_at.clone(),
         postmaster: server.watch_postmaster(),
         health: channels.health.clone(),
         link_state: channels.link.clone(),

@@ -58,7 +58,7 @@ impl OwnCertificate {
 
     /// The certificate of its authority, as PEM.
     pub fn authority(&self) -> Option<String> {
-        std::fs::read_to_string(self.authority.as_ref()?).ok()
+        String::from_utf8(program::input::read(self.authority.as_ref()?).ok()?).ok()
     }
 }
 

@@ -3,6 +3,7 @@
 use clap::builder::{TypedValueParser as _, ValueParser};
 use clap::{Arg, ArgMatches, Args, Command, Error, FromArgMatches, value_parser};
 use shared::backup::BackupSettings;
+use shared::balancer::BalancerAddress;
 use shared::settings::{FormationKey, GroupSettings, parse_duration};
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ enum FirstValue {
     Standbys(u32),
     Milliseconds(u64),
     OfBackups(String),
+    Balancer(BalancerAddress),
 }
 
 impl FirstSettings {
@@ -34,6 +36,9 @@ impl FirstSettings {
             match value {
                 FirstValue::Standbys(number) => settings.number_sync_standbys = Some(*number),
                 FirstValue::Milliseconds(ms) => settings.set_timer(*key, Some(*ms)),
+                FirstValue::Balancer(address) => {
+                    settings.balancer = Some(Box::new(address.clone()));
+                }
                 FirstValue::OfBackups(text) => drop(settings.backups.set(*key, text)),
             }
         }
@@ -54,6 +59,8 @@ impl Args for FirstSettings {
 fn option(key: FormationKey) -> Arg {
     let (value_name, parser) = if key == FormationKey::NumberSyncStandbys {
         ("N", value_parser!(u32).map(FirstValue::Standbys).into())
+    } else if key == FormationKey::Balancer {
+        ("HOST[:PORT]", ValueParser::new(|text: &str| text.parse().map(FirstValue::Balancer)))
     } else if BackupSettings::KEYS.contains(&key) {
         let check = move |text: &str| {
             BackupSettings::default()

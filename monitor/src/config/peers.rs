@@ -5,13 +5,8 @@ use crate::peers::is_same_address;
 use net::secrets::MonitorSecrets;
 use net::token::TokenText;
 use shared::ids::NodeName;
-use std::fs::File;
-use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-
-/// The file of `--secrets` has about 1.5 kB.
-const MOST_BYTES: u64 = 1 << 16;
 
 /// The options as they are given.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -154,9 +149,7 @@ fn read_secrets(path: &Path) -> Result<Box<MonitorSecrets>, MonitorConfigError> 
     let unusable = |why: &dyn std::fmt::Display| {
         MonitorConfigError::File(format!("cannot use {}: {why}", path.display()))
     };
-    let mut content = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(MOST_BYTES).read_to_end(&mut content));
-    read.map_err(|error| unusable(&error))?;
+    let content = program::input::read(path).map_err(|error| unusable(&error))?;
     if path.metadata().is_ok_and(|meta| meta.is_file() && meta.mode() & 0o004 != 0) {
         tracing::warn!(
             "all users may read {}, which has the authority's key: use chmod 600",
@@ -206,7 +199,7 @@ mod tests {
         for text in ["peers = 'a, z'", "peers = 'own, a'\njoin = 'a'", "secrets = '/dev/zero'"] {
             assert!(join(text).is_err(), "{text}");
         }
-        let error = join("peers = 'own'\nsecrets = '/dev/zero'").unwrap_err().to_string();
+        let error = join("peers = 'own'\nsecrets = '/dev/null'").unwrap_err().to_string();
         assert!(error.contains("not the file monitor-secrets"), "{error}");
     }
 

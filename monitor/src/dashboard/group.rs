@@ -1,16 +1,19 @@
 //! The page of one formation.
 
 use super::picture::GroupPicture;
-use super::{GroupCondition, GroupHistory, duration, fact, monitors, warnings};
+use super::{GroupCondition, GroupHistory, badge, connect, fact, monitors, warnings};
+use crate::lags::GroupLags;
 use fsm::explain::status::status;
 use fsm::explain::{explain, readiness};
 use fsm::group::GroupSnapshot;
 use fsm::whatif;
 use maud::{Markup, html};
-use shared::api::{Blocker, GroupStatus, Prediction};
+use shared::api::{Blocker, FailedCheck, GroupStatus, Prediction};
+use shared::balancer::BalancerAddress;
 use shared::ids::NodeName;
 use shared::settings::GroupTimers;
 use shared::size::format_bytes;
+use shared::span::format_ms;
 use std::collections::BTreeSet;
 
 /// A group at one moment.
@@ -21,8 +24,10 @@ pub(crate) struct GroupPage {
     pub what_if: Option<(String, Prediction)>,
     blocked_by: Vec<Blocker>,
     at_risk: Option<u64>,
-    /// The number of checks of `pgtandem check` that fail.
-    failed_checks: usize,
+    /// The checks of `pgtandem check` that fail.
+    failed_checks: Vec<FailedCheck>,
+    balancer: Option<Box<BalancerAddress>>,
+    pub lags: GroupLags,
 }
 
 impl GroupPage {
@@ -37,23 +42,36 @@ impl GroupPage {
             what_if: victim.map(predict),
             blocked_by: explain(group, None).blocked_by,
             at_risk: whatif::wal_at_risk(group),
-            failed_checks: readiness(group, None).failed.len(),
+            failed_checks: readiness(group, None).failed,
+            balancer: record.settings.balancer.clone(),
+            lags: GroupLags::new(),
         }
     }
 
     pub(crate) fn render(&self, history: &GroupHistory, may_act: bool) -> Markup {
         let status = &self.status;
+        let blockers = self.blocked_by.iter().map(|it| &it.text);
+        let is_new =
+            |text: &&String| status.summary.as_ref().is_none_or(|it| !it.text.contains(*text));
         html! {
             h1 data-formation=(status.formation) {
                 (status.formation) " " (GroupCondition::of(status).badge())
             }
+            @if let Some(summary) = &status.summary { p #summary .(summary.level) { (summary.text) } }
             (self.facts())
-            (warnings(self.blocked_by.iter().map(|it| &it.text).chain(&status.warnings)))
+            (warnings(blockers.filter(is_new).chain(&status.warnings)))
             section #nodes {
                 h2 { "Replication" }
-                (GroupPicture { status, lease_ms: self.timers.lease_ms, may_act }.render())
+                (GroupPicture { status, lease_ms: self.timers.lease_ms, may_act, lags: &self.lags }.render())
             }
             div.pair { (self.prediction()) (history.render_changes()) }
+            @if !self.failed_checks.is_empty() {
+                section #checks {
+                    h2 { "Failed checks" }
+                    @for check in &self.failed_checks { p { (badge("warn", &check.rule)) " " (check.text) } }
+                }
+            }
+            (connect::strings(status, self.balancer.as_deref()))
             (history.render_events())
         }
     }
@@ -65,9 +83,9 @@ impl GroupPage {
             0 => "no standby".to_owned(),
             required => format!("{required} of {}", members.join(", ")),
         };
-        let checks = match self.failed_checks {
-            0 => "all pass".to_owned(),
-            failed => format!("{failed} failed"),
+        let checks = match self.failed_checks.len() {
+            0 => badge("good", "all pass"),
+            failed => badge("warn", &format!("{failed} failed")),
         };
         html! {
             dl.facts {
@@ -104,7 +122,8 @@ impl GroupPage {
                     }
                 }
                 p {
-                    strong { (prediction.reason) "." }
+                    @if prediction.writable { (badge("good", "writes continue")) } @else { (badge("bad", "no writes")) }
+                    " " strong { (prediction.reason) "." }
                     @for other in prediction.alternatives.iter().filter_map(|it| it.primary.as_ref()) {
                         " Chance could also select " (other) "."
                     }
@@ -118,7 +137,7 @@ impl GroupPage {
                     summary { "Decisions: " (prediction.steps.len()) }
                     ol {
                         @for step in &prediction.steps {
-                            li { small { "after " (duration(step.after_ms)) } " " (step.reason) }
+                            li { small { "after " (format_ms(step.after_ms)) } " " (step.reason) }
                         }
                     }
                 }

@@ -1,9 +1,9 @@
 //! What has happened in a group: the changes of its primary, and its events.
 
-use super::duration;
 use fsm::group::timings::FailoverTimings;
 use maud::{Markup, html};
 use shared::event::GroupEvent;
+use shared::span::format_ms;
 
 #[derive(Default)]
 pub(crate) struct GroupHistory {
@@ -29,7 +29,7 @@ impl GroupHistory {
                 @for (event, timings) in changes {
                     figure {
                         figcaption {
-                            strong { (duration(timings.total())) }
+                            strong { (format_ms(timings.total())) }
                             @if let Some(node) = &event.node { " to " (node) }
                             " " (time(event))
                         }
@@ -66,7 +66,7 @@ fn bar(timings: &FailoverTimings, longest: u64) -> Markup {
             @for (stage, start, ms) in parts { rect.(stage) x=(start) width=(ms) height="1" {} }
         }
         @for (stage, ms) in timings.stages() {
-            small.stage.(stage) { (stage.replace('_', " ")) " " (duration(ms)) } " "
+            small.stage.(stage) { (stage.replace('_', " ")) " " (format_ms(ms)) } " "
         }
     }
 }

@@ -10,6 +10,8 @@ use shared::size::format_bytes;
 
 /// The others are found by their names.
 const SHOWN: usize = 100;
+const COLUMNS: [&str; 6] =
+    ["Formation", "State", "Primary", "Nodes reporting", "Lag", "Last backup"];
 
 /// What the list shows of a formation.
 pub(crate) struct FormationLine {
@@ -20,6 +22,7 @@ pub(crate) struct FormationLine {
     reporting: usize,
     lag_bytes: Option<u64>,
     replay_bytes: Option<u64>,
+    last_backup: Option<String>,
 }
 
 impl FormationLine {
@@ -32,6 +35,7 @@ impl FormationLine {
             reporting: group.ids().filter(|id| group.is_reporting(*id)).count(),
             lag_bytes: status.nodes.iter().filter_map(|node| node.lag_bytes).max(),
             replay_bytes: replays.filter(ReplayStatus::is_notable).map(|it| it.bytes).max(),
+            last_backup: status.backups.as_ref().and_then(|it| it.age(group.now.wall)),
             name: status.formation,
             primary: status.primary,
         }
@@ -39,16 +43,16 @@ impl FormationLine {
 
     fn render(&self) -> Markup {
         html! {
-            li id={ "formation-" (self.name) } {
-                a href={ "?formation=" (self.name) } {
-                    strong { (self.name) } " " (self.condition.badge())
-                    small {
-                        @if let Some(primary) = &self.primary { "primary " (primary) " · " }
-                        (self.reporting) " of " (self.nodes) " nodes report"
-                        @if let Some(lag) = self.lag_bytes { " · lag " (format_bytes(lag)) }
-                        @if let Some(bytes) = self.replay_bytes { " · " (format_bytes(bytes)) " to replay" }
-                    }
+            tr id={ "formation-" (self.name) } {
+                th scope="row" { a href={ "?formation=" (self.name) } { (self.name) } }
+                td { (self.condition.badge()) }
+                td { @if let Some(primary) = &self.primary { (primary) } }
+                td { (self.reporting) " of " (self.nodes) }
+                td {
+                    @if let Some(lag) = self.lag_bytes { (format_bytes(lag)) }
+                    @if let Some(bytes) = self.replay_bytes { ", " (format_bytes(bytes)) " to replay" }
                 }
+                td { (self.last_backup.as_deref().unwrap_or("none")) }
             }
         }
     }
@@ -71,10 +75,12 @@ pub(crate) fn overview(mut lines: Vec<FormationLine>, find: &str, list: &Monitor
         }
         (warnings(&list.warnings))
         form role="search" {
-            input type="search" name="find" value=(find) aria-label="Part of a name";
-            " " button { "Find" }
+            input type="search" name="find" value=(find) aria-label="Part of a name" placeholder="Filter by name";
         }
-        ul.formations { @for line in found.iter().take(SHOWN) { (line.render()) } }
+        table.formations {
+            thead { tr { @for name in COLUMNS { th { (name) } } } }
+            tbody { @for line in found.iter().take(SHOWN) { (line.render()) } }
+        }
         @if found.is_empty() { p { "No formation has such a name." } }
         @if found.len() > SHOWN { p { (found.len() - SHOWN) " more: find them by name." } }
     }

@@ -128,9 +128,20 @@ async function act(base, post) {
   }
 }
 
+/** The clipboard's own interface is missing on pages without HTTPS. */
+function copy(element) {
+  getSelection().selectAllChildren(element);
+  byId("result").textContent = document.execCommand("copy") ? "Copied" : "Selected: copy it with Ctrl-C";
+}
+
+byId("content").addEventListener("input", ({ target }) => {
+  history.replaceState(null, "", `?find=${encodeURIComponent(target.value)}`);
+  connect();
+});
 byId("content").addEventListener("click", (event) => {
   const { target } = event;
   if (target.matches("[data-action]")) askToConfirm(target);
+  if (target.matches("[data-copy]")) copy(target.nextElementSibling);
   if (target.matches("[data-in-place]") && !event.ctrlKey && !event.metaKey) {
     event.preventDefault();
     history.replaceState(null, "", target.href);

@@ -1,17 +1,21 @@
 //! A group as a tree: each node hangs on the one that it is assigned to stream from.
 
-use super::{badge, duration, warnings};
+use super::curve::curve;
+use super::{badge, warnings};
+use crate::lags::GroupLags;
 use maud::{Markup, html};
 use serde_json::json;
 use shared::api::{GroupStatus, NodeStatus, OperatorAction, ReplayStatus};
 use shared::report::Lease;
 use shared::size::format_bytes;
+use shared::span::format_ms;
 use shared::state::NodeState;
 
 pub(super) struct GroupPicture<'a> {
     pub status: &'a GroupStatus,
     pub lease_ms: u64,
     pub may_act: bool,
+    pub lags: &'a GroupLags,
 }
 
 /// The class of a node's color.
@@ -51,6 +55,9 @@ impl GroupPicture<'_> {
     }
 
     fn edge(&self, node: &NodeStatus) -> Markup {
+        if !self.status.knows_replication() {
+            return html! { div.edge.broken { span { "unknown" } small { "no primary reports" } } };
+        }
         let (class, kind) = if self.status.standby_cluster.is_some() && node.pg_running {
             ("async", "follows")
         } else if node.sync_state.is_none() {
@@ -65,7 +72,7 @@ impl GroupPicture<'_> {
                 span { (kind) }
                 small {
                     "lag " (node.lag_bytes.map_or_else(|| "unknown".to_owned(), format_bytes))
-                    @if let Some(ms) = node.lag_ms.filter(|ms| *ms > 0) { ", " (duration(ms)) }
+                    @if let Some(ms) = node.lag_ms.filter(|ms| *ms > 0) { ", " (format_ms(ms)) }
                     @if let Some(replay) = node.replay.filter(ReplayStatus::is_notable) {
                         br; (format_bytes(replay.bytes)) " to replay"
                     }
@@ -89,8 +96,13 @@ impl GroupPicture<'_> {
                     @if let Some((timeline, lsn)) = node.timeline.zip(node.lsn) {
                         br; "timeline " (timeline) " at " (lsn)
                     }
+                    @if let Some(version) = node.pg_version.as_ref().and_then(|it| it.split(' ').next()) { br; "PostgreSQL " (version) }
+                    @if let Some(version) = &node.keeper_version { " · keeper " (version) }
+                    @if let Some(free) = node.disk_free_bytes { br; (format_bytes(free)) " free" }
+                    @if let Some(replay) = node.replay { " · " (format_bytes(replay.bytes)) " to replay" }
                     @if node.goal_state != node.reported_state { br; "goal: " (node.goal_state) }
                 }
+                div { @if node.upstream.is_some() { (curve(self.lags, node.id)) } }
                 div { (self.progress(node)) }
                 (warnings(&node.warnings))
                 @if self.may_act { div.actions { (self.actions(node)) } }
@@ -102,7 +114,7 @@ impl GroupPicture<'_> {
         html! {
             @if let (true, Some(Lease::For { ms })) = (self.is_primary(node), self.status.lease_left) {
                 @let left = ms.min(self.lease_ms);
-                label { "lease " progress max=(self.lease_ms) value=(left) {} " " (duration(left)) }
+                label { "lease " progress max=(self.lease_ms) value=(left) {} " " (format_ms(left)) }
             }
             @if let Some(step) = &node.step {
                 label {
@@ -133,6 +145,13 @@ impl GroupPicture<'_> {
             @if is_candidate && self.status.primary.is_some() {
                 @let action = OperatorAction::Switchover { to: Some(name.clone()) };
                 (button("Switch over", format!("Switch over to {name}"), action))
+            }
+            @if on && node.health == "ok" {
+                (button("Restart", format!("Restart {name}"), OperatorAction::Restart { node: name.clone() }))
+                @if node.upstream.is_some() {
+                    @let title = format!("Reinit {name}: replace its data by a new copy");
+                    (button("Reinit", title, OperatorAction::Reinit { node: name.clone() }))
+                }
             }
         }
     }

@@ -264,10 +264,14 @@ fn gets_no_orders(record: &GroupRecord, id: NodeId) -> bool {
     record.nodes.get(&id).is_some_and(|node| node.absent)
 }
 
-/// Whether the node's certificate has its former address.
+/// Whether the node's certificate has a former address, of the node or of the load balancer.
 fn has_moved(record: &GroupRecord, id: NodeId, report: &NodeReport) -> bool {
     let (node, certificate) = (record.nodes.get(&id), report.certificate.as_ref());
-    node.zip(certificate).is_some_and(|(node, certificate)| node.host != certificate.host)
+    let Some((node, certificate)) = node.zip(certificate) else { return false };
+    // A keeper of 0.2.0 does not report the name of the load balancer.
+    node.host != certificate.host
+        || report.readiness.is_some()
+            && certificate.balancer.as_ref() != record.settings.balancer_host()
 }
 
 /// Why a report is rejected.

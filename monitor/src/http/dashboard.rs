@@ -76,11 +76,7 @@ pub(super) async fn stream(
     let ended = async move { drop(timeout(STREAM_SPAN, stopping.wait_for(|it| *it)).await) };
     let event =
         |content: Markup| Ok::<_, Infallible>(Event::default().data(content.0.replace('\r', "")));
-    // nginx would otherwise collect the events.
-    Ok((
-        [("x-accel-buffering", "no")],
-        Sse::new(iter([first]).chain(later).take_until(ended).map(event)),
-    ))
+    Ok(([super::UNBUFFERED], Sse::new(iter([first]).chain(later).take_until(ended).map(event))))
 }
 
 struct OpenPage {
@@ -123,6 +119,7 @@ impl OpenPage {
         let if_dies = self.wanted.if_dies.clone();
         let mut page =
             on_a_copy(group, move |group| Ok(GroupPage::of(group, if_dies.as_ref()))).await?;
+        page.lags = self.service.lags.of(&page.status.formation);
         self.service.complete_status(group, &mut page.status, &page.timers);
         if self.service.leadership().period().is_none() {
             // Nothing is decided, so the prediction does not hold.

@@ -5,16 +5,15 @@
 
 use super::events::read;
 use super::extract::{PathPart, UrlParameters};
-use super::{HttpResult, HttpState};
+use super::{HttpResult, HttpState, UNBUFFERED};
 use crate::group::GroupHandle;
 use crate::service::MonitorService;
 use crate::store::RecordStore;
-use axum::response::Sse;
 use axum::response::sse::{Event as SseEvent, KeepAlive};
+use axum::response::{IntoResponse, Sse};
 use fsm::Millis;
 use fsm::explain::status::status;
 use fsm::group::GroupSnapshot;
-use futures::Stream;
 use serde::Deserialize;
 use shared::api::GroupStatus;
 use shared::event::GroupEvent;
@@ -189,7 +188,7 @@ pub(super) async fn stream(
     path: PathPart,
     UrlParameters(parameters): UrlParameters<StreamParameters>,
     headers: axum::http::HeaderMap,
-) -> HttpResult<Sse<impl Stream<Item = Result<SseEvent, Infallible>>>> {
+) -> HttpResult<impl IntoResponse> {
     let formation: FormationId = path.parse("formation")?;
     let group = service.group(&formation)?;
     // A browser that reconnects sends the id of its last event.
@@ -206,7 +205,7 @@ pub(super) async fn stream(
     };
     let sent = futures::stream::unfold(follower, |mut follower| async {
         let sent = follower.next().await?;
-        Some((Ok(sent.into_event()), follower))
+        Some((Ok::<_, Infallible>(sent.into_event()), follower))
     });
-    Ok(Sse::new(sent).keep_alive(KeepAlive::new().interval(SIGN_OF_LIFE)))
+    Ok(([UNBUFFERED], Sse::new(sent).keep_alive(KeepAlive::new().interval(SIGN_OF_LIFE))))
 }

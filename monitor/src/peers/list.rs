@@ -39,7 +39,7 @@ impl PeersView {
             ));
         } else if list.leader.is_none() {
             warnings.push(format!(
-                "no monitor leads, so there is no failover: that needs {} of the {} monitors with a vote; if they have moved, give each --peers with all new URLs; if they are lost for good, use 'pgtandem-monitor rescue'",
+                "no monitor leads, so there is no failover: that needs {} of the {} monitors with a vote; start them; if they have moved, give each --peers with all new URLs; if they are lost for good, use 'pgtandem-monitor rescue'",
                 self.needed, list.voters
             ));
         }

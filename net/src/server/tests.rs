@@ -208,7 +208,7 @@ async fn requests_are_answered_before_the_server_ends() -> Result<()> {
 /// Issues a certificate for a node and lets the server answer with it.
 fn certify_node(server: &TestServer, authority: &CertificateAuthority, name: &str) -> Result<()> {
     let key = NodeKey::create()?;
-    let issued = authority.certify_node(&key.request, name, "127.0.0.1")?;
+    let issued = authority.certify_node(&key.request, name, &["127.0.0.1"])?;
     server.certificate.send_replace(Some(node::server(&key.private_key, &issued.chain)?));
     Ok(())
 }
@@ -266,7 +266,7 @@ async fn each_client_gets_a_certificate_that_it_can_verify() -> Result<()> {
     let (own, signer) =
         (CertificateAuthority::open(&own, None)?, CertificateAuthority::open(&of_operator, None)?);
     let key = NodeKey::create()?;
-    let issued = signer.certify_node(&key.request, "monitor.example.com", "127.0.0.1")?;
+    let issued = signer.certify_node(&key.request, "monitor.example.com", &["127.0.0.1"])?;
     let dir = tempfile::tempdir()?;
     let (certificate, private_key) = (dir.path().join("monitor.crt"), dir.path().join("key"));
     std::fs::write(&certificate, issued.chain)?;

@@ -122,6 +122,9 @@ pub struct IssuedCertificate {
     pub renew_at: Timestamp,
     /// When it ends.
     pub ends_at: Timestamp,
+    /// The load balancer's name in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub balancer: Option<String>,
 }
 
 fn join() -> TokenRole {

@@ -2,6 +2,7 @@
 
 use super::access::TokenRole;
 use crate::Timestamp;
+use crate::application::ApplicationLogin;
 use crate::backup::{BackupKind, RestoreTarget};
 use crate::ids::{NodeName, Revision, TimelineId};
 use crate::pgsettings::is_privileged;
@@ -55,6 +56,17 @@ pub enum OperatorAction {
         key: String,
         /// The value, as text; "default" resets it.
         value: String,
+        /// Accepts that writes wait for standbys that are down.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
+    },
+    /// Creates a role, its database and its access rules.
+    CreateApplication {
+        /// The role and the database.
+        login: Box<ApplicationLogin>,
+        /// The addresses of the access rules, such as 10.0.0.0/24; none: the networks of each node.
+        #[serde(default)]
+        from: Vec<String>,
     },
     /// Changes settings of PostgreSQL.
     Configure {
@@ -253,7 +265,9 @@ impl OperatorAction {
             | Self::EndDrill
             | Self::VerifyBackup { .. }
             | Self::Cancel { .. } => (Operator, Nodes),
-            Self::AcceptTimeline { .. } | Self::AcceptArchive => (Admin, Primary),
+            Self::AcceptTimeline { .. } | Self::AcceptArchive | Self::CreateApplication { .. } => {
+                (Admin, Primary)
+            }
             Self::Failover { allow_data_loss, .. } => (admin_if(*allow_data_loss), Primary),
             Self::Restore { dry_run, .. } => (admin_if(!dry_run), Primary),
             Self::Switchover { .. } | Self::Promote { .. } | Self::Backup { .. } => {

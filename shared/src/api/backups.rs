@@ -74,11 +74,7 @@ impl BackupStatus {
 
     /// The age of the last backup, for display.
     pub fn age(&self, now: Timestamp) -> Option<String> {
-        Some(match (now - self.last_backup_at?).num_seconds().max(0) {
-            seconds @ ..120 => format!("{seconds} s ago"),
-            seconds @ ..7200 => format!("{} min ago", seconds / 60),
-            seconds @ ..172_800 => format!("{} h ago", seconds / 3600),
-            seconds => format!("{} days ago", seconds / 86_400),
-        })
+        let seconds = (now - self.last_backup_at?).num_seconds().max(1).unsigned_abs();
+        Some(format!("{} ago", crate::span::format_ms(seconds.saturating_mul(1000))))
     }
 }

@@ -1,5 +1,6 @@
 //! What a keeper has found out about the conditions of a failover, and what it has restored.
 
+use crate::application::ApplicationReport;
 use crate::ids::NodeId;
 use crate::lsn::Lsn;
 use crate::named::named;
@@ -77,6 +78,9 @@ pub struct NodeReadiness {
     /// The passwords of the roles that it has. Older keepers omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub passwords: Option<HeldPasswords>,
+    /// The result of the application in its assignment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub application: Option<ApplicationReport>,
 }
 
 /// The newest passwords that a keeper has.

@@ -106,6 +106,7 @@ impl SimMachine {
     /// PostgreSQL answers with it as soon as it runs.
     fn certificate(&self) -> ServedCertificate {
         ServedCertificate {
+            balancer: None,
             authorities: Vec::new(),
             host: String::new(),
             ends_at: Timestamp::MAX_UTC,

@@ -75,6 +75,7 @@ fn figure(word: &str, before: &str, after: &str) -> String {
         (true, _) if UNITS.contains(&after) => word.replace(core, "0"),
         (true, _) if COUNTED.contains(&before) => word.replace(core, "N"),
         (false, true) if LARGE_UNITS.contains(&core) => word.replace(core, "B"),
+        (false, true) if core == "s" => word.replace(core, "ms"),
         _ => word.to_owned(),
     }
 }

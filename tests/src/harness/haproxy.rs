@@ -89,3 +89,13 @@ fn accepts(path: &Path) -> Result<()> {
     ensure!(output.status.success() && !errors.contains("WARNING"), "{errors}");
     Ok(())
 }
+
+/// Opens one connection, which may have to wait, and returns the port of its server. Fails on a standby.
+pub async fn reaches_primary(address: SocketAddr) -> Result<u16> {
+    let (client, connection) =
+        super::sql::config(&[address]).connect(tokio_postgres::NoTls).await?;
+    tokio::spawn(connection);
+    let row =
+        client.query_one("select inet_server_port() where not pg_is_in_recovery()", &[]).await?;
+    Ok(row.try_get::<_, i32>(0)?.try_into()?)
+}

@@ -36,10 +36,15 @@ impl CommandAnswer {
 impl TestCluster {
     /// Runs `pgtandem` with `--json`.
     pub async fn pgtandem(&self, arguments: &[&str]) -> Result<CommandAnswer> {
+        self.pgtandem_as_text(&[&["--json"], arguments].concat()).await
+    }
+
+    /// Runs `pgtandem` as people do.
+    pub async fn pgtandem_as_text(&self, arguments: &[&str]) -> Result<CommandAnswer> {
         let mut command = command(&binaries::ours("pgtandem")?);
         self.monitor().access().of_operator(&mut command);
         let mut command = Command::from(command);
-        command.args(["--monitor", &self.monitor().url(), "--json"]).args(arguments);
+        command.args(["--monitor", &self.monitor().url()]).args(arguments);
         command.kill_on_drop(true);
         let output = tokio::time::timeout(LIMIT, command.output()).await;
         let output = output.with_context(|| format!("pgtandem {arguments:?} does not end"))??;

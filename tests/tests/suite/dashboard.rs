@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use tests::harness::browser::{ENTER, TestBrowser};
 use tests::harness::{NodeOptions, TestCluster};
 
-const DESK: (u32, u32) = (1200, 900);
+const DESK: (u32, u32) = (1200, 1250);
 const PHONE: (u32, u32) = (360, 1300);
 /// A keeper's text, which must not become HTML.
 const ZONE: &str = "<b>east</b>";
@@ -45,7 +45,16 @@ async fn shows_a_failover_and_switches_back() -> Result<()> {
     ensure!(browser.text("[data-action]").await?.is_empty(), "a viewer has buttons");
     browser.shows("#prediction", &format!("What if {name} died?")).await?;
 
-    old.kill_both()?;
+    browser.shows("#summary.good", "2 standbys follow it").await?;
+    browser.shows("#nodes", "replay lag in the last 5 min").await?;
+    browser.shows(&card, "PostgreSQL 1").await?;
+    browser.choose("[data-copy]").await?;
+    browser.shows("#result", "Copied").await?;
+
+    old.freeze()?;
+    browser.shows("#summary.bad", "failover in").await?;
+    browser.inspect(DESK, "light", &file("silent")).await?;
+    old.kill_all()?;
     browser.shows(&card, "failed").await?;
     browser.shows("#changes", "first commit").await?;
     browser.shows("#events", "is elected").await?;
@@ -74,15 +83,7 @@ async fn shows_a_failover_and_switches_back() -> Result<()> {
     restore().await?;
     browser.shows("h1", "healthy").await?;
 
-    let standby = standby.name();
-    browser.choose(&format!("[href$='if_dies={standby}']")).await?;
-    browser.shows("#prediction", &format!("{name} would be the primary")).await?;
-    browser.choose("#events summary").await?;
-    confirm(&browser, &format!("Begin maintenance of {standby}")).await?;
-    browser.shows("h1", "degraded").await?;
-    browser.shows("details[open]", "evidence").await?;
-    browser.inspect(PHONE, "dark", &file("phone")).await?;
-    confirm(&browser, &format!("End maintenance of {standby}")).await?;
+    operate_standby(&cluster, &browser, name, standby.name()).await?;
 
     ensure!(cluster.pgtandem(&["token", "revoke", &token]).await?.code == 0);
     cluster.monitor().kill()?;
@@ -102,8 +103,11 @@ async fn a_follower_shows_the_formations_through_a_change_of_the_leader() -> Res
     let browser =
         TestBrowser::open(cluster.sandbox(), &cluster.monitor_named("mon2")?.url()).await?;
     browser.shows("#formation-billing", "no nodes").await?;
-    browser.shows(".formations > :first-child", "primary node1").await?;
+    browser.shows("tbody > :first-child", "node1").await?;
     browser.inspect(DESK, "light", &file("formations")).await?;
+    browser.evaluate("document.querySelector('[name=find]').focus()").await?;
+    browser.press("defa").await?;
+    browser.shows("tbody > :only-child", "default").await?;
     browser.choose("#formation-default a").await?;
     browser.shows("article", ZONE).await?;
     cluster.make_leader(cluster.monitor()).await?;
@@ -114,4 +118,27 @@ async fn a_follower_shows_the_formations_through_a_change_of_the_leader() -> Res
     ensure!(browser.evaluate(foreign).await? == false);
     browser.close().await?;
     cluster.pass()
+}
+
+async fn operate_standby(
+    cluster: &TestCluster,
+    browser: &TestBrowser,
+    name: &str,
+    standby: &str,
+) -> Result<()> {
+    browser.choose(&format!("[href$='if_dies={standby}']")).await?;
+    browser.shows("#prediction", &format!("{name} would be the primary")).await?;
+    browser.choose("#events summary").await?;
+    confirm(browser, &format!("Begin maintenance of {standby}")).await?;
+    browser.shows("h1", "degraded").await?;
+    browser.shows("details[open]", "evidence").await?;
+    browser.inspect(PHONE, "dark", &file("phone")).await?;
+    confirm(browser, &format!("End maintenance of {standby}")).await?;
+    for action in
+        [format!("Restart {standby}"), format!("Reinit {standby}: replace its data by a new copy")]
+    {
+        cluster.settled().await?;
+        confirm(browser, &action).await?;
+    }
+    Ok(())
 }

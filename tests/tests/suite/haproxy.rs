@@ -2,10 +2,11 @@
 //! of the primary, and there are never two primaries.
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-use tests::harness::haproxy::RunningHaproxy;
+use tests::harness::haproxy::{RunningHaproxy, reaches_primary};
 use tests::harness::roles::RoleWatch;
 use tests::harness::sql::SqlSession;
 use tests::harness::wait::{DEADLINE, eventually};
@@ -82,6 +83,7 @@ async fn leads_clients_through_every_change() -> Result<()> {
     let roles = RoleWatch::watch(&cluster).await?;
     lead_to("the primary", haproxy.rw(), &[cluster.primary().await?]).await?;
     reads_go_to_standbys_that_are_near(&cluster, &haproxy).await?;
+    a_new_keeper_cuts_no_session(&cluster, &haproxy).await?;
     let workload = ClientWorkload::start(haproxy.rw(), &[haproxy.rw()]).await?;
     let both = (&haproxy, &workload);
     changes("switchover", &cluster, both, async |_| {
@@ -89,7 +91,10 @@ async fn leads_clients_through_every_change() -> Result<()> {
     })
     .await?;
     cluster.settled().await?;
-    let killed = changes("killed", &cluster, both, async |old| old.kill_both()).await?;
+    let killed = changes("killed", &cluster, both, async |old| {
+        a_connection_waits(&cluster, &haproxy, old).await
+    })
+    .await?;
     killed.start_keeper()?;
     cluster.settled().await?;
     let frozen = changes("frozen", &cluster, both, async |old| old.freeze()).await?;
@@ -143,4 +148,43 @@ async fn session_with(address: SocketAddr, node: &ClusterNode) -> Result<SqlSess
         }
     }
     None.with_context(|| format!("no session gets to {}", node.name()))
+}
+
+/// HAProxy's checks fail meanwhile.
+async fn a_new_keeper_cuts_no_session(
+    cluster: &TestCluster,
+    haproxy: &RunningHaproxy,
+) -> Result<()> {
+    let (primary, session) = (cluster.primary().await?, SqlSession::connect(haproxy.rw()).await?);
+    let plan = cluster.pgtandem(&["haproxy"]).await?.json;
+    let interval_ms = plan
+        .pointer("/check_ms/interval")
+        .and_then(serde_json::Value::as_f64)
+        .context("no interval")?;
+    primary.signal_keeper(Signal::USR2)?;
+    primary.keeper_ends().await?;
+    session.run(&format!("select pg_sleep({})", interval_ms * 1.6 / 1000.0)).await?;
+    ensure!(reaches_primary(haproxy.rw()).await? == primary.port());
+    primary.start_keeper()?;
+    cluster.settled().await?;
+    session.run("select").await
+}
+
+/// The pause makes sure that it begins while there is no primary.
+async fn a_connection_waits(
+    cluster: &TestCluster,
+    haproxy: &RunningHaproxy,
+    old: &ClusterNode,
+) -> Result<()> {
+    cluster.perform(&["pause"]).await?;
+    old.kill_both()?;
+    cluster
+        .wait_until("a failed primary", |status| {
+            status.summary.as_ref().is_some_and(|it| it.text.contains("has failed"))
+        })
+        .await?;
+    let (reached, _) =
+        tokio::try_join!(reaches_primary(haproxy.rw()), cluster.perform(&["resume"]))?;
+    ensure!(reached != old.port());
+    Ok(())
 }

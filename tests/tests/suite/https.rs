@@ -305,7 +305,7 @@ async fn a_certificate_of_the_operator_can_be_added() -> Result<()> {
     let authority = StoredAuthority::create()?;
     let key = NodeKey::create()?;
     let signer = CertificateAuthority::open(&authority, None)?;
-    let issued = signer.certify_node(&key.request, NAME, "127.0.0.1")?;
+    let issued = signer.certify_node(&key.request, NAME, &["127.0.0.1"])?;
     let dir = cluster.sandbox().dir("certificate")?;
     let mut arguments = Vec::new();
     for (option, text) in [("--tls-cert", &issued.chain), ("--tls-key", &key.private_key)] {

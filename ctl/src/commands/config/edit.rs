@@ -27,9 +27,7 @@ pub(super) async fn edit(
     let kept = |failure: CommandFailure, lines: &[SettingLine]| keep(&failure, &path, lines);
     open(&path).await.map_err(|failure| kept(failure, &[]))?;
     let text = read(&path).map_err(|failure| kept(failure, &[]))?;
-    let lines = parse(&text).map_err(|message| {
-        kept(CommandFailure::new(CommandExit::BadArguments, "bad_value", message), &[])
-    })?;
+    let lines = parse(&text).map_err(|message| kept(CommandFailure::bad_value(message), &[]))?;
     let changes = difference(&before, &lines);
     if changes.is_empty() {
         remove(&path);
@@ -241,11 +239,7 @@ mod tests {
     #[test]
     fn faults_are_shown_with_their_lines() {
         let lines = parse("\nwork_mem = 1\nfoo = 2").unwrap();
-        let failure = CommandFailure::new(
-            CommandExit::BadArguments,
-            "bad_value",
-            "foo: no\nwork_mem: '1' is bad",
-        );
+        let failure = CommandFailure::bad_value("foo: no\nwork_mem: '1' is bad");
         let error = keep(&failure, Path::new("/tmp/x"), &lines).to_api_error();
         let expected =
             "line 3: foo: no\nline 2: work_mem: '1' is bad\nyour text is saved in /tmp/x";

@@ -5,6 +5,7 @@
 
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
+use rustix::process::{Pid, Signal, kill_process};
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -185,7 +186,7 @@ impl DemoCluster {
             drop(keeper.wait());
         }
         if let Some(pid) = postmaster {
-            signal(pid, "-KILL");
+            signal(pid, Signal::KILL);
         }
         Ok(())
     }
@@ -275,7 +276,7 @@ impl DemoCluster {
     pub(super) fn stop(&mut self) {
         for node in &mut self.nodes {
             if let Some(keeper) = &node.keeper {
-                signal(keeper.id(), "-INT");
+                signal(keeper.id(), Signal::INT);
             }
         }
         let deadline = Instant::now() + STOP_TIMEOUT;
@@ -285,13 +286,13 @@ impl DemoCluster {
             }
         }
         for mut monitor in self.monitors.iter_mut().filter_map(|monitor| monitor.process.take()) {
-            signal(monitor.id(), "-INT");
+            signal(monitor.id(), Signal::INT);
             wait(&mut monitor, Instant::now() + STOP_TIMEOUT);
         }
         let of_nodes = self.nodes.iter().map(|node| self.postmaster(&node.name, "data"));
         let of_monitors = self.monitors.iter().map(|it| self.postmaster(&it.name, "pgdata"));
         for pid in of_nodes.chain(of_monitors).flatten() {
-            signal(pid, "-QUIT");
+            signal(pid, Signal::QUIT);
         }
         drop(std::fs::remove_dir_all(&self.dir));
         self.kept = true;
@@ -317,9 +318,7 @@ fn wait(child: &mut Child, deadline: Instant) {
     drop(child.wait());
 }
 
-/// Uses kill(1), since this crate makes no system calls itself.
-fn signal(pid: u32, signal: &str) {
-    let ended =
-        Command::new("kill").arg(signal).arg(pid.to_string()).stderr(Stdio::null()).status();
-    drop(ended);
+fn signal(pid: u32, signal: Signal) {
+    // It may have ended already.
+    let _ = i32::try_from(pid).ok().and_then(Pid::from_raw).map(|pid| kill_process(pid, signal));
 }

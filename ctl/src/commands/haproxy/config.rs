@@ -1,6 +1,7 @@
 //! The configuration file, for HAProxy 2.4 and later. docs/guides/load-balancers.md explains it.
 
 use super::plan::{HaproxyPlan, HaproxyServer, HostPort, ListenAddress, RunAs};
+use shared::balancer::{AGENT_INTERVAL_MS, HOLD_SECONDS};
 
 /// The check that succeeds on the primary.
 pub(super) const PRIMARY: &str = "OPTIONS /primary";
@@ -10,46 +11,34 @@ pub(super) fn replica(plan: &HaproxyPlan) -> String {
     format!("OPTIONS /replica?lag={}", plan.choices.max_lag)
 }
 
-/// The whole file.
+/// Nothing listens there. HAProxy holds a connection by trying this server again and again.
+const REFUSING: &str = "    server :wait 127.0.0.1:1 backup\n";
+
+/// The whole file. The checks have backends of their own, since they need a longer `timeout connect`.
 pub(super) fn render(plan: &HaproxyPlan) -> String {
-    let mut text = head(plan);
-    let (rw, ro) = (format!("{}-rw", plan.formation), format!("{}-ro", plan.formation));
-    text.push_str(&format!(
-        "\n# To the primary. Sessions are closed when their server is no longer the primary.\n\
-         listen {rw}\n    bind {}\n{}",
-        bind(&plan.choices.listen_rw),
-        checks(plan, PRIMARY)
-    ));
-    for server in &plan.servers {
-        text.push_str(&format!("    server {} {}\n", server.name, checked(server)));
+    let (name, choices) = (&plan.formation, &plan.choices);
+    let (primary, standbys) = (format!("{name}:primary"), format!("{name}:standbys"));
+    let mut parts = vec![
+        head(plan),
+        "\n# To the primary. While there is none, a new connection waits.\n".to_owned(),
+        listener(plan, "rw", &choices.listen_rw, "roundrobin"),
+        tracking(plan, &primary, "", ""),
+        REFUSING.to_owned(),
+        "\n# To the standbys with little lag; if there are none, to the primary.\n".to_owned(),
+        listener(plan, "ro", &choices.listen_ro, "leastconn"),
+        tracking(plan, &standbys, "", ""),
+        // A node's name cannot contain a colon, so these names are unique.
+        tracking(plan, &primary, ":primary", " backup"),
+        REFUSING.to_owned(),
+        "\n# The agent check decides where new connections go. Two failed health checks close the sessions.\n".to_owned(),
+        checks(plan, &primary, PRIMARY, AGENT_INTERVAL_MS),
+        "\n".to_owned(),
+        checks(plan, &standbys, &replica(plan), plan.check.fast_ms),
+    ];
+    if let Some(stats) = &choices.stats {
+        parts.push(format!("\nlisten {name}-stats\n    mode http\n    bind {}\n    stats enable\n    stats uri /\n    stats refresh 5s\n", bind(stats)));
     }
-    text.push_str(&format!(
-        "\n# To the standbys with little lag; if there are none, to the primary.\n\
-         listen {ro}\n    bind {}\n    balance leastconn\n{}",
-        bind(&plan.choices.listen_ro),
-        checks(plan, &replica(plan))
-    ));
-    for server in &plan.servers {
-        text.push_str(&format!("    server {} {}\n", server.name, checked(server)));
-    }
-    for server in &plan.servers {
-        // A node's name cannot contain a colon, so this name is unique. The server follows the state of the one
-        // above.
-        text.push_str(&format!(
-            "    server {name}:primary {} track {rw}/{name} backup{}\n",
-            server.postgres,
-            lookup(&server.postgres),
-            name = server.name,
-        ));
-    }
-    if let Some(stats) = &plan.choices.stats {
-        text.push_str(&format!(
-            "\nlisten {}-stats\n    mode http\n    bind {}\n    stats enable\n    stats uri /\n    stats refresh 5s\n",
-            plan.formation,
-            bind(stats)
-        ));
-    }
-    text
+    parts.concat()
 }
 
 fn head(plan: &HaproxyPlan) -> String {
@@ -60,28 +49,56 @@ fn head(plan: &HaproxyPlan) -> String {
         .map(|RunAs { user, group }| format!("    user {user}\n    group {group}\n"));
     format!(
         "# Formation {}: made by `pgtandem haproxy`; run it again after nodes were added, dropped or moved.\n\
-         global\n    log stdout format raw daemon notice\n{}\n\
-         defaults\n    mode tcp\n    log global\n    \
-         # If a server rejects a connection, another one is tried.\n    \
-         retries 3\n    option redispatch 1\n    timeout connect {}ms\n    timeout check {}ms\n    \
+         global\n    log stdout format raw daemon notice\n    max-spread-checks 1\n{}\n\
+         defaults\n    mode tcp\n    log global\n    timeout connect {check}ms\n    timeout check {check}ms\n    \
          # HAProxy does not close idle sessions; keepalives detect dead peers.\n    \
          timeout client 24h\n    timeout server 24h\n    timeout client-fin 30s\n    timeout server-fin 30s\n    \
          option clitcpka\n    option srvtcpka\n",
         plan.formation,
         run_as.unwrap_or_default(),
-        plan.connect_ms,
-        plan.check.timeout_ms
+        check = plan.check.timeout_ms
     )
 }
 
-/// Two consecutive checks must fail, so that one lost packet does not close sessions. One successful check is enough,
-/// since the keeper's answer is reliable.
-fn checks(plan: &HaproxyPlan, question: &str) -> String {
+/// HAProxy pauses for `timeout connect` between two attempts, at most for a second.
+fn listener(plan: &HaproxyPlan, kind: &str, address: &ListenAddress, balance: &str) -> String {
+    let connect_ms = plan.choices.connect_ms;
+    let retries = u64::from(HOLD_SECONDS) * 1000 / connect_ms.clamp(1, 1000);
     format!(
-        "    option httpchk {question}\n    http-check expect status 200\n    \
-         default-server inter {}ms fastinter {fast}ms downinter {fast}ms fall 2 rise 1 on-marked-down shutdown-sessions\n",
+        "listen {}-{kind}\n    bind {}\n    balance {balance}\n    timeout connect {connect_ms}ms\n    retries {retries}\n    \
+         option redispatch 1\n    default-server on-marked-down shutdown-sessions\n",
+        plan.formation,
+        bind(address)
+    )
+}
+
+fn tracking(plan: &HaproxyPlan, backend: &str, suffix: &str, options: &str) -> String {
+    let line = |HaproxyServer { name, postgres, .. }: &HaproxyServer| {
+        format!(
+            "    server {name}{suffix} {postgres} track {backend}/{name}{options}{}\n",
+            lookup(postgres)
+        )
+    };
+    plan.servers.iter().map(line).collect()
+}
+
+/// One successful check is enough, since the keeper's answer is reliable.
+fn checks(plan: &HaproxyPlan, backend: &str, question: &str, fast_ms: u64) -> String {
+    let agent = question.replace("OPTIONS", "GET")
+        + if question.contains('?') { "&agent" } else { "?agent" };
+    let line = |HaproxyServer { name, keeper, .. }: &HaproxyServer| {
+        format!(
+            "    server {name} {keeper} check agent-check agent-port {} agent-send \"{agent} HTTP/1.0\\r\\n\\r\\n\"{}\n",
+            keeper.port,
+            lookup(keeper)
+        )
+    };
+    format!(
+        "backend {backend}\n    option httpchk {question}\n    http-check expect status 200\n    \
+         default-server inter {}ms fastinter {}ms downinter {fast_ms}ms fall 2 rise 1 agent-inter {fast_ms}ms\n{}",
         plan.check.interval_ms,
-        fast = plan.check.fast_ms
+        plan.check.grace_ms,
+        plan.servers.iter().map(line).collect::<String>()
     )
 }
 
@@ -90,17 +107,6 @@ fn bind(listen: &ListenAddress) -> String {
         ListenAddress::At(address) if address.host == "::" => format!("{address} v4v6"),
         ListenAddress::Everywhere(_) | ListenAddress::At(_) => listen.to_string(),
     }
-}
-
-/// A server line with the address of its keeper for the checks.
-fn checked(server: &HaproxyServer) -> String {
-    let HaproxyServer { postgres, keeper, .. } = server;
-    let elsewhere = if keeper.host == postgres.host {
-        String::new()
-    } else {
-        format!(" addr {}", keeper.host())
-    };
-    format!("{postgres} check{elsewhere} port {}{}", keeper.port, lookup(postgres))
 }
 
 /// A host name that cannot be resolved must not prevent HAProxy from starting.
@@ -129,6 +135,7 @@ mod tests {
             check_interval_ms: None,
             stats: None,
             run_as: None,
+            connect_ms: 100,
         }
     }
 
@@ -233,13 +240,16 @@ mod tests {
         assert_eq!(error.to_api_error().code, 3);
     }
 
-    /// One missed interval and two checks that time out end within the lease, for all timers.
     #[test]
-    fn checks_fit_into_a_lease() {
+    fn sessions_outlast_a_new_keeper_and_end_soon_after_a_failover() {
         for node_timeout_ms in [1000, 3000, 10_000, 3_600_000] {
             let timers = GroupSettings { node_timeout_ms, ..GroupSettings::default() }.timers();
             let check = HaproxyPlan::new(&fixture::status(), &timers, choices()).unwrap().check;
-            assert!(check.longest_ms() <= timers.lease_ms, "{check:?} {timers:?}");
+            assert!(check.grace_ms >= node_timeout_ms);
+            assert!(
+                check.longest_ms() <= node_timeout_ms + timers.lease_ms,
+                "{check:?} {timers:?}"
+            );
         }
     }
 
@@ -268,8 +278,6 @@ mod tests {
             HaproxyPlan::new(&status, &GroupSettings::default().timers(), choices()).unwrap();
         let names: Vec<_> = plan.only_asked_locally().map(ToString::to_string).collect();
         assert_eq!(names, ["node1"]);
-        assert!(
-            render(&plan).contains("server node1 10.0.0.1:5432 check addr 127.0.0.1 port 8008\n")
-        );
+        assert!(render(&plan).contains("server node1 127.0.0.1:8008 check "));
     }
 }

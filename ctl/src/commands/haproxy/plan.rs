@@ -14,9 +14,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// The interval between two checks is this part of a lease. One interval and two checks that time out take at most
-/// three and a half intervals. So a server that does not respond is marked down, and its sessions are closed, within
-/// one lease. That is before the group can have another primary.
+/// The interval between two checks is this part of a lease.
 const CHECKS_IN_A_LEASE: u64 = 4;
 /// The shortest interval. A keeper answers in a few milliseconds, but more checks would only be load.
 const SHORTEST_MS: u64 = 50;
@@ -30,6 +28,8 @@ pub(super) struct HaproxyChoices {
     pub(super) check_interval_ms: Option<u64>,
     pub(super) stats: Option<ListenAddress>,
     pub(super) run_as: Option<RunAs>,
+    /// The time limit for connecting to a server, and the pause between two attempts.
+    pub(super) connect_ms: u64,
 }
 
 impl HaproxyChoices {
@@ -40,7 +40,7 @@ impl HaproxyChoices {
         match [(rw, ro)].into_iter().chain(stats).find(|(a, b)| a.meets(b)) {
             Some((a, b)) => {
                 let message = format!("{a} and {b} overlap: choose another port for one of them");
-                Err(CommandFailure::new(CommandExit::BadArguments, "bad_value", message))
+                Err(CommandFailure::bad_value(message))
             }
             None => Ok(()),
         }
@@ -52,20 +52,22 @@ impl HaproxyChoices {
 pub(super) struct KeeperCheck {
     /// The interval for a server that is up.
     pub(super) interval_ms: u64,
-    /// The interval for a server in transition, or one that is down and may be the next primary.
+    /// The interval for a standby that is down.
     pub(super) fast_ms: u64,
     /// The time limit of a check.
     pub(super) timeout_ms: u64,
+    /// The pause after a failed check, in which a keeper can be replaced.
+    pub(super) grace_ms: u64,
 }
 
 impl KeeperCheck {
-    fn every(interval_ms: u64) -> Self {
-        Self { interval_ms, fast_ms: (interval_ms / 2).max(1), timeout_ms: interval_ms }
+    fn every(interval_ms: u64, grace_ms: u64) -> Self {
+        Self { interval_ms, grace_ms, fast_ms: (interval_ms / 2).max(1), timeout_ms: interval_ms }
     }
 
     /// After this time a server that does not respond is marked down: one interval and two checks that time out.
     pub(super) fn longest_ms(self) -> u64 {
-        self.interval_ms + self.fast_ms + 2 * self.timeout_ms
+        self.interval_ms + self.grace_ms + 2 * self.timeout_ms
     }
 }
 
@@ -84,8 +86,7 @@ pub(super) struct HaproxyPlan {
     /// The servers, by node id.
     pub(super) servers: Vec<HaproxyServer>,
     pub(super) check: KeeperCheck,
-    /// The time limit for connecting to a server.
-    pub(super) connect_ms: u64,
+
     pub(super) choices: HaproxyChoices,
 }
 
@@ -104,16 +105,21 @@ impl HaproxyPlan {
             return Err(CommandFailure::new(CommandExit::Refused, "no_nodes", message));
         }
         let servers = nodes.into_iter().map(HaproxyServer::new).collect::<Result<_, _>>()?;
+        Ok(Self::of(status.formation.clone(), servers, timers, choices))
+    }
+
+    pub(super) fn of(
+        formation: FormationId,
+        servers: Vec<HaproxyServer>,
+        timers: &GroupTimers,
+        choices: HaproxyChoices,
+    ) -> Self {
         let of_lease = (timers.lease_ms / CHECKS_IN_A_LEASE).max(SHORTEST_MS);
-        Ok(Self {
-            formation: status.formation.clone(),
-            servers,
-            check: KeeperCheck::every(choices.check_interval_ms.unwrap_or(of_lease)),
-            // Linux retransmits a lost first packet after a second. A server that takes longer than the node timeout
-            // is being replaced.
-            connect_ms: timers.node_timeout_ms.max(2000),
-            choices,
-        })
+        let check = KeeperCheck::every(
+            choices.check_interval_ms.unwrap_or(of_lease),
+            timers.node_timeout_ms,
+        );
+        Self { formation, servers, check, choices }
     }
 
     /// The nodes whose keepers can only be checked from the same host, although their PostgreSQL listens elsewhere.
@@ -182,11 +188,6 @@ impl fmt::Display for HostPort {
 }
 
 impl HostPort {
-    /// The host alone, with brackets for IPv6.
-    pub(super) fn host(&self) -> String {
-        if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() }
-    }
-
     /// Whether the host is a name that has to be resolved.
     pub(super) fn is_name(&self) -> bool {
         self.host.parse::<IpAddr>().is_err()

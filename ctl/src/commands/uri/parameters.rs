@@ -7,9 +7,9 @@
 //! For other clients see docs/reference/drivers.md.
 
 use super::tls::{SslMode, TlsOptions};
-use super::{ClientLogin, ConnectionOptions, UriServer, escape, escape_but};
-use crate::exit::CommandExit;
+use super::{ClientLogin, ConnectionOptions, UriParameter, UriServer, escape, escape_but};
 use crate::failure::CommandFailure;
+use shared::balancer::HOLD_SECONDS;
 use shared::settings::GroupTimers;
 
 /// The minimum that libpq recommends. A higher value delays clients while a host is down.
@@ -21,12 +21,9 @@ const PROMOTION_SECONDS: u64 = 1;
 /// How many unanswered keepalive probes end an idle connection.
 const PROBES: u64 = 3;
 
-/// A key and its value.
-pub(super) type UriParameter = (&'static str, String);
-
 /// A client, or the library that it is made with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum ClientLibrary {
+pub enum ClientLibrary {
     /// psql, pgbench, psycopg and all others that use libpq 14 or newer; several hosts
     Libpq,
     /// tokio-postgres and postgres for Rust; several hosts, no fallback from a standby to the primary
@@ -35,12 +32,20 @@ pub(super) enum ClientLibrary {
     Sqlx,
     /// pg for Node.js; one host a line, no time limits
     NodePostgres,
+    /// pgjdbc for Java; several hosts
+    Jdbc,
+    /// Npgsql for .NET; several hosts
+    Npgsql,
+    /// pgx for Go; several hosts
+    Pgx,
+    #[value(help = "SQLAlchemy for Python, with psycopg 2 or 3; several hosts")]
+    Sqlalchemy,
 }
 
 /// After how long a client gives up a host that does not answer.
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct ClientTimeouts {
-    /// Time limit for connecting to one host, in seconds; 0: none [default: 2]
+    /// Time limit for connecting to one host, in seconds; 0: none [default: 2, or 30 for a load balancer]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u16).range(..=3600))]
     connect_timeout: Option<u16>,
     /// Seconds without an acknowledgement after which a connection is closed (`tcp_user_timeout` and keepalives); 0:
@@ -56,36 +61,34 @@ impl ClientLibrary {
             Self::TokioPostgres => "tokio-postgres",
             Self::Sqlx => "sqlx",
             Self::NodePostgres => "node-postgres",
+            Self::Jdbc => "jdbc",
+            Self::Npgsql => "npgsql",
+            Self::Pgx => "pgx",
+            Self::Sqlalchemy => "sqlalchemy",
         }
     }
 
     /// Whether one connection string can contain all nodes.
     pub(super) fn takes_several_hosts(self) -> bool {
-        match self {
-            Self::Libpq | Self::TokioPostgres => true,
-            Self::Sqlx | Self::NodePostgres => false,
-        }
+        ![Self::Sqlx, Self::NodePostgres].contains(&self)
     }
 
     /// Whether it accepts an IPv6 address with a zone.
     pub(super) fn takes_zones(self) -> bool {
-        match self {
-            Self::Libpq | Self::TokioPostgres => true,
-            // Their URI parsers reject a zone.
-            Self::Sqlx | Self::NodePostgres => false,
-        }
+        [Self::Libpq, Self::TokioPostgres].contains(&self)
     }
 
     /// The database name in the path.
     pub(super) fn path(self, database: &str) -> String {
-        match self {
-            Self::Libpq | Self::TokioPostgres | Self::Sqlx => escape(database),
-            // It decodes all characters except these (`decodeURI`), which are valid in a path.
-            Self::NodePostgres => escape_but(database, b";:@&=+$,"),
+        // It decodes all characters except these (`decodeURI`), which are valid in a path.
+        if self == Self::NodePostgres {
+            escape_but(database, b";:@&=+$,")
+        } else {
+            escape(database)
         }
     }
 
-    /// All query parameters.
+    /// All parameters, by libpq's names.
     pub(super) fn parameters(
         self,
         server: UriServer,
@@ -95,7 +98,7 @@ impl ClientLibrary {
         let target = self.target_session_attrs(server);
         let mut parameters: Vec<UriParameter> = Vec::new();
         parameters.extend(target.map(|target| ("target_session_attrs", target.to_owned())));
-        parameters.extend(self.limits(&options.limits, timers));
+        parameters.extend(self.limits(options, timers));
         if options.load_balance_hosts {
             parameters.push(("load_balance_hosts", "random".to_owned()));
         }
@@ -109,33 +112,39 @@ impl ClientLibrary {
 
     /// The value of `target_session_attrs`; `None`: the client does not support it.
     fn target_session_attrs(self, server: UriServer) -> Option<&'static str> {
-        match (self, server) {
-            (Self::Libpq | Self::TokioPostgres, UriServer::Primary) => Some("read-write"),
-            (Self::Libpq | Self::TokioPostgres, UriServer::Any) => Some("any"),
-            (Self::Libpq, UriServer::Standby) => Some("prefer-standby"),
-            (Self::TokioPostgres, UriServer::Standby) => Some("read-only"),
-            (
-                Self::Sqlx | Self::NodePostgres,
-                UriServer::Primary | UriServer::Any | UriServer::Standby,
-            ) => None,
-        }
+        self.takes_several_hosts().then_some(match server {
+            UriServer::Primary => "read-write",
+            UriServer::Any => "any",
+            UriServer::Standby if self == Self::TokioPostgres => "read-only",
+            UriServer::Standby => "prefer-standby",
+        })
     }
 
-    fn limits(self, limits: &ClientTimeouts, timers: &GroupTimers) -> Vec<UriParameter> {
+    fn takes_tcp_timeout(self) -> bool {
+        [Self::Libpq, Self::TokioPostgres, Self::Sqlalchemy].contains(&self)
+    }
+
+    fn limits(self, options: &ConnectionOptions, timers: &GroupTimers) -> Vec<UriParameter> {
         if !self.takes_several_hosts() {
             return Vec::new();
         }
         let mut parameters = Vec::new();
-        let connect = limits.connect_timeout.unwrap_or(CONNECT_SECONDS);
+        let limits = &options.limits;
+        let connect = limits.connect_timeout.unwrap_or(if options.is_held {
+            HOLD_SECONDS
+        } else {
+            CONNECT_SECONDS
+        });
         if connect > 0 {
             parameters.push(("connect_timeout", connect.to_string()));
         }
         let node_timeout = timers.node_timeout_ms.div_ceil(1000);
         let seconds = limits.tcp_timeout.map_or(node_timeout + PROMOTION_SECONDS, u64::from);
-        if seconds > 0 {
-            let (per_second, probes) = match self {
-                Self::TokioPostgres => (1, "keepalives_retries"),
-                Self::Libpq | Self::Sqlx | Self::NodePostgres => (1000, "keepalives_count"),
+        if seconds > 0 && self.takes_tcp_timeout() {
+            let (per_second, probes) = if self == Self::TokioPostgres {
+                (1, "keepalives_retries")
+            } else {
+                (1000, "keepalives_count")
             };
             // All probes together take as long as the limit for unacknowledged data.
             let interval = (seconds / (PROBES + 2)).max(1);
@@ -154,7 +163,7 @@ impl ClientLibrary {
         login: &ClientLogin,
         options: &ConnectionOptions,
     ) -> Result<(), CommandFailure> {
-        let ConnectionOptions { limits, load_balance_hosts, tls } = options;
+        let ConnectionOptions { limits, load_balance_hosts, tls, .. } = options;
         tls.check()?;
         let asks_for_limits = limits.connect_timeout.or(limits.tcp_timeout).is_some();
         let name = self.name();
@@ -173,11 +182,22 @@ impl ClientLibrary {
             Self::NodePostgres if login.dbname.contains(['/', '?', '#']) => format!(
                 "{name} does not support a database with '/', '?' or '#' in its name: set it in the program"
             ),
-            Self::Libpq | Self::TokioPostgres | Self::Sqlx | Self::NodePostgres => {
+            Self::Jdbc | Self::Npgsql | Self::Pgx if limits.tcp_timeout > Some(0) => format!(
+                "{name} has no parameter for --tcp-timeout: set a time limit for queries in the program"
+            ),
+            Self::Pgx if *load_balance_hosts => format!("{name} tries the hosts in their order"),
+            Self::Libpq
+            | Self::TokioPostgres
+            | Self::Sqlx
+            | Self::NodePostgres
+            | Self::Jdbc
+            | Self::Npgsql
+            | Self::Pgx
+            | Self::Sqlalchemy => {
                 return self.check_tls(tls);
             }
         };
-        Err(CommandFailure::new(CommandExit::BadArguments, "bad_value", wrong))
+        Err(CommandFailure::bad_value(wrong))
     }
 
     fn check_tls(self, tls: &TlsOptions) -> Result<(), CommandFailure> {
@@ -202,14 +222,23 @@ impl ClientLibrary {
                     "{name} checks no certificate with --sslmode require: use verify-ca or verify-full"
                 )
             }
-            Self::Sqlx | Self::NodePostgres if tls.has_system_root() => {
+            Self::Sqlx | Self::NodePostgres | Self::Jdbc | Self::Npgsql
+                if tls.has_system_root() =>
+            {
                 format!("{name} needs a file for --sslrootcert, not the word system")
             }
             Self::Sqlx | Self::NodePostgres if tls.has_half_of_an_own() => {
                 format!("{name} needs --sslcert and --sslkey together")
             }
-            Self::Libpq | Self::TokioPostgres | Self::Sqlx | Self::NodePostgres => return Ok(()),
+            Self::Libpq
+            | Self::TokioPostgres
+            | Self::Sqlx
+            | Self::NodePostgres
+            | Self::Jdbc
+            | Self::Npgsql
+            | Self::Pgx
+            | Self::Sqlalchemy => return Ok(()),
         };
-        Err(CommandFailure::new(CommandExit::BadArguments, "bad_value", wrong))
+        Err(CommandFailure::bad_value(wrong))
     }
 }

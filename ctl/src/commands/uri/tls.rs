@@ -1,7 +1,6 @@
 //! The TLS parameters of a connection string.
 
-use super::parameters::UriParameter;
-use crate::exit::CommandExit;
+use super::UriParameter;
 use crate::failure::CommandFailure;
 use std::path::Path;
 
@@ -10,7 +9,7 @@ const SYSTEM: &str = "system";
 
 /// Files are looked for on the client's host.
 #[derive(Debug, Default, clap::Args)]
-pub(super) struct TlsOptions {
+pub struct TlsOptions {
     /// The TLS mode [default: the client's own]
     #[arg(long, value_enum)]
     sslmode: Option<SslMode>,
@@ -81,6 +80,16 @@ impl SslMode {
 }
 
 impl TlsOptions {
+    /// Verifies the server. Without a file, the client looks for the authority in its usual place.
+    pub fn verifying(sslrootcert: Option<String>) -> Self {
+        Self { sslmode: Some(SslMode::VerifyFull), sslrootcert, ..Self::default() }
+    }
+
+    /// For a client whose program verifies the server.
+    pub fn encrypting() -> Self {
+        Self { sslmode: Some(SslMode::Require), ..Self::default() }
+    }
+
     /// The mode, if TLS options are given.
     pub(super) fn mode(&self) -> Option<SslMode> {
         self.sslmode
@@ -114,9 +123,7 @@ impl TlsOptions {
 
     /// Rejects options that contradict each other.
     pub(super) fn check(&self) -> Result<(), CommandFailure> {
-        let wrong = |message: String| {
-            Err(CommandFailure::new(CommandExit::BadArguments, "bad_value", message))
-        };
+        let wrong = |message: String| Err(CommandFailure::bad_value(message));
         if self.sslmode == Some(SslMode::Disable) && self.has_files() {
             return wrong("--sslmode disable checks no certificate".to_owned());
         }

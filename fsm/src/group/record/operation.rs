@@ -137,7 +137,8 @@ impl GroupRecord {
         if let Some(task) = self.tasks().find(|task| task.id == id && !task.is_ready) {
             return Some(self.result_of_task(task, OperationOutcome::Accepted, "under way"));
         }
-        self.finished.iter().find(|result| result.id == id).cloned()
+        let pending = self.application.iter().map(|pending| &pending.accepted);
+        pending.chain(&self.finished).find(|result| result.id == id).cloned()
     }
 
     /// Whether an operator requested something that makes this standby unavailable for a while.

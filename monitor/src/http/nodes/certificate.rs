@@ -23,13 +23,14 @@ pub(in crate::http) async fn certify(
     let formation = parameters.formation()?;
     let given = bearer(&headers).unwrap_or_default().to_owned();
     let group = service.group(&formation)?;
-    let host = group.inspect(move |group| {
+    let names = group.inspect(move |group| {
         let known = group.node(node).filter(|known| !known.secret.is_empty())?;
-        secret::equal(&given, &known.secret).then(|| known.host.clone())
+        secret::equal(&given, &known.secret)
+            .then(|| (known.host.clone(), group.record.settings.balancer_host().cloned()))
     });
-    let host = host.await?.ok_or_else(|| {
+    let (host, balancer) = names.await?.ok_or_else(|| {
         let message = "only the keeper of a node gets a certificate for it";
         HttpFailure::unauthorized(ErrorReason::BadSecret, message)
     })?;
-    Ok(Json(service.certificate().certify((&formation, node), host, &request.request)?))
+    Ok(Json(service.certificate().certify((&formation, node), host, balancer, &request.request)?))
 }

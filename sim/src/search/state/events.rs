@@ -61,6 +61,7 @@ impl SearchState {
             SearchRequest::Number(number) => Some(api::OperatorAction::SetFormation {
                 key: "number-sync-standbys".to_owned(),
                 value: number.to_string(),
+                force: false,
             }),
             SearchRequest::Restart(node) => {
                 name(node).map(|node| api::OperatorAction::Restart { node })

@@ -1,0 +1,140 @@
+//! The first sentence of `status` and of the dashboard: what happens, and what comes next.
+
+use super::status::is_writable;
+use super::{blockers, explain_phase};
+use crate::group::GroupSnapshot;
+use crate::group::detector::{NodeHealth, time_left};
+use crate::group::record::GroupPhase;
+use shared::api::SummaryLevel::{self, Bad, Good, Warn};
+use shared::api::{GroupSummary, NodeStatus};
+use shared::ids::NodeId;
+use shared::span::format_ms;
+use shared::state::NodeState;
+
+pub(super) fn summary(group: &GroupSnapshot<'_>, nodes: &[NodeStatus]) -> GroupSummary {
+    let record = group.record;
+    let (level, text) = match (&record.phase, record.primary) {
+        _ if record.quarantine().is_some() || record.standstill().is_some() => (
+            Bad,
+            "this monitor decides nothing, so there is no failover: see the warnings".to_owned(),
+        ),
+        (GroupPhase::Serving, Some(primary)) => serving(group, primary, nodes),
+        (GroupPhase::Following(_), _) => with_nodes(&explain_phase(record), nodes),
+        (GroupPhase::Forming | GroupPhase::Serving, _) => (Warn, explain_phase(record)),
+        (GroupPhase::Electing(election), _) if election.drains() => (Warn, explain_phase(record)),
+        (GroupPhase::Electing(_), _) => {
+            (Bad, format!("there is no primary, and an election is under way{}", cause(group)))
+        }
+        (GroupPhase::Forwarding { .. } | GroupPhase::Promoting, _) => {
+            (Bad, format!("{}; writes continue after that", explain_phase(record)))
+        }
+    };
+    GroupSummary { level, text }
+}
+
+fn serving(
+    group: &GroupSnapshot<'_>,
+    primary: NodeId,
+    nodes: &[NodeStatus],
+) -> (SummaryLevel, String) {
+    let name = group.record.name_of(primary);
+    match group.health(primary) {
+        NodeHealth::Dead(_) => {
+            (Bad, format!("the primary {name} has failed, and is not replaced{}", cause(group)))
+        }
+        NodeHealth::Unknown => (
+            Warn,
+            format!("the monitor has just started, and waits for a report of the primary {name}"),
+        ),
+        NodeHealth::Suspect => (Bad, silent(group, primary)),
+        NodeHealth::Good
+            if group
+                .report(primary)
+                .is_some_and(|it| !it.postgres.running && it.failed.is_none()) =>
+        {
+            (
+                Bad,
+                format!(
+                    "PostgreSQL on the primary {name} does not answer; its keeper restarts it, or a failover follows"
+                ),
+            )
+        }
+        NodeHealth::Good if !group.record.is_sync_settled() && cause(group).is_empty() => (
+            Warn,
+            format!("the primary {name} is changing its sync set; writes continue after that"),
+        ),
+        NodeHealth::Good if !is_writable(group) => {
+            (Bad, format!("the primary {name} takes no writes{}", cause(group)))
+        }
+        NodeHealth::Good if group.record.paused.is_some() => (
+            Warn,
+            format!(
+                "the primary {name} takes writes; there is no automatic failover until `pgtandem resume`"
+            ),
+        ),
+        NodeHealth::Good
+            if nodes.len() > 1
+                && group.record.confirmed_spec().is_some_and(|it| it.required == 0) =>
+        {
+            with_nodes(&format!("the primary {name} takes writes that no standby confirms"), nodes)
+        }
+        NodeHealth::Good => with_nodes(&format!("the primary {name} takes writes"), nodes),
+    }
+}
+
+fn silent(group: &GroupSnapshot<'_>, primary: NodeId) -> String {
+    let record = group.record;
+    let reported = group.view.nodes.get(&primary).filter(|it| it.report.is_some());
+    let silence =
+        group.now.mono.since(reported.map_or(group.view.watching_since, |it| it.reported_at));
+    let next = if record.paused.is_some() {
+        "there is no automatic failover until `pgtandem resume`".to_owned()
+    } else if !group.could_replace_primary() {
+        format!("there can be no failover: {}", super::why_not_replaced(group, primary).text)
+    } else if let Some(ms) = time_left(group.view, primary, &group.timers, group.now.mono) {
+        format!("failover in {} s", ms.div_ceil(1000))
+    } else {
+        "its host still answers: check its keeper, or run `pgtandem failover`".to_owned()
+    };
+    format!(
+        "the primary {} has not reported for {}; {next}",
+        record.name_of(primary),
+        format_ms(silence)
+    )
+}
+
+fn cause(group: &GroupSnapshot<'_>) -> String {
+    let Some(blocker) = blockers(group).into_iter().next() else { return String::new() };
+    let is_for_dead = blocker.code == "waiting_for_standbys"
+        && group.record.number_sync_standbys() > group.available_standbys().len();
+    let remedy = if is_for_dead {
+        "; start a standby, or accept fewer copies with `pgtandem set formation number-sync-standbys`"
+    } else {
+        ""
+    };
+    format!(": {}{remedy}", blocker.text)
+}
+
+fn with_nodes(head: &str, nodes: &[NodeStatus]) -> (SummaryLevel, String) {
+    let problems: Vec<_> =
+        nodes.iter().filter_map(|node| Some(format!("{} {}", node.name, problem(node)?))).collect();
+    match nodes.len().saturating_sub(1) {
+        _ if !problems.is_empty() => (Warn, format!("{head}; {}", problems.join(", "))),
+        0 => (Good, format!("{head}; it has no standby")),
+        1 => (Good, format!("{head}, and 1 standby follows it")),
+        standbys => (Good, format!("{head}, and {standbys} standbys follow it")),
+    }
+}
+
+fn problem(node: &NodeStatus) -> Option<&'static str> {
+    let is_standby = node.goal_state == NodeState::Secondary;
+    match node.health.as_str() {
+        _ if node.goal_state == NodeState::Maintenance => Some("is in maintenance"),
+        "bad" => Some("is down"),
+        "ok" if !node.warnings.is_empty() => Some("has a warning"),
+        "ok" if is_standby && node.reported_state != node.goal_state => Some("is not ready yet"),
+        "ok" if !node.pg_running => Some("is not ready yet"),
+        "ok" => None,
+        _ => Some("does not report"),
+    }
+}

@@ -1,0 +1,20 @@
+//! The answer to HAProxy's agent check, which decides where new connections go. HAProxy reads the words of the first
+//! line, so they are the reason phrase. Unlike a health check, it changes nothing if the keeper does not answer.
+
+use super::snapshot::NodeSnapshot;
+use axum::Extension;
+use axum::response::{IntoResponse as _, Response};
+use hyper::ext::ReasonPhrase;
+
+/// `drain` keeps the sessions, and `down` closes them.
+pub(super) fn answer(snapshot: &NodeSnapshot, has_role: bool) -> Response {
+    snapshot.balancer_asked_at.send_replace(Some(snapshot.now));
+    let words = if snapshot.is_unhealthy {
+        "down"
+    } else if has_role && !snapshot.is_about_to_stop {
+        "up ready"
+    } else {
+        "up drain"
+    };
+    Extension(ReasonPhrase::from_static(words.as_bytes())).into_response()
+}

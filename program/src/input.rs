@@ -1,0 +1,58 @@
+//! Files and values from people: their limits, and what a paste or an editor adds to them.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, Read as _};
+use std::path::Path;
+
+/// The limit for a file with options, keys or certificates.
+const LARGEST_FILE: u64 = 1 << 20;
+/// The limit for a value.
+pub const LONGEST_VALUE: usize = 64 << 10;
+/// A longer word in an error is a value that was repeated.
+const LONGEST_WORD: usize = 400;
+
+/// Reads a file within the limit.
+pub fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let (mut file, mut content) = (File::open(path)?.take(LARGEST_FILE + 1), Vec::new());
+    file.read_to_end(&mut content)?;
+    if file.limit() == 0 {
+        return Err(io::Error::other("it is larger than 1 MB; is it the right file?"));
+    }
+    Ok(content)
+}
+
+/// Reads a value from the first line of standard input.
+pub fn read_line() -> io::Result<String> {
+    let mut line = String::new();
+    io::stdin().lock().take(LARGEST_FILE).read_line(&mut line)?;
+    if line.len() > LONGEST_VALUE {
+        return Err(io::Error::other("its first line is longer than 64 kB; is it the right file?"));
+    }
+    Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+}
+
+/// An error for people: a very long value in it is cut, and a no-break space is named.
+pub fn readable(error: &str) -> String {
+    let cut = |word: &str| match word.char_indices().nth(LONGEST_WORD) {
+        Some(_) => word.chars().take(40).chain("...".chars()).collect(),
+        None => word.to_owned(),
+    };
+    let words: Vec<String> = error.split(' ').take(1000).map(cut).collect();
+    words.join(" ").replace(['\u{a0}', '\u{202f}'], "<no-break space>")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endless_file_is_refused() {
+        assert!(read(Path::new("/dev/zero")).unwrap_err().to_string().contains("1 MB"));
+    }
+
+    #[test]
+    fn errors_are_short_and_show_what_was_pasted() {
+        assert_eq!(readable("'a\u{a0}b' is wrong"), "'a<no-break space>b' is wrong");
+        assert!(readable(&format!("'{}' is wrong", "ä".repeat(9999))).ends_with("ä... is wrong"));
+    }
+}

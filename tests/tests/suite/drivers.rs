@@ -1,0 +1,69 @@
+//! Drivers for Java, Go and Python with the strings of `pgtandem app create`, through a failover and a switchover.
+
+use anyhow::{Result, ensure};
+use std::fs::{self, File};
+use tests::harness::TestCluster;
+use tests::harness::wait::{DEADLINE, eventually};
+use tokio::process::Command;
+
+/// Each program inserts the numbers from 1 on, and prints those that were acknowledged with the server's port.
+const PROGRAMS: [(&str, &str); 3] = [
+    ("jdbc", r#"exec java -cp /usr/share/java/postgresql.jar JdbcRows.java "$1""#),
+    ("sqlalchemy", r#"exec /usr/bin/python3 sqlalchemy_rows.py "$1""#),
+    (
+        "pgx",
+        r#"GO111MODULE=off GOPATH=/usr/share/gocode go build -o "$0" pgx_rows.go && exec "$0" "$1""#,
+    ),
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Java and Go: make test-drivers"]
+async fn write_to_each_primary() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let (workload, dir) = (cluster.workload().await?, cluster.sandbox().dir("drivers")?);
+    let (root, mut running) = (format!("--save-root={}/root.crt", dir.display()), Vec::new());
+    for (name, script) in PROGRAMS {
+        let created = cluster.pgtandem(&["app", "create", name, "--client", name, &root]).await?;
+        ensure!(created.code == 0, "{created:?}");
+        let mut program = Command::new("sh");
+        program.args(["-c", script]).arg(dir.join("program")).arg(created.text("uri"));
+        program.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/clients"));
+        running.push(program.stdout(File::create(dir.join(name))?).kill_on_drop(true).spawn()?);
+    }
+    let all_write = async || {
+        cluster.settled().await?;
+        let end = format!(" {}\n", cluster.primary().await?.port());
+        let is_late =
+            |name: &&str| !fs::read_to_string(dir.join(name)).is_ok_and(|it| it.ends_with(&end));
+        eventually("rows on the primary", 3 * DEADLINE, async || {
+            Ok(PROGRAMS
+                .map(|(name, _)| name)
+                .into_iter()
+                .find(is_late)
+                .map_or(Ok(()), |name| Err(name.to_owned())))
+        })
+        .await
+    };
+    all_write().await?;
+    let old = cluster.primary().await?;
+    old.kill_both()?;
+    all_write().await?;
+    // The first host of each string is a standby from here on.
+    old.start_keeper()?;
+    cluster.settled().await?;
+    cluster.perform(&["set", "node", old.name(), "candidate-priority", "0"]).await?;
+    cluster.perform(&["switchover"]).await?;
+    all_write().await?;
+    drop(running);
+    for (name, _) in PROGRAMS {
+        let acknowledged = fs::read_to_string(dir.join(name))?;
+        let rows = cluster
+            .pgtandem_as_text(&["psql", "-XAt", "-F ", "-Upostgres", name, "-c", "table numbers"])
+            .await?;
+        ensure!(
+            acknowledged.lines().all(|row| rows.stdout.lines().any(|it| it == row)),
+            "{name} lost a row: {rows:?}"
+        );
+    }
+    cluster.verdict(workload).await.map(drop)
+}
