@@ -6,7 +6,8 @@ use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{NodeOptions, TestCluster, binaries};
 
 async fn born(order: &[usize]) -> Result<()> {
-    let cluster = TestCluster::builder().nodes(order.len()).starting(order).start().await?;
+    let cluster =
+        TestCluster::builder().nodes(order.len()).starting(order).at_once().start().await?;
     let status = cluster.settled().await?;
     ensure!(status.nodes.len() == order.len());
     ensure!(status.writable, "{status:?}");

@@ -25,6 +25,7 @@ const NODE_TIMEOUT: &str = "PGTANDEM_TEST_NODE_TIMEOUT";
 pub struct ClusterBuilder {
     nodes: Vec<NodeOptions>,
     order: Option<Vec<usize>>,
+    is_at_once: bool,
     is_generous: bool,
     untraced: bool,
     own_clocks: bool,
@@ -58,6 +59,13 @@ impl ClusterBuilder {
     #[must_use]
     pub fn starting(mut self, order: &[usize]) -> Self {
         self.order = Some(order.to_vec());
+        self
+    }
+
+    /// The keepers race to join, so any node may become the primary. Otherwise the first one does.
+    #[must_use]
+    pub fn at_once(mut self) -> Self {
+        self.is_at_once = true;
         self
     }
 
@@ -178,18 +186,18 @@ impl ClusterBuilder {
 
     /// Starts the monitor and the keepers, and waits until the cluster has settled.
     pub async fn start(mut self) -> Result<TestCluster> {
-        let has_non_candidate = self.nodes.iter().any(|node| node.candidate_priority == Some(0));
         let (order, further, build) =
             (self.order.take(), std::mem::take(&mut self.further), self.build);
+        let is_at_once = self.is_at_once;
         let mut cluster = self.prepare()?;
         cluster.monitor.start()?;
         cluster.monitor.ready().await?;
         let order = order.unwrap_or_else(|| (1..=cluster.nodes.len()).collect());
-        for number in &order {
+        for (earlier, number) in order.iter().enumerate() {
             cluster.node(&format!("node{number}"))?.start_keeper()?;
-            if has_non_candidate {
-                // The first node that joins becomes the primary, whatever its priority.
-                cluster.wait_until("a first node", |status| !status.nodes.is_empty()).await?;
+            if !is_at_once {
+                // The first node that joins becomes the primary, and ids follow the order of joining.
+                cluster.wait_until("its join", |status| status.nodes.len() > earlier).await?;
             }
         }
         if !further.is_empty() {
