@@ -72,6 +72,7 @@ impl DataCopies {
             return;
         }
         if job.outcome.is_none() && !job.task.is_finished() {
+            job.update_source(local);
             return;
         }
         job.ended().await;

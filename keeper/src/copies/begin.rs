@@ -64,6 +64,7 @@ pub async fn begin_clone(
     };
     let primary = local.assignment()?.member(from).map(|member| local.replicator_at(member));
     let primary = primary.ok_or(StepError::NotYet("an assignment that names the primary"))?;
+    let primary = watch::Sender::new(primary);
     logs::keep(server.instance()).await;
     let request = copy_request(local, server, Some(source), options)?;
     let expected =
@@ -73,7 +74,7 @@ pub async fn begin_clone(
         request,
         ways,
         expected,
-        primary: Some(primary),
+        primary: Some(primary.subscribe()),
         bytes,
         max_wait: local.config().create_replica_timeout,
         own_files: saved_files(local),
@@ -82,7 +83,10 @@ pub async fn begin_clone(
     };
     let (sender, progress) = watch::channel(None);
     let task = tokio::spawn(async move { plan.run(&sender).await });
-    begin_job(local, PlanStep::Clone { from }, CopyOrigin::Node(from), progress, task)
+    let mut job =
+        begin_job(local, PlanStep::Clone { from }, CopyOrigin::Node(from), progress, task)?;
+    job.source = Some(primary);
+    Ok(job)
 }
 
 /// Restores the newest backup of the cluster that this one follows.

@@ -6,6 +6,7 @@ use crate::error::StepError;
 use crate::member::LocalMember;
 use fsm::Millis;
 use fsm::node::PlanStep;
+use postgres::session::SessionTarget;
 use shared::goal::CopyOrigin;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -20,11 +21,21 @@ pub struct BackgroundJob {
     pub began: Millis,
     /// Bytes done and bytes in total.
     pub progress: watch::Receiver<Option<(u64, u64)>>,
+    /// How a copy reaches its source. Passwords and certificates may change while it runs.
+    pub source: Option<watch::Sender<SessionTarget>>,
     pub task: JoinHandle<Result<JobResult, CopyError>>,
     pub outcome: Option<Result<JobResult, CopyError>>,
 }
 
 impl BackgroundJob {
+    pub(super) fn update_source(&self, local: &LocalMember) {
+        if let (Some(source), CopyOrigin::Node(from)) = (&self.source, self.purpose.0)
+            && let Some(member) = local.assignment().ok().and_then(|it| it.member(from))
+        {
+            source.send_replace(local.replicator_at(member));
+        }
+    }
+
     /// Waits for the end of the job. Safe to cancel and to call again.
     pub async fn ended(&mut self) {
         if self.outcome.is_none() {
@@ -68,5 +79,13 @@ pub(super) fn begin_job(
     };
     tracing::info!(node.id = local.id().0, "{} from {source} started", step.name());
     let began = clock::now();
-    Ok(BackgroundJob { step, purpose: (from, epoch), began, progress, task, outcome: None })
+    Ok(BackgroundJob {
+        step,
+        purpose: (from, epoch),
+        began,
+        progress,
+        source: None,
+        task,
+        outcome: None,
+    })
 }

@@ -44,7 +44,7 @@ pub(super) struct CopyTask {
     pub(super) ways: Vec<CopyMethod>,
     pub(super) expected: ExpectedCopy,
     /// For queries about WAL that is not archived yet; `None` in a standby cluster.
-    pub(super) primary: Option<SessionTarget>,
+    pub(super) primary: Option<watch::Receiver<SessionTarget>>,
     /// The estimated size.
     pub(super) bytes: u64,
     /// How long a method may make no progress.
@@ -144,9 +144,13 @@ impl CopyTask {
         }
     }
 
+    fn primary(&self) -> Option<SessionTarget> {
+        self.primary.as_ref().map(|it| it.borrow().clone())
+    }
+
     /// Another attempt would only wait for another checkpoint.
     async fn awaits_checkpoint(&self) -> bool {
-        let Some(primary) = &self.primary else { return false };
+        let Some(primary) = &self.primary() else { return false };
         let Ok(session) = PostgresSession::connect(primary, SQL_LIMIT).await else { return false };
         session.holds_copy_for_checkpoint().await.unwrap_or_default()
     }
@@ -201,7 +205,7 @@ impl CopyTask {
     /// Adds WAL that is not archived yet. No method copies WAL from before its own start.
     async fn bring_unarchived(&self) -> Result<(), CopyError> {
         let copy = &self.request.copy;
-        let (Some(log), Some(primary)) = (self.expected.log(), &self.primary) else {
+        let (Some(log), Some(primary)) = (self.expected.log(), &self.primary()) else {
             return Ok(());
         };
         let control = copy.control_data().await?;

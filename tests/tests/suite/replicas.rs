@@ -303,3 +303,32 @@ async fn a_restored_standby_finds_the_end_of_a_slow_archive() -> Result<()> {
     ensure!(log.matches("clone completed").count() == 1, "{log}");
     cluster.checks().without_workload().await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_outlasts_the_password_that_it_began_with() -> Result<()> {
+    let (archive, scratch) = (ArchiveDirectory::new()?, tempfile::tempdir()?);
+    let dir = scratch.path();
+    give_to_postgres(dir)?;
+    let mut held = archive.options();
+    held.arguments.extend(["--create-replica".to_owned(), script(dir, "old", OLD)?]);
+    let builder = TestCluster::builder().node(archive.options()).node(held);
+    let cluster = builder.starting(&[1]).start().await?;
+    let (primary, node) = (cluster.primary().await?, cluster.node("node2")?);
+    node.start_keeper()?;
+    eventually("a copy", DEADLINE, async || {
+        Ok(if dir.join("made").exists() { Ok(()) } else { Err(node.keeper_log()?) })
+    })
+    .await?;
+    let former = node.replicator_password()?;
+    cluster.pgtandem(&["passwords", "rotate", "--timeout", "1"]).await?;
+    eventually("a new password", DEADLINE, async || {
+        let is_valid = primary.accepts_replicator(&former).await?;
+        Ok(if is_valid { Err("the former one is accepted".to_owned()) } else { Ok(()) })
+    })
+    .await?;
+    fs::write(dir.join("go"), "")?;
+    cluster.settled().await?;
+    let log = node.keeper_log()?;
+    ensure!(log.matches("making a copy by").count() == 1, "{log}");
+    cluster.checks().without_workload().await
+}
