@@ -26,6 +26,14 @@ impl PeersView {
     }
 
     fn warnings(&self, list: &MonitorList) -> Vec<String> {
+        let differs =
+            |monitor: &MonitorStatus| self.other_history.contains(&monitor.name.to_string());
+        let mut failing: Vec<_> = list
+            .monitors
+            .iter()
+            .filter(|it| it.state != MonitorState::Ok && !differs(it))
+            .map(|it| format!("monitor {} {}", it.name, it.state.description()))
+            .collect();
         let mut warnings = Vec::new();
         if !self.other_history.is_empty() {
             let others = self.other_history.join(" and ");
@@ -38,17 +46,14 @@ impl PeersView {
                 "the data of {others} differ from this monitor's, since a majority was restored from snapshots. That majority continues, and lacks all changes made after its snapshots: revoke again what was revoked since, then stop and replace {minority}"
             ));
         } else if list.leader.is_none() {
-            warnings.push(format!(
-                "no monitor leads, so there is no failover: that needs {} of the {} monitors with a vote; start them; if they have moved, give each --peers with all new URLs; if they are lost for good, use 'pgtandem-monitor rescue'",
-                self.needed, list.voters
-            ));
+            failing.push(format!(
+"a leader needs {} of the {} monitors with a vote: start them; if they have moved, give each --peers with all new URLs; if they are lost for good, use 'pgtandem-monitor rescue'",
+self.needed, list.voters
+));
+            failing =
+                vec![format!("no monitor leads, so there is no failover: {}", failing.join("; "))];
         }
-        let differs =
-            |monitor: &MonitorStatus| self.other_history.contains(&monitor.name.to_string());
-        let failing =
-            list.monitors.iter().filter(|it| it.state != MonitorState::Ok && !differs(it));
-        warnings
-            .extend(failing.map(|it| format!("monitor {} {}", it.name, it.state.description())));
+        warnings.extend(failing);
         if list.voters == 1 && list.monitors.len() == 2 {
             let warning =
                 "with two monitors, the loss of the leader still stops failover: add a third";

@@ -96,6 +96,7 @@ async fn the_stream_goes_on() {
     let monitor = TestMonitor::start(database.store()).await;
     let url = format!("{}/v1/formations/default/stream?after=0", monitor.url);
     let mut stream = monitor.client.get(url).send().await.unwrap();
+    assert_eq!(stream.headers()["x-accel-buffering"], "no");
     let mut text = String::new();
     monitor.post("/v1/formations/default/actions", &set_timeout("5s")).await;
     while !text.contains("id: 2\n") {
