@@ -299,7 +299,7 @@ impl RequestContext<'_> {
             begin(record, ElectionState { preferred: target, ..election })
         };
         let to = target.map(|id| format!(" to {}", next.name_of(id))).unwrap_or_default();
-        let note = self.phase_note(&next, format!("the operator asked for a {}{to}", kind.name()));
+        let note = self.phase_note(&next, format!("the operator asked for a {}{to}", noun(kind)));
         Ok(self.accepted(next, kind, target, note))
     }
 
@@ -348,7 +348,7 @@ impl RequestContext<'_> {
         let election = ElectionState { preferred: Some(id), ..election.clone() };
         let phase = GroupPhase::Electing(election);
         let next = GroupRecord { phase, ..self.group.record.clone() };
-        let reason = format!("the operator asked for a {} to {}", kind.name(), node.name);
+        let reason = format!("the operator asked for a {} to {}", noun(kind), node.name);
         let note = EventNote::new(EventKind::Operation, "operator", reason).about(id);
         Ok(self.accepted(next, kind, Some(id), note))
     }
@@ -414,4 +414,8 @@ impl RequestContext<'_> {
         let note = self.phase_note(&next, reason);
         Ok(self.accepted(next, kind, None, note))
     }
+}
+
+fn noun(kind: OperationKind) -> &'static str {
+    if kind == OperationKind::Promote { "change of the primary" } else { kind.name() }
 }

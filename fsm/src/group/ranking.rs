@@ -143,7 +143,7 @@ impl CandidateRank {
                 format!("its log goes furthest among those with candidate priority {priority}")
             }
             RankReason::Begun => "it is fetching already".to_owned(),
-            RankReason::Chance => format!("as good as {next}: chance decides"),
+            RankReason::Chance => format!("it ties with {next}, so chance decides"),
         }
     }
 }

@@ -88,7 +88,7 @@ fn below(better: &str, other: &CandidateRank, own: &CandidateRank) -> String {
             format!("its log ends {bytes} bytes before {better}'s")
         }
         RankReason::Begun => format!("{better} is fetching already"),
-        RankReason::Chance => format!("as good as {better}: chance decides"),
+        RankReason::Chance => format!("it ties with {better}, so chance decides"),
     }
 }
 
