@@ -95,7 +95,9 @@ impl StepDelay {
         if ANNOUNCED_STOPS.contains(step) {
             let has_balancer =
                 situation.balancer_asked_at.is_some_and(|at| now.since(at) < BALANCER_SILENCE_MS);
-            return has_balancer && view.is_primary() && planned_ms < ANNOUNCEMENT_MS;
+            let has_clients =
+                view.is_primary() || view.stopping || assignment.goal_state == NodeState::Secondary;
+            return has_balancer && has_clients && planned_ms < ANNOUNCEMENT_MS;
         }
         if *step != PlanStep::StartStandby {
             return false;

@@ -170,3 +170,26 @@ fn a_silent_monitor_delays_a_step_for_one_lease_at_most() {
     assert!(postpones(&PlanStep::StartPrimary, late, false));
     assert!(!postpones(&PlanStep::StopImmediate, 0, false));
 }
+
+#[test]
+fn a_standby_announces_its_stop_to_a_balancer() {
+    let view = &LocalView { stopping: true, ..empty_view() };
+    let persisted = &memories(&goals()[0])[0];
+    let postpones = |balancer_asked_at, planned_ms| {
+        let contact =
+            MonitorContact { first_call_ms: None, answer_age_ms: None, has_new_assignment: false };
+        let situation = StepSituation {
+            balancer_asked_at,
+            view,
+            persisted,
+            contact,
+            holds_lease: false,
+            planned_ms,
+            backlog: None,
+            is_failed: false,
+        };
+        StepDelay::default().postpones(&PlanStep::StopFast, &situation, Millis(planned_ms))
+    };
+    assert!(postpones(Some(Millis(0)), 0));
+    assert!(!postpones(Some(Millis(0)), 1000) && !postpones(None, 0));
+}

@@ -95,7 +95,7 @@ fn checks(plan: &HaproxyPlan, backend: &str, question: &str, fast_ms: u64) -> St
     };
     format!(
         "backend {backend}\n    option httpchk {question}\n    http-check expect status 200\n    \
-         default-server inter {}ms fastinter {}ms downinter {fast_ms}ms fall 2 rise 1 agent-inter {fast_ms}ms\n{}",
+         default-server inter {}ms fastinter {}ms downinter {fast_ms}ms fall 2 rise 1 agent-inter {AGENT_INTERVAL_MS}ms\n{}",
         plan.check.interval_ms,
         plan.check.grace_ms,
         plan.servers.iter().map(line).collect::<String>()
