@@ -12,7 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_postgres::config::TargetSessionAttrs;
 
-const SCALE: u64 = 10;
+/// pgbench's scale: 1.5 GB.
+const SCALE: u64 = 100;
 /// Between two new connections, and between two transactions of each of four clients.
 const INTERVAL: Duration = Duration::from_millis(40);
 
