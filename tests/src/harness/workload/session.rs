@@ -27,7 +27,7 @@ const POLL: Duration = Duration::from_millis(10);
 const PACE: Duration = Duration::from_millis(4);
 
 /// Both are longer by this factor, except around a fault or if the workload hurries.
-const LEISURE: u32 = 5;
+const LEISURE: u32 = 10;
 pub(super) const LEISURELY_PACE: Duration = PACE.saturating_mul(LEISURE);
 
 /// How the clients are to work.
@@ -124,8 +124,8 @@ impl WorkloadSession {
     }
 
     async fn takes_writes(&self) -> Option<bool> {
-        let row = self.client.query_one("select pg_is_in_recovery()", &[]).await.ok()?;
-        let is_standby: bool = row.try_get(0).ok()?;
+        let rows = self.client.query_typed("select pg_is_in_recovery()", &[]).await.ok()?;
+        let is_standby: bool = rows.first()?.try_get(0).ok()?;
         Some(!is_standby)
     }
 
