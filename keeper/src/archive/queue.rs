@@ -75,6 +75,11 @@ pub fn skip(dir: &DataDir, file: &str) -> io::Result<()> {
     fs::rename(mark(READY), mark(DONE))
 }
 
+/// Takes a waiting file out of the queue, until [`ask_about`] adds it again. Blocks on the disk.
+pub fn withdraw(dir: &DataDir, file: &str) -> io::Result<()> {
+    fs::remove_file(status_dir(dir).join(format!("{file}.{READY}")))
+}
+
 /// Marks all files of a new copy as ready to archive. The copy has marked them as done without archiving them. Marked
 /// again, they are kept until the archive is known to have them, as if they had been streamed. Blocks on the disk.
 pub fn ask_again(dir: &DataDir) -> io::Result<()> {

@@ -35,22 +35,35 @@ pub(super) async fn archive_skipped(
 }
 
 /// A server that was promoted by hand has archived a file under the skipped number. That one closes the gap too,
-/// and a command that refuses to replace it would hold up all WAL.
+/// and a command that refuses to replace it would hold up all WAL. So a rejected file is skipped, but only if the
+/// archive works: it has taken the history file of the present timeline. PostgreSQL tries lower numbers first, so until
+/// then a rejected file steps back.
 pub async fn maintain_skipped_timelines(local: &LocalMember, server: &mut LocalServer) {
     let primary =
         local.persisted().filter(|known| known.is_primary() && local.config().archive.is_none());
     let Some(promoted) = primary.and_then(|known| known.promoted.clone()) else { return };
     let Some(parent) = promoted.ancestors.last() else { return };
-    let Ok(Some(file)) = async { server.session().await?.archiver_fails_at().await }.await else {
+    let Ok(rejected) = async { server.session().await?.archiver_fails_at().await }.await else {
         return;
     };
-    let mut skipped = (parent.timeline.0 + 1..promoted.timeline.0).map(TimelineId);
-    if !skipped.any(|timeline| timelines::history_file(timeline) == file) {
-        return;
+    let skipped: Vec<_> = (parent.timeline.0 + 1..promoted.timeline.0)
+        .map(|number| timelines::history_file(TimelineId(number)))
+        .collect();
+    let (dir, owner) = (&server.instance().data_dir, &server.instance().owner);
+    let works = disk(|| queue::is_done(dir, &timelines::history_file(promoted.timeline)));
+    let rejected = rejected.filter(|file| skipped.contains(file));
+    // The next check repeats what fails here.
+    for file in &skipped {
+        if works && disk(|| dir.wal_dir().join(file).metadata().is_ok_and(|it| it.len() > 0)) {
+            drop(disk(|| queue::ask_about(dir, file, owner)));
+        } else if rejected.is_some() {
+            drop(disk(|| queue::withdraw(dir, file)));
+        }
     }
-    // The archive has taken the file before it, so it works.
-    let (dir, own) = (&server.instance().data_dir, timelines::history_file(promoted.timeline));
-    if disk(|| queue::is_done(dir, &own) && queue::skip(dir, &file).is_ok()) {
+    if let Some(file) = rejected
+        && works
+        && disk(|| queue::skip(dir, &file).is_ok())
+    {
         local.notices().repaired(format!(
             "archive_command rejects {file}, so the keeper has skipped it: if the archive has no file of that name, copy it there from pg_wal, or a restore ends before timeline {}",
             promoted.timeline

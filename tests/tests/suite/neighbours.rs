@@ -4,9 +4,10 @@ use super::in_force::has_event;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 use tests::harness::process::TestDaemon;
 use tests::harness::scratch::{as_postgres, program_as_postgres, run};
-use tests::harness::wait::{DEADLINE, eventually};
+use tests::harness::wait::{DEADLINE, eventually, eventually_every};
 use tests::harness::{ClusterNode, NodeOptions, TestCluster};
 
 async fn configured(nodes: usize, settings: &[&str]) -> Result<TestCluster> {
@@ -215,13 +216,32 @@ async fn a_promotion_by_hand_with_the_number_of_the_primary_is_undone() -> Resul
 async fn a_rejected_history_file_does_not_hold_up_the_archive() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
     let (workload, archive) = (cluster.workload().await?, cluster.sandbox().dir("archive")?);
-    let command = format!("archive_command=test ! -f {0}/%f && cp %p {0}/%f", archive.display());
+    let command = format!(
+        "archive_command=touch {0}/%f.tried; test ! -f {0}/%f && cp %p {0}/%f",
+        archive.display()
+    );
     configure(&cluster, &["archive_mode=on", &command]).await?;
-    let timeline = write(&cluster).await?.get(..8).map(|hex| u32::from_str_radix(hex, 16));
-    let file = format!("{:08X}.history", timeline.context("no segment")?? + 1);
+    let timeline = u32::from_str_radix(write(&cluster).await?.get(..8).context("no segment")?, 16)?;
+    let [file, own] = [1, 2].map(|more| format!("{:08X}.history", timeline + more));
     fs::write(archive.join(&file), "1\t0/1000000\tby hand\n")?;
+    // The new timeline's own file is rejected at first, so that the skipped one gets ahead of it.
+    fs::write(archive.join(&own), "")?;
     cluster.perform(&["switchover"]).await?;
-    has_event(&cluster, &format!("archive_command rejects {file}")).await?;
+    write(&cluster).await?;
+    exists(&archive.join(format!("{file}.tried"))).await?;
+    fs::remove_file(archive.join(&own))?;
+    // Without new segments the archiver tries once a minute.
+    eventually_every(Duration::from_secs(3), "its event", DEADLINE * 2, async || {
+        write(&cluster).await?;
+        let events = cluster.pgtandem(&["events", "--count", "200"]).await?.stdout;
+        Ok(if events.contains(&format!("archive_command rejects {file}")) {
+            Ok(())
+        } else {
+            Err(events)
+        })
+    })
+    .await?;
+    exists(&archive.join(own)).await?;
     exists(&archive.join(write(&cluster).await?)).await?;
     cluster.verdict(workload).await.map(drop)
 }
