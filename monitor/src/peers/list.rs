@@ -47,9 +47,9 @@ impl PeersView {
             ));
         } else if list.leader.is_none() {
             failing.push(format!(
-"a leader needs {} of the {} monitors with a vote: start them; if they have moved, give each --peers with all new URLs; if they are lost for good, use 'pgtandem-monitor rescue'",
-self.needed, list.voters
-));
+                "a leader needs {} of the {} monitors with a vote: start them; if they have moved, give each --peers with all new URLs; if they are lost for good, use 'pgtandem-monitor rescue'",
+                self.needed, list.voters
+            ));
             failing =
                 vec![format!("no monitor leads, so there is no failover: {}", failing.join("; "))];
         }
