@@ -23,11 +23,8 @@ async fn an_application_logs_in_over_verified_tls() -> Result<()> {
     let arguments = ["--app-user=first", "--app-password=it's", "--app-from=192.0.2.1"]
         .map(str::to_owned)
         .to_vec();
-    let cluster = TestCluster::builder()
-        .node(NodeOptions { arguments, ..NodeOptions::default() })
-        .node(NodeOptions::default())
-        .start()
-        .await?;
+    let options = NodeOptions { arguments, ..NodeOptions::default() };
+    let cluster = TestCluster::builder().node(options.clone()).node(options).start().await?;
     let workload = cluster.workload().await?;
     cluster
         .wait_until("certificates", |status| status.nodes.iter().all(|node| node.certified))
@@ -58,7 +55,8 @@ async fn an_application_logs_in_over_verified_tls() -> Result<()> {
     let renewed = cluster.pgtandem(&[&create[..], &["--new-password"]].concat()).await?;
     ensure!(query(uri, "select").is_err() && query(renewed.text("uri"), "select").is_ok());
 
-    for (server, wanted) in [("--node=node2", "f|t"), ("--standby", "t|t")] {
+    let primary = format!("--node={}", cluster.primary().await?.name());
+    for (server, wanted) in [(primary.as_str(), "f|t"), ("--standby", "t|t")] {
         let role = "select pg_is_in_recovery(), ssl from pg_stat_ssl where pid = pg_backend_pid()";
         let session = cluster
             .pgtandem_as_text(&["psql", server, "-XAt", "-U", "postgres", "-c", role])
