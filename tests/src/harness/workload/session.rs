@@ -27,7 +27,7 @@ const POLL: Duration = Duration::from_millis(10);
 const PACE: Duration = Duration::from_millis(4);
 
 /// Both are longer by this factor, except around a fault or if the workload hurries.
-const LEISURE: u32 = 10;
+const LEISURE: u32 = 5;
 pub(super) const LEISURELY_PACE: Duration = PACE.saturating_mul(LEISURE);
 
 /// How the clients are to work.

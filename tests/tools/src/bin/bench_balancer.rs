@@ -12,8 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_postgres::config::TargetSessionAttrs;
 
-/// pgbench's scale: 1.5 GB.
-const SCALE: u64 = 100;
+const SCALE: u64 = 10;
 /// Between two new connections, and between two transactions of each of four clients.
 const INTERVAL: Duration = Duration::from_millis(40);
 
