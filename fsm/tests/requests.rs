@@ -352,6 +352,26 @@ fn restarts_and_new_copies() {
     expect(&world, &reinit(&standby), 6, "busy");
 }
 
+/// The standby may never return without one.
+#[test]
+fn a_new_copy_replaces_an_operation_that_waits_for_the_node() {
+    for is_restarted in [true, false] {
+        let mut world = world();
+        let [awaited, other] = [0, 1].map(|index| name(&world, standbys(&world)[index]));
+        if is_restarted {
+            done(&mut world, &OperatorAction::Restart { node: awaited.clone() });
+        } else {
+            done(&mut world, &maintenance(awaited.clone(), true, false));
+            done(&mut world, &maintenance(awaited.clone(), false, false));
+        }
+        expect(&world, &OperatorAction::Reinit { node: other }, 6, "busy");
+        done(&mut world, &OperatorAction::Reinit { node: awaited });
+        let record = &world.monitor.record;
+        assert_eq!(record.operation.as_ref().unwrap().kind.name(), "reinit");
+        assert_eq!(record.finished.last().unwrap().reason, "given up for reinit");
+    }
+}
+
 /// Makes the next decision, and returns its rule.
 fn next_rule(world: &mut SimWorld) -> String {
     let (record, view) = (&world.monitor.record, &world.monitor.view);

@@ -278,8 +278,8 @@ impl Lineage {
             && later.find(|it| it.accepts_loss || leaves(it)).is_some_and(|it| !it.accepts_loss)
     }
 
-    /// The part of a log up to `position` that the primary of `epoch` had, and that later epochs therefore continue.
-    /// `None` if that part cannot be determined.
+    /// The part of a log up to `position` that the primary of `epoch` had. `None` if the log does not lead through
+    /// that epoch or towards it, as with an epoch that was never promoted.
     pub fn part_of(&self, epoch: Epoch, position: LogPosition) -> Option<LogPosition> {
         let mut end = position;
         // Parents are older, so the walk ends.
@@ -290,7 +290,7 @@ impl Lineage {
                 lsn: start.lsn,
             };
         }
-        Some(end)
+        self.is_prefix(end, epoch).then_some(end)
     }
 
     /// Where the history of `newest` leaves the log of `epoch`; `None` if `epoch` is not part of that history.
@@ -472,6 +472,15 @@ mod tests {
         assert!(lineage.is_prefix(at(4, 900), Epoch(4)));
         assert!(!lineage.is_prefix(at(4, 1), Epoch(3)), "newer than its upstream");
         assert!(!lineage.is_prefix(at(1, 1), Epoch(2)), "an unreported start");
+    }
+
+    #[test]
+    fn a_primary_had_only_what_its_own_epoch_continues() {
+        let lineage = lineage();
+        assert_eq!(lineage.part_of(Epoch(3), at(4, 900)), Some(at(3, 200)));
+        assert_eq!(lineage.part_of(Epoch(3), at(1, 80)), Some(at(1, 80)));
+        assert_eq!(lineage.part_of(Epoch(2), at(4, 900)), None);
+        assert_eq!(lineage.part_of(Epoch(2), at(1, 80)), None);
     }
 
     #[test]

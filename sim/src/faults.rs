@@ -137,7 +137,7 @@ impl SimWorld {
     }
 
     /// The monitor's database is lost. A new monitor starts without a record, and receives the keepers' reports.
-    pub(crate) fn lose_record(&mut self) {
+    pub fn lose_record(&mut self) {
         self.crash_monitor(false);
         let known = &self.monitor.record;
         let settings = known.settings.clone();

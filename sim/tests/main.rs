@@ -8,6 +8,7 @@
 )]
 
 mod counterexamples;
+mod elections;
 mod histories;
 mod monitors;
 mod mutations;

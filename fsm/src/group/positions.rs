@@ -7,7 +7,7 @@
 use super::record::{GroupPhase, GroupRecord};
 use super::view::{GroupView, MissingLog};
 use crate::Millis;
-use shared::ids::NodeId;
+use shared::ids::{Epoch, NodeId};
 use shared::lsn::LogPosition;
 
 /// Updates the positions from the report of a node. Only complete records count, replayed or not:
@@ -83,7 +83,10 @@ pub fn acknowledged(record: &GroupRecord, view: &GroupView) -> Option<LogPositio
 /// includes it, without what an election gave up. The primary of an epoch had everything that any node has of that
 /// epoch.
 pub fn min_position(record: &GroupRecord, view: &GroupView, id: NodeId) -> Option<LogPosition> {
-    let former = record.specs.iter().filter(|spec| spec.primary == id).map(|spec| spec.epoch);
+    // A rebuilt record has a spec for each member, since any of them may have been the primary (rule 14).
+    let has_led =
+        |epoch: &Epoch| record.specs.iter().all(|it| it.epoch != *epoch || it.primary == id);
+    let former = record.specs.iter().map(|spec| spec.epoch).filter(has_led);
     let led = record.primary.filter(|primary| *primary == id).map(|_| record.epoch);
     let led: Vec<_> = former.chain(led).collect();
     let had = view.reached.iter().filter_map(|(node, reached)| {

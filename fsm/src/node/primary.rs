@@ -110,6 +110,10 @@ fn promote(view: &LocalView, persisted: &PersistedState, reserved: TimelineId) -
 /// Promotes a standby that has replayed its log, unless a hook objects.
 fn begin(view: &LocalView, timeline: TimelineId) -> NodePlan {
     let state = NodeState::PreparePromotion;
+    // The stored assignment may be from a snapshot, and its timeline already used.
+    if !view.heard {
+        return NodePlan::wait(state, "the monitor's answer");
+    }
     match view.hook {
         HookAnswer::Clear => NodePlan::step(state, PlanStep::Promote { timeline }),
         HookAnswer::Running => NodePlan::wait(state, "the pre_promote hook"),

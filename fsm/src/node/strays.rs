@@ -46,12 +46,17 @@ impl PersistedState {
         lineage.any(|entry| Some(entry.timeline) == timeline && entry.consecutive.is_some())
     }
 
-    /// Whether the log of an elected standby has gone on to such a timeline since the election.
+    /// Whether the log of an elected standby has gone on to such a timeline since the election, or has grown without
+    /// its keeper.
     pub(super) fn has_strayed_since_election(&self, view: &LocalView) -> bool {
         let assignment = &self.assignment;
-        let both = self.claimed_position(view).zip(assignment.elected_at);
-        let later = both.and_then(|(now, then)| (now.epoch > then.epoch).then_some(now.epoch));
-        let entry = later.and_then(|epoch| assignment.lineage.entry(epoch));
-        entry.is_some_and(|entry| entry.consecutive.is_some())
+        let Some((now, then)) = self.claimed_position(view).zip(assignment.elected_at) else {
+            return false;
+        };
+        if now.epoch == then.epoch {
+            return now.lsn > then.lsn && self.proof != LogProof::Proven;
+        }
+        let entry = assignment.lineage.entry(now.epoch);
+        now.epoch > then.epoch && entry.is_some_and(|entry| entry.consecutive.is_some())
     }
 }

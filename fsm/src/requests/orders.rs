@@ -1,7 +1,7 @@
 //! Requests for a restart or a new copy, and for a pause of automatic failover.
 
 use super::{RequestContext, RequestReply};
-use crate::group::record::{AutomationPause, EventNote, NodeRecord, OperationKind};
+use crate::group::record::{AutomationPause, EventNote, GroupPhase, OperationKind};
 use shared::api::{ApiError, ErrorReason};
 use shared::event::EventKind;
 use shared::ids::{NodeId, NodeName};
@@ -10,7 +10,9 @@ impl RequestContext<'_> {
     /// A restart is a one-shot command to the keeper. No rule treats the planned stop of PostgreSQL as a failure as
     /// long as the keeper reports. The rule `operation-goes-on` sends the command.
     pub(super) fn restart(&self, name: &NodeName) -> Result<RequestReply, ApiError> {
-        let (id, _) = self.controlled(name)?;
+        let (id, _) = self.named(name)?;
+        self.free()?;
+        self.is_controlled(name)?;
         let note = EventNote::new(
             EventKind::Operation,
             "operator",
@@ -22,7 +24,11 @@ impl RequestContext<'_> {
 
     /// The current copy is kept until the new one is complete, but the node does not stream meanwhile.
     pub(super) fn reinit(&self, name: &NodeName) -> Result<RequestReply, ApiError> {
-        let (id, _) = self.controlled(name)?;
+        let (id, _) = self.named(name)?;
+        if !self.waits_for_return_of(id) {
+            self.free()?;
+        }
+        self.is_controlled(name)?;
         self.has_primary()?;
         if self.group.record.primary == Some(id) {
             let first = if self.can_hand_over() { "; run `pgtandem switchover` first" } else { "" };
@@ -43,10 +49,18 @@ impl RequestContext<'_> {
         Ok(self.accepted(next, OperationKind::Reinit, Some(id), note.about(id)))
     }
 
-    /// A node whose keeper carries out commands.
-    fn controlled(&self, name: &NodeName) -> Result<(NodeId, &NodeRecord), ApiError> {
+    /// Whether the current operation only waits for this standby to follow, which may need a new copy.
+    fn waits_for_return_of(&self, id: NodeId) -> bool {
+        let record = self.group.record;
+        let Some(operation) = &record.operation else { return false };
+        matches!(operation.kind, OperationKind::MaintenanceOff | OperationKind::Restart)
+            && operation.target == Some(id)
+            && (record.phase == GroupPhase::Serving || record.is_following())
+    }
+
+    /// Refuses a node whose keeper carries out no commands.
+    fn is_controlled(&self, name: &NodeName) -> Result<(), ApiError> {
         let (id, node) = self.named(name)?;
-        self.free()?;
         self.is_started()?;
         if self.group.is_dead(id) {
             let message = format!("{name} is dead; start its keeper first");
@@ -62,7 +76,7 @@ impl RequestContext<'_> {
             let message = format!("{name} is being dropped");
             return Err(ApiError::about(ErrorReason::IsDropping, message, &[name]));
         }
-        Ok((id, node))
+        Ok(())
     }
 
     pub(super) fn pause(&self) -> RequestReply {

@@ -68,7 +68,9 @@ impl SimWorld {
             let persisted = self.machines.get(*id).and_then(|it| it.persisted.as_ref());
             persisted.is_some_and(PersistedState::has_other_history)
         };
-        let found = self.ids().into_iter().filter(differs).find_map(|id| self.name_of(id));
+        let awaited = self.monitor.record.operation.as_ref().and_then(|it| it.target);
+        let nodes = awaited.into_iter().chain(self.ids());
+        let found = nodes.filter(differs).find_map(|id| self.name_of(id));
         if let Some(node) = found {
             self.ask(&OperatorAction::Reinit { node });
         }

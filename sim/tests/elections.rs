@@ -1,0 +1,100 @@
+//! Elections after an earlier one was interrupted, or the record was rebuilt. None of them needs an operator.
+
+use crate::takeovers::{formed, serves, turns_until};
+use fsm::group::GroupPhase;
+use shared::ids::NodeId;
+use sim::{Mutation, SimWorld, WalkPlan, walk};
+
+fn group() -> (SimWorld, NodeId, [NodeId; 2]) {
+    let (world, primary, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
+    (world, primary, [standbys[0], standbys[1]])
+}
+
+/// The primary is lost with a commit that no standby has. Returns the elected node, which has not been notified.
+fn elect(world: &mut SimWorld, primary: NodeId) -> NodeId {
+    world.write(primary);
+    world.crash_host(primary);
+    turns_until(world, |world| world.monitor.record.phase == GroupPhase::Promoting);
+    world.monitor.record.primary.unwrap()
+}
+
+#[track_caller]
+fn assert_settles(world: &mut SimWorld) {
+    turns_until(world, |world| walk::settled(world).is_some());
+    assert!(walk::settled(world).is_some(), "{}", world.trace().join("\n"));
+    assert_eq!(world.violation(), None);
+}
+
+/// The former primary has more than the elected node, which must not count as set back for that.
+#[test]
+fn a_node_that_was_elected_but_never_promoted_stays_a_witness() {
+    let (mut world, a, _) = group();
+    let elected = elect(&mut world, a);
+    world.crash_host(elected);
+    world.restart(a);
+    turns_until(&mut world, |world| serves(world, a));
+    let record = &world.monitor.record;
+    let log = &world.machines.get(elected).unwrap().log;
+    let end = record.lineage.position(&log.history(), log.end()).unwrap();
+    assert!(record.specs.iter().any(|spec| spec.primary == elected));
+    assert!(!fsm::group::positions::is_set_back(record, &world.monitor.view, elected, end));
+    world.restart(elected);
+    assert_settles(&mut world);
+}
+
+/// Rule 14: the election needs each member, also one that lacks the last commit.
+#[test]
+fn a_rebuilt_record_elects_with_a_standby_that_is_behind() {
+    let (mut world, a, [b, c]) = group();
+    world.crash_host(c);
+    turns_until(&mut world, |world| !world.monitor.record.is_sync_member(c));
+    world.write(a);
+    turns_until(&mut world, |_| false);
+    world.ask(&shared::api::OperatorAction::Switchover { to: None });
+    while world.monitor.record.phase.election().is_some() && serves(&world, a) {
+        walk::turns_of(&mut world, &[a]);
+    }
+    world.lose_record();
+    world.restart(c);
+    assert_settles(&mut world);
+    assert!(serves(&world, a) || serves(&world, b));
+}
+
+/// Rule 7.
+#[test]
+fn a_log_that_was_written_to_since_the_election_is_not_promoted() {
+    let (mut world, a, _) = group();
+    let elected = elect(&mut world, a);
+    world.crash_host(elected);
+    let by_hand = world.fresh_commit();
+    let machine = world.machines.get_mut(elected).unwrap();
+    machine.log.push(by_hand);
+    machine.persisted.as_mut().unwrap().doubt_log();
+    world.restart(elected);
+    world.restart(a);
+    assert_settles(&mut world);
+    assert!(world.machines.values().all(|it| !it.log.records().contains(&by_hand)));
+}
+
+/// Rule 7. The node would use its timeline number a second time.
+#[test]
+fn a_promotion_from_a_snapshot_waits_for_the_monitor() {
+    let (mut world, a, _) = group();
+    let elected = elect(&mut world, a);
+    let epoch = world.monitor.record.epoch;
+    world.machines.get_mut(elected).unwrap().replay_stuck = true;
+    world.machines.get_mut(elected).unwrap().stop_postgres(false);
+    turns_until(&mut world, |world| {
+        world.machines.get(elected).unwrap().persisted.as_ref().unwrap().assignment.epoch == epoch
+    });
+    world.take_snapshot(elected);
+    let before = world.machines.get(elected).unwrap().log.timeline();
+    world.machines.get_mut(elected).unwrap().replay_stuck = false;
+    world.restart(a);
+    assert_settles(&mut world);
+
+    world.crash_monitor(false);
+    world.set_back(elected, true);
+    turns_until(&mut world, |_| false);
+    assert_eq!(world.machines.get(elected).unwrap().log.timeline(), before);
+}
