@@ -10,21 +10,21 @@ mod history;
 pub mod lease;
 pub mod owner;
 pub mod pgsettings;
-pub mod plan;
+mod plan;
 pub mod primary;
 mod report;
 pub mod returning;
 pub mod seal;
 pub mod sites;
 pub mod standby;
+mod step;
 mod strays;
-pub mod table;
 pub mod view;
 
-pub use plan::{NodePlan, PlanStep, StepKind, plan};
+pub use plan::plan;
 pub use report::report;
-pub use seal::LogEnd;
+pub use step::{NextAction, NodePlan, PlanStep, STEP_TABLE, StepKind, StepRow};
 pub use view::{
-    ArchiveState, ConfiguredUpstream, LocalData, LocalView, ManagedFile, PostmasterState,
-    ServerFault, ServerState, StopCheckpoint, SyncProgress,
+    ArchiveState, ConfiguredUpstream, HookAnswer, LocalData, LocalView, LogEnd, ManagedFile,
+    PostmasterState, ReplayStall, ServerFault, ServerState, StopCheckpoint, SyncProgress,
 };

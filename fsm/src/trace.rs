@@ -4,7 +4,7 @@
 //! A line must contain all inputs of the decision, and no secrets.
 
 use crate::group::{GroupDecision, GroupRecord, GroupSnapshot, GroupView, join};
-use crate::node::plan::NextAction;
+use crate::node::NextAction;
 use crate::node::view::PersistedState;
 use crate::node::{LocalView, NodePlan, PlanStep};
 use crate::requests::{self, RequestReply};

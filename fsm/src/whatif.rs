@@ -14,7 +14,7 @@ mod world;
 pub use succession::succession;
 
 use crate::explain::blockers;
-use crate::explain::status::{is_writable, sync_status};
+use crate::explain::status::sync_status;
 use crate::group::GroupSnapshot;
 use crate::group::eligibility::NodeJob;
 use crate::group::ranking::{chance_for, rank};
@@ -125,7 +125,7 @@ fn describe(
         reason,
         alternatives: Vec::new(),
         sync: sync_status(&world.record),
-        writable: is_writable(&group) && obstacle.is_none(),
+        writable: group.is_writable() && obstacle.is_none(),
         writable_after_ms: writable_since.map(|since| world.since_began(since)),
         replays: replay::awaited(now, &world),
         blocked_by: blockers(&group),
@@ -138,7 +138,7 @@ fn describe(
 
 /// The requested state already exists.
 fn unchanged(group: &GroupSnapshot<'_>, reason: String) -> Prediction {
-    let writable = is_writable(group);
+    let writable = group.is_writable();
     let is_serving = |id: &NodeId| group.is_serving_primary(*id) && !group.is_dead(*id);
     let serving = group.record.primary.filter(is_serving);
     Prediction {
@@ -180,7 +180,7 @@ fn outcome(world: &PredictedWorld, asked: Option<&OperationResult>) -> (Predicte
         let text = format!("there would be no primary: {}", obstacle(world));
         return (PredictedOutcome::StandsStill, text);
     };
-    if !is_writable(&world.snapshot()) {
+    if !world.snapshot().is_writable() {
         let text =
             format!("{primary} would be the primary, and writes would wait: {}", obstacle(world));
         return (PredictedOutcome::Waits, text);

@@ -3,9 +3,8 @@
 use fsm::group::record::GroupPhase;
 use fsm::group::view::NodeEvidence;
 use fsm::group::{GroupRecord, GroupSnapshot, GroupView, join};
-use fsm::node::plan::NextAction;
 use fsm::node::view::PersistedState;
-use fsm::node::{LocalData, LocalView, PlanStep, plan};
+use fsm::node::{LocalData, LocalView, NextAction, PlanStep, plan};
 use fsm::requests::{RequestReply, apply};
 use fsm::rules::step;
 use shared::api::{JoinRequest, OperatorAction};

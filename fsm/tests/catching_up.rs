@@ -2,12 +2,10 @@
 //! and a node that has not reached its minimum position is no witness (docs/internals/safety.md, rules 10 and 11).
 
 use crate::rig::{NodeRig, history_of};
-use fsm::node::plan::NextAction;
-use fsm::node::seal::ReplayStall;
 use fsm::node::view::{PersistedState, ProvenAdmission, UpstreamMissing};
 use fsm::node::{
-    ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogEnd, PlanStep, PostmasterState,
-    ServerState, plan,
+    ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogEnd, NextAction, PlanStep,
+    PostmasterState, ReplayStall, ServerState, plan,
 };
 use shared::goal::{self, Assignment, AssignmentVersion, GroupMember, NodeGoal, PendingCommands};
 use shared::history::{EpochStart, Lineage, LineageEntry};
@@ -162,7 +160,7 @@ fn wal_that_the_primary_lacks_may_be_in_the_archive() {
     rig.view.archive = ArchiveState::Unasked;
     let first = plan(&rig.view, Some(&rig.persisted)).next;
     assert_eq!(first, NextAction::Do(PlanStep::CatchUp));
-    sim::node::apply(
+    sim::keeper::steps::apply(
         &mut rig.view,
         &mut rig.persisted,
         &PlanStep::CatchUp,

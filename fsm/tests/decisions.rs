@@ -4,7 +4,7 @@
 use crate::plan::{WAITS, samples};
 use crate::rig::NodeRig;
 use fsm::group::{GroupDecision, GroupRecord, GroupSnapshot};
-use fsm::node::plan::NextAction;
+use fsm::node::NextAction;
 use fsm::node::view::PersistedState;
 use fsm::{Millis, rules};
 use shared::api::OperatorAction;

@@ -8,12 +8,10 @@ mod examples;
 use crate::rig::{NodeRig, RigOutcome};
 use assignments::{assignment, goals, spec};
 use bodies::{bodies, files};
-use fsm::node::consent::HookAnswer;
-use fsm::node::plan::NextAction;
 use fsm::node::view::{PersistedState, ProvenAdmission, UpstreamMissing};
 use fsm::node::{
-    ArchiveState, ConfiguredUpstream, LocalData, LocalView, ManagedFile, PostmasterState,
-    SyncProgress, plan,
+    ArchiveState, ConfiguredUpstream, HookAnswer, LocalData, LocalView, ManagedFile, NextAction,
+    PostmasterState, SyncProgress, plan,
 };
 use shared::goal::{Assignment, NodeGoal};
 use shared::ids::{Epoch, Gen, NodeId, Ticket, TimelineId};

@@ -1,7 +1,6 @@
 //! Compares predictions with what then happens in a simulated group, from random initial states.
 
 use crate::group::name;
-use fsm::explain::status::is_writable;
 use fsm::group::{GroupPhase, GroupSnapshot};
 use fsm::{explain, whatif};
 use shared::api::{OperatorAction, PredictedOutcome, Prediction};
@@ -192,7 +191,7 @@ impl PredictedEnd {
         let blocked = explain::blockers(&GroupSnapshot::new(record, view, now));
         Self {
             primary: record.primary.filter(serves).map(|id| name(world, id)),
-            writable: is_writable(&GroupSnapshot::new(record, view, now)),
+            writable: GroupSnapshot::new(record, view, now).is_writable(),
             settled: confirmed.is_some() && record.is_sync_settled(),
             members: confirmed
                 .map(|spec| names(world, spec.standbys.iter().copied()))

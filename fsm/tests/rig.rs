@@ -1,17 +1,17 @@
 //! One node in an environment without faults: everything that PostgreSQL, the monitor and the upstream have to do
 //! happens. The steps are those of the simulator.
 
-use fsm::node::plan::NextAction;
 use fsm::node::view::{PersistedState, ProvenAdmission};
 use fsm::node::{
-    ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogEnd, NodePlan, PlanStep,
+    ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogEnd, NextAction, NodePlan, PlanStep,
     SyncProgress, plan,
 };
 use shared::goal::NodeGoal;
 use shared::history::{HistorySegment, ServerHistory};
 use shared::ids::{Epoch, TimelineId};
 use shared::lsn::{LogPosition, Lsn};
-use sim::node::{apply, become_ready, member_upstream, show_mark};
+use sim::keeper::steps::apply;
+use sim::node::{become_ready, member_upstream, show_mark};
 
 /// More steps than any goal needs.
 const STEPS: usize = 25;

@@ -3,7 +3,8 @@
 
 use crate::machine::SimHookAnswer;
 use crate::world::SimWorld;
-use fsm::node::consent::{HookAnswer, RoleChange, coming};
+use fsm::node::HookAnswer;
+use fsm::node::consent::{RoleChange, coming};
 use shared::ids::NodeId;
 
 /// How long a refusal counts. Like all timers, this is shorter than the real one.

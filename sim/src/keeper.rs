@@ -4,14 +4,13 @@ mod admission;
 mod copy;
 mod lease;
 mod report;
-mod steps;
+pub mod steps;
 
 use crate::machine::{FrozenProcess, SimMachine};
 use crate::world::{Mutation, SimWorld};
 use fsm::node::lease::WriteConditions;
-use fsm::node::plan::NextAction;
 use fsm::node::view::PersistedState;
-use fsm::node::{NodePlan, PlanStep, PostmasterState, plan};
+use fsm::node::{NextAction, NodePlan, PlanStep, PostmasterState, plan};
 use shared::goal::NodeGoal;
 use shared::ids::{Gen, NodeId};
 use shared::state::NodeState;

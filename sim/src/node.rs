@@ -1,12 +1,10 @@
-//! The effects of a keeper's steps on the observed state of its node. Used by the simulator and by the property tests
-//! of `fsm::node::plan`.
+//! The observed state of a node, and what changes it. Used by the simulator and by the property tests of
+//! `fsm::node::plan`.
 
-use fsm::node::consent::HookAnswer;
-use fsm::node::seal::ReplayStall;
-use fsm::node::view::{LogProof, PendingCommand, PersistedState, ProvenAdmission, UpstreamMissing};
+use fsm::node::view::{LogProof, PersistedState, ProvenAdmission};
 use fsm::node::{
-    ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogEnd, ManagedFile, PlanStep,
-    PostmasterState, ServerState, StopCheckpoint, SyncProgress, primary,
+    ArchiveState, ConfiguredUpstream, HookAnswer, LocalData, LocalView, LogEnd, ManagedFile,
+    PostmasterState, ReplayStall, ServerState, StopCheckpoint, SyncProgress,
 };
 use shared::history::ServerHistory;
 use shared::ids::{NodeId, SystemIdentifier, TimelineId};
@@ -45,119 +43,11 @@ pub fn empty_view() -> LocalView {
     }
 }
 
-/// Applies a complete step; `upstream` is the history of the primary that is copied.
-pub fn apply(
-    view: &mut LocalView,
-    persisted: &mut PersistedState,
-    step: &PlanStep,
-    upstream: &ServerHistory,
-) {
-    persisted.restored &= !step.brings_other_wal();
-    match step {
-        PlanStep::Initialise => initialise(view),
-        PlanStep::Adopt => {
-            view.adopted = true;
-            configure(view, &blocking_file());
-        }
-        PlanStep::Configure(file) => configure(view, file),
-        PlanStep::StartStandby => start(view, true),
-        PlanStep::StartPrimary => start(view, false),
-        PlanStep::StopFast => stop(view, true),
-        PlanStep::Restart => {
-            stop(view, true);
-            view.due = None;
-        }
-        PlanStep::StopImmediate => stop(view, false),
-        PlanStep::Admit { upstream, admission } => {
-            let epoch = persisted.assignment.epoch;
-            persisted.admitted =
-                Some(ProvenAdmission { upstream: *upstream, epoch, admission: *admission });
-            persisted.restored = false;
-            view.upstream_lacks = view.upstream_lacks.filter(|lack| *lack != UpstreamMissing::Slot);
-        }
-        PlanStep::CompareLogs { .. } => prove(view, persisted),
-        PlanStep::CatchUp => {
-            persisted.admitted = None;
-            persisted.restored = true;
-            configure(view, &ManagedFile { restore: true, ..blocking_file() });
-        }
-        PlanStep::Clone { from } | PlanStep::Rewind { from } => {
-            begin_copy(view, persisted);
-            finish_copy(view, persisted, *from, upstream);
-            view.due = view.due.filter(|due| *due != PendingCommand::Copy);
-        }
-        PlanStep::Restore => {
-            begin_copy(view, persisted);
-            finish_restore(view, persisted, upstream);
-            view.due = view.due.filter(|due| *due != PendingCommand::Copy);
-            view.broken = false;
-        }
-        // A simulated keeper has no copy. The result of one is modelled as a promotion by hand.
-        PlanStep::InstallRestored => view.due = None,
-        PlanStep::Promote { timeline } => promote(view, *timeline),
-        PlanStep::ConfirmPromotion => {
-            let assignment = &persisted.assignment;
-            if let Some(server) = &view.server {
-                let promoted =
-                    primary::promotion(&server.history, &assignment.lineage, assignment.epoch);
-                persisted.promoted = Some(promoted);
-                persisted.admitted = None;
-                persisted.proof = LogProof::Proven;
-            }
-        }
-        PlanStep::Block => {
-            configure(view, &blocking_file());
-            view.sync = SyncProgress::Blocked;
-        }
-        PlanStep::Set(spec) => {
-            let file = ManagedFile { spec: Some(spec.clone()), ..blocking_file() };
-            configure(view, &file);
-            view.sync = SyncProgress::Set(spec.generation);
-        }
-        PlanStep::Barrier(spec) => {
-            view.sync = SyncProgress::InForce(spec.generation);
-            view.settled = true;
-        }
-        PlanStep::Checkpoint => view.checkpointed = true,
-        PlanStep::PrepareStop => view.stop_checkpoint = StopCheckpoint::Done,
-        PlanStep::ReleaseReplay => view.stall = ReplayStall { ms: 0, released: true },
-    }
-}
-
-/// Whether another process can observe this step or its effects.
-pub(crate) fn is_visible(step: &PlanStep) -> bool {
-    match step {
-        PlanStep::Initialise
-        | PlanStep::Admit { .. }
-        | PlanStep::Clone { .. }
-        | PlanStep::Restore
-        | PlanStep::InstallRestored
-        | PlanStep::Rewind { .. }
-        | PlanStep::Promote { .. }
-        | PlanStep::Block
-        | PlanStep::Set(_)
-        | PlanStep::Barrier(_)
-        | PlanStep::StopFast
-        | PlanStep::Restart => true,
-        PlanStep::Adopt
-        | PlanStep::CatchUp
-        | PlanStep::CompareLogs { .. }
-        | PlanStep::Configure(_)
-        | PlanStep::StartStandby
-        | PlanStep::StartPrimary
-        | PlanStep::StopImmediate
-        | PlanStep::ConfirmPromotion
-        | PlanStep::Checkpoint
-        | PlanStep::PrepareStop
-        | PlanStep::ReleaseReplay => false,
-    }
-}
-
-fn blocking_file() -> ManagedFile {
+pub(crate) fn blocking_file() -> ManagedFile {
     ManagedFile { upstream: None, spec: None, current: true, restore: false }
 }
 
-fn initialise(view: &mut LocalView) {
+pub(crate) fn initialise(view: &mut LocalView) {
     view.data = LocalData::Present {
         system_identifier: SYSTEM,
         standby_signal: false,
@@ -213,7 +103,7 @@ pub fn stop(view: &mut LocalView, fast: bool) {
     forget_server(view);
 }
 
-fn prove(view: &LocalView, persisted: &mut PersistedState) {
+pub(crate) fn prove(view: &LocalView, persisted: &mut PersistedState) {
     match persisted.claimed_position(view) {
         Some(end) => persisted.prove_log(end),
         None => persisted.proof = LogProof::Refuted,

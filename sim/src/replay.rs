@@ -2,8 +2,7 @@
 
 use crate::machine::SimMachine;
 use crate::world::SimWorld;
-use fsm::node::seal::ReplayStall;
-use fsm::node::{LocalData, LogEnd, PostmasterState};
+use fsm::node::{LocalData, LogEnd, PostmasterState, ReplayStall};
 use shared::ids::NodeId;
 use shared::report::ReplayBacklog;
 

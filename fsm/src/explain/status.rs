@@ -37,7 +37,7 @@ pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
         paused: record.paused.is_some(),
         number_sync_standbys: u32::try_from(record.number_sync_standbys()).unwrap_or(u32::MAX),
         primary: if is_serving { record.primary_name() } else { None },
-        writable: is_writable(group),
+        writable: group.is_writable(),
         standby_cluster: record.standby_cluster().map(|cluster| StandbyClusterStatus {
             of: cluster.of.clone(),
             leader: cluster.leader.map(|id| record.name_of(id)),
@@ -53,28 +53,6 @@ pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
         warnings: warnings(group),
         taken_at: Some(group.now.wall),
     }
-}
-
-/// Whether commits are being acknowledged: the primary is alive, its newest spec is in force, and enough standbys are
-/// available for it.
-pub fn is_writable(group: &GroupSnapshot<'_>) -> bool {
-    let record = group.record;
-    let Some(primary) = record.primary else { return false };
-    let is_running = group.report(primary).is_some_and(|report| {
-        let takes_writes = report.postgres.in_recovery == Some(false);
-        report.postgres.running && takes_writes && report.failed.is_none()
-    });
-    if !record.is_sync_settled() {
-        return false;
-    }
-    let Some(spec) = record.newest_spec() else {
-        return false;
-    };
-    let streaming = spec.standbys.iter().filter(|id| group.replica(**id).is_some()).count();
-    group.is_serving_primary(primary)
-        && group.is_reporting(primary)
-        && is_running
-        && streaming >= spec.required
 }
 
 /// The sync set in force, and a pending change of it.
@@ -287,7 +265,7 @@ fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> 
     // What it has last reported is out of date.
     if let NodeHealth::Dead(why) = health {
         let name = group.record.name_of(id);
-        if !is_writable(group) {
+        if !group.is_writable() {
             // It may have the only copy of a commit.
             return vec![format!("{why}; start its keeper")];
         }

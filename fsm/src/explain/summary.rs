@@ -1,6 +1,5 @@
 //! The first sentence of `status` and of the dashboard: what happens, and what comes next.
 
-use super::status::is_writable;
 use super::{blockers, explain_phase};
 use crate::group::GroupSnapshot;
 use crate::group::detector::{NodeHealth, time_left};
@@ -63,7 +62,7 @@ fn serving(
             Warn,
             format!("the primary {name} is changing its sync set; writes continue after that"),
         ),
-        NodeHealth::Good if !is_writable(group) => {
+        NodeHealth::Good if !group.is_writable() => {
             (Bad, format!("the primary {name} takes no writes{}", cause(group)))
         }
         NodeHealth::Good if group.record.paused.is_some() => (

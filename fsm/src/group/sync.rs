@@ -14,6 +14,28 @@ use shared::state::NodeState;
 use std::collections::BTreeSet;
 
 impl<'a> GroupSnapshot<'a> {
+    /// Whether commits are being acknowledged: the primary is alive, its newest spec is in force, and enough standbys are
+    /// available for it.
+    pub fn is_writable(&self) -> bool {
+        let record = self.record;
+        let Some(primary) = record.primary else { return false };
+        let is_running = self.report(primary).is_some_and(|report| {
+            let takes_writes = report.postgres.in_recovery == Some(false);
+            report.postgres.running && takes_writes && report.failed.is_none()
+        });
+        if !record.is_sync_settled() {
+            return false;
+        }
+        let Some(spec) = record.newest_spec() else {
+            return false;
+        };
+        let streaming = spec.standbys.iter().filter(|id| self.replica(**id).is_some()).count();
+        self.is_serving_primary(primary)
+            && self.is_reporting(primary)
+            && is_running
+            && streaming >= spec.required
+    }
+
     /// The spec that the current primary should have now, with the next generation.
     pub fn desired_spec(&self) -> Option<SyncSpec> {
         let primary = self.record.primary?;

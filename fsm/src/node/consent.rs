@@ -5,7 +5,6 @@
 //! `keeper/src/hooks/`.
 
 use super::view::{LocalView, PersistedState, StopCheckpoint};
-use serde::{Deserialize, Serialize};
 use shared::backoff::RetryDelays;
 use shared::goal::NodeGoal;
 
@@ -14,18 +13,6 @@ use shared::goal::NodeGoal;
 const FIRST_HOLD_MS: u64 = 5000;
 /// The maximum for later refusals. If every candidate refuses, each refusal costs an election.
 const LONGEST_HOLD_MS: u64 = 60_000;
-
-/// The result of a hook.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum HookAnswer {
-    /// There is no hook to run, or it agreed.
-    #[default]
-    Clear,
-    /// The hook has not finished.
-    Running,
-    /// The hook refused.
-    Refused,
-}
 
 /// A change of the role that a hook can refuse or delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

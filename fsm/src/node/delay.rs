@@ -1,7 +1,7 @@
 //! Steps that are planned, but wait a moment: for an answer of the monitor that may make them unnecessary, or for a load
 //! balancer. A delay is always safe.
 
-use super::plan::PlanStep;
+use super::step::PlanStep;
 use super::view::{LocalView, PersistedState};
 use crate::Millis;
 use shared::report::ReplayBacklog;

@@ -1,210 +1,17 @@
 //! Decides the next step on a node from its observed state and its assignment: a step, a wait with a reason, or
 //! "reached". Every goal must be reachable from every state; the decision depends on no remembered progress.
 
-use super::consent::HookAnswer;
+use super::step::{NextAction, NodePlan, PlanStep};
 use super::view::{
-    ConfiguredUpstream, LocalData, LocalView, ManagedFile, PendingCommand, PersistedState,
-    PostmasterState, ServerFault, StopCheckpoint,
+    HookAnswer, LocalData, LocalView, PendingCommand, PersistedState, PostmasterState, ServerFault,
+    StopCheckpoint,
 };
 use super::{primary, seal, standby};
-use serde::{Deserialize, Serialize};
 use shared::goal::{self, NodeGoal};
-use shared::ids::{NodeId, Ticket, TimelineId};
-use shared::spec::SyncSpec;
 use shared::state::NodeState;
 
 /// What a primary waits for before it stops and another node takes over.
 const PRE_DEMOTE: &str = "the pre_demote hook";
-
-/// One step. Each step is idempotent and safe to repeat after a crash at any point.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PlanStep {
-    /// Create a new cluster.
-    Initialise,
-    /// Set up a cluster that pgtandem did not create: roles, include line, HBA block.
-    Adopt,
-    /// Write the managed configuration, and reload it if PostgreSQL is running.
-    Configure(ManagedFile),
-    /// Start PostgreSQL as a standby, with the settings of the managed file.
-    StartStandby,
-    /// Start PostgreSQL as a primary, with the settings of the managed file.
-    StartPrimary,
-    /// Stop PostgreSQL after the standbys have received all WAL.
-    StopFast,
-    /// Stop PostgreSQL immediately.
-    StopImmediate,
-    /// Stop PostgreSQL for a restart that the operator requested.
-    Restart,
-    /// Create the admission slot on the upstream, and store the proof.
-    Admit {
-        /// The upstream.
-        upstream: NodeId,
-        /// The ticket in the slot's name.
-        admission: Ticket,
-    },
-    /// Make a fresh copy of the primary.
-    Clone {
-        /// The primary.
-        from: NodeId,
-    },
-    /// Restore the newest backup from the archive.
-    Restore,
-    /// Stop, and replace the data by the copy that a restore has prepared.
-    InstallRestored,
-    /// Compare the local log with the primary's, byte by byte, as far as both exist.
-    CompareLogs {
-        /// The primary.
-        with: NodeId,
-    },
-    /// Disconnect from the upstream, and replay WAL from the archive. The earlier proof of the log no longer holds.
-    CatchUp,
-    /// Stop, and rewind the local log to the point where it left the upstream's history. This is one step, since the
-    /// end of the log, and so the divergence, is only known while PostgreSQL is running.
-    Rewind {
-        /// The primary.
-        from: NodeId,
-    },
-    /// Promote onto this timeline (rule 8).
-    Promote {
-        /// The reserved number.
-        timeline: TimelineId,
-    },
-    /// Store a verified promotion.
-    ConfirmPromotion,
-    /// Rule 9, (i): block all commits.
-    Block,
-    /// Rule 9, (ii): let the members of this spec acknowledge commits.
-    Set(SyncSpec),
-    /// Rule 9, (iii): wait until they have passed the barrier.
-    Barrier(SyncSpec),
-    /// Checkpoint, so that pg_rewind sees the new timeline in the control file.
-    Checkpoint,
-    /// Checkpoint, so that the stop which follows is short.
-    PrepareStop,
-    /// End what holds up the replay of a standby without an upstream: a pause, and queries.
-    ReleaseReplay,
-}
-
-/// What a step does to PostgreSQL, for code that handles several steps alike.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StepKind {
-    /// Replaces the data, in the background.
-    Copy,
-    /// Starts PostgreSQL.
-    Start,
-    /// Stops PostgreSQL.
-    Stop,
-    /// Writes the configuration and reloads it.
-    Configure,
-    /// Anything else.
-    Other,
-}
-
-impl PlanStep {
-    /// The name for people.
-    pub fn name(&self) -> &'static str {
-        self.facts().0
-    }
-
-    /// What the step does to PostgreSQL.
-    pub fn kind(&self) -> StepKind {
-        self.facts().1
-    }
-
-    /// Whether the log may get WAL that does not come from the archive, so that it is no longer `restored`.
-    pub fn brings_other_wal(&self) -> bool {
-        match self {
-            Self::Promote { .. } | Self::StartPrimary => true,
-            Self::Configure(file) => file.upstream.is_some() && !file.restore,
-            Self::Initialise
-            | Self::Adopt
-            | Self::StartStandby
-            | Self::StopFast
-            | Self::StopImmediate
-            | Self::Restart
-            | Self::Admit { .. }
-            | Self::Clone { .. }
-            | Self::Restore
-            | Self::InstallRestored
-            | Self::CompareLogs { .. }
-            | Self::CatchUp
-            | Self::Rewind { .. }
-            | Self::ConfirmPromotion
-            | Self::Block
-            | Self::Set(_)
-            | Self::Barrier(_)
-            | Self::Checkpoint
-            | Self::PrepareStop
-            | Self::ReleaseReplay => false,
-        }
-    }
-
-    fn facts(&self) -> (&'static str, StepKind) {
-        match self {
-            Self::Initialise => ("initdb", StepKind::Other),
-            Self::Adopt => ("adopt", StepKind::Configure),
-            Self::Configure(_) => ("configure", StepKind::Configure),
-            Self::StartStandby => ("start as a standby", StepKind::Start),
-            Self::StartPrimary => ("start as the primary", StepKind::Start),
-            Self::StopFast => ("stop (fast)", StepKind::Stop),
-            Self::StopImmediate => ("stop (immediate)", StepKind::Stop),
-            Self::Restart => ("restart", StepKind::Stop),
-            Self::Admit { .. } => ("admission", StepKind::Other),
-            Self::Clone { .. } => ("clone", StepKind::Copy),
-            Self::Restore => ("restore", StepKind::Copy),
-            Self::InstallRestored => ("install the restored copy", StepKind::Stop),
-            Self::CompareLogs { .. } => ("compare logs", StepKind::Other),
-            Self::CatchUp => ("catch up from the archive", StepKind::Configure),
-            Self::Rewind { .. } => ("rewind", StepKind::Copy),
-            Self::Promote { .. } => ("promote", StepKind::Other),
-            Self::ConfirmPromotion => ("confirm promotion", StepKind::Other),
-            Self::Block => ("block commits", StepKind::Configure),
-            Self::Set(_) => ("set sync spec", StepKind::Configure),
-            Self::Barrier(_) => ("wait for the barrier", StepKind::Other),
-            Self::Checkpoint => ("checkpoint", StepKind::Other),
-            Self::PrepareStop => ("checkpoint before the stop", StepKind::Other),
-            Self::ReleaseReplay => ("release replay", StepKind::Other),
-        }
-    }
-}
-
-/// The next action.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NextAction {
-    /// Do this.
-    Do(PlanStep),
-    /// Wait until this has happened.
-    Wait(&'static str),
-    /// The goal is reached.
-    Reached,
-}
-
-/// The result of planning.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodePlan {
-    /// The state that the node reports.
-    pub state: NodeState,
-    /// The next action.
-    pub next: NextAction,
-}
-
-impl NodePlan {
-    /// The plan while a copy or a rewind runs.
-    pub const COPYING: Self =
-        Self { state: NodeState::Catchingup, next: NextAction::Wait("the copy") };
-
-    pub(crate) fn new(state: NodeState, next: NextAction) -> Self {
-        Self { state, next }
-    }
-
-    pub(crate) fn step(state: NodeState, step: PlanStep) -> Self {
-        Self { state, next: NextAction::Do(step) }
-    }
-
-    pub(crate) fn wait(state: NodeState, what: &'static str) -> Self {
-        Self { state, next: NextAction::Wait(what) }
-    }
-}
 
 /// Decides the next action. It has a result for every view and every assignment.
 pub fn plan(view: &LocalView, persisted: Option<&PersistedState>) -> NodePlan {
@@ -332,12 +139,6 @@ fn drop_out(view: &LocalView) -> NodePlan {
             NodePlan::step(NodeState::Secondary, PlanStep::StopFast)
         }
     }
-}
-
-/// Whether the file has this upstream and is up to date otherwise.
-pub(crate) fn file_is(view: &LocalView, upstream: Option<&ConfiguredUpstream>) -> bool {
-    let quiet = view.file.spec.is_none() && !view.file.restore;
-    view.file.current && view.file.upstream.as_ref() == upstream && quiet
 }
 
 /// Rule 3. The seal was already persisted together with the assignment.

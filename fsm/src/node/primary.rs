@@ -1,12 +1,11 @@
 //! The steps of a primary: a new cluster, promotion (rules 7 and 8), start (rule 13) and the sync spec (rule 9).
 
-use super::consent::HookAnswer;
-use super::plan::{NextAction, NodePlan, PlanStep};
-use super::seal::{LogEnd, sealed_standby};
+use super::seal::sealed_standby;
 use super::standby::is_known;
+use super::step::{NextAction, NodePlan, PlanStep};
 use super::view::{
-    LocalData, LocalView, LogProof, ManagedFile, PersistedState, PostmasterState, SyncProgress,
-    UpstreamMissing,
+    HookAnswer, LocalData, LocalView, LogEnd, LogProof, ManagedFile, PersistedState,
+    PostmasterState, SyncProgress, UpstreamMissing,
 };
 use shared::goal::NodeGoal;
 use shared::history::{Lineage, ServerHistory};

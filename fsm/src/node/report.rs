@@ -1,9 +1,9 @@
 //! The part of a keeper's report on which the monitor's decisions depend. It is derived from the observed and the
 //! saved state, so that the keepers of the simulator report by the same rules.
 
-use super::plan::NodePlan;
 use super::primary::cannot_serve;
 use super::standby::{diverged_log, needs_primary};
+use super::step::NodePlan;
 use super::view::{LocalData, LocalView, PersistedState, PostmasterState, SyncProgress};
 use shared::report::{AcceptedAssignment, DataState, InForce, NodeReport, SavedState, SealedLog};
 

@@ -3,10 +3,8 @@
 //!
 //! What must hold: a replay that advances is never interrupted, since a start begins again at the last restart point.
 
-use super::plan::{NextAction, NodePlan, PlanStep, file_is};
-use super::view::{LocalData, LocalView, ManagedFile, PostmasterState};
-use serde::{Deserialize, Serialize};
-use shared::lsn::Lsn;
+use super::step::{NextAction, NodePlan, PlanStep};
+use super::view::{LocalData, LocalView, LogEnd, ManagedFile, PostmasterState, ReplayStall};
 use shared::report::StepView;
 use shared::state::NodeState;
 
@@ -18,37 +16,6 @@ pub(super) const NEEDED_STALL_MS: u64 = 100;
 
 /// What remains after the release is a delay that an operator has set, or a process that was stopped.
 const SEALED_STALL: StallLimits = StallLimits { release_ms: NEEDED_STALL_MS, restart_ms: 1500 };
-
-/// Whether the log of a node can still grow.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum LogEnd {
-    /// It may, or its end cannot be read.
-    #[default]
-    Open,
-    /// It ends here: no process of the server is left, or the server is a standby that receives no WAL.
-    Final(Lsn),
-    /// It ends here, and the running standby has replayed it.
-    Replayed(Lsn),
-}
-
-impl LogEnd {
-    /// The end, if it is known.
-    pub fn lsn(self) -> Option<Lsn> {
-        match self {
-            Self::Open => None,
-            Self::Final(end) | Self::Replayed(end) => Some(end),
-        }
-    }
-}
-
-/// A replay that stands still.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ReplayStall {
-    /// For how long its position has not changed. After a release: for how long its process has done nothing at all.
-    pub ms: u64,
-    /// The keeper has ended pauses and queries since the position last changed.
-    pub released: bool,
-}
 
 /// For how long a replay may stand still before each remedy.
 #[derive(Clone, Copy, Debug)]
@@ -74,7 +41,7 @@ impl ReplayStall {
 pub(super) fn sealed_standby(view: &LocalView, state: NodeState) -> Option<NodePlan> {
     let next = if lacks_roles(view) {
         NextAction::Wait("pgtandem's roles, which come from the server that it follows")
-    } else if !file_is(view, None) {
+    } else if !view.file_is(None) {
         NextAction::Do(PlanStep::Configure(ManagedFile::SEALED))
     } else {
         match (view.process, view.end) {

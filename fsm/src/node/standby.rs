@@ -1,7 +1,7 @@
 //! The steps of a standby: sealed, fetching WAL, or following. Its PostgreSQL is never writable.
 
-use super::plan::{NextAction, NodePlan, PlanStep, file_is};
 use super::seal::{NEEDED_STALL_MS, StallLimits, sealed_standby};
+use super::step::{NextAction, NodePlan, PlanStep};
 use super::view::{
     ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogProof, ManagedFile, PersistedState,
     PostmasterState, ProvenAdmission, UpstreamMissing,
@@ -48,7 +48,7 @@ pub(super) fn fast_forward(
     let fetching = ConfiguredUpstream::Fetch { node: source };
     let end =
         view.server.as_ref().filter(|server| server.in_recovery).and_then(|server| server.end);
-    if file_is(view, Some(&fetching)) && view.process != PostmasterState::Stopped {
+    if view.file_is(Some(&fetching)) && view.process != PostmasterState::Stopped {
         return match end {
             Some(end) if end >= target.lsn => {
                 NodePlan::step(state, PlanStep::Configure(ManagedFile::SEALED))
@@ -155,7 +155,7 @@ fn stream(
     let state = NodeState::Catchingup;
     let member =
         ConfiguredUpstream::Member { node: admitted.upstream, admission: admitted.admission };
-    if !file_is(view, Some(&member)) {
+    if !view.file_is(Some(&member)) {
         let file = ManagedFile { upstream: Some(member), ..ManagedFile::SEALED };
         return NodePlan::step(state, PlanStep::Configure(file));
     }

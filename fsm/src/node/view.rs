@@ -1,7 +1,9 @@
 //! What a keeper observes of its node at one instant, and the state that it has saved.
 
-use super::consent::HookAnswer;
-use super::seal::{LogEnd, ReplayStall};
+mod progress;
+
+pub use progress::{HookAnswer, LogEnd, ReplayStall};
+
 use serde::{Deserialize, Serialize};
 use shared::goal::{Assignment, NodeGoal, PendingCommands};
 use shared::history::ServerHistory;
@@ -464,6 +466,12 @@ pub enum SyncProgress {
 }
 
 impl LocalView {
+    /// Whether the file has this upstream and is up to date otherwise.
+    pub(crate) fn file_is(&self, upstream: Option<&ConfiguredUpstream>) -> bool {
+        let quiet = self.file.spec.is_none() && !self.file.restore;
+        self.file.current && self.file.upstream.as_ref() == upstream && quiet
+    }
+
     /// The end of the node's log if it is established (rule 4), with the log's history.
     pub fn established(&self) -> Option<(&ServerHistory, Lsn)> {
         if self.is_writable() {

@@ -145,9 +145,7 @@ impl RequestContext<'_> {
                 format!("{target} is in the future")
             }
             RestoreTarget::Latest
-                if timeline.is_none()
-                    && crate::explain::status::is_writable(group)
-                    && group.record.paused.is_none() =>
+                if timeline.is_none() && group.is_writable() && group.record.paused.is_none() =>
             {
                 let message = "the group takes writes, and a restore would only lose the newest ones; if its data are damaged, stop the applications and run `pgtandem pause` first";
                 return Err(ApiError::new(ErrorReason::IsPrimary, message));

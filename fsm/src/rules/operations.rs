@@ -238,7 +238,7 @@ fn end_of_primary_change(
 /// A restore is complete when the group takes writes, for which a standby may need a new copy.
 fn end_of_restore(context: &RuleContext<'_>, operation: &OperationRecord) -> Option<OperationEnd> {
     let record = context.group.record;
-    if record.epoch == operation.old_epoch || !crate::explain::status::is_writable(&context.group) {
+    if record.epoch == operation.old_epoch || !context.group.is_writable() {
         return None;
     }
     let name = record.primary_name()?;

@@ -66,11 +66,7 @@ fn with_election(
     let (record, kind) = (group.record, OperationKind::Restore);
     let election = ElectionState {
         preferred: Some(task.node),
-        stage: if crate::explain::status::is_writable(group) {
-            ElectionStage::Draining
-        } else {
-            ElectionStage::Sealing
-        },
+        stage: if group.is_writable() { ElectionStage::Draining } else { ElectionStage::Sealing },
         kind: ElectionKind::OnTimeline(onto, LossAccepted { fenced: false }),
         ..ElectionState::because(kind.name())
     };

@@ -2,7 +2,6 @@
 //! their assignments, and a clock. It uses the real rules.
 
 use super::node::PredictedGroup;
-use crate::explain::status::is_writable;
 use crate::group::GroupSnapshot;
 use crate::group::goals::lease;
 use crate::group::record::{GroupDecision, GroupPhase, GroupRecord};
@@ -145,7 +144,7 @@ impl PredictedWorld {
         }
         self.view.track_replicas(&self.record, now);
         self.view.detect_isolation(&self.timers(), now);
-        if is_writable(&self.snapshot()) {
+        if self.snapshot().is_writable() {
             self.writable_since.get_or_insert(now);
         } else {
             self.writable_since = None;

@@ -5,12 +5,11 @@ use super::bodies::bodies;
 use super::{NEW, UPSTREAM, memories};
 use fsm::Millis;
 use fsm::node::delay::{MonitorContact, StepDelay, StepSituation};
-use fsm::node::plan::NextAction;
 use fsm::node::primary::cannot_serve;
 use fsm::node::view::PersistedState;
 use fsm::node::{
-    LocalData, LocalView, ManagedFile, NodePlan, PlanStep, PostmasterState, ServerFault,
-    ServerState, plan,
+    LocalData, LocalView, ManagedFile, NextAction, NodePlan, PlanStep, PostmasterState,
+    ServerFault, ServerState, plan,
 };
 use shared::goal::{self, NodeGoal};
 use shared::history::{EpochStart, HistorySegment, LineageEntry, ServerHistory};

@@ -9,8 +9,7 @@ use crate::node::steps;
 use crate::server::facts::NodeObservation;
 use fsm::Millis;
 use fsm::node::delay::{SHORT_WAIT_MS, StepDelay, StepSituation};
-use fsm::node::plan::NextAction;
-use fsm::node::{NodePlan, PlanStep, StepKind};
+use fsm::node::{NextAction, NodePlan, PlanStep, StepKind};
 use shared::report::StepView;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use crate::options::LocalOptions;
 use crate::output::say;
 use crate::state::attachment::MonitorAttachment;
 use crate::state::{self, KeeperState};
-use fsm::node::table::STEP_TABLE;
+use fsm::node::STEP_TABLE;
 use postgres::datadir::DataDir;
 use postgres::pidfile::PidFile;
 use serde_json::{Value, json};

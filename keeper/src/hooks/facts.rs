@@ -204,7 +204,7 @@ mod tests {
             returning: false,
             fault: None,
             end: fsm::node::LogEnd::Open,
-            stall: fsm::node::seal::ReplayStall::default(),
+            stall: fsm::node::ReplayStall::default(),
             promoting: false,
             stop_checkpoint: fsm::node::StopCheckpoint::Done,
             checkpointed: false,
@@ -217,7 +217,7 @@ mod tests {
             broken: false,
             upstream_lacks: None,
             due: None,
-            hook: fsm::node::consent::HookAnswer::Clear,
+            hook: fsm::node::HookAnswer::Clear,
             archive: fsm::node::ArchiveState::None,
         }
     }

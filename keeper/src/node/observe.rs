@@ -9,9 +9,8 @@ use crate::pgconfig::managed::{self, read_managed};
 use crate::server::LocalServer;
 use crate::server::facts::NodeObservation;
 use crate::server::observe::{ServerAnswers, ServerExpectation};
-use fsm::node::consent::HookAnswer;
 use fsm::node::view::PendingCommand;
-use fsm::node::{LocalView, LogEnd};
+use fsm::node::{HookAnswer, LocalView, LogEnd};
 use shared::lsn::LogPosition;
 use shared::report::{NodeReadiness, NodeReport};
 

@@ -3,9 +3,8 @@
 use super::LocalServer;
 use crate::clock;
 use crate::limits::QUERY_LIMIT;
-use fsm::node::seal::ReplayStall;
 use fsm::node::view::UpstreamMissing;
-use fsm::node::{LogEnd, ManagedFile, ServerState};
+use fsm::node::{LogEnd, ManagedFile, ReplayStall, ServerState};
 use postgres::children::{ChildRole, ServerChild};
 
 /// How often a replay that stands still is examined. That starts a process.

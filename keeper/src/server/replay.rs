@@ -5,7 +5,7 @@ use super::LocalServer;
 use crate::clock;
 use crate::disk::disk;
 use fsm::Millis;
-use fsm::node::seal::ReplayStall;
+use fsm::node::ReplayStall;
 use postgres::activity::{ProcessWork, WorkWatch};
 use postgres::children::ChildRole;
 use postgres::segment;

@@ -1,10 +1,17 @@
-//! The effects of a plan's steps, if they involve more than the node itself.
+//! The effects of a plan's steps: on the simulated world, and on the observed state of the node alone.
 
 use crate::ledger::BrokenPromise;
 use crate::machine::{ServerMemory, SimMachine};
-use crate::node::apply;
+use crate::node::{
+    begin_copy, blocking_file, configure, finish_copy, finish_restore, initialise, promote, prove,
+    start, stop,
+};
 use crate::world::{Mutation, SimWorld};
-use fsm::node::{PlanStep, StepKind};
+use fsm::node::view::{LogProof, PendingCommand, PersistedState, ProvenAdmission, UpstreamMissing};
+use fsm::node::{
+    LocalView, ManagedFile, PlanStep, ReplayStall, StepKind, StopCheckpoint, SyncProgress, primary,
+};
+use shared::history::ServerHistory;
 use shared::ids::{Epoch, Gen, NodeId};
 use shared::lsn::Lsn;
 use shared::spec::SyncSpec;
@@ -149,6 +156,114 @@ impl SimWorld {
             machine.server.overridden = false;
             self.simple(id, &PlanStep::Barrier(spec.clone()));
         }
+    }
+}
+
+/// Applies a complete step; `upstream` is the history of the primary that is copied.
+pub fn apply(
+    view: &mut LocalView,
+    persisted: &mut PersistedState,
+    step: &PlanStep,
+    upstream: &ServerHistory,
+) {
+    persisted.restored &= !step.brings_other_wal();
+    match step {
+        PlanStep::Initialise => initialise(view),
+        PlanStep::Adopt => {
+            view.adopted = true;
+            configure(view, &blocking_file());
+        }
+        PlanStep::Configure(file) => configure(view, file),
+        PlanStep::StartStandby => start(view, true),
+        PlanStep::StartPrimary => start(view, false),
+        PlanStep::StopFast => stop(view, true),
+        PlanStep::Restart => {
+            stop(view, true);
+            view.due = None;
+        }
+        PlanStep::StopImmediate => stop(view, false),
+        PlanStep::Admit { upstream, admission } => {
+            let epoch = persisted.assignment.epoch;
+            persisted.admitted =
+                Some(ProvenAdmission { upstream: *upstream, epoch, admission: *admission });
+            persisted.restored = false;
+            view.upstream_lacks = view.upstream_lacks.filter(|lack| *lack != UpstreamMissing::Slot);
+        }
+        PlanStep::CompareLogs { .. } => prove(view, persisted),
+        PlanStep::CatchUp => {
+            persisted.admitted = None;
+            persisted.restored = true;
+            configure(view, &ManagedFile { restore: true, ..blocking_file() });
+        }
+        PlanStep::Clone { from } | PlanStep::Rewind { from } => {
+            begin_copy(view, persisted);
+            finish_copy(view, persisted, *from, upstream);
+            view.due = view.due.filter(|due| *due != PendingCommand::Copy);
+        }
+        PlanStep::Restore => {
+            begin_copy(view, persisted);
+            finish_restore(view, persisted, upstream);
+            view.due = view.due.filter(|due| *due != PendingCommand::Copy);
+            view.broken = false;
+        }
+        // A simulated keeper has no copy. The result of one is modelled as a promotion by hand.
+        PlanStep::InstallRestored => view.due = None,
+        PlanStep::Promote { timeline } => promote(view, *timeline),
+        PlanStep::ConfirmPromotion => {
+            let assignment = &persisted.assignment;
+            if let Some(server) = &view.server {
+                let promoted =
+                    primary::promotion(&server.history, &assignment.lineage, assignment.epoch);
+                persisted.promoted = Some(promoted);
+                persisted.admitted = None;
+                persisted.proof = LogProof::Proven;
+            }
+        }
+        PlanStep::Block => {
+            configure(view, &blocking_file());
+            view.sync = SyncProgress::Blocked;
+        }
+        PlanStep::Set(spec) => {
+            let file = ManagedFile { spec: Some(spec.clone()), ..blocking_file() };
+            configure(view, &file);
+            view.sync = SyncProgress::Set(spec.generation);
+        }
+        PlanStep::Barrier(spec) => {
+            view.sync = SyncProgress::InForce(spec.generation);
+            view.settled = true;
+        }
+        PlanStep::Checkpoint => view.checkpointed = true,
+        PlanStep::PrepareStop => view.stop_checkpoint = StopCheckpoint::Done,
+        PlanStep::ReleaseReplay => view.stall = ReplayStall { ms: 0, released: true },
+    }
+}
+
+/// Whether another process can observe this step or its effects.
+pub(crate) fn is_visible(step: &PlanStep) -> bool {
+    match step {
+        PlanStep::Initialise
+        | PlanStep::Admit { .. }
+        | PlanStep::Clone { .. }
+        | PlanStep::Restore
+        | PlanStep::InstallRestored
+        | PlanStep::Rewind { .. }
+        | PlanStep::Promote { .. }
+        | PlanStep::Block
+        | PlanStep::Set(_)
+        | PlanStep::Barrier(_)
+        | PlanStep::StopFast
+        | PlanStep::Restart => true,
+        PlanStep::Adopt
+        | PlanStep::CatchUp
+        | PlanStep::CompareLogs { .. }
+        | PlanStep::Configure(_)
+        | PlanStep::StartStandby
+        | PlanStep::StartPrimary
+        | PlanStep::StopImmediate
+        | PlanStep::ConfirmPromotion
+        | PlanStep::Checkpoint
+        | PlanStep::PrepareStop
+        | PlanStep::ReleaseReplay => false,
     }
 }
 

@@ -1,10 +1,9 @@
 //! A keeper's turn, up to the next step that other processes can observe.
 
 use super::SearchState;
+use crate::keeper::steps::is_visible;
 use crate::machine::SimMachine;
-use crate::node::is_visible;
-use fsm::node::PostmasterState;
-use fsm::node::plan::NextAction;
+use fsm::node::{NextAction, PostmasterState};
 use shared::ids::NodeId;
 
 /// A limit above the number of successive local steps in any plan.

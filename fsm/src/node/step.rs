@@ -1,0 +1,331 @@
+//! The steps of a keeper, and a table of them for readers. `plan.rs` chooses the next one.
+
+use super::view::ManagedFile;
+use serde::{Deserialize, Serialize};
+use shared::ids::{NodeId, Ticket, TimelineId};
+use shared::spec::SyncSpec;
+use shared::state::NodeState;
+
+/// One step. Each step is idempotent and safe to repeat after a crash at any point.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PlanStep {
+    /// Create a new cluster.
+    Initialise,
+    /// Set up a cluster that pgtandem did not create: roles, include line, HBA block.
+    Adopt,
+    /// Write the managed configuration, and reload it if PostgreSQL is running.
+    Configure(ManagedFile),
+    /// Start PostgreSQL as a standby, with the settings of the managed file.
+    StartStandby,
+    /// Start PostgreSQL as a primary, with the settings of the managed file.
+    StartPrimary,
+    /// Stop PostgreSQL after the standbys have received all WAL.
+    StopFast,
+    /// Stop PostgreSQL immediately.
+    StopImmediate,
+    /// Stop PostgreSQL for a restart that the operator requested.
+    Restart,
+    /// Create the admission slot on the upstream, and store the proof.
+    Admit {
+        /// The upstream.
+        upstream: NodeId,
+        /// The ticket in the slot's name.
+        admission: Ticket,
+    },
+    /// Make a fresh copy of the primary.
+    Clone {
+        /// The primary.
+        from: NodeId,
+    },
+    /// Restore the newest backup from the archive.
+    Restore,
+    /// Stop, and replace the data by the copy that a restore has prepared.
+    InstallRestored,
+    /// Compare the local log with the primary's, byte by byte, as far as both exist.
+    CompareLogs {
+        /// The primary.
+        with: NodeId,
+    },
+    /// Disconnect from the upstream, and replay WAL from the archive. The earlier proof of the log no longer holds.
+    CatchUp,
+    /// Stop, and rewind the local log to the point where it left the upstream's history. This is one step, since the
+    /// end of the log, and so the divergence, is only known while PostgreSQL is running.
+    Rewind {
+        /// The primary.
+        from: NodeId,
+    },
+    /// Promote onto this timeline (rule 8).
+    Promote {
+        /// The reserved number.
+        timeline: TimelineId,
+    },
+    /// Store a verified promotion.
+    ConfirmPromotion,
+    /// Rule 9, (i): block all commits.
+    Block,
+    /// Rule 9, (ii): let the members of this spec acknowledge commits.
+    Set(SyncSpec),
+    /// Rule 9, (iii): wait until they have passed the barrier.
+    Barrier(SyncSpec),
+    /// Checkpoint, so that pg_rewind sees the new timeline in the control file.
+    Checkpoint,
+    /// Checkpoint, so that the stop which follows is short.
+    PrepareStop,
+    /// End what holds up the replay of a standby without an upstream: a pause, and queries.
+    ReleaseReplay,
+}
+
+/// What a step does to PostgreSQL, for code that handles several steps alike.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepKind {
+    /// Replaces the data, in the background.
+    Copy,
+    /// Starts PostgreSQL.
+    Start,
+    /// Stops PostgreSQL.
+    Stop,
+    /// Writes the configuration and reloads it.
+    Configure,
+    /// Anything else.
+    Other,
+}
+
+impl PlanStep {
+    /// The name for people.
+    pub fn name(&self) -> &'static str {
+        self.facts().0
+    }
+
+    /// What the step does to PostgreSQL.
+    pub fn kind(&self) -> StepKind {
+        self.facts().1
+    }
+
+    /// Whether the log may get WAL that does not come from the archive, so that it is no longer `restored`.
+    pub fn brings_other_wal(&self) -> bool {
+        match self {
+            Self::Promote { .. } | Self::StartPrimary => true,
+            Self::Configure(file) => file.upstream.is_some() && !file.restore,
+            Self::Initialise
+            | Self::Adopt
+            | Self::StartStandby
+            | Self::StopFast
+            | Self::StopImmediate
+            | Self::Restart
+            | Self::Admit { .. }
+            | Self::Clone { .. }
+            | Self::Restore
+            | Self::InstallRestored
+            | Self::CompareLogs { .. }
+            | Self::CatchUp
+            | Self::Rewind { .. }
+            | Self::ConfirmPromotion
+            | Self::Block
+            | Self::Set(_)
+            | Self::Barrier(_)
+            | Self::Checkpoint
+            | Self::PrepareStop
+            | Self::ReleaseReplay => false,
+        }
+    }
+
+    fn facts(&self) -> (&'static str, StepKind) {
+        match self {
+            Self::Initialise => ("initdb", StepKind::Other),
+            Self::Adopt => ("adopt", StepKind::Configure),
+            Self::Configure(_) => ("configure", StepKind::Configure),
+            Self::StartStandby => ("start as a standby", StepKind::Start),
+            Self::StartPrimary => ("start as the primary", StepKind::Start),
+            Self::StopFast => ("stop (fast)", StepKind::Stop),
+            Self::StopImmediate => ("stop (immediate)", StepKind::Stop),
+            Self::Restart => ("restart", StepKind::Stop),
+            Self::Admit { .. } => ("admission", StepKind::Other),
+            Self::Clone { .. } => ("clone", StepKind::Copy),
+            Self::Restore => ("restore", StepKind::Copy),
+            Self::InstallRestored => ("install the restored copy", StepKind::Stop),
+            Self::CompareLogs { .. } => ("compare logs", StepKind::Other),
+            Self::CatchUp => ("catch up from the archive", StepKind::Configure),
+            Self::Rewind { .. } => ("rewind", StepKind::Copy),
+            Self::Promote { .. } => ("promote", StepKind::Other),
+            Self::ConfirmPromotion => ("confirm promotion", StepKind::Other),
+            Self::Block => ("block commits", StepKind::Configure),
+            Self::Set(_) => ("set sync spec", StepKind::Configure),
+            Self::Barrier(_) => ("wait for the barrier", StepKind::Other),
+            Self::Checkpoint => ("checkpoint", StepKind::Other),
+            Self::PrepareStop => ("checkpoint before the stop", StepKind::Other),
+            Self::ReleaseReplay => ("release replay", StepKind::Other),
+        }
+    }
+}
+
+/// The next action.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NextAction {
+    /// Do this.
+    Do(PlanStep),
+    /// Wait until this has happened.
+    Wait(&'static str),
+    /// The goal is reached.
+    Reached,
+}
+
+/// The result of planning.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodePlan {
+    /// The state that the node reports.
+    pub state: NodeState,
+    /// The next action.
+    pub next: NextAction,
+}
+
+impl NodePlan {
+    /// The plan while a copy or a rewind runs.
+    pub const COPYING: Self =
+        Self { state: NodeState::Catchingup, next: NextAction::Wait("the copy") };
+
+    pub(crate) fn new(state: NodeState, next: NextAction) -> Self {
+        Self { state, next }
+    }
+
+    pub(crate) fn step(state: NodeState, step: PlanStep) -> Self {
+        Self { state, next: NextAction::Do(step) }
+    }
+
+    pub(crate) fn wait(state: NodeState, what: &'static str) -> Self {
+        Self { state, next: NextAction::Wait(what) }
+    }
+}
+
+/// One row of [`STEP_TABLE`].
+#[derive(Debug, Serialize)]
+pub struct StepRow {
+    /// The monitor's goal for the node.
+    pub goal: &'static str,
+    /// What the keeper finds on the node.
+    pub observation: &'static str,
+    /// What it does then.
+    pub step: &'static str,
+}
+
+const fn row(goal: &'static str, observation: &'static str, step: &'static str) -> StepRow {
+    StepRow { goal, observation, step }
+}
+
+/// What a keeper does for each goal, for `pgtandem-keeper rules` and docs/internals/state-machine.md. The first row
+/// whose goal and observation match applies.
+pub const STEP_TABLE: &[StepRow] = &[
+    row(
+        "all but maintenance",
+        "a standby would replay into the wrong directory, or cannot become consistent",
+        "stop (immediate)",
+    ),
+    row(
+        "primary, follow, follow_archive, fast_forward",
+        "PostgreSQL has a fault that a restart ends",
+        "stop (fast)",
+    ),
+    row("wait", "any", "nothing"),
+    row("dropped", "PostgreSQL runs", "stop (fast)"),
+    row("follow", "an operator asked for a new copy", "clone"),
+    row(
+        "primary, follow, follow_archive",
+        "an operator asked for a restart, PostgreSQL responds",
+        "restart",
+    ),
+    row(
+        "seal",
+        "the copy of a restore is complete, and the primary has drained",
+        "install the restored copy",
+    ),
+    row("maintenance", "PostgreSQL is writable", "stop (immediate)"),
+    row("seal", "PostgreSQL is writable and draining", "checkpoint before the stop, once"),
+    row(
+        "seal",
+        "PostgreSQL is writable and draining, a pre_demote hook has not answered yet",
+        "wait for it, within its time limit",
+    ),
+    row("seal", "PostgreSQL is writable", "stop (fast if it drains, else immediate)"),
+    row("seal", "standby with an upstream", "configure without upstream, wait for the replay"),
+    row("seal", "replay stands still", "release replay"),
+    row("seal", "replay still does nothing", "stop (immediate), start as a standby"),
+    row(
+        "seal",
+        "PostgreSQL is stopped",
+        "start as a standby without upstream; a drained primary stays down",
+    ),
+    row("fast_forward", "sealed, behind the target", "configure with the source as upstream"),
+    row("fast_forward", "target reached", "configure without upstream, wait for the replay"),
+    row("follow", "empty or incomplete data directory", "clone"),
+    row("follow", "PostgreSQL is writable", "stop (immediate)"),
+    row(
+        "follow",
+        "restored from a backup, and the archive may have newer WAL",
+        "configure with the archive and without upstream, start as a standby",
+    ),
+    row(
+        "follow",
+        "the upstream lacks WAL, and the archive may have it",
+        "catch up from the archive: no upstream, no admission",
+    ),
+    row(
+        "follow",
+        "the archive has no newer WAL",
+        "configure without it, wait for the replay; clone if it never became consistent",
+    ),
+    row("follow", "the upstream lacks WAL, and so does the archive", "clone"),
+    row("follow", "commits wait for its stream, and its replay stands still", "release replay"),
+    row("follow", "end of the log unknown", "seal"),
+    row("follow", "log is a prefix of the upstream's history", "admission, configure, stream"),
+    row(
+        "follow",
+        "log on a timeline that was accepted as another node's, or that diverged and reached a number of the group's",
+        "clone",
+    ),
+    row("follow", "log has diverged", "stop (fast), rewind; clone if that fails"),
+    row(
+        "follow",
+        "a copy or a rewind is needed, the upstream is a standby",
+        "wait for the primary as its upstream",
+    ),
+    row("follow_archive", "the site is shut down", "stop (fast)"),
+    row("follow_archive", "the other site has given up WAL of this node by a restore", "restore"),
+    row("follow_archive", "empty or incomplete data directory", "restore"),
+    row("follow_archive", "an operator asked for a new copy", "restore"),
+    row("follow_archive", "PostgreSQL is writable", "stop (immediate)"),
+    row("follow_archive", "the log was written in an active site, its end is unknown", "seal"),
+    row(
+        "follow_archive",
+        "the log was written in an active site, and the other site continues it",
+        "catch up from the archive",
+    ),
+    row(
+        "follow_archive",
+        "the log was written in an active site, and has WAL that the other site lacks",
+        "wait for an operator",
+    ),
+    row(
+        "follow_archive",
+        "anything else",
+        "configure with the archive, and with the leader as upstream; start as a standby",
+    ),
+    row("primary of the first epoch", "empty or incomplete data directory", "initdb"),
+    row("primary of the first epoch", "cluster that pgtandem did not create", "adopt"),
+    row("primary", "sealed standby that was promoted manually", "wait for another primary"),
+    row(
+        "primary",
+        "sealed standby, a pre_promote hook has not answered yet, or rejects",
+        "wait for it, within its time limit; run it again later",
+    ),
+    row(
+        "primary",
+        "sealed standby that has replayed its log",
+        "promote onto the reserved timeline, confirm promotion",
+    ),
+    row("primary", "promoted, stopped, lease held", "start as the primary"),
+    row(
+        "primary",
+        "promoted, running",
+        "block commits, set sync spec, wait for the barrier, checkpoint",
+    ),
+    row("primary", "lease expired", "stop immediately (the guard), then wait for the monitor"),
+];
