@@ -58,16 +58,16 @@ test: setup build ## Run the fast tests, and each promise and feature on real cl
 	  set -x; .ci/in-memory $(CARGO) test $(TESTED) --lib --bins --tests -- --test-threads 1 --skip last_release; \
 	fi
 
-test-all: setup build ## Run all tests, the upgrade from the last release, and the packages on a clean machine
+test-all: setup build release ## Run all tests on the release build, the upgrade from the last release, and the packages
 	.ci/released
 	$(MAKE) --no-print-directory --jobs 2 --keep-going all-by-nextest all-besides
 
 all-by-nextest:
-	$(NEXTEST) --profile all
+	PGTANDEM_TEST_PROGRAMS=$(CURDIR)/target/release $(NEXTEST) --profile all
 
 # Uses the CPU time that the tests leave while they wait.
 all-besides:
-	nice -n 19 $(MAKE) --no-print-directory --jobs 1 clean-machine doc PROFILE=dev
+	nice -n 19 $(MAKE) --no-print-directory --jobs 1 clean-machine doc
 
 clean-machine: deb ## Run `make setup` on a new Debian, and a cluster from the packages
 	.ci/clean-machine

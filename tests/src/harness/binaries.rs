@@ -5,11 +5,16 @@ use anyhow::{Context as _, Result};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// Names a directory whose programs are tested in place of those beside the test, such as `target/release`.
+const PROGRAMS: &str = "PGTANDEM_TEST_PROGRAMS";
+
 /// The path of one of pgtandem's programs. Cargo does not build the binaries of other packages for a test, so run
 /// `cargo build --workspace --bins` first, as `make test` does.
 pub fn ours(name: &str) -> Result<PathBuf> {
     let this = std::env::current_exe().context("where is this test?")?;
-    let found = this.ancestors().skip(1).map(|dir| dir.join(name)).find(|path| path.is_file());
+    let named = std::env::var_os(PROGRAMS).map(PathBuf::from);
+    let dirs = named.as_deref().into_iter().chain(this.ancestors().skip(1));
+    let found = dirs.map(|dir| dir.join(name)).find(|path| path.is_file());
     found.with_context(|| {
         format!(
             "{name} is not beside {}: `cargo build --workspace --bins` makes it",

@@ -60,10 +60,10 @@ pub fn damage(path: &Path) -> Result<Vec<String>> {
 }
 
 fn unexpected_in(text: &str, also: &[ExpectedLine]) -> Vec<String> {
-    let is_error = |line: &&str| {
-        let ours = line.contains(" ERROR ") || line.contains("panicked at");
-        ours || shows_damage(line) || WRONG_SQL.iter().any(|text| line.contains(text))
-    };
+    // Most logs have none of these, and one search of the whole text is faster than one of each line.
+    let signs = [" ERROR ", "panicked at"].iter().chain(DAMAGE).chain(WRONG_SQL);
+    let signs: Vec<_> = signs.filter(|sign| text.contains(**sign)).collect();
+    let is_error = |line: &&str| signs.iter().any(|sign| line.contains(**sign));
     // An error of PostgreSQL in a log record of one of pgtandem's programs: that record's level counts.
     let is_quoted = |line: &&str| {
         let level = line.split_whitespace().nth(1).unwrap_or_default();
