@@ -19,7 +19,7 @@ use shared::lsn::Lsn;
 /// How many segments before the last checkpoint's redo point are compared. A clean stop writes its checkpoint exactly
 /// there, and a single record with its time is not enough to tell two logs apart.
 const SEGMENTS_BEFORE: u64 = 2;
-/// How much is compared at each admission: some pages with commit records, each with its time.
+/// How much is compared at least: some pages with commit records, each with its time.
 const END_BYTES: u64 = 64 << 10;
 /// How much one attempt at the step compares. The next one continues there.
 const SLICE_BYTES: u64 = 128 << 20;
@@ -65,12 +65,19 @@ impl ComparisonProgress {
                 } else {
                     compare(logs, redo, upto, size).await
                 };
-                let compared = compared.map_err(|error| StepError::NotSo(error.to_string()))?;
+                let failed = |error: ComparisonError| StepError::NotSo(error.to_string());
+                let compared = compared.map_err(failed)?;
                 if from > redo && compared == LogComparison::Same {
                     self.compared = Some((to, from));
                     return Err(StepError::NotYet("the rest of the comparison"));
                 }
-                compared
+                match compared {
+                    // A slot keeps the end of this log on the primary, but not the WAL since its redo point.
+                    LogComparison::Missing(_) => {
+                        end_range(to, size).compare(logs.0, logs.1).await.map_err(failed)?
+                    }
+                    LogComparison::Same | LogComparison::Different(_) => compared,
+                }
             }
             Some(_) | None => LogComparison::Different(end),
         };
@@ -122,8 +129,7 @@ pub(super) async fn check_end_of_log(
     };
     let other = history_of(local, upstream).await?;
     let to = end.min(theirs);
-    let from = Lsn(to.0.saturating_sub(END_BYTES));
-    let range = ComparedRange { from, to, segment_size: control.wal_segment_size };
+    let range = end_range(to, control.wal_segment_size);
     let logs = ((&server.instance().data_dir, &own), (upstream, &other));
     let compared = range.compare(logs.0, logs.1).await;
     // The upstream can send all WAL from the start of a segment and have nothing before it.
@@ -145,6 +151,10 @@ pub(super) async fn check_end_of_log(
     }
     local.set_proof(LogProof::Refuted)?;
     Err(StepError::NotSo(format!("{difference}: this node needs a new copy")))
+}
+
+fn end_range(to: Lsn, segment_size: u64) -> ComparedRange {
+    ComparedRange { from: Lsn(to.0.saturating_sub(END_BYTES)), to, segment_size }
 }
 
 /// The log is kept until an operator decides (C40). One from an archive is compared when the primary has passed it.
@@ -186,7 +196,7 @@ async fn end_of_log(server: &mut LocalServer) -> Result<Option<Lsn>, StepError> 
 type ComparedLogs<'a> =
     ((&'a DataDir, &'a ServerHistory), (&'a PostgresSession, &'a ServerHistory));
 
-/// Compares all WAL that recovery would need: it must exist and be identical. Older WAL may be missing.
+/// Compares all WAL that recovery would need, and some older WAL if it exists.
 async fn compare(
     (own, other): ComparedLogs<'_>,
     redo: Lsn,

@@ -112,6 +112,37 @@ async fn a_standby_that_was_written_to_in_maintenance() -> Result<()> {
     cluster.checks().without_workload().await
 }
 
+/// The primary has long since removed the WAL from the standby's last restart point on.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_standby_that_stops_without_its_keeper_is_not_copied() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    cluster.perform(&["config", "set", "wal_keep_size=0"]).await?;
+    let (primary, standby) = (cluster.primary().await?, cluster.standbys().await?.remove(0));
+    let sql = primary.sql().await?;
+    let first: String = sql.value("select pg_walfile_name(pg_current_wal_lsn())", &[]).await?;
+    sql.run("create table t (x text); select pg_switch_wal()").await?;
+    sql.run("insert into t select 'much' from generate_series(1, 50000)").await?;
+    standby.catches_up_with(primary).await?;
+    eventually("the removal of WAL", DEADLINE, async || {
+        sql.run("checkpoint").await?;
+        let is_kept = primary.pgdata().join("pg_wal").join(&first).exists();
+        Ok(if is_kept { Err(first.clone()) } else { Ok(()) })
+    })
+    .await?;
+    let before = standby.pgdata_inode()?;
+    standby.kill_keeper()?;
+    tests::harness::process::signal(standby.postmaster()?, rustix::process::Signal::QUIT)?;
+    eventually("its end", DEADLINE, async || {
+        Ok(if standby.has_postgres() { Err("it runs".to_owned()) } else { Ok(()) })
+    })
+    .await?;
+    standby.start_keeper()?;
+    cluster.settled().await?;
+    ensure!(standby.keeper_log()?.contains("PostgreSQL ran here without the keeper"));
+    ensure!(standby.pgdata_inode()? == before, "it was copied");
+    cluster.checks().without_workload().await
+}
+
 /// The data directory and the keeper's state from a disk.
 struct NodeCopy {
     of: PathBuf,
