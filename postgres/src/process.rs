@@ -91,26 +91,39 @@ pub fn watch(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
 pub fn is_postgres_of(pid: i32, data_dir: &Path) -> bool {
     let proc = PathBuf::from(format!("/proc/{pid}"));
     matches!(name(&proc).as_deref(), Some("postgres" | "postmaster"))
-        && working_dir(&proc).is_ok_and(|dir| dir == data_dir)
+        && as_its_user(&proc, || works_in(&proc, data_dir)).unwrap_or(false)
 }
 
-/// The working directory of a process. Linux shows it to the user of the process, and to root only with
-/// `CAP_SYS_PTRACE`, which containers do not have. In that case, a thread with the user of the process reads it.
-fn working_dir(proc: &Path) -> io::Result<PathBuf> {
-    let path = proc.join("cwd");
-    match fs::read_link(&path) {
+/// A container may have another directory at the same path. In this mount namespace the path is enough, so a server
+/// still counts after its directory was covered by a mount.
+fn works_in(proc: &Path, dir: &Path) -> io::Result<bool> {
+    if fs::read_link(proc.join("cwd"))? != dir {
+        return Ok(false);
+    }
+    let identity = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+    let differ = |one: &Path, other: &Path| {
+        identity(one).zip(identity(other)).is_some_and(|(one, other)| one != other)
+    };
+    let is_elsewhere = differ(&proc.join("ns/mnt"), Path::new("/proc/thread-self/ns/mnt"));
+    Ok(!(is_elsewhere && differ(&proc.join("cwd"), dir)))
+}
+
+/// Linux shows the working directory to the user of the process, and to root only with `CAP_SYS_PTRACE`, which
+/// containers do not have. In that case, a thread with the user of the process reads it.
+fn as_its_user(proc: &Path, read: impl Fn() -> io::Result<bool> + Sync) -> io::Result<bool> {
+    match read() {
         Err(error)
             if error.kind() == io::ErrorKind::PermissionDenied
                 && rustix::process::geteuid().is_root() =>
         {
             let user = fs::metadata(proc)?;
-            let observe = move || {
+            let observe = || {
                 // Both calls change only this thread, which ends afterwards.
                 rustix::thread::set_thread_gid(Gid::from_raw(user.gid()))?;
                 rustix::thread::set_thread_uid(Uid::from_raw(user.uid()))?;
-                fs::read_link(path)
+                read()
             };
-            std::thread::spawn(observe).join().unwrap_or(Err(error))
+            std::thread::scope(|scope| scope.spawn(observe).join()).unwrap_or(Err(error))
         }
         outcome => outcome,
     }
@@ -342,6 +355,26 @@ fn arguments(proc: &Path) -> Vec<OsString> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_server_in_a_container_with_the_same_path_is_another_one() {
+        use tokio::io::AsyncReadExt as _;
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().canonicalize().unwrap();
+        for (mount, is_ours) in [("true", true), ("mount -t tmpfs other \"$0\"", false)] {
+            let script = format!(
+                "{mount} && cd \"$0\" && printf postgres >/proc/$$/comm && echo && read -r end"
+            );
+            let mut child = tokio::process::Command::new("unshare");
+            child.args(["--map-root-user", "--mount", "sh", "-c", &script]).arg(&dir);
+            let piped = std::process::Stdio::piped;
+            let mut child = child.stdin(piped()).stdout(piped()).spawn().unwrap();
+            child.stdout.as_mut().unwrap().read_u8().await.unwrap();
+            let pid = i32::try_from(child.id().unwrap()).unwrap();
+            assert_eq!(is_postgres_of(pid, &dir), is_ours, "{mount}");
+            child.wait().await.unwrap();
+        }
+    }
 
     #[tokio::test]
     async fn the_end_of_a_process_is_detected() {
