@@ -13,6 +13,7 @@ use crate::output;
 use plan::{HaproxyChoices, HaproxyPlan, HaproxyServer, HostPort, ListenAddress, RunAs};
 use postgres::owner::SystemUser;
 use serde_json::{Value, json};
+use shared::balancer::DEFAULT_PORT;
 use shared::ids::{FormationId, NodeName};
 use shared::settings::{GroupSettings, parse_duration};
 use shared::size::ByteSize;
@@ -20,12 +21,13 @@ use shared::size::ByteSize;
 /// Prints a configuration of HAProxy for the formation
 #[derive(Debug, clap::Args)]
 pub struct HaproxyCommand {
-    /// Address for writes, forwarded to the primary
-    #[arg(long, value_name = "ADDR:PORT", default_value = "*:5000")]
-    listen_rw: ListenAddress,
-    /// Address for reads, forwarded to a standby, or to the primary if no standby is available
-    #[arg(long, value_name = "ADDR:PORT", default_value = "*:5001")]
-    listen_ro: ListenAddress,
+    /// Address for writes, forwarded to the primary [default: *:5000, or the port of the setting balancer]
+    #[arg(long, value_name = "ADDR:PORT")]
+    listen_rw: Option<ListenAddress>,
+    /// Address for reads, forwarded to a standby, or to the primary if no standby is available [default: *:5001, or
+    /// the port after that of the setting balancer]
+    #[arg(long, value_name = "ADDR:PORT")]
+    listen_ro: Option<ListenAddress>,
     /// Maximum lag of a standby that serves reads
     #[arg(long, value_name = "SIZE", default_value = "16MB", allow_negative_numbers = true)]
     max_lag: ByteSize,
@@ -62,9 +64,10 @@ impl HaproxyCommand {
         let client = context.client()?;
         let status = client.status(&context.formation, None, 0).await?;
         let settings = client.settings(&context.formation).await?;
+        let port = settings.settings.balancer.as_ref().map_or(DEFAULT_PORT, |it| it.port);
         let choices = HaproxyChoices {
-            listen_rw: self.listen_rw,
-            listen_ro: self.listen_ro,
+            listen_rw: self.listen_rw.unwrap_or(ListenAddress::Everywhere(port)),
+            listen_ro: self.listen_ro.unwrap_or(ListenAddress::Everywhere(port.saturating_add(1))),
             max_lag: self.max_lag,
             check_interval_ms: self.check_interval,
             stats: self.stats,

@@ -8,9 +8,11 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tests::harness::haproxy::{RunningHaproxy, reaches_primary};
 use tests::harness::roles::RoleWatch;
+use tests::harness::site::NetworkSite;
 use tests::harness::sql::SqlSession;
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{ClientWorkload, ClusterNode, TestCluster};
+use tests::harness::{ClientWorkload, ClusterBuilder, ClusterNode, TestCluster};
+use tests::network::TestNetwork;
 
 /// A low limit, so that a standby exceeds it soon.
 const LIMITS: [&str; 2] = ["--max-lag", "64kB"];
@@ -109,6 +111,35 @@ async fn leads_clients_through_every_change() -> Result<()> {
         .of(workload)
         .await?;
     Ok(())
+}
+
+/// The pause makes the failover outlast the moment at which HAProxy closes the sessions of the lost host.
+#[test]
+fn a_connection_waits_while_the_host_of_the_primary_is_silent() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let site =
+            NetworkSite::start(&network, ClusterBuilder::default(), 2, ClusterBuilder::on).await?;
+        let cluster = site.cluster();
+        let haproxy = RunningHaproxy::start(cluster, &[]).await?;
+        let (old, workload) = (cluster.primary().await?, cluster.workload().await?);
+        eventually("HAProxy", DEADLINE, async || {
+            let ready = reaches_primary(haproxy.rw()).await;
+            Ok(ready.map_err(|error| format!("{error:#}")))
+        })
+        .await?;
+        let session = SqlSession::connect(haproxy.rw()).await?;
+        cluster.perform(&["pause"]).await?;
+        old.power_off()?;
+        tokio::try_join!(reaches_primary(haproxy.rw()), async {
+            is_cut(&session).await?;
+            cluster.perform(&["resume"]).await
+        })?;
+        old.power_on()?;
+        old.start_keeper()?;
+        cluster.settled().await?;
+        cluster.verdict(workload).await.map(drop)
+    })
 }
 
 /// Replay is paused on one standby, then on both, and resumed.

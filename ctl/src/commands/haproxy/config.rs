@@ -34,6 +34,8 @@ pub(super) fn render(plan: &HaproxyPlan) -> String {
         checks(plan, &primary, PRIMARY, AGENT_INTERVAL_MS),
         "\n".to_owned(),
         checks(plan, &standbys, &replica(plan), plan.check.fast_ms),
+        "\n# Forwards the agent checks. A silent host gets no new connections, which would be closed with its sessions.\n".to_owned(),
+        agents(plan),
     ];
     if let Some(stats) = &choices.stats {
         parts.push(format!("\nlisten {name}-stats\n    mode http\n    bind {}\n    stats enable\n    stats uri /\n    stats refresh 5s\n", bind(stats)));
@@ -86,10 +88,10 @@ fn tracking(plan: &HaproxyPlan, backend: &str, suffix: &str, options: &str) -> S
 fn checks(plan: &HaproxyPlan, backend: &str, question: &str, fast_ms: u64) -> String {
     let agent = question.replace("OPTIONS", "GET")
         + if question.contains('?') { "&agent" } else { "?agent" };
+    let HostPort { host, port } = agents_address(plan);
     let line = |HaproxyServer { name, keeper, .. }: &HaproxyServer| {
         format!(
-            "    server {name} {keeper} check agent-check agent-port {} agent-send \"{agent} HTTP/1.0\\r\\n\\r\\n\"{}\n",
-            keeper.port,
+            "    server {name} {keeper} check agent-check agent-addr {host} agent-port {port} agent-send \"{agent} HTTP/1.0\\r\\nHost: {name}\\r\\n\\r\\n\"{}\n",
             lookup(keeper)
         )
     };
@@ -100,6 +102,41 @@ fn checks(plan: &HaproxyPlan, backend: &str, question: &str, fast_ms: u64) -> St
         plan.check.grace_ms,
         plan.servers.iter().map(line).collect::<String>()
     )
+}
+
+/// HAProxy ignores an agent that does not answer, so this proxy answers for it. An immediate error is a keeper that is
+/// being replaced, whose PostgreSQL takes connections. With `weight 0`, no keeper is asked in place of another.
+fn agents(plan: &HaproxyPlan) -> String {
+    let line = |HaproxyServer { name, keeper, .. }: &HaproxyServer| {
+        format!("    server {name} {keeper} weight 0{}\n", lookup(keeper))
+    };
+    let connect_ms = plan.choices.connect_ms;
+    format!(
+        "listen {}:agents\n    bind {}\n    mode http\n    no log\n    retries 0\n    timeout connect {connect_ms}ms\n    \
+         timeout server {}ms\n    http-request set-var(txn.began) date(0,ms)\n    \
+         http-after-response set-status 200 reason drain if {{ status 503 }} {{ date(0,ms),sub(txn.began) ge {} }}\n    \
+         use-server %[req.hdr(host)] if TRUE\n{}",
+        plan.formation,
+        agents_address(plan),
+        plan.check.timeout_ms,
+        connect_ms.div_ceil(2),
+        plan.servers.iter().map(line).collect::<String>()
+    )
+}
+
+/// The port for writes, at a loopback address that is derived from that listener. So no further port has to be free, and
+/// several formations do not meet.
+fn agents_address(plan: &HaproxyPlan) -> HostPort {
+    let listen = &plan.choices.listen_rw;
+    let hash = listen
+        .to_string()
+        .bytes()
+        .fold(0_u32, |hash, byte| hash.wrapping_mul(131).wrapping_add(byte.into()));
+    let [_, b, c, d] = hash.to_be_bytes();
+    let port = match listen {
+        ListenAddress::Everywhere(port) | ListenAddress::At(HostPort { port, .. }) => *port,
+    };
+    HostPort { host: format!("127.{}.{c}.{d}", b.clamp(2, 254)), port }
 }
 
 fn bind(listen: &ListenAddress) -> String {
