@@ -198,7 +198,7 @@ pub fn gate_facts(
         in_force: if server.is_some() { in_force } else { None },
         flushed: flushed.collect::<Vec<(_, Lsn)>>(),
         history: server.map(|server| server.history.clone()),
-        checkpointed: observed.view.checkpointed,
+        checkpointed: observed.is_checkpointed,
         segment_size,
         rebuilding: local.state().rebuilding || is_copying,
         restores: observed.view.file.restore || is_copying,

@@ -61,6 +61,10 @@ impl CheckpointState {
         Ok(())
     }
 
+    pub fn is_done(&self) -> bool {
+        matches!(self, Self::Done)
+    }
+
     pub async fn is_under_way_or_done(
         &mut self,
         server: &LocalServer,

@@ -87,7 +87,16 @@ impl LocalNode {
             least_replayed: server.least_replayed(local),
         };
         let has_crashed = server.crashes().newest() > crashes;
-        NodeObservation { view, began, has_crashed, postgres, walsenders, overview }
+        let is_checkpointed = view.checkpointed && self.checkpoint.is_done();
+        NodeObservation {
+            view,
+            began,
+            has_crashed,
+            is_checkpointed,
+            postgres,
+            walsenders,
+            overview,
+        }
     }
 
     /// Stores what an observation shows about the log, before the plan relies on it.

@@ -15,6 +15,8 @@ pub struct NodeObservation {
     pub began: Millis,
     /// This observation has found that the server ended without a request of the keeper.
     pub has_crashed: bool,
+    /// The control file of a primary names its timeline.
+    pub is_checkpointed: bool,
     /// For the status and the failure detector.
     pub postgres: PostgresView,
     /// The standbys that are connected to this primary.
