@@ -27,6 +27,11 @@ pub fn equivalent(error: &clap::Error, arguments: &[OsString]) -> Option<String>
     let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidSubcommand) else {
         return None;
     };
+    let definition = crate::cli::definition();
+    let mut before = arguments.iter().skip(1).take_while(|word| *word != unknown.as_str());
+    if before.any(|word| definition.find_subcommand(word).is_some()) {
+        return None;
+    }
     let next = arguments.iter().skip_while(|word| *word != unknown.as_str()).nth(1);
     let both = format!("{unknown} {}", next.map(|word| word.to_string_lossy()).unwrap_or_default());
     let (theirs, ours) =
@@ -54,7 +59,9 @@ mod tests {
                 command = command.find_subcommand(word).unwrap();
             }
         }
-        for line in ["pgtandem show", "pgtandem show nothing", "pgtandem status list"] {
+        for line in
+            ["pgtandem show", "pgtandem show nothing", "pgtandem status list", "pgtandem hba list"]
+        {
             assert_eq!(advice(line), None, "{line}");
         }
     }

@@ -26,6 +26,7 @@ use damage::damage;
 use shared::api::{Blocker, GroupExplanation};
 use shared::ids::{NodeId, NodeName};
 use shared::span::format_ms;
+use shared::spec::SyncSpec;
 use std::collections::BTreeSet;
 
 /// Explains a group, or one of its nodes.
@@ -96,8 +97,17 @@ fn explain_standby_cluster(record: &GroupRecord, cluster: &StandbyCluster) -> St
     format!("the group is a standby cluster of {}: {what}", cluster.of)
 }
 
+/// What commits wait for under a spec.
+pub(crate) fn awaited(record: &GroupRecord, spec: &SyncSpec) -> String {
+    if spec.is_asynchronous() {
+        "no standby (asynchronous)".to_owned()
+    } else {
+        record.describe_spec(spec)
+    }
+}
+
 fn explain_sync(record: &GroupRecord) -> String {
-    let present = record.confirmed_spec().map(|spec| record.describe_spec(spec));
+    let present = record.confirmed_spec().map(|spec| awaited(record, spec));
     let present = present.unwrap_or_else(|| "nothing yet".to_owned());
     match record.newest_spec() {
         Some(pending) if !record.is_sync_settled() => format!(

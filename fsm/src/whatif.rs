@@ -185,11 +185,9 @@ fn outcome(world: &PredictedWorld, asked: Option<&OperationResult>) -> (Predicte
             format!("{primary} would be the primary, and writes would wait: {}", obstacle(world));
         return (PredictedOutcome::Waits, text);
     }
-    let spec = world.record.newest_spec().filter(|spec| !spec.is_asynchronous());
-    let standbys = match spec {
-        Some(spec) => world.record.describe_spec(spec),
-        None => "no standby (asynchronous)".to_owned(),
-    };
+    let spec = world.record.newest_spec();
+    let standbys =
+        spec.map(|spec| crate::explain::awaited(&world.record, spec)).unwrap_or_default();
     let text = format!("{primary} would be the primary, and commits would wait for {standbys}");
     (PredictedOutcome::TakesWrites, text)
 }

@@ -31,6 +31,7 @@ mod replay_lag;
 mod requests;
 mod rig;
 mod standby_clusters;
+mod summaries;
 mod ways_out;
 mod writes_go_on;
 

@@ -28,7 +28,7 @@ const NEW: TimelineId = TimelineId(5);
 /// The waits at which a plan may end, for any goal.
 pub const WAITS: &[&str] = &[
     "the monitor's answer",
-    "a lease: an answer of the monitor",
+    "a lease from the monitor",
     "data to be sealed",
     "data to fetch into",
     "WAL from the source",
@@ -160,7 +160,7 @@ fn may_wait(rig: &NodeRig, what: &str) -> bool {
         (NodeGoal::Follow { .. } | NodeGoal::Primary { .. }, "the monitor's answer") => {
             !rig.monitor
         }
-        (NodeGoal::Primary { .. }, "a lease: an answer of the monitor") => !view.may_write,
+        (NodeGoal::Primary { .. }, "a lease from the monitor") => !view.may_write,
         (
             NodeGoal::Primary { .. },
             "the archive: it has not answered within the lease of this site; if the other site cannot become active, `pgtandem site promote --lease none --fenced` continues without it",

@@ -73,8 +73,14 @@ impl ApplicationTask {
                 return Some(TaskProgress::Done { text, history: None });
             }
             Ok(ApplicationOutcome::Exists) => format!(
-                "the role {user} exists, and nothing was changed; --new-password or --password-stdin replaces its password"
+                "the role {user} exists, and nothing was changed; --new-password or --password-stdin replaces its password, and `pgtandem hba add` admits it from elsewhere"
             ),
+            Ok(ApplicationOutcome::NoRole) => {
+                format!("there is no role {user}: leave out --new-password to create it")
+            }
+            Ok(ApplicationOutcome::NoDatabase) => {
+                format!("there is no database {database}: name that of {user} with --dbname")
+            }
             Ok(ApplicationOutcome::Unsuitable) => {
                 format!(
                     "the role {user} is a superuser, or one that may not log in: choose another name"

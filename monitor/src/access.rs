@@ -171,7 +171,9 @@ impl AccessControl {
             return Ok(());
         }
         let Some(known) = of_formation.find(|known| Some(&known.hash) == hash.as_ref()) else {
-            let message = "this formation requires a join token, and this is not one of them: create one with 'pgtandem token create'";
+            let message = format!(
+                "this formation requires a join token, and this is not one of them: create one with 'pgtandem token create --formation {formation}'"
+            );
             return Err(ApiError::new(ErrorReason::BadToken, message));
         };
         known.check_age(now)?;

@@ -354,7 +354,7 @@ impl MonitorService {
         status.warnings.extend(self.certificate.authority_warning());
         status.warnings.extend(self.missing_peers());
         status.warnings.extend(self.stretch.warning());
-        status.monitors = self.monitors_for(timers).map(Box::new);
+        status.monitors = self.monitors_for(timers, !status.nodes.is_empty()).map(Box::new);
         status.warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));
         if self.leadership().period().is_none() {
             let text = "no monitor leads, so there is no failover and this status may be out of date: see `pgtandem monitors`".to_owned();

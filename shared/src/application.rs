@@ -79,6 +79,9 @@ pub struct ApplicationLogin {
     /// Whether an existing role gets this password. Otherwise an existing role is an error.
     #[serde(default)]
     pub replaces_password: bool,
+    /// Whether the role and the database must exist, and get no default access rule.
+    #[serde(default)]
+    pub must_exist: bool,
 }
 
 /// The result of the creation of an application.

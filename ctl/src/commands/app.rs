@@ -11,6 +11,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::{self, deadline_after};
 use crate::output;
+use fsm::pgsettings::access_rules::rules_of;
 use rand::distr::{Alphanumeric, SampleString as _};
 use serde_json::json;
 use shared::api::{OperationOutcome, OperatorAction};
@@ -38,7 +39,7 @@ enum AppAction {
 struct NewApplication {
     /// The name of the role
     name: SqlName,
-    /// The database; an existing one keeps its owner [default: the name of the role]
+    /// The database; an existing one keeps its owner [default: that of the role's access rule, or else its name]
     #[arg(long, value_name = "NAME")]
     dbname: Option<SqlName>,
     /// The networks of the application, or of the load balancers that it uses [default: those of each node]
@@ -47,7 +48,7 @@ struct NewApplication {
     /// Reads the password from standard input, also for an existing role [default: a random one]
     #[arg(long)]
     password_stdin: bool,
-    /// Gives an existing role a new random password
+    /// Gives an existing role a new random password, and creates nothing
     #[arg(long, conflicts_with = "password_stdin")]
     new_password: bool,
     /// The client library, for the connection string
@@ -65,7 +66,7 @@ impl AppCommand {
     pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
         let AppAction::Create(new) = self.what;
         let (client, formation) = (context.client()?, &context.formation);
-        let (login, password) = new.login()?;
+        let (login, password) = new.login(&client.postgres_settings(formation).await?.hba)?;
         let status = client.status(formation, None, 0).await?;
         let has_tls = status.nodes.iter().any(|node| node.certified);
         let root = if has_tls { Some(client.authority().await?) } else { None };
@@ -116,7 +117,10 @@ impl AppCommand {
 
 impl NewApplication {
     /// With the password if it is a generated one.
-    fn login(&self) -> Result<(ApplicationLogin, Option<String>), CommandFailure> {
+    fn login(
+        &self,
+        rules: &[String],
+    ) -> Result<(ApplicationLogin, Option<String>), CommandFailure> {
         let password = if self.password_stdin {
             program::input::read_line().map_err(|error| {
                 CommandFailure::bad_value(format!(
@@ -131,11 +135,14 @@ impl NewApplication {
                 "standard input has no password in its first line",
             ));
         }
+        let own = rules_of(rules, &self.name);
+        let admitted = own.iter().find_map(|rule| rule.split_whitespace().nth(1)?.parse().ok());
         let login = ApplicationLogin {
             user: self.name.clone(),
-            database: self.dbname.as_ref().unwrap_or(&self.name).clone(),
+            database: self.dbname.clone().or(admitted).unwrap_or_else(|| self.name.clone()),
             verifier: postgres::scram::verifier_of_any(&password),
             replaces_password: self.password_stdin || self.new_password,
+            must_exist: self.new_password,
         };
         Ok((login, (!self.password_stdin).then_some(password)))
     }

@@ -44,7 +44,11 @@ impl FormationCommand {
             FormationAction::Create { name, number_sync_standbys } => {
                 let settings = GroupSettings { number_sync_standbys, ..GroupSettings::default() };
                 let created = client.create_formation(&CreateFormation { name, settings }).await?;
-                say(context, &created, &format!("formation {} exists", created.name))?;
+                say(
+                    context,
+                    &created,
+                    &format!("formation {} is ready for its keepers", created.name),
+                )?;
             }
             FormationAction::Drop { name } => {
                 client.drop_formation(&name).await?;

@@ -207,10 +207,8 @@ fn blocked_serving(group: &GroupSnapshot<'_>) -> Option<Blocker> {
         return (!is_replaced).then(|| why_not_replaced(group, primary));
     }
     let spec = record.newest_spec()?;
-    // The row of a standby can outlive its connection, and such a standby will not confirm a change any more.
-    let is_settled = record.is_sync_settled();
-    let is_absent = |id: &NodeId| group.replica(*id).is_none() || !is_settled && group.is_dead(*id);
-    let absent: BTreeSet<_> = spec.standbys.iter().copied().filter(is_absent).collect();
+    let absent: BTreeSet<_> =
+        spec.standbys.iter().copied().filter(|id| !group.confirms(*id)).collect();
     if spec.standbys.len() - absent.len() >= spec.required {
         return None;
     }

@@ -7,8 +7,11 @@ use crate::group::record::GroupPhase;
 use shared::api::SummaryLevel::{self, Bad, Good, Warn};
 use shared::api::{GroupSummary, NodeStatus};
 use shared::ids::NodeId;
+use shared::report::{DataState, NodeReport};
 use shared::span::format_ms;
 use shared::state::NodeState;
+
+const PAUSED: &str = "there is no automatic failover until `pgtandem resume`";
 
 pub(super) fn summary(group: &GroupSnapshot<'_>, nodes: &[NodeStatus]) -> GroupSummary {
     let record = group.record;
@@ -38,6 +41,10 @@ fn serving(
 ) -> (SummaryLevel, String) {
     let name = group.record.name_of(primary);
     match group.health(primary) {
+        NodeHealth::Dead(_) if group.could_replace_primary() => {
+            let next = if group.record.paused.is_some() { PAUSED } else { "a failover follows" };
+            (Bad, format!("the primary {name} has failed; {next}"))
+        }
         NodeHealth::Dead(_) => {
             (Bad, format!("the primary {name} has failed, and is not replaced{}", cause(group)))
         }
@@ -65,12 +72,9 @@ fn serving(
         NodeHealth::Good if !group.is_writable() => {
             (Bad, format!("the primary {name} takes no writes{}", cause(group)))
         }
-        NodeHealth::Good if group.record.paused.is_some() => (
-            Warn,
-            format!(
-                "the primary {name} takes writes; there is no automatic failover until `pgtandem resume`"
-            ),
-        ),
+        NodeHealth::Good if group.record.paused.is_some() => {
+            (Warn, format!("the primary {name} takes writes; {PAUSED}"))
+        }
         NodeHealth::Good
             if nodes.len() > 1
                 && group.record.confirmed_spec().is_some_and(|it| it.required == 0) =>
@@ -87,13 +91,13 @@ fn silent(group: &GroupSnapshot<'_>, primary: NodeId) -> String {
     let silence =
         group.now.mono.since(reported.map_or(group.view.watching_since, |it| it.reported_at));
     let next = if record.paused.is_some() {
-        "there is no automatic failover until `pgtandem resume`".to_owned()
+        PAUSED.to_owned()
     } else if !group.could_replace_primary() {
         format!("there can be no failover: {}", super::why_not_replaced(group, primary).text)
     } else if let Some(ms) = time_left(group.view, primary, &group.timers, group.now.mono) {
         format!("failover in {} s", ms.div_ceil(1000))
     } else {
-        "its host still answers: check its keeper, or run `pgtandem failover`".to_owned()
+        "its host still answers, so there is no automatic failover: check its keeper, or run `pgtandem failover`".to_owned()
     };
     format!(
         "the primary {} has not reported for {}; {next}",
@@ -104,12 +108,18 @@ fn silent(group: &GroupSnapshot<'_>, primary: NodeId) -> String {
 
 fn cause(group: &GroupSnapshot<'_>) -> String {
     let Some(blocker) = blockers(group).into_iter().next() else { return String::new() };
-    let is_for_dead = blocker.code == "waiting_for_standbys"
-        && group.record.number_sync_standbys() > group.available_standbys().len();
-    let remedy = if is_for_dead {
-        "; start a standby, or accept fewer copies with `pgtandem set formation number-sync-standbys`"
-    } else {
+    let (needed, available) = (group.record.number_sync_standbys(), group.available_standbys());
+    let is_coming = |id: &NodeId| {
+        let copies =
+            |it: &NodeReport| it.state == NodeState::Catchingup && it.data == DataState::Rebuilding;
+        !group.is_dead(*id) && group.report(*id).is_some_and(copies)
+    };
+    let remedy = if blocker.code != "waiting_for_standbys" || needed <= available.len() {
         ""
+    } else if needed <= available.len() + group.ids().filter(is_coming).count() {
+        "; writes continue when the copy of a standby is complete"
+    } else {
+        "; start a standby, or accept fewer copies with `pgtandem set formation number-sync-standbys`"
     };
     format!(": {}{remedy}", blocker.text)
 }

@@ -29,7 +29,7 @@ impl<'a> GroupSnapshot<'a> {
         let Some(spec) = record.newest_spec() else {
             return false;
         };
-        let streaming = spec.standbys.iter().filter(|id| self.replica(**id).is_some()).count();
+        let streaming = spec.standbys.iter().filter(|id| self.confirms(**id)).count();
         self.is_serving_primary(primary)
             && self.is_reporting(primary)
             && is_running
@@ -93,6 +93,11 @@ impl<'a> GroupSnapshot<'a> {
     fn lag_bytes(&self, replica: &ReplicaRow) -> Option<u64> {
         let end = self.primary_report()?.postgres.lsn?;
         Some(end.bytes_since(replica.flushed?))
+    }
+
+    /// Whether a standby confirms commits. Its row outlives a lost host for some seconds.
+    pub(crate) fn confirms(&self, id: NodeId) -> bool {
+        self.replica(id).is_some() && !self.is_dead(id)
     }
 
     /// The primary's `pg_stat_replication` row for a standby that streams through its admission slot.

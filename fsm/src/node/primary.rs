@@ -250,7 +250,7 @@ fn serve(
             let what = if view.awaits_archive {
                 "the archive: it has not answered within the lease of this site; if the other site cannot become active, `pgtandem site promote --lease none --fenced` continues without it"
             } else {
-                "a lease: an answer of the monitor"
+                "a lease from the monitor"
             };
             NodePlan::wait(down, what)
         }

@@ -1,7 +1,7 @@
 //! The syntax of the access rules that operators set for all nodes: lines of `pg_hba.conf`. Each server checks them
 //! again, since only it knows the options of its methods.
 
-use shared::application::{ApplicationLogin, OWN_NETWORKS};
+use shared::application::{ApplicationLogin, OWN_NETWORKS, SqlName};
 use std::net::IpAddr;
 
 /// PostgreSQL reads the rules for each connection, and each assignment contains them.
@@ -57,6 +57,13 @@ pub fn application_rules(
     };
     let addresses = from.iter().map(|address| address.trim());
     addresses.chain(from.is_empty().then_some(OWN_NETWORKS)).map(rule).collect()
+}
+
+/// The rules that name exactly this role.
+pub fn rules_of<'a>(rules: &'a [String], user: &SqlName) -> Vec<&'a str> {
+    let user = user.to_string();
+    let names_it = |rule: &&str| rule.split_whitespace().nth(2) == Some(&user);
+    rules.iter().map(String::as_str).filter(names_it).collect()
 }
 
 /// Whether two rules differ only by spaces and comments.

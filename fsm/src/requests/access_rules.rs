@@ -2,7 +2,7 @@
 
 use super::{RequestContext, RequestReply};
 use crate::group::record::{EventNote, PendingApplication};
-use crate::pgsettings::access_rules::{MOST_RULES, application_rules, check_rule};
+use crate::pgsettings::access_rules::{MOST_RULES, application_rules, check_rule, rules_of};
 use serde_json::json;
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
 use shared::application::ApplicationLogin;
@@ -58,7 +58,13 @@ impl RequestContext<'_> {
         self.has_primary()?;
         let primary = record.primary.ok_or_else(super::no_primary_yet)?;
         let has_tls = self.group.node(primary).is_some_and(|node| node.certified.postgres);
-        let rules = application_rules(login, from, has_tls).map_err(bad)?;
+        // The default would widen the access that an existing role has.
+        let has_rules = login.must_exist || !rules_of(&record.postgres.hba, &login.user).is_empty();
+        let rules = if from.is_empty() && has_rules {
+            Vec::new()
+        } else {
+            application_rules(login, from, has_tls).map_err(bad)?
+        };
         checked(&[record.postgres.hba.as_slice(), &rules].concat())?;
         self.supports_access_rules()?;
         if let Some(id) = record.application.as_ref().map(|other| other.accepted.id) {
@@ -68,8 +74,11 @@ impl RequestContext<'_> {
             return Err(ApiError::new(ErrorReason::Busy, message));
         }
         let (id, mut next) = (record.next_operation, record.clone());
-        let reason =
-            format!("creating the role {} and the database {}", login.user, login.database);
+        let reason = if login.must_exist {
+            format!("changing the password of the role {}", login.user)
+        } else {
+            format!("creating the role {} and the database {}", login.user, login.database)
+        };
         let accepted = self.result(id, OperationOutcome::Accepted, reason.clone());
         next.application =
             Some(Box::new(PendingApplication { accepted, login: login.clone(), rules }));

@@ -58,7 +58,13 @@ impl ApplicationOptions {
             .map_err(|why: InvalidSqlName| bad(format!("--dbname: {why}")))?;
         let verifier = postgres::scram::verifier_of_any(&password);
         let (login, from) = (
-            ApplicationLogin { user, database, verifier, replaces_password: false },
+            ApplicationLogin {
+                user,
+                database,
+                verifier,
+                replaces_password: false,
+                must_exist: false,
+            },
             self.from.unwrap_or_default(),
         );
         application_rules(&login, &from, false).map_err(|why| bad(format!("--app-from: {why}")))?;

@@ -147,7 +147,7 @@ impl GroupPicture<'_> {
                 (button("Switch over", format!("Switch over to {name}"), action))
             }
             @if on && node.health == "ok" {
-                (button("Restart", format!("Restart {name}"), OperatorAction::Restart { node: name.clone() }))
+                (button("Restart", format!("Restart {name}: its sessions end"), OperatorAction::Restart { node: name.clone() }))
                 @if node.upstream.is_some() {
                     @let title = format!("Reinit {name}: replace its data by a new copy");
                     (button("Reinit", title, OperatorAction::Reinit { node: name.clone() }))

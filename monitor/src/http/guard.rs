@@ -139,7 +139,7 @@ fn permit(requester: Requester, needed: TokenRole) -> Result<Requester, ApiError
     }
     let (via, role) = (requester.via.unwrap_or_default(), requester.role);
     let message = format!(
-        "{via} has the role {role}, and this request needs {needed}: use another token, with 'pgtandem login URL' or PGTANDEM_TOKEN"
+        "{via} has the role {role}, and this request needs {needed}: use another token, with 'pgtandem login URL' or PGTANDEM_TOKEN, or be root on the host of a running monitor"
     );
     Err(ApiError::new(ErrorReason::Forbidden, message))
 }

@@ -153,7 +153,8 @@ impl SentStatuses {
             self.seen.mark_unchanged();
             let inspected = group.inspect(|group| (status_of(group), group.timers));
             let ((mut status, mut essence), timers) = inspected.await.ok()?;
-            status.monitors = self.service.monitors_for(&timers).map(Box::new);
+            status.monitors =
+                self.service.monitors_for(&timers, !status.nodes.is_empty()).map(Box::new);
             let mut warnings = group.warnings();
             warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));
             essence.status.warnings.extend_from_slice(&warnings);

@@ -141,11 +141,12 @@ impl MonitorService {
     }
 
     /// The monitors for the status of a group with these timers; `None` for a single one.
-    pub fn monitors_for(&self, timers: &GroupTimers) -> Option<MonitorList> {
+    pub fn monitors_for(&self, timers: &GroupTimers, has_nodes: bool) -> Option<MonitorList> {
         let mut list = self.several.peers.get()?.view().list();
         let margin_ms = (timers.lease_ms * 95 / 100).saturating_sub(timers.fresh_report_ms());
-        if list.voters > 1 && Duration::from_millis(margin_ms) < self.leadership.peer_timeout() * 2
-        {
+        // The peer timeout follows a formation only once that has nodes.
+        let is_short = Duration::from_millis(margin_ms) < self.leadership.peer_timeout() * 2;
+        if list.voters > 1 && has_nodes && is_short {
             let warning = "a change of the leading monitor can outlast the lease, and then stops a primary without synchronous standbys: raise lease, or lower report-interval";
             list.warnings.push(warning.to_owned());
         }

@@ -16,6 +16,10 @@ pub enum ApplicationOutcome {
     Exists,
     /// Nothing was changed: the role is a superuser, or may not log in.
     Unsuitable,
+    /// Nothing was changed: the role must exist.
+    NoRole,
+    /// Nothing was changed: the database must exist.
+    NoDatabase,
 }
 
 impl PostgresSession {
@@ -24,7 +28,7 @@ impl PostgresSession {
         &self,
         login: &ApplicationLogin,
     ) -> Result<ApplicationOutcome, SessionError> {
-        let ApplicationLogin { user, database, verifier, replaces_password } = login;
+        let ApplicationLogin { user, database, verifier, replaces_password, must_exist } = login;
         let sql = "SELECT count(*) > 0, bool_or(rolsuper OR NOT rolcanlogin) IS TRUE, bool_or(rolpassword = $2) IS TRUE FROM pg_authid WHERE rolname = $1";
         let role = self.one("look for the role", sql, &[&user.to_string(), verifier]).await?;
         let exists: bool = column(&role, 0, "count")?;
@@ -34,8 +38,15 @@ impl PostgresSession {
         if exists && !replaces_password && !column::<bool>(&role, 2, "rolpassword")? {
             return Ok(ApplicationOutcome::Exists);
         }
+        let has_database = self.database_exists(&database.to_string()).await?;
+        if *must_exist && !exists {
+            return Ok(ApplicationOutcome::NoRole);
+        }
+        if *must_exist && !has_database {
+            return Ok(ApplicationOutcome::NoDatabase);
+        }
         self.execute("SET synchronous_commit = on; SET log_statement = none; SET log_min_error_statement = panic; SET log_min_duration_statement = -1").await?;
-        if !self.database_exists(&database.to_string()).await? {
+        if !has_database {
             self.execute_as(
                 "create the database",
                 &format!(r#"CREATE DATABASE "{database}""#),

@@ -134,9 +134,10 @@ async fn operate_standby(
     browser.shows("details[open]", "evidence").await?;
     browser.inspect(PHONE, "dark", &file("phone")).await?;
     confirm(browser, &format!("End maintenance of {standby}")).await?;
-    for action in
-        [format!("Restart {standby}"), format!("Reinit {standby}: replace its data by a new copy")]
-    {
+    for action in [
+        format!("Restart {standby}: its sessions end"),
+        format!("Reinit {standby}: replace its data by a new copy"),
+    ] {
         cluster.settled().await?;
         confirm(browser, &action).await?;
     }

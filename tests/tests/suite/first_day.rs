@@ -63,9 +63,24 @@ async fn an_application_logs_in_over_verified_tls() -> Result<()> {
             .await?;
         ensure!(session.stdout.trim() == wanted, "{session:?}");
     }
+    a_new_password_creates_nothing(&cluster).await?;
     certificates_have_the_balancer(&cluster, &dir).await?;
     prometheus_accepts_its_files(&cluster, &dir).await?;
     cluster.verdict(workload).await.map(drop)
+}
+
+async fn a_new_password_creates_nothing(cluster: &TestCluster) -> Result<()> {
+    let create = ["app", "create", "reports", "--dbname=shop", "--from=192.0.2.0/28"];
+    ensure!(cluster.pgtandem(&create).await?.code == 0);
+    for (role, database) in [("reports", "shop"), ("first", "first")] {
+        let renewed = cluster.pgtandem(&["app", "create", role, "--new-password"]).await?;
+        let is_wider = renewed.text("reason").contains("samenet");
+        ensure!(renewed.text("database") == database && !is_wider, "{renewed:?}");
+    }
+    ensure!(cluster.refused(&["app", "create", "shpo", "--new-password"]).await? == "not_created");
+    let elsewhere = ["app", "create", "shop", "--new-password", "--dbname=shpo"];
+    ensure!(cluster.refused(&elsewhere).await? == "not_created");
+    Ok(())
 }
 
 async fn certificates_have_the_balancer(cluster: &TestCluster, dir: &str) -> Result<()> {
@@ -78,6 +93,8 @@ async fn certificates_have_the_balancer(cluster: &TestCluster, dir: &str) -> Res
             .text("message")
             .contains("--force")
     );
+    let listens = format!("bind *:{}\n", cluster.primary().await?.port());
+    ensure!(cluster.pgtandem(&["haproxy"]).await?.text("configuration").contains(&listens));
     let printed = cluster.pgtandem(&["uri", "--user", "postgres"]).await?;
     ensure!(printed.text("uri").contains(&format!("@{address}/")), "{printed:?}");
     let uri = format!(
@@ -111,6 +128,7 @@ fn one_file_configures_a_host_and_replaces_nothing_unasked() -> Result<()> {
         succeeds(command(&binaries::ours(program)?).current_dir(&dir).args(arguments.split(' ')))
     };
     let new = "pgtandem setup new cluster.toml --hosts 192.0.2.1,127.0.0.1,192.0.2.3 --balancer db --pgbackrest repo1-path=/b";
+    ensure!(run(&new.replace("repo1-path", "repo1-paht")).is_err());
     run(new)?;
     ensure!(run(new).is_err() && dir.path().join("cluster.toml").metadata()?.mode() % 0o100 == 0);
     let etc = dir.path().join("etc/pgtandem");
@@ -122,6 +140,11 @@ fn one_file_configures_a_host_and_replaces_nothing_unasked() -> Result<()> {
     let applied = run(&format!("{apply} --replace"))?;
     ensure!(applied.contains("files as ./etc/pgtandem/keeper.toml.2"), "{applied}");
     ensure!(run(apply)? == "this host is node2\nits files are up to date");
+    let file = fs::read_to_string(dir.path().join("cluster.toml"))?;
+    let swapped = file.replace(r#""192.0.2.1","127.0.0.1""#, r#""127.0.0.1","192.0.2.1""#);
+    fs::write(dir.path().join("swapped.toml"), swapped)?;
+    let refused = run("pgtandem setup apply swapped.toml --root . --replace");
+    ensure!(refused.is_err_and(|error| error.to_string().contains("keep the order of hosts")));
     run(&new.replace("cluster.toml", "other.toml"))?;
     ensure!(run("pgtandem setup apply other.toml --root . --replace").is_err());
     run(

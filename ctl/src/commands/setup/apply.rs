@@ -62,15 +62,9 @@ impl ApplyOptions {
             if before == file.text {
                 continue;
             }
-            if !file.is_unused(&before) && !self.replace {
-                let message = format!(
-                    "{} is configured otherwise, so nothing was changed; --replace replaces it, and keeps a copy",
-                    path.display()
-                );
-                return Err(CommandFailure::new(CommandExit::Refused, "exists", message));
-            }
             changes.push((file, path, before));
         }
+        self.check_changes(&node, &changes)?;
         let mut done = AppliedHost { node, ..AppliedHost::default() };
         for (file, path, before) in &changes {
             done.write(file, path, before).map_err(|error| {
@@ -88,6 +82,32 @@ impl ApplyOptions {
             }
         }
         Ok(done)
+    }
+
+    /// Each change is a file, its path and its former content.
+    fn check_changes(
+        &self,
+        node: &str,
+        changes: &[(&HostFile, PathBuf, String)],
+    ) -> Result<(), CommandFailure> {
+        let refused = |message| Err(CommandFailure::new(CommandExit::Refused, "exists", message));
+        let keeper = changes.iter().find(|(file, ..)| file.path == KEEPER);
+        if let Some(former) = keeper.and_then(|(.., before)| host_files::node_name(before))
+            && former != node
+        {
+            return refused(format!(
+                "this host is {former}, and the file makes it {node}: keep the order of hosts, and add new ones at the end"
+            ));
+        }
+        let used = changes.iter().filter(|(file, _, before)| !file.is_unused(before));
+        let used: Vec<_> = used.map(|(_, path, _)| path.display().to_string()).collect();
+        if used.is_empty() || self.replace {
+            return Ok(());
+        }
+        refused(format!(
+            "nothing was changed, since these files are configured otherwise: {}; --replace replaces them, and keeps copies",
+            used.join(", ")
+        ))
     }
 
     fn own_host<'a>(&self, hosts: &'a [String]) -> Result<&'a str, CommandFailure> {

@@ -101,6 +101,18 @@ impl ClusterOptions {
                 "hosts must name three or more hosts, each once; docs/start/install.md has other layouts",
             );
         }
+        // pgBackRest ignores a misspelt option, and would use a directory of each host.
+        let is_place = |option: &String| {
+            let key = option.strip_prefix("repo").map(|it| it.trim_start_matches(char::is_numeric));
+            key.is_some_and(|it| {
+                ["-path=", "-host=", "-type="].iter().any(|key| it.starts_with(key))
+            })
+        };
+        if !self.pgbackrest.is_empty() && !self.pgbackrest.iter().any(is_place) {
+            return Err(
+                "the options of pgBackRest name no repository: give repo1-path, repo1-host or repo1-type",
+            );
+        }
         let ports = self.balancer.iter().flat_map(|it| [it.port, it.port.wrapping_add(1)]);
         if ports.into_iter().any(|port| [0, 5432, 7432, 8008].contains(&port)) {
             return Err(

@@ -36,6 +36,13 @@ impl HostFile {
     }
 }
 
+/// The name in a keeper's file, if it has the form that [`of`] gives.
+pub fn node_name(content: &str) -> Option<String> {
+    let number =
+        content.lines().find_map(|line| line.strip_prefix("name = \"node")?.strip_suffix('"'))?;
+    Some(format!("node{}", number.parse::<usize>().ok()?))
+}
+
 /// The name of the node on `host`, and its files.
 pub fn of(cluster: &ClusterFile, host: &str) -> Result<(String, Vec<HostFile>), InvalidName> {
     let options = &cluster.options;
