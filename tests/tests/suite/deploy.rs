@@ -233,3 +233,20 @@ fn the_virtual_address_is_where_the_primary_is() -> Result<()> {
     ensure!(counts == ["1", "0", "0"], "{printed}");
     Ok(())
 }
+
+/// The build root of an RPM has a `~`.
+#[test]
+fn a_packaged_unit_names_the_installed_program() -> Result<()> {
+    let root = tempfile::Builder::new().prefix("root 0.3~dev").tempdir()?;
+    let mut install = command(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/install").as_ref());
+    install
+        .arg(binaries::ours("pgtandem-keeper")?)
+        .env("PREFIX", "/usr")
+        .env("DESTDIR", root.path());
+    ensure!(install.status()?.success());
+    let unit = std::fs::read_to_string(
+        root.path().join("usr/lib/systemd/system/pgtandem-keeper.service"),
+    )?;
+    ensure!(unit.contains("\nExecStart=/usr/bin/pgtandem-keeper run\n"), "{unit}");
+    Ok(())
+}
