@@ -185,6 +185,21 @@ impl Followers {
     }
 }
 
+/// Otherwise `site status` could show what `site switchover` says it has not seen.
+#[test]
+fn the_status_has_the_beat_by_which_requests_are_decided() {
+    let lost = Followers::of_a_lost_site(None);
+    let read = lost.view.report(NodeId(1)).unwrap().site.clone();
+    let mut group = Followers::new(&[700, 500]);
+    assert_eq!(group.settle(), Some(NodeId(1)));
+    let shown = |group: &Followers| status(&group.group()).site.unwrap().other.is_some();
+    group.report(NodeId(1), |report| report.site = Some(Box::default()));
+    group.report(NodeId(2), |report| report.site.clone_from(&read));
+    assert!(!shown(&group));
+    group.report(NodeId(1), |report| report.site = read);
+    assert!(shown(&group));
+}
+
 const AUTOMATIC: OperatorAction = OperatorAction::SetSiteFailover { automatic: true };
 
 #[test]

@@ -14,7 +14,11 @@ const ARCHIVE_IS_LOST: &str = "if the archive is lost, `pgtandem site promote --
 pub(super) fn status(group: &GroupSnapshot<'_>) -> Option<SiteStatus> {
     let site = group.record.site.as_ref()?;
     let seen = group.site_reports().filter_map(|report| report.other.as_ref());
-    let other = seen.max_by_key(|other| other.beat.at);
+    // Requests are decided by what the archiving node has read, and another one may have read a later beat.
+    let deciding = group.record.archiver().filter(|id| group.is_reporting(*id));
+    let other = deciding
+        .and_then(|id| group.site_report(id))
+        .map_or_else(|| seen.max_by_key(|other| other.beat.at), |report| report.other.as_ref());
     let own = group.record.archiver().and_then(|id| group.end_of_log(id));
     let lag_bytes = own.zip(other.and_then(|other| other.beat.log)).map(|(own, other)| {
         let follows = group.record.is_following();
