@@ -12,6 +12,7 @@ use tests::harness::cluster::node_of;
 use tests::harness::process::{command, signal};
 use tests::harness::repository::{ArchiveDirectory, BackupRepository, holes, is_segment, waiting};
 use tests::harness::sandbox::postgres_user;
+use tests::harness::sql::SqlSession;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, TestCluster, binaries};
 use tokio::process::Command;
@@ -161,23 +162,43 @@ async fn a_segment_that_was_received_in_part_is_archived() -> Result<()> {
     let receiver = "select pid from pg_stat_wal_receiver";
     let receiver: i32 = new.sql().await?.value(receiver, &[]).await?;
     signal(receiver, Signal::STOP)?;
-    // The system's buffers have room for a part of it.
-    let names = fill(old, 1).await?;
-    let sql = old.sql().await?;
-    eventually("a part of the segment on its way", DEADLINE, async || {
-        // The walsender counts a message of 128 kB before it sends it.
-        let query = "select sent_lsn - flush_lsn > 131072 from pg_stat_replication";
-        Ok(if sql.value(query, &[]).await? { Ok(()) } else { Err("nothing was sent".to_owned()) })
-    })
-    .await?;
+    let name = send_part_of_a_segment(old, new, receiver).await?;
     old.kill_all()?;
-    signal(receiver, Signal::CONT)?;
     cluster.wait_until("another primary", |it| it.epoch.0 == 2 && it.writable).await?;
     let more = fill(new, 1).await?;
     let files = has_all("the next segment", || archive.files(), &more).await?;
-    ensure!(names.iter().all(|name| files.contains(name)), "{names:?} is not in {files:?}");
+    ensure!(files.contains(&name), "{name} is not in {files:?}");
     old.start_keeper()?;
     cluster.verdict(workload).await.map(drop)
+}
+
+/// The stopped `receiver` gets the switch to the next segment, but of the rest only what the system's buffers hold.
+/// Returns the name of the segment.
+async fn send_part_of_a_segment(
+    primary: &ClusterNode,
+    standby: &ClusterNode,
+    receiver: i32,
+) -> Result<String> {
+    let sql = primary.sql().await?;
+    sql.run(
+        "set synchronous_commit = local; select pg_logical_emit_message(true, 'test', 'a record')",
+    )
+    .await?;
+    let end: String = sql.value("select pg_switch_wal()::text", &[]).await?;
+    // The walsender counts a message of 128 kB before it sends it.
+    let is_sent = format!("select sent_lsn - '{end}' > 131072 from pg_stat_replication");
+    holds(&sql, &is_sent).await?;
+    signal(sql.value("select pid from pg_stat_replication", &[]).await?, Signal::STOP)?;
+    signal(receiver, Signal::CONT)?;
+    holds(&standby.sql().await?, &format!("select pg_last_wal_receive_lsn() >= '{end}'")).await?;
+    sql.value(&format!("select pg_walfile_name('{end}')"), &[]).await
+}
+
+async fn holds(sql: &SqlSession, query: &str) -> Result<()> {
+    eventually(query, DEADLINE, async || {
+        Ok(if sql.value(query, &[]).await? { Ok(()) } else { Err("it is false".to_owned()) })
+    })
+    .await
 }
 
 /// The JSON output: what fails, since when, and how much is not archived.
