@@ -62,6 +62,16 @@ impl ServerChild {
         tokio::task::spawn_blocking(observe).await.unwrap_or_default()
     }
 
+    /// Ends the walreceiver. A reload does not end one that waits at the end of a timeline, which would later stream on
+    /// its connection to the former upstream.
+    pub async fn end_walreceiver(postmaster: i32) {
+        for child in Self::all(postmaster).await {
+            if child.role == ChildRole::Walreceiver {
+                child.terminate();
+            }
+        }
+    }
+
     /// Ends the process like `pg_terminate_backend`.
     pub fn terminate(&self) {
         // Checked with the pidfd open, since the process ID may have been reused.

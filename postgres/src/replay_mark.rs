@@ -1,9 +1,9 @@
 //! The sign that a standby receives no more WAL (docs/internals/safety.md, rule 3). It needs no SQL, and no complete replay.
 //!
 //! The configuration without an upstream has a `restore_command` that writes the name of the requested segment into a
-//! file, and fails. The startup process runs it before each segment that it reads from `pg_wal`, and only after it has
-//! ended its walreceiver. So a mark that appears after that configuration was written proves that no walreceiver runs,
-//! and that the only process which could request one has no upstream (docs/internals/postgres-facts.md, section 10).
+//! file, and fails. The startup process runs it before each segment that it reads from `pg_wal`, and only while no
+//! walreceiver streams. So a mark that appears after that configuration was written proves that none streams, and that
+//! the only process which could request a stream has no upstream (docs/internals/postgres-facts.md, section 10).
 
 use crate::datadir::DataDir;
 use crate::segment;

@@ -10,7 +10,7 @@ use crate::clock;
 use crate::disk::disk;
 use fsm::Millis;
 use fsm::node::{LogEnd, PostmasterState};
-use postgres::children::{ChildRole, ServerChild};
+use postgres::children::ServerChild;
 use postgres::control::ControlData;
 use postgres::control_file::ControlFile;
 use postgres::process;
@@ -109,7 +109,9 @@ impl LocalServer {
         let is_running = process == PostmasterState::Running;
         if mark.is_some() && !self.run.log.is_final && self.run.log.is_due(clock::now(), true) {
             self.run.log.read_at = Some((clock::now(), true));
-            self.end_idle_walreceiver().await;
+            if let Some(postmaster) = self.running() {
+                ServerChild::end_walreceiver(postmaster.pid()).await;
+            }
             self.read_log(history, replayed);
             self.run.log.is_final = if is_running {
                 self.run.log.extent.is_some()
@@ -133,17 +135,6 @@ impl LocalServer {
         let slack = if replayed.is_some() { 0 } else { size };
         log.is_replayed |=
             is_running && reached.is_some_and(|at| extent.end.bytes_since(at) <= slack);
-    }
-
-    /// A walreceiver that waits at the end of a timeline outlives the reload. It receives nothing, but would continue
-    /// on its connection to the former upstream as soon as there is a new one.
-    async fn end_idle_walreceiver(&self) {
-        let Some(postmaster) = self.running() else { return };
-        for child in ServerChild::all(postmaster.pid()).await {
-            if child.role == ChildRole::Walreceiver {
-                child.terminate();
-            }
-        }
     }
 
     /// Removes an earlier mark, once. The configuration has no upstream.

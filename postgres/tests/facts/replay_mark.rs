@@ -10,6 +10,7 @@ use postgres::children::{ChildRole, ServerChild};
 use postgres::postmaster::ServerSignal;
 use postgres::replay_mark::{COMMAND, ReplayMark};
 use postgres::session::{PostgresSession, SessionError};
+use shared::ids::NodeId;
 
 const SEGMENT: u64 = 16 << 20;
 
@@ -117,5 +118,57 @@ pub async fn with_a_locked_catalog(stage: &FactStage) {
             b.connect().await.flush_lsn().await.map_err(|it| it.to_string())
         })
         .await;
+    }
+}
+
+fact!(
+    at_the_end_of_a_timeline,
+    "10 (seal)",
+    "a walreceiver at the end of a timeline outlives the mark, and streams on its old connection unless it is ended"
+);
+
+pub async fn at_the_end_of_a_timeline(stage: &FactStage) {
+    for (id, is_ended) in [(1, false), (3, true)] {
+        let mut a = stage.primary(id, &[]).await;
+        let mut b = stage.standby(id + 1, &a).await;
+        // Holds the startup process before it replays the next timeline from an archive.
+        let held = format!(
+            "case %f in *.history) exit 1 ;; esac; [ -e hold ] || exit 1; touch held; \
+             while [ -e hold ]; do sleep 0.01; done; cp {}/%f %p",
+            a.instance.data_dir.join("pg_wal").display()
+        );
+        b.apply(&[("restore_command", &held), ("wal_retrieve_retry_interval", "50")]).await;
+        a.stop(ServerSignal::FastStop).await;
+        std::fs::write(a.instance.data_dir.join("standby.signal"), "").unwrap();
+        a.start().await;
+        a.sees(&b, "streams", |row| row.state == "streaming").await;
+        let file = |name| b.instance.data_dir.join(name);
+        let (hold, is_held) = (file("hold"), file("held"));
+        std::fs::write(&hold, "").unwrap();
+        a.promote().await;
+        a.connect().await.write_record().await.unwrap();
+        eventually("its search", async || is_held.metadata().map_err(|it| it.to_string())).await;
+        seal(&mut b);
+        b.apply(&[("primary_conninfo", "")]).await;
+        std::fs::remove_file(hold).unwrap();
+        eventually("the mark", async || mark(&b)).await;
+        assert!(has_walreceiver(&b).await);
+        if is_ended {
+            ServerChild::end_walreceiver(b.server.pid()).await;
+            eventually("its end", async || {
+                if has_walreceiver(&b).await { Err("it runs".to_owned()) } else { Ok(()) }
+            })
+            .await;
+        }
+
+        let old = b.id;
+        b.id = NodeId(9);
+        b.follow(&a, "");
+        b.apply(&[("primary_slot_name", "")]).await;
+        if !is_ended {
+            b.id = old;
+        }
+        a.connect().await.write_record().await.unwrap();
+        a.streams_to(&b).await;
     }
 }
