@@ -43,7 +43,7 @@ fn run(args: impl Iterator<Item = OsString>) -> CommandExit {
         Ok(cli) => cli,
         Err(error) => {
             let as_json = args.iter().any(|arg| arg == "--json");
-            return match other_tools::equivalent(&error, &args) {
+            return match other_tools::equivalent(&definition(), &error, &args) {
                 Some(message) => fail(
                     &CommandFailure::new(CommandExit::BadArguments, "bad_arguments", message),
                     as_json,

@@ -23,11 +23,14 @@ const NAMES: [(&str, &str); 15] = [
 ];
 
 /// The error message if the arguments begin with a command of another tool.
-pub fn equivalent(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
+pub fn equivalent(
+    definition: &clap::Command,
+    error: &clap::Error,
+    arguments: &[OsString],
+) -> Option<String> {
     let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidSubcommand) else {
         return None;
     };
-    let definition = crate::cli::definition();
     let mut before = arguments.iter().skip(1).take_while(|word| *word != unknown.as_str());
     if before.any(|word| definition.find_subcommand(word).is_some()) {
         return None;
@@ -46,7 +49,7 @@ mod tests {
     fn advice(line: &str) -> Option<String> {
         let words: Vec<OsString> = line.split(' ').map(Into::into).collect();
         let error = crate::cli::definition().try_get_matches_from(&words).unwrap_err();
-        equivalent(&error, &words)
+        equivalent(&crate::cli::definition(), &error, &words)
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 pub mod hook;
 pub mod notice;
+mod outcome;
 pub mod presence;
 pub mod queue;
 pub mod run;
@@ -13,6 +14,7 @@ pub mod web;
 
 pub use hook::{Hook, HookTarget};
 pub use notice::HookNotice;
+pub use outcome::RunOutcome;
 pub use queue::HookQueue;
-pub use run::{RunOutcome, run};
+pub use run::run;
 pub use web::WebSender;

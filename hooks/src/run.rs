@@ -6,6 +6,7 @@
 
 use crate::hook::{Hook, HookTarget};
 use crate::notice::variables;
+use crate::outcome::{LONGEST_REASON, MOST_BYTES, RunOutcome, printable};
 use crate::web::WebSender;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 use serde_json::{Map, Value};
@@ -18,10 +19,6 @@ use tokio::io::{
 };
 use tokio::process::{Child, Command};
 
-/// How much output of one run is logged; the rest is discarded.
-pub(crate) const MOST_BYTES: usize = 64 << 10;
-/// Longer reasons are truncated.
-pub(crate) const LONGEST_REASON: usize = 500;
 /// How long to wait for the end of the output after the command has ended: a process that it left behind may keep the
 /// output open.
 const LAST_WORDS: Duration = Duration::from_millis(500);
@@ -36,19 +33,6 @@ const OURS: [&str; 6] = [
     "LISTEN_PID",
     "LISTEN_FDNAMES",
 ];
-
-/// The result of a run.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RunOutcome {
-    /// Exit code 0, or an HTTP status 2xx.
-    Done,
-    /// Another exit code, or status 409, with the last line of the output.
-    Refused(String),
-    /// The time limit was exceeded, and the command was killed.
-    TimedOut,
-    /// The command could not be run, or the server gave no valid answer.
-    Failed(String),
-}
 
 /// Runs a hook. `object` is its input ([`crate::HookNotice::object`]).
 pub async fn run(
@@ -70,12 +54,6 @@ pub async fn run(
             posted.unwrap_or(RunOutcome::TimedOut)
         }
     }
-}
-
-/// Removes control characters from a line of external text, so that it can be shown on a terminal.
-pub(crate) fn printable(line: &str) -> String {
-    let shown = |c: char| if c.is_control() { ' ' } else { c };
-    line.chars().map(shown).collect::<String>().trim().to_owned()
 }
 
 /// A process group that is killed when this is dropped.

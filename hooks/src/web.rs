@@ -5,7 +5,7 @@
 //! turn a POST into a GET. Proxies are not supported. Time limits are up to the caller.
 
 use crate::hook::{Hook, HookTarget};
-use crate::run::{LONGEST_REASON, MOST_BYTES, RunOutcome, printable};
+use crate::outcome::{LONGEST_REASON, MOST_BYTES, RunOutcome, printable};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http_body_util::{BodyExt as _, Full};

@@ -15,6 +15,7 @@ mod members;
 mod messages;
 mod network;
 mod proposals;
+mod start;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -9,13 +9,11 @@ use crate::durable::{self, DurableError};
 use crate::instance::{ServerInstance, blocking};
 use crate::programs::PostgresProgram;
 use crate::run;
+use crate::session::COPY_APPLICATION_NAME;
 use crate::session::primary::OutsideTablespace;
 use crate::transfer::{RunningTransfer, TransferError, parse_progress};
 use std::path::PathBuf;
 use tokio::process::Command;
-
-/// The `application_name` of copies, which no member has.
-pub const APPLICATION_NAME: &str = "pgtandem-clone";
 
 /// The options for a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,7 +65,7 @@ pub async fn start(
 pub fn command(instance: &ServerInstance, source: &CopySource, options: &BackupOptions) -> Command {
     let mut command = run::command(instance, PostgresProgram::PgBasebackup);
     command.arg("-D").arg(instance.data_dir.path());
-    command.arg("--dbname").arg(source.conninfo(APPLICATION_NAME, &[]));
+    command.arg("--dbname").arg(source.conninfo(COPY_APPLICATION_NAME, &[]));
     command.args(["--wal-method=stream", "--checkpoint=fast", "--progress", "--verbose"]);
     // The caller syncs the whole file system before the cluster is started.
     command.args(["--no-password", "--no-sync"]);

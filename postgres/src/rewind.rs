@@ -66,7 +66,7 @@ pub fn start(
     let mut command = run::command(instance, PostgresProgram::PgRewind);
     command.arg("--target-pgdata").arg(instance.data_dir.path());
     command.arg("--source-server");
-    command.arg(source.conninfo(crate::backup::APPLICATION_NAME, &[("dbname", dbname)]));
+    command.arg(source.conninfo(crate::session::COPY_APPLICATION_NAME, &[("dbname", dbname)]));
     // The caller syncs the whole file system before the cluster is started.
     command.args(["--progress", "--no-sync"]);
     if options.restore_target_wal {

@@ -37,6 +37,8 @@ mod wal_hash;
 
 /// The `application_name` of all sessions of pgtandem; no member has it.
 pub const APPLICATION_NAME: &str = "pgtandem";
+/// The `application_name` of copies, which no member has.
+pub const COPY_APPLICATION_NAME: &str = "pgtandem-clone";
 
 /// The highest number of stored notices; the oldest are removed first.
 const KEPT_NOTICES: usize = 100;

@@ -10,11 +10,7 @@ use crate::store::replica::{LeaderTerm, LogChange, MonitorId};
 use futures::future::join_all;
 use shared::api::{ApiError, MonitorState};
 use std::convert::Infallible;
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// For how long a late heartbeat makes a follower more patient.
-pub const GAP_MEMORY: Duration = Duration::from_secs(10);
 
 impl RaftMonitor {
     pub(super) async fn run_heartbeat_loop(&self, engine: &RaftEngine) -> Infallible {

@@ -1,6 +1,5 @@
 //! What a replica has stored and observed, and the role that follows from it.
 
-use super::heartbeats::GAP_MEMORY;
 use super::messages::{PeerAnswer, PeerReport};
 use super::types::RaftEngine;
 use crate::leadership::{ConfirmedLead, Leadership};
@@ -17,6 +16,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+/// For how long a late heartbeat makes a follower more patient.
+const GAP_MEMORY: Duration = Duration::from_secs(10);
 /// A write that takes this number of peer timeouts, which is one `node-timeout`, has stalled.
 const STALL_TIMEOUTS: u32 = 10;
 /// After this number of peer timeouts without a majority, or without a heartbeat, there is no leader. Safety does not

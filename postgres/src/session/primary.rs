@@ -92,7 +92,7 @@ impl PostgresSession {
     pub async fn holds_copy_for_checkpoint(&self) -> Result<bool, SessionError> {
         let sql = "SELECT EXISTS (SELECT FROM pg_stat_progress_basebackup JOIN pg_stat_activity USING (pid) \
                    WHERE application_name = $1 AND phase = 'waiting for checkpoint to finish')";
-        let row = self.one("ask for the copies", sql, &[&crate::backup::APPLICATION_NAME]).await?;
+        let row = self.one("ask for the copies", sql, &[&super::COPY_APPLICATION_NAME]).await?;
         column(&row, 0, "exists")
     }
 

@@ -260,7 +260,10 @@ async fn a_copy_tells_its_progress_and_can_be_cancelled() {
     let seen = *seen.unwrap().unwrap();
     assert!(seen.total > 10 << 20, "{seen:?}");
     let rows = connect(&a).await.replication().await.unwrap();
-    assert!(rows.iter().any(|row| row.application_name == backup::APPLICATION_NAME), "{rows:?}");
+    assert!(
+        rows.iter().any(|row| row.application_name == postgres::session::COPY_APPLICATION_NAME),
+        "{rows:?}"
+    );
     assert_eq!(process::tools_on(b.data_dir.path()).len(), 2, "pg_basebackup has a child");
     copy.cancel(Duration::from_secs(5)).await;
     eventually("the end of the copy", async || match process::tools_on(b.data_dir.path()) {

@@ -8,10 +8,8 @@ mod header;
 mod nodes;
 mod text;
 
-pub use events::DrawnEvents;
-
 use super::keys::HELP;
-use super::model::{ScreenTheme, ScreenTime, WatchScreen};
+use super::model::{DrawnEvents, ScreenTheme, ScreenTime, WatchScreen};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::text::{Line, Span};

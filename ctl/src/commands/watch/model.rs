@@ -3,7 +3,6 @@
 //! This module uses neither the terminal nor a clock: times are arguments, on the screen's own clock. The monitor's
 //! clock may differ, so only differences between two of its times are used.
 
-use super::draw::DrawnEvents;
 use super::feed::WatchUpdate;
 use ratatui::style::{Color, Modifier, Style};
 use shared::Timestamp;
@@ -21,6 +20,15 @@ pub type ScreenTime = Duration;
 const KEPT: usize = 1000;
 /// Without data from the monitor for this long, the display is marked as old.
 const OLD: Duration = Duration::from_secs(3);
+
+/// Which events were drawn.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DrawnEvents {
+    /// Whether the oldest event in memory is fully visible.
+    pub at_oldest: bool,
+    /// The lowest event; `None` if that is the newest.
+    pub bottom: Option<u64>,
+}
 
 /// The group's data.
 #[derive(Clone, Debug, Default)]

@@ -1,7 +1,7 @@
 //! The events, newest at the bottom, each with as many lines as its reason needs.
 
 use super::text::wrap;
-use crate::commands::watch::model::{ScreenTheme, WatchScreen};
+use crate::commands::watch::model::{DrawnEvents, ScreenTheme, WatchScreen};
 use ratatui::Frame;
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
@@ -14,15 +14,6 @@ const ROOM_FOR: (usize, usize) = (110, 70);
 /// The width of the column of the rule.
 const RULE: usize = 22;
 const NODE: usize = 12;
-
-/// Which events were drawn.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DrawnEvents {
-    /// Whether the oldest event in memory is fully visible.
-    pub at_oldest: bool,
-    /// The lowest event; `None` if that is the newest.
-    pub bottom: Option<u64>,
-}
 
 /// Draws as many events as fit.
 pub fn draw(frame: &mut Frame<'_>, area: Rect, screen: &WatchScreen) -> DrawnEvents {
