@@ -6,7 +6,7 @@ use super::process::{TestDaemon, command};
 use anyhow::{Context as _, Result, ensure};
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The path in the Debian package, which `make setup` installs.
@@ -19,6 +19,7 @@ pub struct RunningHaproxy {
     rw: TestPort,
     ro: TestPort,
     configuration: String,
+    log: PathBuf,
 }
 
 impl RunningHaproxy {
@@ -34,7 +35,7 @@ impl RunningHaproxy {
         // HAProxy's log has another format, and its messages about unavailable servers are not errors of the test.
         let log = cluster.sandbox().root().join("haproxy.txt");
         let daemon = TestDaemon::start("haproxy", command, &log)?;
-        Ok(Self { daemon, rw, ro, configuration })
+        Ok(Self { daemon, rw, ro, configuration, log })
     }
 
     /// Whether `pgtandem haproxy` still gives the same configuration.
@@ -42,6 +43,11 @@ impl RunningHaproxy {
         let now = configuration(cluster, (&self.rw, &self.ro), arguments).await?;
         ensure!(now == self.configuration, "before:\n{}now:\n{now}", self.configuration);
         Ok(())
+    }
+
+    /// What it has logged so far.
+    pub fn log(&self) -> Result<String> {
+        Ok(fs::read_to_string(&self.log)?)
     }
 
     /// Prints how long clients were interrupted.

@@ -142,6 +142,35 @@ fn a_connection_waits_while_the_host_of_the_primary_is_silent() -> Result<()> {
     })
 }
 
+/// The kernel of such a host still accepts connections.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connection_waits_while_the_primary_is_frozen() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    let haproxy = RunningHaproxy::start(&cluster, &[]).await?;
+    let (old, workload) = (cluster.primary().await?, cluster.workload().await?);
+    eventually("HAProxy", DEADLINE, async || {
+        Ok(reaches_primary(haproxy.rw()).await.map_err(|error| format!("{error:#}")))
+    })
+    .await?;
+    let drain = format!("default:primary/{} enters drain", old.name());
+    let before = haproxy.log()?.matches(&drain).count();
+    old.freeze()?;
+    eventually(&drain, DEADLINE, async || {
+        let log = haproxy.log()?;
+        Ok(if log.matches(&drain).count() > before { Ok(()) } else { Err(log) })
+    })
+    .await?;
+    ensure!(reaches_primary(haproxy.rw()).await? != old.address().port());
+    old.thaw()?;
+    cluster.settled().await?;
+    cluster
+        .checks()
+        .expecting("the lease has expired", "the frozen one fences itself")
+        .of(workload)
+        .await
+        .map(drop)
+}
+
 /// Replay is paused on one standby, then on both, and resumed.
 async fn reads_go_to_standbys_that_are_near(
     cluster: &TestCluster,

@@ -114,11 +114,11 @@ fn agents(plan: &HaproxyPlan) -> String {
     format!(
         "listen {}:agents\n    bind {}\n    mode http\n    no log\n    retries 0\n    timeout connect {connect_ms}ms\n    \
          timeout server {}ms\n    http-request set-var(txn.began) date(0,ms)\n    \
-         http-after-response set-status 200 reason drain if {{ status 503 }} {{ date(0,ms),sub(txn.began) ge {} }}\n    \
+         http-after-response set-status 200 reason drain if {{ status 503 504 }} {{ date(0,ms),sub(txn.began) ge {} }}\n    \
          use-server %[req.hdr(host)] if TRUE\n{}",
         plan.formation,
         agents_address(plan),
-        plan.check.timeout_ms,
+        plan.check.answer_ms(),
         connect_ms.div_ceil(2),
         plan.servers.iter().map(line).collect::<String>()
     )

@@ -61,8 +61,14 @@ pub(super) struct KeeperCheck {
 }
 
 impl KeeperCheck {
-    fn every(interval_ms: u64, grace_ms: u64) -> Self {
-        Self { interval_ms, grace_ms, fast_ms: (interval_ms / 2).max(1), timeout_ms: interval_ms }
+    fn every(interval_ms: u64, grace_ms: u64, connect_ms: u64) -> Self {
+        let timeout_ms = interval_ms.max(connect_ms.div_ceil(3).saturating_mul(4));
+        Self { interval_ms, grace_ms, fast_ms: (interval_ms / 2).max(1), timeout_ms }
+    }
+
+    /// How long the proxy of the agent checks waits for a keeper. It must answer before the check gives up.
+    pub(super) fn answer_ms(self) -> u64 {
+        self.timeout_ms - self.timeout_ms / 4
     }
 
     /// After this time a server that does not respond is marked down: one interval and two checks that time out.
@@ -118,6 +124,7 @@ impl HaproxyPlan {
         let check = KeeperCheck::every(
             choices.check_interval_ms.unwrap_or(of_lease),
             timers.node_timeout_ms,
+            choices.connect_ms,
         );
         Self { formation, servers, check, choices }
     }
