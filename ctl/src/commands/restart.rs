@@ -3,9 +3,11 @@
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
-use crate::operation::{self, WaitOptions};
-use shared::api::OperatorAction;
+use crate::operation::{self, WaitOptions, deadline_after};
+use crate::progress::PAUSE;
+use shared::api::{OperatorAction, SyncStatus};
 use shared::ids::NodeName;
+use tokio::time::{sleep, timeout_at};
 
 /// Restarts PostgreSQL on one node or on all of them, without a failover
 #[derive(Debug, clap::Args)]
@@ -44,6 +46,29 @@ async fn restart_all(
     let standbys: Vec<_> = standbys.map(|node| node.name.clone()).collect();
     let hand_over = (!standbys.is_empty()).then_some(OperatorAction::Switchover { to: None });
     let restart = |node| OperatorAction::Restart { node };
-    let steps = standbys.into_iter().map(restart).chain(hand_over).chain([restart(primary)]);
-    operation::perform_all(context, steps, wait).await
+    for standby in standbys {
+        let exit = operation::perform(context, &restart(standby), wait).await?;
+        if exit != CommandExit::Done {
+            return Ok(exit);
+        }
+        // If the wait fails, the monitor still refuses a step that is not safe.
+        drop(timeout_at(deadline_after(wait.timeout), until_in_sync(context, &status.sync)).await);
+    }
+    operation::perform_all(context, hand_over.into_iter().chain([restart(primary)]), wait).await
+}
+
+/// Waits until the sync set is as large as before. Commits are blocked while it changes, so a stop of the primary would
+/// leave their results unknown.
+async fn until_in_sync(
+    context: &CommandContext,
+    before: &SyncStatus,
+) -> Result<(), CommandFailure> {
+    let client = context.client()?;
+    loop {
+        let sync = client.status(&context.formation, None, 0).await?.sync;
+        if sync.pending.is_none() && sync.members.len() >= before.members.len() {
+            return Ok(());
+        }
+        sleep(PAUSE).await;
+    }
 }

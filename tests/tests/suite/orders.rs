@@ -66,6 +66,13 @@ async fn restart_all() -> Result<()> {
     for (node, old) in cluster.nodes().iter().zip(postmasters) {
         ensure!(node.postmaster()? != old, "{} was not restarted", node.name());
     }
+    // A change of the sync set blocks commits, and the stop would leave their results unknown.
+    let events = cluster.monitor().events(0).await?;
+    let earlier =
+        events.iter().take_while(|event| !event.reason.contains("asked for a switchover"));
+    let sync = earlier.filter(|event| event.kind == "sync").last().context("no sync set")?;
+    let is_whole = before.sync.members.iter().all(|name| sync.reason.contains(name.as_str()));
+    ensure!(sync.rule == "sync-confirmed" && is_whole, "{events:#?}");
     workload.goes_on().await?;
     cluster.verdict(workload).await?;
     Ok(())
