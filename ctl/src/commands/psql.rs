@@ -79,7 +79,7 @@ impl PsqlCommand {
         let code = psql.status().await.map_err(failed)?.code().unwrap_or(1);
         if code == 2 && lacks_user {
             output::note(&format!(
-                "pgtandem: name a user with -U, or run this as root on the host of {} ({})",
+                "pgtandem: name a user with -U, or run this as root on the host of {} ({}), with --config if its keeper.toml is not in /etc/pgtandem",
                 node.name, node.host
             ));
         }

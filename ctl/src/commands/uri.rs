@@ -150,10 +150,13 @@ impl UriCommand {
         status: &GroupStatus,
         settings: &FormationSettings,
     ) -> Result<Vec<String>, CommandFailure> {
-        let may_be_held = server == UriServer::Primary && !self.direct && !self.all_sites;
+        let may_be_held = server != UriServer::Any && !self.direct && !self.all_sites;
         let balancer = if may_be_held { settings.settings.balancer.as_ref() } else { None };
         self.options.is_held = balancer.is_some();
         let mut hosts = match balancer {
+            Some(address) if server == UriServer::Standby => {
+                vec![shared::host::host_port(&address.host, address.port.saturating_add(1))]
+            }
             Some(address) => vec![address.to_string()],
             None => hosts(status, server, self.client)?,
         };

@@ -95,6 +95,10 @@ async fn certificates_have_the_balancer(cluster: &TestCluster, dir: &str) -> Res
     );
     let listens = format!("bind *:{}\n", cluster.primary().await?.port());
     ensure!(cluster.pgtandem(&["haproxy"]).await?.text("configuration").contains(&listens));
+    let for_reads = format!("//db.example.org:{}/", cluster.primary().await?.port() + 1);
+    ensure!(
+        cluster.pgtandem(&["uri", "--role", "standby"]).await?.text("uri").contains(&for_reads)
+    );
     let printed = cluster.pgtandem(&["uri", "--user", "postgres"]).await?;
     ensure!(printed.text("uri").contains(&format!("@{address}/")), "{printed:?}");
     let uri = format!(
