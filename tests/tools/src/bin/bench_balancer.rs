@@ -6,18 +6,21 @@ use std::io::{Write as _, stdout};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tests::harness::haproxy::{RunningHaproxy, reaches_primary};
-use tests::harness::load::{BackgroundLoad, RepeatedWork, transfer};
+use tests::harness::load::{BackgroundLoad, CATCH_UP, RepeatedWork, transfer};
 use tests::harness::{ClientWorkload, TestCluster};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_postgres::config::TargetSessionAttrs;
 
-const SCALE: u64 = 10;
-/// Between two new connections, and between two transactions of each of four clients.
+const CLIENTS: usize = 8;
+/// Between two new connections, and between two transactions of each client.
 const INTERVAL: Duration = Duration::from_millis(40);
 
 #[derive(Parser)]
 struct BalancerOptions {
+    /// The scale of pgbench's tables
+    #[arg(long, default_value_t = 100)]
+    scale: u64,
     #[arg(long, default_value_t = 50)]
     switchovers: usize,
     #[arg(long, default_value_t = 20)]
@@ -38,22 +41,26 @@ async fn main() -> Result<()> {
         (PrimaryChange::Switchover, options.switchovers),
         (PrimaryChange::Failover, options.failovers),
     ];
-    on_new_cluster(false, &direct).await?;
-    on_new_cluster(true, &balanced).await
+    on_new_cluster(options.scale, false, &direct).await?;
+    on_new_cluster(options.scale, true, &balanced).await
 }
 
-async fn on_new_cluster(has_balancer: bool, changes: &[(PrimaryChange, usize)]) -> Result<()> {
+async fn on_new_cluster(
+    scale: u64,
+    has_balancer: bool,
+    changes: &[(PrimaryChange, usize)],
+) -> Result<()> {
     let cluster = TestCluster::timed().nodes(3).untraced().start().await?;
-    cluster.create_pgbench_tables(SCALE).await?;
+    cluster.create_pgbench_tables(scale).await?;
     let mut load = BackgroundLoad::default();
-    for _ in 0..4 {
+    for _ in 0..CLIENTS {
         let work = RepeatedWork {
             nodes: cluster.addresses(),
             role: TargetSessionAttrs::ReadWrite,
             every: INTERVAL,
             open_for: None,
         };
-        load.start(work, || transfer(SCALE));
+        load.start(work, move || transfer(scale));
     }
     let haproxy =
         if has_balancer { Some(RunningHaproxy::start(&cluster, &[]).await?) } else { None };
@@ -87,12 +94,12 @@ async fn measure(
         }
         let changed = async {
             if change == PrimaryChange::Failover {
-                cluster.settled().await?;
+                cluster.settled_within(CATCH_UP).await?;
                 old.start_keeper()?;
             } else {
                 cluster.perform(&["switchover"]).await?;
             }
-            cluster.settled().await?;
+            cluster.settled_within(CATCH_UP).await?;
             workload.goes_on().await
         };
         let opening = async {
