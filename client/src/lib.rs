@@ -30,7 +30,7 @@ use shared::api::{
     OperatorAction, PasswordChange, Prediction, ReadyStatus, RotatePasswords,
 };
 use shared::event::GroupEvent;
-use shared::ids::{FormationId, NodeName, Revision};
+use shared::ids::{FormationId, Revision};
 use shared::pgsettings::PostgresConfig;
 use std::sync::Arc;
 use std::time::Duration;
@@ -186,9 +186,8 @@ impl MonitorClient {
     pub async fn explain_if_dies(
         &self,
         formation: &FormationId,
-        nodes: &[NodeName],
+        nodes: &[String],
     ) -> Result<GroupExplanation, ClientError> {
-        let nodes: Vec<_> = nodes.iter().map(NodeName::as_str).collect();
         let call =
             ClientCall::new(Method::GET, &["v1", "formations", formation.as_str(), "explain"])
                 .query("if_dies", &nodes.join(","));

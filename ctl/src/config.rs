@@ -79,6 +79,19 @@ impl CommandFile {
         file::read(path, if is_own { OtherKeys::Rejected } else { OtherKeys::Skipped })
     }
 
+    /// The node of a keeper that has its options in the environment, as in a container. Its identity is only for the
+    /// monitors of that environment.
+    pub fn node_of_environment(monitors: &[MonitorUrl]) -> Option<StoredNode> {
+        let named = client::parse_monitor_urls(&std::env::var("PGTANDEM_MONITOR").ok()?).ok()?;
+        if named != monitors {
+            return None;
+        }
+        let path = |name| std::env::var_os(name).map(PathBuf::from);
+        let (pgdata, state_dir) = (path("PGTANDEM_PGDATA"), path("PGTANDEM_STATE_DIR"));
+        Self { pgdata, state_dir, socket_dir: path("PGTANDEM_SOCKET_DIR"), ..Self::default() }
+            .node()
+    }
+
     /// The command's own file on this host, if this user may read it.
     pub fn own() -> Result<Self, String> {
         let path = file::of_host(OWN).filter(|path| std::fs::File::open(path).is_ok());

@@ -63,11 +63,13 @@ impl CommandContext {
                 }),
             None => CommandFile::default(),
         };
-        let (mut socket, mut node, is_named) = (None, None, !monitors.is_empty());
-        if !is_named {
+        let is_named = !monitors.is_empty();
+        let (socket, node) = if is_named {
+            (None, CommandFile::node_of_environment(&monitors))
+        } else {
             monitors = file.monitors().to_vec();
-            (socket, node) = (file.socket(), file.node());
-        }
+            (file.socket(), file.node())
+        };
         let login = if socket.is_none() { logins.of(&monitors) } else { None };
         if let Some(login) = login
             && !is_named

@@ -141,6 +141,7 @@ mod tests {
             primary: primary.map(|name| name.parse().unwrap()),
             alternatives: Vec::new(),
             sync: SyncStatus {
+                outside_zone: None,
                 in_force: None,
                 members: Vec::new(),
                 required: 0,

@@ -22,6 +22,7 @@ mod maintenance;
 mod orders;
 mod pgsettings;
 mod quarantine;
+mod replacement;
 mod replicate_from;
 mod scope;
 mod settings;
@@ -29,6 +30,7 @@ mod sites;
 mod sync_demand;
 
 pub use backups::no_archive;
+pub use replacement::join;
 
 /// The answer to a request that was accepted.
 #[derive(Clone, Debug)]

@@ -4,6 +4,7 @@
 mod application;
 mod backups;
 mod cascading;
+mod forgetting;
 mod in_force;
 mod leases;
 pub(crate) mod operations;
@@ -505,6 +506,14 @@ pub const RULES: &[GroupRule] = &[
         conditions: "a node that is being dropped reports that it has stopped for good",
         next: "the same, without the node",
         fire: operations::dropped,
+    },
+    GroupRule {
+        name: "forgotten",
+        phase: In(&[Serving, Following]),
+        effect: Decides,
+        conditions: "a member has been dead for `forget-after`, or `node-count` others report; and the group does not need it",
+        next: "the same, without the node",
+        fire: forgetting::forgotten,
     },
     GroupRule {
         name: "site-archive-timeout",

@@ -3,7 +3,7 @@
 //!
 //! A line must contain all inputs of the decision, and no secrets.
 
-use crate::group::{GroupDecision, GroupRecord, GroupSnapshot, GroupView, join};
+use crate::group::{GroupDecision, GroupRecord, GroupSnapshot, GroupView};
 use crate::node::NextAction;
 use crate::node::view::PersistedState;
 use crate::node::{LocalView, NodePlan, PlanStep};
@@ -167,7 +167,7 @@ impl MonitorLine {
                 RequestReply::Decided(decision, _) => Some(*decision),
             },
             DecisionCause::Join(request) => {
-                join::join(before, request, HIDDEN, *now).ok()?.decision.map(|decision| *decision)
+                requests::join(&group, request, HIDDEN).ok()?.decision.map(|decision| *decision)
             }
         }
     }

@@ -83,6 +83,7 @@ fn decisions_are_sound() {
         "withheld-is-over",
         "longer-leases-ended",
         "dropped",
+        "forgotten",
         "sync-overridden",
         "logins",
         "repaired",

@@ -44,6 +44,27 @@ pub fn done(world: &mut SimWorld, action: &OperatorAction) {
     assert_eq!(world.monitor.violation, None);
 }
 
+/// Changes a setting of the formation.
+pub fn set_formation(world: &mut SimWorld, key: &str, value: &str) {
+    let (key, value) = (key.to_owned(), value.to_owned());
+    done(world, &OperatorAction::SetFormation { key, value, force: false });
+}
+
+/// Changes a setting of a node.
+pub fn set_node(world: &mut SimWorld, id: NodeId, key: &str, value: &str) {
+    let (node, key, value) = (name(world, id), key.to_owned(), value.to_owned());
+    done(world, &OperatorAction::SetNode { node, key, value });
+}
+
+/// Lets so many seconds pass without further faults.
+pub fn run_for(world: &mut SimWorld, seconds: u64) {
+    let end = world.now + seconds * 1000;
+    while world.now < end {
+        walk::turns(world);
+    }
+    assert_eq!(world.violation(), None);
+}
+
 /// The record of a standby.
 pub fn node(id: NodeId) -> NodeRecord {
     NodeRecord {

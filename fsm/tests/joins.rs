@@ -227,6 +227,14 @@ fn admits(
 }
 
 #[test]
+fn it_is_no_copy_while_the_disk_of_the_original_does_not_answer() {
+    let mut group = running();
+    let reports = group.1.nodes.values_mut().filter_map(|evidence| evidence.report.as_mut());
+    reports.for_each(|report| report.silent_ms = 5000);
+    assert_eq!(admits(&group, &elsewhere("b", 6, 9), AddressOccupant::Other, 10_000), "busy");
+}
+
+#[test]
 fn a_copy_is_refused_while_the_original_answers() {
     let group = running();
     for at in [10_000, 100_000] {

@@ -27,6 +27,7 @@ mod plan;
 mod predictions;
 mod readiness;
 mod rebuilt_record;
+mod replacements;
 mod replay_lag;
 mod requests;
 mod rig;
@@ -34,6 +35,7 @@ mod standby_clusters;
 mod summaries;
 mod ways_out;
 mod writes_go_on;
+mod zones;
 
 /// Walks copy records all the time.
 #[global_allocator]

@@ -63,6 +63,12 @@ pub enum AgentEnd {
     Dropped,
     /// The node was dropped, and its data directory was deleted.
     Destroyed,
+    /// The node was given up, and the next process joins as a new one.
+    JoinsAgain,
+    /// The monitor has accepted another process for this node.
+    Displaced,
+    /// The only node has lost the disk with its data and its state, which another host may have now.
+    DiskLost,
 }
 
 /// The agent's ends of the channels to the other tasks.

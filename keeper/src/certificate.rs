@@ -281,6 +281,11 @@ enum RenewalError {
     State(#[from] StateError),
 }
 
+/// Removes the certificate of a node that gets another id. Blocks on the disk.
+pub fn discard(state_dir: &Path) -> Result<(), DurableError> {
+    durable::remove(&state_dir.join(FILE)).map(drop)
+}
+
 /// The target for queries to a member over the network. With a certificate, this node can verify the member's server.
 pub fn replicator_at(
     member: &GroupMember,

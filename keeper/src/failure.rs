@@ -52,6 +52,7 @@ failures! {
     SiteIsReadOnly => "site_is_read_only", 3;
     KeeperUnreachable => "keeper_unreachable", 4;
     Timeout => "timeout", 5;
+    JoinsAgain => "joins_again", 6;
     ArchiveFailed => "archive_failed", 7;
     Postgres => "postgres", 7;
     Internal => "internal", 8;

@@ -181,6 +181,14 @@ pub(super) fn record_copy(
     KeeperFailure::Copy.error(message)
 }
 
+/// The error with which a keeper ends after it has discarded its identity. A process has only one, and its supervisor
+/// starts the next.
+pub(crate) fn joins_again() -> ApiError {
+    KeeperFailure::JoinsAgain.error(
+        "this node was dropped in its absence; at its next start it joins as a new one, with its data",
+    )
+}
+
 /// Answers at the keeper's address until the REST interface starts, so that the monitor can identify the process.
 pub(super) struct IdentityServer {
     listener: Arc<TcpListener>,
@@ -193,7 +201,7 @@ impl IdentityServer {
         let accepting = Arc::clone(&listener);
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = accepting.accept().await {
-                tokio::spawn(timeout(SHORT, reject(stream)));
+                tokio::spawn(timeout(SHORT, answer(stream)));
             }
         });
         Self { listener, task }
@@ -208,11 +216,14 @@ impl IdentityServer {
     }
 }
 
-async fn reject(mut stream: TcpStream) -> std::io::Result<()> {
+async fn answer(mut stream: TcpStream) -> std::io::Result<()> {
     let mut question = [0; 1024];
     let _ = stream.read(&mut question).await?;
+    // A keeper that waits for the monitor is not stuck.
+    let is_liveness = question.split(|byte| *byte == b' ').nth(1) == Some(b"/liveness");
+    let status = if is_liveness { "200 OK" } else { "503 Service Unavailable" };
     let answer = format!(
-        "HTTP/1.1 503 Service Unavailable\r\n{}: {}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n",
+        "HTTP/1.1 {status}\r\n{}: {}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n",
         KeeperProcess::HEADER,
         header()
     );

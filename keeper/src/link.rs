@@ -304,12 +304,17 @@ impl MonitorLink {
                     quarantined: false,
                     since_attached: true,
                     dropped: false,
+                    is_displaced: false,
                     listed,
                 });
                 Duration::ZERO
             }
             Err(ClientError::Dropped) => {
                 self.link_state.send_modify(|link_state| link_state.dropped = true);
+                self.interval()
+            }
+            Err(error) if is_about(&error, &["copy"]) => {
+                self.link_state.send_modify(|link_state| link_state.is_displaced = true);
                 self.interval()
             }
             Err(error) => {

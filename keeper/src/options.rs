@@ -18,6 +18,7 @@ use program::file::OtherKeys;
 use program::logging::LogFormat;
 use shared::api::ApiError;
 use shared::host::HostAddress;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use values::PortOption;
@@ -56,16 +57,25 @@ pub(crate) struct KeeperOptions {
     /// Whether commits may wait for this node [default: true].
     #[arg(long, env = "PGTANDEM_REPLICATION_QUORUM", value_parser = BoolishValueParser::new())]
     pub(crate) replication_quorum: Option<bool>,
-    /// The node's location, for display.
+    /// The part of the platform that may fail as a whole, such as a data center.
     #[arg(long, env = "PGTANDEM_ZONE")]
     pub(crate) zone: Option<String>,
+    /// Without a state, this node takes the place of a lost member with its name or address, and waits until that is
+    /// safe. A node that was forgotten or dropped by force joins again [default: false].
+    #[arg(long, env = "PGTANDEM_REPLACE", value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
+    pub(crate) replace: Option<bool>,
+    /// Copies the log of PostgreSQL into that of the keeper, for containers [default: false].
+    #[arg(long, env = "PGTANDEM_FORWARD_POSTGRES_LOG", value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
+    pub(crate) forward_postgres_log: Option<bool>,
     /// A join token, if the monitor requires one.
     #[arg(long, env = "PGTANDEM_JOIN_TOKEN", hide_env_values = true)]
     pub(crate) join_token: Option<String>,
     /// The directory of PostgreSQL's programs [default: those of the data's version, else PATH, then the newest installed].
     #[arg(long, env = "PGTANDEM_BIN_DIR")]
     pub(crate) bin_dir: Option<PathBuf>,
-    /// The directory of the unix socket [default: /var/run/postgresql if it is there, else the state directory].
+    /// The directory of the unix socket [default: /var/run/postgresql if it can be written, else the state directory].
     #[arg(long, env = "PGTANDEM_SOCKET_DIR")]
     pub(crate) socket_dir: Option<PathBuf>,
     /// The directory of WAL [default: in the data directory].
@@ -207,6 +217,8 @@ impl KeeperOptions {
             candidate_priority: own.candidate_priority.or(file.candidate_priority),
             replication_quorum: own.replication_quorum.or(file.replication_quorum),
             zone: own.zone.or(file.zone),
+            replace: own.replace.or(file.replace),
+            forward_postgres_log: own.forward_postgres_log.or(file.forward_postgres_log),
             join_token: own.join_token.or(file.join_token),
             bin_dir: own.bin_dir.or(file.bin_dir),
             socket_dir: own.socket_dir.or(file.socket_dir),
@@ -266,10 +278,7 @@ impl KeeperOptions {
             return Err(bad(format!("--host '{host}' is neither a host name nor a full address")));
         }
         let state_dir = absolute(options.state_dir.unwrap_or_else(|| beside(&pgdata)))?;
-        let rest = options.rest_listen.unwrap_or_else(|| rest_listen(&host).to_owned());
-        let rest_listen = rest.parse().map_err(|_| {
-            bad(format!("'{rest}' is not an address to listen on; write it like 0.0.0.0:8008"))
-        })?;
+        let rest_listen = rest_listen(options.rest_listen.as_deref(), &host)?;
         let port = options.port.and_then(|port| port.0);
         let port = port.or_else(|| address::present_port(&pgdata, &state_dir)).unwrap_or(5432);
         let listen_addresses = options.listen_addresses.or_else(|| address::everywhere(&pgdata));
@@ -305,7 +314,9 @@ impl KeeperOptions {
             rest_listen,
             candidate_priority: candidate_priority(options.candidate_priority)?,
             replication_quorum: options.replication_quorum.unwrap_or(true),
-            zone: options.zone,
+            zone: options.zone.filter(|zone| !zone.is_empty()),
+            replaces: options.replace.unwrap_or(false),
+            forwards_postgres_log: options.forward_postgres_log.unwrap_or(false),
             join_token: options.join_token,
             application: options.application.validate(options.dbname.as_deref())?,
             dbname: options.dbname,
@@ -372,7 +383,8 @@ fn beside(pgdata: &Path) -> PathBuf {
 
 fn socket_dir(state_dir: &Path) -> PathBuf {
     let usual = PathBuf::from("/var/run/postgresql");
-    if usual.is_dir() { usual } else { state_dir.to_owned() }
+    let is_writable = rustix::fs::access(&usual, rustix::fs::Access::WRITE_OK).is_ok();
+    if usual.is_dir() && is_writable { usual } else { state_dir.to_owned() }
 }
 
 pub(crate) fn listen(host: &str) -> String {
@@ -383,8 +395,12 @@ pub(crate) fn listen(host: &str) -> String {
 }
 
 /// Where the monitor, the other nodes and load balancers look for it: at the host's address.
-fn rest_listen(host: &str) -> &'static str {
-    if host.contains(':') { "[::]:8008" } else { "0.0.0.0:8008" }
+fn rest_listen(given: Option<&str>, host: &str) -> Result<SocketAddr, ApiError> {
+    let rest = given.unwrap_or(if host.contains(':') { "[::]:8008" } else { "0.0.0.0:8008" });
+    rest.parse().map_err(|_| {
+        let text = format!("'{rest}' is not an address to listen on; write it like 0.0.0.0:8008");
+        KeeperFailure::BadValue.error(text)
+    })
 }
 
 #[cfg(test)]
@@ -393,9 +409,9 @@ mod tests {
 
     #[test]
     fn a_node_with_an_ipv6_address_is_asked_by_ipv6() {
-        assert_eq!(rest_listen("10.0.0.11"), "0.0.0.0:8008");
-        assert_eq!(rest_listen("db1.example.org"), "0.0.0.0:8008");
-        let address: std::net::SocketAddr = rest_listen("fd00::3").parse().unwrap();
+        assert_eq!(rest_listen(None, "10.0.0.11").unwrap().to_string(), "0.0.0.0:8008");
+        assert_eq!(rest_listen(None, "db1.example.org").unwrap().to_string(), "0.0.0.0:8008");
+        let address = rest_listen(None, "fd00::3").unwrap();
         assert!(address.is_ipv6() && address.ip().is_unspecified());
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod adoption;
 mod claim;
 mod joining;
+mod postgres_log;
 mod signals;
 mod tasks;
 
@@ -280,10 +281,12 @@ async fn check_free(
     instance: &ServerInstance,
     state: &KeeperState,
 ) -> Result<bool, ApiError> {
-    if state.identity.is_none() {
+    if !state.has_been_member() {
         usable(config, instance)?;
         AdoptionFindings::of(config, instance).await.refuse()?;
     }
+    // A disk that fails is reported after the node has started.
+    drop(disk(|| postgres::durable::restrict(&config.pgdata, 0o700)));
     let running = Postmaster::adopt(instance).await;
     if let Ok(None) = running {
         // The addresses and the port for PostgreSQL must be free.

@@ -17,7 +17,7 @@ use postgres::durable;
 use postgres::owner::SystemUser;
 use serde::{Deserialize, Serialize};
 use shared::api::{NodeIdentity, RolePasswords};
-use shared::goal::PendingCommands;
+use shared::goal::{NodeGoal, PendingCommands};
 use shared::ids::NodeName;
 use shared::report::MonitorRank;
 use std::collections::BTreeSet;
@@ -105,7 +105,6 @@ pub struct AnnouncedNode {
     pub host: String,
     /// The port of PostgreSQL.
     pub port: u16,
-    /// The node's location, for display only.
     pub zone: Option<String>,
 }
 
@@ -119,6 +118,33 @@ impl KeeperState {
         self.former_passwords = self.known_passwords();
         self.former_passwords.retain(|former| *former != present);
         self.passwords = Some(present);
+    }
+
+    /// Whether a keeper has used the data directory with this state, under its present identity or a former one.
+    pub fn has_been_member(&self) -> bool {
+        self.identity.is_some() || self.passwords.is_some()
+    }
+
+    /// Whether a node that the monitor has dropped was given up in its absence. Otherwise an operator has sent it away.
+    pub fn was_given_up(&self) -> bool {
+        self.persisted.as_ref().is_none_or(|it| it.assignment.goal != NodeGoal::Dropped)
+    }
+
+    /// Makes this the state of a new node with the same directories and monitors. Its log needs a new proof (rule 19).
+    pub fn forget_membership(&mut self) {
+        let former = std::mem::take(self);
+        *self = Self {
+            identity: None,
+            persisted: None,
+            announced: None,
+            since: 0,
+            last_server: LastServer::default(),
+            landmark: None,
+            claimed: false,
+            suspended: false,
+            done: PendingCommands::default(),
+            ..former
+        };
     }
 
     /// Applies a change of the monitor. The URLs and the rank of the former one are discarded.

@@ -17,6 +17,7 @@ use rustls::ServerConfig;
 use shared::Timestamp;
 use shared::api::{ApiError, ErrorReason, IssuedCertificate};
 use shared::ids::{FormationId, NodeId};
+use shared::settings::GroupSettings;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
@@ -166,12 +167,13 @@ impl MonitorCertificate {
         &self,
         (formation, node): (&FormationId, NodeId),
         host: String,
-        balancer: Option<String>,
+        settings: &GroupSettings,
         request: &str,
     ) -> Result<IssuedCertificate, ApiError> {
         let present = self.present().ok_or_else(|| unavailable("the monitor is starting"))?;
         let name = node_name(formation.as_str(), node.0);
-        let hosts: Vec<_> = [host.as_str()].into_iter().chain(balancer.as_deref()).collect();
+        let hosts: Vec<_> =
+            [&host].into_iter().chain(settings.shared_names()).map(String::as_str).collect();
         let issued = present.authority.certify_node(request, &name, &hosts).map_err(|error| {
             let message = format!("cannot certify this request: {error}");
             ApiError::new(ErrorReason::BadValue, message)
@@ -180,7 +182,8 @@ impl MonitorCertificate {
             chain: issued.chain,
             authorities: present.trusted.clone(),
             host,
-            balancer,
+            balancer: settings.balancer_host().cloned(),
+            names: settings.platform.certificate_names.clone(),
             renew_at: (SystemTime::now() + RENEWAL_AGE).into(),
             ends_at: issued.ends_at.into(),
         })

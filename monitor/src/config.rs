@@ -7,6 +7,7 @@ use access::AccessOptions;
 use formation::FirstSettings;
 use hooks::{Hook, WebSender};
 use peers::{SeveralConfig, SeveralOptions};
+use platform::{PlatformConfig, PlatformOptions};
 use shared::settings::GroupSettings;
 use sqlx::postgres::PgConnectOptions;
 use std::fmt;
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 pub mod access;
 pub mod formation;
 pub mod peers;
+pub mod platform;
 
 pub use access::OwnCertificate;
 
@@ -63,6 +65,9 @@ pub struct MonitorOptions {
     /// Who may use the API, and how
     #[command(flatten)]
     pub access: AccessOptions,
+    /// Where this monitor runs
+    #[command(flatten)]
+    pub platform: PlatformOptions,
     /// How the first formation is set up
     #[command(flatten)]
     pub first: FirstSettings,
@@ -95,6 +100,8 @@ pub struct MonitorConfig {
     pub database: DatabaseChoice,
     /// How this monitor works with others.
     pub several: SeveralConfig,
+    /// Where this monitor runs.
+    pub platform: PlatformConfig,
     /// Settings of the first formation.
     pub settings: GroupSettings,
     /// The hooks that receive events.
@@ -150,6 +157,7 @@ impl MonitorOptions {
             hook_ca_file: self.hook_ca_file.or(file.hook_ca_file),
             access: self.access.or(file.access),
             several: self.several.or(file.several),
+            platform: self.platform.or(file.platform),
             first: self.first.or(file.first),
         }
     }
@@ -182,6 +190,7 @@ impl MonitorOptions {
             monitors,
             database,
             several,
+            platform: self.platform.check()?,
             settings,
             hooks,
             access,

@@ -73,6 +73,8 @@ pub(crate) struct MonitorFacts {
     pub needs_tokens: bool,
     /// The fingerprint of the authority of its certificate.
     pub authority: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
 }
 
 /// All monitors, as this one has observed them.

@@ -129,6 +129,7 @@ fn identity(config: &MonitorConfig, stopping: &watch::Receiver<bool>) -> Process
         peers: config.several.peers.clone(),
         others: config.several.join.clone(),
         has_secrets: config.several.secrets.is_some(),
+        platform: config.platform.clone(),
     }
 }
 
@@ -188,6 +189,7 @@ async fn work(
         _ = thread.spawn(Arc::clone(service).run_check_loop()) => Err(MonitorRunError::Broken),
         () = service.run_positions_loop() => Err(MonitorRunError::Broken),
         () = service.run_access_loop() => Err(MonitorRunError::Broken),
+        never = service.run_services_loop() => match never {},
     }
 }
 

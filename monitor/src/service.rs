@@ -20,17 +20,19 @@ use crate::access::{AccessControl, AccessPolicy, PlainHttp};
 use crate::catalogues::SharedCatalogues;
 use crate::certificate::MonitorCertificate;
 use crate::clock;
+use crate::config::platform::PlatformConfig;
 use crate::error::unavailable;
 use crate::group::GroupHandle;
 use crate::group::probe::SharedProbes;
 use crate::hooks::HookAudience;
 use crate::https::{HttpsMigration, HttpsUse};
+use crate::kubernetes;
 use crate::lags::{self, LagHistory};
 use crate::leadership::{ConfirmedLead, Leadership};
 use crate::metrics::MonitorMetrics;
 use crate::positions::StoredPositions;
 use crate::report_interval::ReportStretch;
-use crate::store::{RecordStore, StoreError};
+use crate::store::{FIRST_FORMATION, RecordStore, StoreError};
 use fsm::group::GroupSnapshot;
 use monitors::SeveralMonitors;
 use postgres::embedded::EmbeddedServer;
@@ -41,6 +43,7 @@ use shared::api::{
 use shared::ids::{FormationId, NodeName};
 use shared::settings::{GroupSettings, GroupTimers};
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
@@ -79,6 +82,8 @@ pub struct ProcessIdentity {
     pub others: Vec<String>,
     /// A new set of these monitors has the authority that the keepers know.
     pub has_secrets: bool,
+    /// Where this monitor runs.
+    pub platform: PlatformConfig,
 }
 
 /// The monitor.
@@ -109,6 +114,8 @@ pub struct MonitorService {
     leadership: Arc<Leadership>,
     several: SeveralMonitors,
     pub(crate) lags: LagHistory,
+    /// Why the Services of Kubernetes cannot be written.
+    services_problem: watch::Sender<Option<String>>,
 }
 
 impl MonitorService {
@@ -120,6 +127,7 @@ impl MonitorService {
             probes: Arc::new(SharedProbes::new(certificate.nodes())),
             catalogues: Arc::default(),
             lags: LagHistory::default(),
+            services_problem: watch::Sender::default(),
             stretch: ReportStretch::default(),
             runtime: Handle::current(),
             identity,
@@ -153,7 +161,7 @@ impl MonitorService {
         // Otherwise only the leader writes.
         if replica.is_none() && (!shares || store.shared_members().await?.is_empty()) {
             if let Some(first) = first {
-                create_first(&store, first).await?;
+                create_first(&store, first, self.identity.platform.first_site.as_ref()).await?;
             }
             self.open_https(&store).await?;
         }
@@ -180,6 +188,27 @@ impl MonitorService {
     pub async fn run_access_loop(&self) {
         if let Some(store) = self.store.get() {
             tokio::join!(self.certificate.run_renewal_loop(), self.access.run_uses_loop(store));
+        }
+    }
+
+    /// Writes the Services of Kubernetes while this monitor leads, for as long as it is polled.
+    pub async fn run_services_loop(&self) -> Infallible {
+        let Some((api, names)) = &self.identity.platform.services else {
+            return std::future::pending().await;
+        };
+        loop {
+            if let (Some(period), Ok(formation)) =
+                (self.leadership.period(), FIRST_FORMATION.parse())
+                && let Ok(group) = self.group(&formation)
+            {
+                tokio::select! {
+                    () = kubernetes::follow(api, names, &group, &self.services_problem) => {}
+                    () = self.leadership.ended(period) => {}
+                }
+                self.services_problem.send_replace(None);
+            }
+            // The group may also be replaced, or created later.
+            drop(tokio::time::timeout(kubernetes::RETRY, self.leadership.role().changed()).await);
         }
     }
 
@@ -353,6 +382,7 @@ impl MonitorService {
         status.warnings.extend(self.certificate.foreign_warning());
         status.warnings.extend(self.certificate.authority_warning());
         status.warnings.extend(self.missing_peers());
+        status.warnings.extend(self.services_problem.borrow().clone());
         status.warnings.extend(self.stretch.warning());
         status.monitors = self.monitors_for(timers, !status.nodes.is_empty()).map(Box::new);
         status.warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));

@@ -231,3 +231,16 @@ fn describe(why: &CertificateError) -> String {
     }
     format!("its certificate is not valid: {why}")
 }
+
+/// A client of another program's server, which one of these authorities (PEM) has certified for its name.
+pub fn foreign_client(authorities: &str) -> Result<reqwest::ClientBuilder, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in crate::fingerprint::certificates(authorities)? {
+        roots.add(certificate)?;
+    }
+    let config = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    Ok(reqwest::Client::builder().tls_backend_preconfigured(config))
+}

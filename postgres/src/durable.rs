@@ -73,6 +73,7 @@ pub fn write_if(
     let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let dir = parent(path);
     if fs::read(path).is_ok_and(|present| present == content) {
+        restrict(path, mode)?;
         // An earlier call may have been interrupted between its rename and its sync, or a copy has brought the file.
         let found = FileVersion::of(path);
         if found.is_none() || synced_files().get(path) != found.as_ref() {
@@ -107,6 +108,18 @@ pub fn write_if(
     sync_dir(dir)?;
     record_synced(path, written);
     Ok(WriteResult::Changed)
+}
+
+/// Sets the mode of a file or directory that other users may write, as after Kubernetes has mounted its volume with
+/// `fsGroup`. PostgreSQL rejects such a data directory, key or file of passwords. One of another owner stays as it is.
+pub fn restrict(path: &Path, mode: u32) -> Result<(), DurableError> {
+    if !fs::metadata(path).is_ok_and(|meta| meta.mode() & !mode & 0o022 != 0) {
+        return Ok(());
+    }
+    match fs::set_permissions(path, fs::Permissions::from_mode(mode)) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        outcome => outcome.map_err(DurableError::io("set the mode of", path)),
+    }
 }
 
 /// Removes a file; returns `Unchanged` if there was none.

@@ -38,6 +38,19 @@ pub fn probe(data_dir: &DataDir, owner: &SystemUser) -> io::Result<()> {
     })
 }
 
+/// Whether an error of [`probe`] is that of a disk which was taken from this host. File systems become read-only then.
+pub fn is_device_gone(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    let gone = [Errno::IO, Errno::ROFS, Errno::NXIO, Errno::NODEV, Errno::STALE];
+    Errno::from_io_error(error).is_some_and(|errno| gone.contains(&errno))
+}
+
+/// Whether two directories are on one file system.
+pub fn are_on_one_disk(one: &Path, other: &Path) -> bool {
+    let device = |dir| rustix::fs::stat(dir).ok().map(|found| found.st_dev);
+    device(one).is_some_and(|own| Some(own) == device(other))
+}
+
 fn write(dir: &Path, owner: &SystemUser) -> io::Result<()> {
     let path = dir.join(PROBE);
     let mut file =

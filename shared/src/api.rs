@@ -175,6 +175,9 @@ pub struct StandbyClusterStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SyncStatus {
+    /// With `cross-zone-sync`, the primary's zone: commits wait for its standbys only if the others are too few.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outside_zone: Option<String>,
     /// `synchronous_standby_names` of the newest confirmed spec; `None` before the first.
     pub in_force: Option<String>,
     /// The names of the standbys.

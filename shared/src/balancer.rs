@@ -1,6 +1,6 @@
 //! The load balancer in front of a formation.
 
-use crate::host::HostAddress;
+use crate::host::is_certifiable;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::num::NonZeroU16;
@@ -41,12 +41,7 @@ impl FromStr for BalancerAddress {
             Some(_) | None => (text, DEFAULT_PORT),
         };
         let host = host.trim_start_matches('[').trim_end_matches([']', '.']);
-        let has_bad_label = host.split('.').any(|label| label.is_empty() || label.len() > 63);
-        if HostAddress::parse(host).is_none()
-            || host.contains('%')
-            || host.len() > 253
-            || has_bad_label
-        {
+        if !is_certifiable(host) {
             return Err(invalid());
         }
         Ok(Self { host: host.to_owned(), port })

@@ -53,6 +53,12 @@ pub fn host_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
+/// Whether a certificate can have this name or address.
+pub(crate) fn is_certifiable(host: &str) -> bool {
+    let has_bad_label = host.split('.').any(|label| label.is_empty() || label.len() > 63);
+    HostAddress::parse(host).is_some() && !host.contains('%') && host.len() <= 253 && !has_bad_label
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -169,6 +169,9 @@ pub struct ServedCertificate {
     /// The load balancer's name in it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub balancer: Option<String>,
+    /// The formation's `certificate-names` in it. Older keepers omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub names: Option<Vec<String>>,
 }
 
 /// What the archive contains. PostgreSQL archives history files first, then segments in the order of the WAL.

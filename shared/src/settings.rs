@@ -1,11 +1,31 @@
 //! The settings of a formation. Operators usually set only `node-timeout`; the other timers are derived from it
 //! unless they are set. The relations between timers that safety and stability require are checked here.
 
+mod platform;
+
+pub use platform::PlatformSettings;
+
 use crate::backup::BackupSettings;
 use crate::balancer::BalancerAddress;
 use crate::named::named;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use std::time::Duration;
+
+/// The pattern of the settings that are neither a time nor `number-sync-standbys`, and of those named.
+macro_rules! text_keys {
+    ($($more:ident),*) => {
+        $(FormationKey::$more |)* FormationKey::BackupFull
+            | FormationKey::BackupIncremental
+            | FormationKey::BackupRetention
+            | FormationKey::Balancer
+            | FormationKey::CertificateNames
+            | FormationKey::ForgetAfter
+            | FormationKey::NodeCount
+            | FormationKey::CrossZoneSync
+            | FormationKey::PrimaryZone
+    };
+}
 
 /// Defines [`GroupSettings`], [`GroupTimers`] and [`FormationKey`] from one table, with a row for each timer that is
 /// derived from `node-timeout` unless it is set.
@@ -31,6 +51,9 @@ macro_rules! timers {
             /// Where applications reach the load balancer.
             #[serde(skip_serializing_if = "Option::is_none")]
             pub balancer: Option<Box<BalancerAddress>>,
+            /// For machines that are replaced, and for zones.
+            #[serde(skip_serializing_if = "PlatformSettings::is_default")]
+            pub platform: Arc<PlatformSettings>,
         }
 
         /// The timers in force.
@@ -58,6 +81,16 @@ macro_rules! timers {
                 BackupRetention => "backup-retention",
                 /// Name and port of the load balancer, for certificates and connection strings
                 Balancer => "balancer",
+                /// Further names for the certificates of the nodes, separated by commas
+                CertificateNames => "certificate-names",
+                /// How long a member may be dead before it is dropped
+                ForgetAfter => "forget-after",
+                /// How many nodes the platform runs: a dead member is dropped once so many others report
+                NodeCount => "node-count",
+                /// Whether commits wait for standbys outside the primary's zone
+                CrossZoneSync => "cross-zone-sync",
+                /// The zone whose nodes an election prefers
+                PrimaryZone => "primary-zone",
             }
         }
 
@@ -65,8 +98,7 @@ macro_rules! timers {
             /// The derived value as a fraction of `node-timeout`: numerator and denominator.
             pub const fn share(self) -> Option<(u64, u64)> {
                 match self {
-                    Self::NumberSyncStandbys | Self::NodeTimeout | Self::Balancer => None,
-                    Self::BackupFull | Self::BackupIncremental | Self::BackupRetention => None,
+                    text_keys!(NumberSyncStandbys, NodeTimeout) => None,
                     $(Self::$key => Some(($times, $parts)),)*
                 }
             }
@@ -74,8 +106,7 @@ macro_rules! timers {
             /// The shortest and the longest time, in milliseconds.
             const fn range(self) -> Option<(u64, u64)> {
                 match self {
-                    Self::NumberSyncStandbys | Self::Balancer => None,
-                    Self::BackupFull | Self::BackupIncremental | Self::BackupRetention => None,
+                    text_keys!(NumberSyncStandbys) => None,
                     Self::NodeTimeout => Some((300, 3_600_000)),
                     $(Self::$key => Some(($least, $most)),)*
                 }
@@ -96,11 +127,7 @@ macro_rules! timers {
             /// Sets or resets a timer.
             pub fn set_timer(&mut self, key: FormationKey, ms: Option<u64>) {
                 match key {
-                    FormationKey::NumberSyncStandbys
-                    | FormationKey::Balancer
-                    | FormationKey::BackupFull
-                    | FormationKey::BackupIncremental
-                    | FormationKey::BackupRetention => {}
+                    text_keys!(NumberSyncStandbys) => {}
                     FormationKey::NodeTimeout => {
                         self.node_timeout_ms = ms.unwrap_or(DEFAULT_NODE_TIMEOUT_MS);
                     }
@@ -114,10 +141,7 @@ macro_rules! timers {
                     FormationKey::NumberSyncStandbys => self.number_sync_standbys.is_some(),
                     FormationKey::NodeTimeout => self.node_timeout_ms != DEFAULT_NODE_TIMEOUT_MS,
                     $(FormationKey::$key => self.$field.is_some(),)*
-                    FormationKey::BackupFull => self.backups.full.is_some(),
-                    FormationKey::BackupIncremental => self.backups.incremental.is_some(),
-                    FormationKey::BackupRetention => self.backups.retention.is_some(),
-                    FormationKey::Balancer => self.balancer.is_some(),
+                    text_keys!() => self.text(key) != Self::default().text(key),
                 }
             }
         }
@@ -130,6 +154,7 @@ macro_rules! timers {
                     $($field: None,)*
                     backups: BackupSettings::default(),
                     balancer: None,
+                    platform: Arc::default(),
                 }
             }
         }
@@ -138,11 +163,7 @@ macro_rules! timers {
             /// The time in milliseconds; `None` if the setting is not a time.
             pub fn get(&self, key: FormationKey) -> Option<u64> {
                 match key {
-                    FormationKey::NumberSyncStandbys
-                    | FormationKey::Balancer
-                    | FormationKey::BackupFull
-                    | FormationKey::BackupIncremental
-                    | FormationKey::BackupRetention => None,
+                    text_keys!(NumberSyncStandbys) => None,
                     FormationKey::NodeTimeout => Some(self.node_timeout_ms),
                     $(FormationKey::$key => Some(self.$field),)*
                 }
@@ -189,7 +210,7 @@ named! {
         ReplicationQuorum => "replication-quorum",
         /// The standby to replicate from if possible; none: the primary
         ReplicateFrom => "replicate-from",
-        /// Its location, for display
+        /// The part of the platform that may fail as a whole, such as a data center
         Zone => "zone",
         /// Its name
         Name => "name",
@@ -264,7 +285,26 @@ impl GroupSettings {
                 self.balancer.as_ref().map_or_else(|| "none".to_owned(), ToString::to_string),
             );
         }
-        self.backups.get(key)
+        self.backups.get(key).or_else(|| self.platform.get(key))
+    }
+
+    /// Sets such a setting. `default` and `none` reset it.
+    pub fn set_text(&mut self, key: FormationKey, text: &str) -> Result<(), String> {
+        if BackupSettings::KEYS.contains(&key) {
+            return self.backups.set(key, text).map_err(|error| error.to_string());
+        }
+        let value = Some(text.trim()).filter(|value| !["default", "none"].contains(value));
+        if key != FormationKey::Balancer {
+            return Arc::make_mut(&mut self.platform).set(key, value);
+        }
+        let address = value.map(str::parse::<BalancerAddress>).transpose();
+        self.balancer = address.map_err(|error| error.to_string())?.map(Box::new);
+        Ok(())
+    }
+
+    /// The names that the certificate of each node has beside its own address.
+    pub fn shared_names(&self) -> impl Iterator<Item = &String> {
+        self.balancer_host().into_iter().chain(&self.platform.certificate_names)
     }
 
     /// The name of the load balancer, for the certificates of the nodes.

@@ -4,7 +4,7 @@ mod mixes;
 
 pub use mixes::{
     CASCADES, CHANGES, DisturbanceMix, EVERYTHING, LOSSES, LOST_RECORDS, MIXES, MONITORS,
-    OTHER_DATA, PROMOTIONS, SLOW_STORE, SYNC_CHANGES,
+    OTHER_DATA, PROMOTIONS, REPLACEMENTS, SLOW_STORE, SYNC_CHANGES,
 };
 
 use crate::machine::FrozenProcess;
@@ -62,6 +62,8 @@ pub enum Disturbance {
     PromoteByHand,
     /// A keeper receives a request to stop.
     Leave,
+    /// A machine returns with an empty disk.
+    Replace,
     /// A node joins.
     Join,
     /// An operator requests a switchover.
@@ -169,6 +171,7 @@ impl SimWorld {
             Disturbance::WriteByHand => self.write_by_hand(id),
             Disturbance::Leave => self.ask_to_leave(id),
             Disturbance::Join => self.join_another(),
+            Disturbance::Replace => self.replace_machine(id),
             Disturbance::Switchover
             | Disturbance::SwitchoverTo
             | Disturbance::Promote
@@ -274,6 +277,7 @@ impl SimWorld {
             | Disturbance::WriteByHand
             | Disturbance::Leave
             | Disturbance::Join
+            | Disturbance::Replace
             | Disturbance::Pause
             | Disturbance::Resume => {}
         }

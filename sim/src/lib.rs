@@ -27,6 +27,7 @@ mod faults;
 mod hook;
 mod mutation;
 mod reload;
+mod replacement;
 pub mod replay;
 mod replication;
 mod requests;

@@ -126,11 +126,13 @@ pub enum Mutation {
     HidesOverride,
     /// A timeline counts as that of an epoch because it has the same number and start.
     TrustsNumbers,
+    /// A keeper without state takes the place of a member, whatever only that member has.
+    ReplacesAny,
 }
 
 impl Mutation {
     /// All mutations, and `None`.
-    pub const ALL: [Self; 59] = [
+    pub const ALL: [Self; 60] = [
         Self::None,
         Self::IgnoreCovers,
         Self::DropInherited,
@@ -190,6 +192,7 @@ impl Mutation {
         Self::ReturnsOnTimeout,
         Self::HidesOverride,
         Self::TrustsNumbers,
+        Self::ReplacesAny,
     ];
 }
 

@@ -124,6 +124,7 @@ impl SimWorld {
     pub fn mend(&mut self) {
         self.faulty = false;
         self.late.clear();
+        self.replacing.clear();
         self.say(|| "all faults end".to_owned());
         self.recover();
         self.resume();

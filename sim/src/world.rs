@@ -23,7 +23,7 @@ const TRACE: usize = 160;
 /// A line is not repeated if it is among this many newest ones.
 const REPEATS: usize = 6;
 /// The secret of every node.
-const SECRET: &str = "secret";
+pub(crate) const SECRET: &str = "secret";
 /// The id of the monitor's host.
 pub const MONITOR: NodeId = NodeId(0);
 
@@ -102,6 +102,8 @@ pub struct SimWorld {
     pub keeps: usize,
     /// Snapshots of disks, to which machines may be set back.
     pub snapshots: BTreeMap<NodeId, DiskSnapshot>,
+    /// The members whose place a keeper without state wants.
+    pub replacing: BTreeSet<NodeId>,
     trace: VecDeque<String>,
     next_commit: u64,
 }
@@ -141,6 +143,7 @@ impl SimWorld {
             numbers: BTreeMap::new(),
             keeps: TRACE,
             snapshots: BTreeMap::new(),
+            replacing: BTreeSet::new(),
             trace: VecDeque::new(),
             next_commit: 1,
         };
@@ -460,6 +463,7 @@ impl SimWorld {
             evidence.postgres = postgres;
             evidence.peers = peers;
         }
+        self.try_replacements();
         self.decide();
     }
 

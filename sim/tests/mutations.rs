@@ -1,7 +1,7 @@
 //! Verifies that the checks can fail: a rule is switched off in the simulation (never in `fsm`), and walks find the
 //! failure that it prevents. The table is in `sim/MUTATIONS.md`.
 
-use sim::disturb::{CASCADES, DisturbanceMix, LOSSES, OTHER_DATA, SLOW_STORE};
+use sim::disturb::{CASCADES, DisturbanceMix, LOSSES, OTHER_DATA, REPLACEMENTS, SLOW_STORE};
 use sim::ledger::BrokenPromise;
 use sim::{Mutation, WalkPlan};
 
@@ -221,6 +221,13 @@ fn what_was_restored_is_no_witness_before_it_has_caught_up() {
 #[test]
 fn nothing_is_sent_before_it_is_stored() {
     is_found(&narrow(Mutation::TellsBeforeCommit, 2, SLOW_STORE), ExpectedHarm::Unsafe);
+}
+
+#[test]
+fn the_last_holder_of_a_commit_is_not_replaced() {
+    for nodes in 1..=3 {
+        is_found(&narrow(Mutation::ReplacesAny, nodes, REPLACEMENTS), ExpectedHarm::Unsafe);
+    }
 }
 
 /// Each new mutation needs a test that finds it, and a row in the table.

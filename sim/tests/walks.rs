@@ -1,9 +1,9 @@
 //! P1, P2 and P3 on random walks of the real decision code. `SEEDS=100000 cargo test -p sim` runs more walks. A
 //! failure prints its seed, and `SEED=n` repeats it, like `sim replay`.
 
-use shared::settings::GroupSettings;
+use shared::settings::{FormationKey, GroupSettings};
 use sim::WalkPlan;
-use sim::disturb::{CASCADES, LOST_RECORDS, MONITORS, PROMOTIONS, SLOW_STORE};
+use sim::disturb::{CASCADES, LOST_RECORDS, MONITORS, PROMOTIONS, REPLACEMENTS, SLOW_STORE};
 
 /// The range of seeds, with the default number of walks.
 pub fn seeds(default: u64) -> std::ops::Range<u64> {
@@ -92,6 +92,20 @@ fn four_nodes_below_a_monitor_that_loses_its_record() {
 #[test]
 fn two_nodes_below_a_monitor_that_loses_its_record() {
     walk(&WalkPlan { mix: LOST_RECORDS, ..short(2) }, 700);
+}
+
+/// Rule 25.
+#[test]
+fn machines_are_replaced_and_forgotten() {
+    for (nodes, key, value) in [
+        (2, FormationKey::NodeCount, "2"),
+        (3, FormationKey::NodeCount, "3"),
+        (4, FormationKey::ForgetAfter, "1s"),
+    ] {
+        let mut plan = WalkPlan { mix: REPLACEMENTS, ..short(nodes) };
+        plan.settings.set_text(key, value).unwrap();
+        walk(&plan, 400);
+    }
 }
 
 /// Rule 16: reports are answered while a decision is being stored.

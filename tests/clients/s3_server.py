@@ -1,4 +1,4 @@
-"""An S3 server for tests: moto behind TLS, with one bucket. Prints its port. Usage: s3_server.py CERTIFICATE KEY BUCKET"""
+"""An S3 server for tests: moto behind TLS, with one bucket. Prints its port. Usage: s3_server.py CERTIFICATE KEY BUCKET [ADDRESS]"""
 
 import sys
 
@@ -7,10 +7,10 @@ from cheroot.wsgi import Server
 from moto.s3.models import s3_backends
 from moto.server import DomainDispatcherApplication, create_backend_app
 
-certificate, key, bucket = sys.argv[1:]
+certificate, key, bucket, *address = sys.argv[1:]
 s3_backends["123456789012"]["aws"].create_bucket(bucket, "us-east-1")
 application = DomainDispatcherApplication(create_backend_app)
-server = Server(("127.0.0.1", 0), application)
+server = Server((address[0] if address else "127.0.0.1", 0), application)
 server.ssl_adapter = BuiltinSSLAdapter(certificate, key)
 server.prepare()
 print(server.bind_addr[1], flush=True)

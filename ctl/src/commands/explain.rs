@@ -14,9 +14,9 @@ pub struct ExplainCommand {
     /// Only this node
     #[arg(conflicts_with = "if_dies")]
     node: Option<NodeName>,
-    /// Predicts what would happen if these nodes died now
+    /// Predicts what would happen if these nodes died now; `zone:NAME` stands for a whole zone
     #[arg(long, value_name = "NODE[,NODE]", value_delimiter = ',')]
-    if_dies: Vec<NodeName>,
+    if_dies: Vec<String>,
 }
 
 impl ExplainCommand {

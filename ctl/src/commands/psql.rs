@@ -142,7 +142,10 @@ impl PsqlCommand {
 
 fn by_socket(psql: &mut Command, node: &StoredNode) -> io::Result<()> {
     let owner = SystemUser::of(&node.state_dir).map_err(io::Error::other)?;
-    let usual = Some(Path::new("/var/run/postgresql")).filter(|dir| dir.is_dir());
+    // The keeper uses its state directory if it cannot write to the usual one.
+    let mut files = std::fs::read_dir(&node.state_dir)?.flatten();
+    let is_own = files.any(|file| file.file_name().to_string_lossy().starts_with(".s.PGSQL."));
+    let usual = Some(Path::new("/var/run/postgresql")).filter(|dir| dir.is_dir() && !is_own);
     psql.env("PGHOST", node.socket_dir.as_deref().or(usual).unwrap_or(&node.state_dir));
     // psql warns if it cannot enter its directory, such as /root.
     if std::fs::metadata(".").is_ok_and(|dir| dir.uid() != owner.uid && dir.mode() & 0o001 == 0) {

@@ -262,5 +262,7 @@ fn no_quorum(group: &GroupSnapshot<'_>, checked: &CheckedNode<'_>) -> Option<Str
 fn not_in_sync_set(group: &GroupSnapshot<'_>, checked: &CheckedNode<'_>) -> Option<String> {
     let is_member = group.record.is_sync_member(checked.id);
     let text = format!("{} is not in the sync set yet", checked.node.name);
-    (follows(group, checked) && !is_member).then_some(text)
+    let record = group.record;
+    let is_avoided = record.primary.is_some_and(|primary| record.is_avoided(primary, checked.id));
+    (follows(group, checked) && !is_member && !is_avoided).then_some(text)
 }

@@ -25,6 +25,7 @@ pub fn readiness(group: &GroupSnapshot<'_>, check: Option<u64>) -> GroupReadines
     }
     let (mut warnings, mut waiting_for) =
         (Vec::from_iter(group.stream_without_histories()), Vec::new());
+    warnings.extend(record.zone_warnings());
     warnings.extend(super::backups::warnings(group));
     warnings.extend(super::sites::status(group).into_iter().flat_map(|site| site.warnings));
     for (id, node) in record.nodes.iter().filter(|(_, node)| !node.maintenance) {

@@ -62,6 +62,7 @@ pub(crate) fn sync_status(record: &GroupRecord) -> SyncStatus {
     let members = in_force.into_iter().flat_map(|spec| &spec.standbys);
     let name = |id: &NodeId| record.nodes.get(id).map(|node| node.name.clone());
     SyncStatus {
+        outside_zone: record.primary.and_then(|id| record.avoided_zone(id)).map(ToOwned::to_owned),
         in_force: in_force.map(SyncSpec::setting),
         members: members.filter_map(name).collect(),
         required: in_force.map_or(0, |spec| spec.required),
@@ -265,6 +266,8 @@ fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> 
     // What it has last reported is out of date.
     if let NodeHealth::Dead(why) = health {
         let name = group.record.name_of(id);
+        let last = report.failed.as_ref().map(|failed| format!("; before that, {failed}"));
+        let why = format!("{why}{}", last.unwrap_or_default());
         if !group.is_writable() {
             // It may have the only copy of a commit.
             return vec![format!("{why}; start its keeper")];
@@ -315,6 +318,7 @@ fn warnings(group: &GroupSnapshot<'_>) -> Vec<String> {
             pause.since.format("%Y-%m-%d %H:%M:%SZ")
         ));
     }
+    warnings.extend(record.zone_warnings());
     warnings.extend(super::backups::warnings(group));
     if record.site.as_ref().is_some_and(|site| site.is_shut_down) {
         warnings.push("this site is shut down: `pgtandem site start` starts it".to_owned());

@@ -77,6 +77,7 @@ impl GroupView {
         evidence.keeper = ProbeResult::Answered(now);
         evidence.postgres = ProbeResult::Unknown;
         evidence.peers.clear();
+        evidence.rejoined_at = Some(now);
     }
 
     /// Updates which standbys the primary reports as streaming.

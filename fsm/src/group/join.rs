@@ -103,7 +103,7 @@ fn check_unique(
         }
         let is_here = node.host == request.host && node.port == request.port;
         // Two hosts may have exchanged their addresses.
-        let has_left = own.is_some() && request.answers_there;
+        let has_left = (own.is_some() || request.takes_place) && request.answers_there;
         if is_here && !has_left {
             let message = format!(
                 "{}:{} is the address of node {}; choose another --host or --port, or drop that node first with `pgtandem drop node {2}`",

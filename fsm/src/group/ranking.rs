@@ -31,10 +31,14 @@ pub(crate) struct CandidateRank {
     pub(crate) has_space: bool,
     /// It can be promoted and followed, as far as its conditions show.
     pub(crate) is_usable: bool,
+    /// Its name is not suspected to lead to a former address.
+    pub(crate) is_reachable: bool,
     /// It meets all conditions of a failover.
     pub(crate) is_ready: bool,
     /// The time that its replay needs if that is above `max-replay-time`, else 0.
     pub(crate) overdue_ms: Reverse<u64>,
+    /// It is in `primary-zone`.
+    pub(crate) is_in_zone: bool,
     pub(crate) priority: u8,
     /// How many replication slots of other programs would be lost.
     pub(crate) lost_slots: Reverse<usize>,
@@ -63,6 +67,10 @@ pub(crate) enum RankReason {
     Ready,
     /// The replay of the other one takes longer than `max-replay-time`.
     Overdue,
+    /// The other one has not been reached at its name.
+    Reachable,
+    /// It is in `primary-zone`.
+    Zone,
     Priority,
     /// It has copies of more replication slots.
     Slots,
@@ -85,8 +93,10 @@ impl CandidateRank {
             is_sound,
             has_space,
             is_usable,
+            is_reachable,
             is_ready,
             overdue_ms,
+            is_in_zone,
             priority,
             lost_slots,
             replay_s,
@@ -104,10 +114,14 @@ impl CandidateRank {
             RankReason::Sound
         } else if has_space != next.has_space {
             RankReason::Room
+        } else if is_usable == next.is_usable && is_reachable != next.is_reachable {
+            RankReason::Reachable
         } else if is_usable != next.is_usable || is_ready != next.is_ready {
             RankReason::Ready
         } else if overdue_ms != next.overdue_ms {
             RankReason::Overdue
+        } else if is_in_zone != next.is_in_zone {
+            RankReason::Zone
         } else if priority != next.priority {
             RankReason::Priority
         } else if lost_slots != next.lost_slots {
@@ -133,6 +147,10 @@ impl CandidateRank {
             RankReason::Sound => format!("pages of {next} are damaged"),
             RankReason::Room => format!("a disk of {next} is full"),
             RankReason::Ready => format!("{next} fails a condition of `pgtandem check`"),
+            RankReason::Reachable => {
+                format!("{next} has not been reached at its name since its start")
+            }
+            RankReason::Zone => format!("{next} is outside primary-zone"),
             RankReason::Overdue => {
                 format!("{next} needs about {replay_s} s to replay, more than max-replay-time")
             }
@@ -177,6 +195,8 @@ pub(crate) fn rank(
             is_sound: group.report(*id).is_none_or(|report| report.damage.is_sound()),
             has_space: disk_full(group, *id).is_none(),
             is_usable: group.blocking_condition(*id).is_none() && node.failed_logins.is_empty(),
+            is_reachable: !group.is_name_unproven(*id),
+            is_in_zone: record.is_in_primary_zone(*id),
             is_ready: group.failed_conditions(*id).is_empty(),
             overdue_ms: Reverse(if is_overdue { replay_ms } else { 0 }),
             priority: node.preferences.candidate_priority,

@@ -1,15 +1,33 @@
-//! Detects a primary that reports but that no other node can reach: its host probably has another address than the
-//! recorded one. The result is shown to operators; no decision depends on it.
+//! Detects a node that reports but that no other node can reach: its host probably has another address than the
+//! recorded one, or than its name leads to. The result is shown to operators, and lowers the rank of a candidate.
 
 use super::snapshot::GroupSnapshot;
 use super::view::ProbeResult;
 use shared::ids::NodeId;
 use std::net::IpAddr;
 
+/// Longer than caches usually keep the address of a name.
+const NAME_CACHE_MS: u64 = 300_000;
+
 impl GroupSnapshot<'_> {
-    /// Whether to probe the address of a reporting node: it is the primary, and none of the reporting nodes that
-    /// should stream from it does.
+    /// Whether to probe the address of a reporting node.
     pub fn is_address_in_doubt(&self, id: NodeId) -> bool {
+        self.has_no_follower(id) || self.is_name_unproven(id)
+    }
+
+    /// Whether a node is known by a name at which no probe has found it since its keeper started. It streams all the
+    /// same, but no node could follow it.
+    pub(crate) fn is_name_unproven(&self, id: NodeId) -> bool {
+        let Some(evidence) = self.view.nodes.get(&id) else { return false };
+        let Some(since) = evidence.rejoined_at else { return false };
+        let mut probes = evidence.peers.values().chain([&evidence.postgres]);
+        self.now.mono.since(since) < NAME_CACHE_MS
+            && self.node(id).is_some_and(|node| node.host.parse::<IpAddr>().is_err())
+            && !probes.any(|probe| matches!(probe.newer_than(since), ProbeResult::Answered(_)))
+    }
+
+    /// Whether this is the primary, and none of the reporting nodes that should stream from it does.
+    fn has_no_follower(&self, id: NodeId) -> bool {
         if !self.is_serving_primary(id) || !self.is_reporting(id) {
             return false;
         }
@@ -29,7 +47,7 @@ impl GroupSnapshot<'_> {
         let node = self.node(id)?;
         let recently = self.now.mono.minus(self.timers.node_timeout_ms);
         match self.view.nodes.get(&id)?.postgres.newer_than(recently) {
-            ProbeResult::Refused(_) | ProbeResult::Silent(_) if self.is_address_in_doubt(id) => {}
+            ProbeResult::Refused(_) | ProbeResult::Silent(_) if self.has_no_follower(id) => {}
             ProbeResult::Refused(_)
             | ProbeResult::Silent(_)
             | ProbeResult::Unknown

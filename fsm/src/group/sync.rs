@@ -138,6 +138,7 @@ pub fn strictest(record: &GroupRecord, primary: NodeId, fit: BTreeSet<NodeId>) -
     standbys.remove(&primary);
     let number = record.number_sync_standbys_below(Some(primary));
     let required = if number == 0 { standbys.len().min(1) } else { number };
+    let mut standbys = record.across_zones(primary, standbys, required);
     if standbys.len() < required {
         // Writes wait for as many standbys as required: for the first of the current members that returns, or if
         // these are too few, for other nodes as well.

@@ -81,6 +81,9 @@ pub struct NodeEvidence {
     /// Since when its own reports have said that it does not stream.
     #[serde(default)]
     pub idle_since: Option<Millis>,
+    /// When its keeper last joined again, perhaps from another address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejoined_at: Option<Millis>,
 }
 
 /// The result of a probe.

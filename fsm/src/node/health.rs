@@ -4,6 +4,7 @@
 //! The time counts from the first check without an answer, so a short delay has no effect.
 
 use crate::Millis;
+use shared::settings::GroupTimers;
 use shared::span::format_ms;
 
 /// The checks of one component.
@@ -44,6 +45,8 @@ pub struct LocalHealth {
     pub postgres: HealthCheck,
     /// Writes to its directories, flushed to disk.
     pub storage: HealthCheck,
+    /// The last write has failed like one to a device that is gone.
+    pub is_device_gone: bool,
 }
 
 impl LocalHealth {
@@ -57,6 +60,12 @@ impl LocalHealth {
     /// When the oldest check began that has no good result yet.
     pub fn silent_since(&self) -> Option<Millis> {
         [self.postgres.began, self.storage.began].into_iter().flatten().min()
+    }
+
+    /// Whether the disk has been gone for so long that the monitor has had a report of the failure.
+    pub fn has_lost_disk(&self, now: Millis, timers: &GroupTimers) -> bool {
+        let limit_ms = timers.node_timeout_ms.saturating_add(timers.report_interval_ms);
+        self.is_device_gone && self.storage.silence(now, limit_ms).is_some()
     }
 
     /// Why PostgreSQL cannot serve on this node, if so.

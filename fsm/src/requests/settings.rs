@@ -4,7 +4,6 @@ use super::{RequestContext, RequestReply};
 use crate::group::join::{check_zone, rest_at};
 use crate::group::record::{EventNote, GroupRecord, NodeRecord};
 use shared::api::{ApiError, ErrorReason};
-use shared::backup::BackupSettings;
 use shared::event::EventKind;
 use shared::host::HostAddress;
 use shared::ids::{NodeId, NodeName};
@@ -148,8 +147,8 @@ impl RequestContext<'_> {
         if settings == self.group.record.settings {
             return Ok(self.already(format!("{key} is {value} already")));
         }
-        if let Some(former) = self.group.record.settings.balancer_host()
-            && settings.balancer_host() != Some(former)
+        let is_lost = |former: &&String| settings.shared_names().all(|name| name != *former);
+        if let Some(former) = self.group.record.settings.shared_names().find(is_lost)
             && !force
         {
             let message = format!(
@@ -181,20 +180,12 @@ impl RequestContext<'_> {
         key: FormationKey,
         value: &str,
     ) -> Result<(), ApiError> {
-        if BackupSettings::KEYS.contains(&key) {
-            let set = settings.backups.set(key, value);
-            return set.map_err(|error| ApiError::new(ErrorReason::BadValue, error.to_string()));
+        if settings.text(key).is_some() {
+            let set = settings.set_text(key, value);
+            return set.map_err(|why| ApiError::new(ErrorReason::BadValue, why));
         }
         let value = Some(value).filter(|value| value.trim() != "default");
-        if key == FormationKey::Balancer {
-            let address = value
-                .filter(|value| value.trim() != "none")
-                .map(str::parse::<shared::balancer::BalancerAddress>)
-                .transpose();
-            settings.balancer = address
-                .map_err(|error| ApiError::new(ErrorReason::BadValue, error.to_string()))?
-                .map(Box::new);
-        } else if key == FormationKey::NumberSyncStandbys {
+        if key == FormationKey::NumberSyncStandbys {
             let number = value.map(|value| self.number_sync_standbys(value));
             settings.number_sync_standbys = number.transpose()?;
         } else {

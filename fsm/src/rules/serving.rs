@@ -56,8 +56,8 @@ struct GroupFounder {
     has_cluster: bool,
 }
 
-/// A node with data is preferred, then a node with a candidate priority above 0, then the first that joined. If a
-/// standby with data has joined, the group waits for its primary.
+/// A node with data is preferred, then a node with a candidate priority above 0, then one in `primary-zone`, then
+/// the first that joined. If a standby with data has joined, the group waits for its primary.
 fn founder(group: &GroupSnapshot<'_>) -> Option<GroupFounder> {
     let has_cluster = |id: NodeId| {
         group.report(id).is_some_and(|report| matches!(report.data, DataState::Present { .. }))
@@ -74,9 +74,10 @@ fn founder(group: &GroupSnapshot<'_>) -> Option<GroupFounder> {
             | DataState::Rebuilding
             | DataState::Unusable => return None,
         };
-        Some((is_empty, node.preferences.candidate_priority == 0, *id))
+        let is_outside = !group.record.is_in_primary_zone(*id);
+        Some((is_empty, node.preferences.candidate_priority == 0, is_outside, *id))
     });
-    let (is_empty, _, id) = ranked.min()?;
+    let (is_empty, _, _, id) = ranked.min()?;
     Some(GroupFounder { id, has_cluster: !is_empty })
 }
 

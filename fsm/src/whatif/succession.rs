@@ -69,6 +69,8 @@ fn below(better: &str, other: &CandidateRank, own: &CandidateRank) -> String {
         RankReason::Sound => "its pages are damaged: only if no other node can".to_owned(),
         RankReason::Room => "its disk is full".to_owned(),
         RankReason::Ready => "it fails a condition of `pgtandem check`".to_owned(),
+        RankReason::Reachable => "it has not been reached at its name since its start".to_owned(),
+        RankReason::Zone => "it is outside primary-zone".to_owned(),
         RankReason::Slots => format!("it lacks copies of replication slots that {better} has"),
         RankReason::Overdue => {
             format!("it needs about {} s to replay, more than max-replay-time", own.replay_s.0)

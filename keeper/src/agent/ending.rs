@@ -3,7 +3,8 @@
 use super::{AgentEnd, KeeperAgent, STOP_TIMEOUT_MS, StopMode};
 use crate::disk::disk;
 use crate::member::LocalMember;
-use crate::{clock, destroy};
+use crate::state::KeeperState;
+use crate::{certificate, clock, destroy};
 use fsm::node::PlanStep;
 use fsm::node::archive::stores_after_stop;
 use postgres::datadir::DataDir;
@@ -35,6 +36,11 @@ impl KeeperAgent {
             }
             StopMode::Planned | StopMode::No | StopMode::Fast => {}
         }
+        if let Some(end) = self.lost_place() {
+            self.node.find_and_stop(self.lease.fenced()).await;
+            self.hooks.record_end();
+            return Some(end);
+        }
         if self.channels.link.borrow().dropped {
             drop(self.node.carry_out(&PlanStep::StopFast).await);
             self.hooks.record_end();
@@ -44,6 +50,19 @@ impl KeeperAgent {
             return Some(handle_drop(self.node.local_mut(), &data_dir));
         }
         None
+    }
+
+    /// The monitor accepts a process on another host only after this one has ended (rule 20). With other members that is
+    /// no reason to end: one of them takes over, and the reports show the cause.
+    fn lost_place(&self) -> Option<AgentEnd> {
+        let is_alone = self.node.persisted().is_some_and(|it| it.assignment.members.len() == 1);
+        if self.channels.link.borrow().is_displaced {
+            Some(AgentEnd::Displaced)
+        } else if is_alone && self.channels.health.borrow().has_lost_disk {
+            Some(AgentEnd::DiskLost)
+        } else {
+            None
+        }
     }
 
     /// PostgreSQL has stopped as requested.
@@ -67,6 +86,14 @@ impl KeeperAgent {
 
 /// Handles the drop of this node by the monitor: stores it, and deletes the data if that was requested.
 pub(super) fn handle_drop(local: &mut LocalMember, data_dir: &DataDir) -> AgentEnd {
+    if local.config().replaces && local.state().was_given_up() {
+        let discarded = disk(|| certificate::discard(&local.config().state_dir));
+        if discarded.is_ok() && local.persist(KeeperState::forget_membership).is_ok() {
+            return AgentEnd::JoinsAgain;
+        }
+        // The next start finds the same.
+        return AgentEnd::Dropped;
+    }
     let ordered = destroy::is_ordered(local.state());
     if let Err(error) = local.persist(|state| state.dropped = true) {
         tracing::error!("{error}");

@@ -45,12 +45,16 @@ pub struct HealthFindings {
     pub drained_at: Option<Millis>,
     /// A postmaster that has ended each new session with an error for longer than a failover takes, and the error.
     pub broken: Option<(i32, String)>,
+    /// The disk with both the data and the state is gone.
+    pub has_lost_disk: bool,
 }
 
 #[derive(Debug)]
 pub struct HealthWatch {
     /// The instance whose storage is checked.
     pub instance: ServerInstance,
+    /// The state directory is on the disk of the data.
+    pub has_one_disk: bool,
     pub passwords: KnownPasswords,
     /// The running postmaster; without one only the storage is checked.
     pub postmaster: watch::Receiver<Option<Postmaster>>,
@@ -224,8 +228,14 @@ impl HealthWatch {
                 }
             },
             written = finished(write) => match written {
-                Some(Ok(())) => local.storage.succeed(),
-                Some(Err(error)) => local.storage.fail(error.to_string()),
+                Some(Ok(())) => {
+                    local.is_device_gone = false;
+                    local.storage.succeed();
+                }
+                Some(Err(error)) => {
+                    local.is_device_gone = storage::is_device_gone(&error);
+                    local.storage.fail(error.to_string());
+                }
                 None => {}
             },
             _ = self.postmaster.changed() => {}
@@ -248,6 +258,7 @@ impl HealthWatch {
             }
             let is_new = was != failure.is_some();
             health.broken = broken;
+            health.has_lost_disk = self.has_one_disk && local.has_lost_disk(now, &self.timers());
             (health.failure, health.silent_since) = (failure, local.silent_since());
             is_new
         });

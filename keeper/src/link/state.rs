@@ -25,6 +25,8 @@ pub struct LinkState {
     pub since_attached: bool,
     /// The monitor has answered that this node was dropped from the formation.
     pub dropped: bool,
+    /// The monitor has answered that another process is this node.
+    pub is_displaced: bool,
     /// The monitor's URLs according to its last answer.
     pub listed: Arc<ListedUrls>,
 }

@@ -36,8 +36,10 @@ pub struct KeeperConfig {
     pub candidate_priority: u8,
     /// Whether the node may be in the sync set.
     pub replication_quorum: bool,
-    /// The node's location, for display only.
     pub zone: Option<String>,
+    /// The node may take the place of a lost member, and joins again if it was given up.
+    pub replaces: bool,
+    pub forwards_postgres_log: bool,
     pub join_token: Option<String>,
     /// A database to create in a new cluster.
     pub dbname: Option<String>,

@@ -42,7 +42,7 @@ pub async fn join_request(
         DirectoryContents::Unusable { .. } => DataState::Unusable,
         DirectoryContents::Cluster { .. } => match instance.control_data().await {
             Ok(control) => DataState::Present { system_identifier: control.system_identifier },
-            Err(_) if state.identity.is_some() => DataState::Unusable,
+            Err(_) if state.has_been_member() => DataState::Unusable,
             Err(error) => return Err(KeeperFailure::Pgdata.error(error.to_string())),
         },
     };
@@ -69,6 +69,7 @@ pub async fn join_request(
         replaces: None,
         answers_there: false,
         monitor_rank: state.monitor_rank,
+        takes_place: config.replaces,
     })
 }
 
@@ -106,6 +107,12 @@ pub async fn join(
         Err(error) if is_about(&error, &[ErrorReason::Copy.as_str()]) => {
             Err(identity::record_copy(store, state, &error.to_api_error()))
         }
+        Err(ClientError::Dropped) if request.takes_place && state.was_given_up() => {
+            state.forget_membership();
+            let saved = crate::certificate::discard(store.dir()).map_err(Into::into);
+            saved.and_then(|()| store.save(state)).map_err(|error| state_failure(&error))?;
+            Err(identity::joins_again())
+        }
         Err(ClientError::Dropped) => {
             Err(dropped(&format!("formation {}", request.formation), store.dir()))
         }
@@ -125,14 +132,15 @@ fn without_monitor(error: &ClientError) -> Option<String> {
     }
 }
 
-/// All parts of a cluster may be started at the same time, so a new node waits some time for its monitor.
+/// All parts of a cluster may be started at the same time, so a new node waits some time for its monitor. With
+/// `--replace` it waits without a limit.
 async fn join_with_retries(
     client: &MonitorClient,
     request: &JoinRequest,
     is_new: bool,
 ) -> Result<JoinAnswer, ClientError> {
     let began = tokio::time::Instant::now();
-    let mut is_reported = false;
+    let (mut logged, is_patient) = (None, is_new && request.takes_place);
     loop {
         let error = match client.join(request).await {
             Ok(answer) => return Ok(answer),
@@ -150,12 +158,13 @@ async fn join_with_retries(
         let is_starting = is_new && matches!(error, ClientError::Api { .. });
         let is_busy = is_starting || request.identity.is_some() && is_about(&error, &["busy"]);
         let max_wait = if is_busy { BUSY_TIMEOUT } else { JOIN_TIMEOUT };
-        if !passing || began.elapsed() > max_wait {
+        if !passing || began.elapsed() > max_wait && !is_patient {
             return Err(error);
         }
-        if is_busy && !is_reported {
-            tracing::info!("waiting for the monitor: {error}");
-            is_reported = true;
+        let text = error.to_string();
+        if (is_busy || is_patient) && logged.as_ref() != Some(&text) {
+            tracing::info!("waiting for the monitor: {text}");
+            logged = Some(text);
         }
         tokio::time::sleep(JOIN_RETRY).await;
     }

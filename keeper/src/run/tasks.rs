@@ -1,7 +1,7 @@
 //! Connects the tasks of the keeper, and runs them until the agent ends.
 
 use super::claim::UnconfirmedClaim;
-use super::{RunUntil, signals};
+use super::{RunUntil, postgres_log, signals};
 use crate::agent::{AgentChannels, AgentEnd, KeeperAgent, StopMode};
 use crate::application::ApplicationTask;
 use crate::archive::OpenGate;
@@ -23,7 +23,7 @@ use crate::state::{KeeperState, StateDirectory};
 use crate::{clock, destroy, identity};
 use client::MonitorClient;
 use postgres::instance::ServerInstance;
-use postgres::storage::FreeSpace;
+use postgres::storage::{FreeSpace, are_on_one_disk};
 use program::thread::OwnThread;
 use shared::api::{ApiError, JoinRequest, NodeIdentity};
 use shared::application::ApplicationReport;
@@ -67,6 +67,9 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let local = LocalMember::new(identity.node_id, config, store, state, certificates.watch());
     let server = LocalServer::new(&local, instance);
     tokio::spawn(joined.claimed.keep(server.watch_postmaster()));
+    if local.config().forwards_postgres_log {
+        tokio::spawn(postgres_log::forward(server.instance().log_path.clone()));
+    }
 
     // The link and the health checks must continue while a disk hangs, and the guard must wait for no other task.
     let (reporting, guarding) = (own_thread("reporting")?, own_thread("guard")?);
@@ -79,6 +82,7 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let (channels, tasks) = connect(joined.attachment);
     let health = HealthWatch {
         instance: server.instance().clone(),
+        has_one_disk: disk(|| are_on_one_disk(&local.config().pgdata, &local.config().state_dir)),
         passwords: local.watch_passwords(),
         postmaster: server.watch_postmaster(),
         stop_advanced: stop_advanced.clone(),
@@ -116,22 +120,34 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     }
     let node = LocalNode::new(local, server, stop_advanced);
     let agent = KeeperAgent::new(node, channels, lease, watchdog, gate);
-    Ok(Box::pin(run_agent(agent, &tasks.ending)).await)
+    Box::pin(run_agent(agent, &tasks.ending)).await
 }
 
-async fn run_agent(agent: KeeperAgent, ending: &watch::Sender<StopMode>) -> ExitCode {
+async fn run_agent(
+    agent: KeeperAgent,
+    ending: &watch::Sender<StopMode>,
+) -> Result<ExitCode, ApiError> {
     let flush = agent.hooks().flush();
     let ended = Box::pin(agent.run()).await;
     let at_once = matches!(*ending.borrow(), StopMode::LeavePostgres | StopMode::Immediate);
     match ended {
-        AgentEnd::Destroyed => return destroy::ended(),
+        AgentEnd::Destroyed => return Ok(destroy::ended()),
+        AgentEnd::JoinsAgain => return Err(identity::joins_again()),
+        AgentEnd::Displaced => {
+            let message = "this node now runs on another host, so PostgreSQL was stopped here";
+            return Err(KeeperFailure::Copy.error(message));
+        }
+        AgentEnd::DiskLost => {
+            let message = "the disk of this node is gone, so PostgreSQL was stopped: start the keeper on the host that has it";
+            return Err(KeeperFailure::StateDirectory.error(message));
+        }
         AgentEnd::Dropped => {
             tracing::info!("the node was dropped from its formation; stopping PostgreSQL");
         }
         AgentEnd::Requested if at_once => {}
         AgentEnd::Requested => flush.await,
     }
-    ExitCode::SUCCESS
+    Ok(ExitCode::SUCCESS)
 }
 
 fn own_thread(name: &str) -> Result<OwnThread, ApiError> {

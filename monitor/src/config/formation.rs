@@ -2,10 +2,19 @@
 
 use clap::builder::{TypedValueParser as _, ValueParser};
 use clap::{Arg, ArgMatches, Args, Command, Error, FromArgMatches, value_parser};
-use shared::backup::BackupSettings;
-use shared::balancer::BalancerAddress;
 use shared::settings::{FormationKey, GroupSettings, parse_duration};
 use std::collections::BTreeMap;
+
+/// For `--help`.
+const VALUE_NAMES: [(FormationKey, &str); 7] = [
+    (FormationKey::BackupRetention, "N"),
+    (FormationKey::Balancer, "HOST[:PORT]"),
+    (FormationKey::CertificateNames, "NAME[,NAME]"),
+    (FormationKey::ForgetAfter, "TIME"),
+    (FormationKey::NodeCount, "N"),
+    (FormationKey::CrossZoneSync, "BOOL"),
+    (FormationKey::PrimaryZone, "ZONE"),
+];
 
 /// The given settings. Later changes are made with `pgtandem set formation`.
 #[derive(Clone, Debug, Default)]
@@ -16,8 +25,7 @@ pub struct FirstSettings(BTreeMap<FormationKey, FirstValue>);
 enum FirstValue {
     Standbys(u32),
     Milliseconds(u64),
-    OfBackups(String),
-    Balancer(BalancerAddress),
+    Text(String),
 }
 
 impl FirstSettings {
@@ -36,10 +44,7 @@ impl FirstSettings {
             match value {
                 FirstValue::Standbys(number) => settings.number_sync_standbys = Some(*number),
                 FirstValue::Milliseconds(ms) => settings.set_timer(*key, Some(*ms)),
-                FirstValue::Balancer(address) => {
-                    settings.balancer = Some(Box::new(address.clone()));
-                }
-                FirstValue::OfBackups(text) => drop(settings.backups.set(*key, text)),
+                FirstValue::Text(text) => drop(settings.set_text(*key, text)),
             }
         }
         settings
@@ -59,18 +64,12 @@ impl Args for FirstSettings {
 fn option(key: FormationKey) -> Arg {
     let (value_name, parser) = if key == FormationKey::NumberSyncStandbys {
         ("N", value_parser!(u32).map(FirstValue::Standbys).into())
-    } else if key == FormationKey::Balancer {
-        ("HOST[:PORT]", ValueParser::new(|text: &str| text.parse().map(FirstValue::Balancer)))
-    } else if BackupSettings::KEYS.contains(&key) {
+    } else if GroupSettings::default().text(key).is_some() {
         let check = move |text: &str| {
-            BackupSettings::default()
-                .set(key, text)
-                .map(|()| FirstValue::OfBackups(text.to_owned()))
+            GroupSettings::default().set_text(key, text).map(|()| FirstValue::Text(text.to_owned()))
         };
-        (
-            if key == FormationKey::BackupRetention { "N" } else { "SCHEDULE" },
-            ValueParser::new(check),
-        )
+        let named = VALUE_NAMES.iter().find(|(known, _)| *known == key);
+        (named.map_or("SCHEDULE", |(_, name)| name), ValueParser::new(check))
     } else {
         ("TIME", ValueParser::new(parse_duration.map(FirstValue::Milliseconds)))
     };
@@ -92,7 +91,7 @@ fn default(key: FormationKey) -> String {
             "0, and 1 once two standbys have streamed at the same time".to_owned()
         }
         (FormationKey::NodeTimeout, _) => "3s".to_owned(),
-        (_, None) => "none".to_owned(),
+        (_, None) => GroupSettings::default().text(key).unwrap_or_default(),
         (_, Some((1, 1))) => "node-timeout".to_owned(),
         (_, Some((times, 1))) => format!("{times} times node-timeout"),
         (_, Some((times, parts))) => format!("{times}/{parts} of node-timeout"),

@@ -2,6 +2,7 @@
 
 use super::{DatabaseChoice, MonitorConfigError, with_port};
 use crate::peers::is_same_address;
+use clap::builder::BoolishValueParser;
 use net::secrets::MonitorSecrets;
 use net::token::TokenText;
 use shared::ids::NodeName;
@@ -28,6 +29,10 @@ pub struct SeveralOptions {
     /// The name that this monitor gets when it becomes one of several [default: mon1, mon2 and so on]
     #[arg(long, env = "PGTANDEM_NAME", value_name = "NAME")]
     pub name: Option<NodeName>,
+    /// With an empty directory, this monitor takes the place of a lost one with its name or URL [default: false]
+    #[arg(long, env = "PGTANDEM_REPLACE", value_name = "BOOL")]
+    #[arg(num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    pub replace: Option<bool>,
     /// Whether other monitors use the same --database-url, and one of them leads [default: false]
     #[arg(long, env = "PGTANDEM_SHARED_DATABASE", value_name = "BOOL")]
     #[arg(num_args = 0..=1, default_missing_value = "true")]
@@ -49,6 +54,8 @@ pub struct SeveralConfig {
     pub name: Option<NodeName>,
     /// Other monitors may use the same database.
     pub shares_database: bool,
+    /// This monitor may take the place of a lost one.
+    pub replaces: bool,
 }
 
 impl SeveralOptions {
@@ -61,6 +68,7 @@ impl SeveralOptions {
             secrets: self.secrets.or(file.secrets),
             join_token: self.join_token.or(file.join_token),
             name: self.name.or(file.name),
+            replace: self.replace.or(file.replace),
             shared_database: self.shared_database.or(file.shared_database),
         }
     }
@@ -122,7 +130,8 @@ impl SeveralOptions {
         let token =
             token.filter(|it| secrets.as_ref().is_none_or(|own| own.join_token.id != it.id));
         let token = token.or_else(|| secrets.as_ref().map(|it| it.monitor_token.clone()));
-        Ok(SeveralConfig { join, peers, secrets, token, name: self.name, shares_database })
+        let (name, replaces) = (self.name, self.replace.unwrap_or(false));
+        Ok(SeveralConfig { join, peers, secrets, token, name, shares_database, replaces })
     }
 }
 

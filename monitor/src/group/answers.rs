@@ -270,6 +270,10 @@ fn has_moved(record: &GroupRecord, id: NodeId, report: &NodeReport) -> bool {
     let Some((node, certificate)) = node.zip(certificate) else { return false };
     // A keeper of 0.2.0 does not report the name of the load balancer.
     node.host != certificate.host
+        || certificate
+            .names
+            .as_ref()
+            .is_some_and(|it| *it != record.settings.platform.certificate_names)
         || report.readiness.is_some()
             && certificate.balancer.as_ref() != record.settings.balancer_host()
 }

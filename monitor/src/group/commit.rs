@@ -8,7 +8,7 @@ use super::{GroupTask, TaskContext, WatchedGroup};
 use crate::clock;
 use crate::error::{internal, store_unavailable};
 use crate::store::{CommitError, RequestReceipt, StoreError};
-use fsm::group::{ActionOrigin, GroupDecision, GroupRecord, join};
+use fsm::group::{ActionOrigin, GroupDecision, GroupRecord};
 use fsm::requests::{self, RequestReply};
 use fsm::trace::DecisionCause;
 use fsm::{Millis, Now};
@@ -208,7 +208,7 @@ impl GroupTask {
     }
 
     fn serve_join(&mut self, request: &JoinRequest, reply: oneshot::Sender<JoinReply>, now: Now) {
-        let joined = match join::join(&self.record, request, &net::token::new_secret(), now) {
+        let joined = match requests::join(&self.snapshot(now), request, &net::token::new_secret()) {
             Ok(joined) => joined,
             Err(error) => return drop(reply.send(Err(error))),
         };

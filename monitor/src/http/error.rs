@@ -31,7 +31,8 @@ impl HttpFailure {
     pub(super) fn rejection(&self) -> Option<&str> {
         let is_intended =
             self.error.is(ErrorReason::Dropped) || self.error.is(ErrorReason::Duplicate);
-        (self.error.code <= 3 && !is_intended).then_some(self.error.message.as_str())
+        let needs_operator = self.error.code <= 3 || self.error.is(ErrorReason::NotReplaceable);
+        (needs_operator && !is_intended).then_some(self.error.message.as_str())
     }
 
     /// A missing or wrong secret or token.
@@ -56,8 +57,8 @@ impl From<ApiError> for HttpFailure {
             }
             (_, "forbidden" | "https_required") => StatusCode::FORBIDDEN,
             (3, "dropped") => StatusCode::GONE,
-            // In quarantine, another URL of this monitor would give the same answer.
-            (3, _) | (6, "quarantine") => StatusCode::CONFLICT,
+            // With these, another URL of this monitor would give the same answer.
+            (3, _) | (6, "quarantine" | "not_replaceable") => StatusCode::CONFLICT,
             (5, _) => StatusCode::GATEWAY_TIMEOUT,
             (6, "busy" | "changed_meanwhile" | "no_catalogue") => StatusCode::TOO_MANY_REQUESTS,
             (4 | 6, _) => StatusCode::SERVICE_UNAVAILABLE,

@@ -3,9 +3,9 @@
 
 use super::extract::{JsonBody, PathPart, UrlParameters};
 use super::{HttpResult, HttpState};
-use crate::certificate::host_of;
 use crate::error::internal;
 use crate::group::GroupHandle;
+use crate::outages::{self, Outage};
 use axum::Json;
 use fsm::group::{GroupRecord, GroupSnapshot};
 use fsm::requests::unknown_node;
@@ -13,17 +13,16 @@ use fsm::{explain as why, whatif};
 use serde::Deserialize;
 use shared::api::{
     ApiError, BackupList, Blocker, ErrorReason, FailedCheck, GroupExplanation, GroupReadiness,
-    GroupTimelines, MonitorList, MonitorRole, MonitorState, OperatorAction, Prediction,
+    GroupTimelines, MonitorList, OperatorAction, Prediction,
 };
 use shared::ids::{FormationId, InvalidName, NodeId, NodeName};
-use std::collections::BTreeSet;
 
 /// How many failovers the estimate of the next outage is based on.
 const CHANGES: u32 = 5;
 /// How many changes of phase are read to explain the timelines: an election has about five.
 const PHASES: u32 = 10_000;
 
-/// `?node=NAME&if_dies=NAME,NAME`.
+/// `?node=NAME&if_dies=NAME,zone:NAME`.
 #[derive(Deserialize)]
 pub(super) struct ExplainParameters {
     node: Option<NodeName>,
@@ -43,20 +42,18 @@ pub(super) async fn explain(
     let explanation = on_a_copy(&group, move |group| {
         let record = group.record;
         let node = parameters.node.as_ref().map(|name| id_of(record, name)).transpose()?;
-        let gone = parameters.if_dies.as_deref().map(|names| ids_of(record, names)).transpose()?;
+        let gone = parameters.if_dies.as_deref().map(|list| failure_of(record, list, &monitors));
+        let gone = gone.transpose()?;
         let mut explanation = why::explain(group, node);
         if node.is_none() {
             explanation.succession = whatif::succession(group, &past);
         }
         if let Some(succession) = &mut explanation.succession {
-            let primary = record.primary.into_iter().collect();
-            succession.prediction.warnings.extend(lost_with_hosts(record, &primary, &monitors));
+            let primary =
+                Outage { nodes: record.primary.into_iter().collect(), ..Outage::default() };
+            succession.prediction.warnings.extend(primary.lost_monitors(record, &monitors));
         }
-        explanation.prediction = gone.map(|gone| {
-            let mut prediction = whatif::if_dies(group, &gone);
-            prediction.warnings.extend(lost_with_hosts(record, &gone, &monitors));
-            prediction
-        });
+        explanation.prediction = gone.map(|gone| gone.predict(group, &monitors));
         Ok(explanation)
     });
     let mut explanation = explanation.await?;
@@ -68,30 +65,6 @@ pub(super) async fn explain(
         explanation.blocked_by.insert(0, Blocker { code, nodes: Vec::new(), text });
     }
     Ok(Json(explanation))
-}
-
-/// A warning if too few monitors would outlast the hosts of these nodes, and another node would.
-fn lost_with_hosts(
-    record: &GroupRecord,
-    gone: &BTreeSet<NodeId>,
-    monitors: &MonitorList,
-) -> Option<String> {
-    let gone = gone.iter().filter_map(|id| record.nodes.get(id));
-    let hosts: Vec<_> = gone.map(|node| node.host.as_str()).collect();
-    let is_gone = |host: &str| hosts.iter().any(|gone| gone.eq_ignore_ascii_case(host));
-    let voters = monitors.monitors.iter().filter(|it| it.role != MonitorRole::Learner);
-    let lost: Vec<_> = voters
-        .filter(|it| it.state == MonitorState::Ok)
-        .filter(|it| it.url.as_deref().and_then(host_of).is_some_and(|host| is_gone(&host)))
-        .map(|it| it.name.as_str())
-        .collect();
-    if lost.len() <= monitors.tolerates || record.nodes.values().all(|node| is_gone(&node.host)) {
-        return None;
-    }
-    Some(format!(
-        "if the whole host fails, there is no failover: no monitor can lead without {}; see 'pgtandem monitors'",
-        lost.join(" and ")
-    ))
 }
 
 /// `?check=NUMBER`.
@@ -107,7 +80,13 @@ pub(super) async fn checks(
     UrlParameters(CheckParameters { check }): UrlParameters<CheckParameters>,
 ) -> HttpResult<Json<GroupReadiness>> {
     let group = service.group(&path.parse("formation")?)?;
-    let mut found = on_a_copy(&group, move |group| Ok(why::readiness(group, check))).await?;
+    let monitors = service.monitor_list();
+    let found = on_a_copy(&group, move |group| {
+        let mut found = why::readiness(group, check);
+        found.warnings.extend(outages::crowded_zone(group.record, &monitors));
+        Ok(found)
+    });
+    let mut found = found.await?;
     if service.leadership().period().is_none() {
         // No keeper gets the request, and nothing would be decided.
         let text = service.monitor_list().warnings.join("; ");
@@ -172,10 +151,20 @@ fn id_of(record: &GroupRecord, name: &NodeName) -> Result<NodeId, ApiError> {
     found.ok_or_else(|| unknown_node(record, name))
 }
 
-fn ids_of(record: &GroupRecord, names: &str) -> Result<BTreeSet<NodeId>, ApiError> {
-    let parse = |name: &str| {
-        let parsed: Result<NodeName, InvalidName> = name.parse();
-        parsed.map_err(|error| ApiError::new(ErrorReason::BadValue, error.to_string()))
-    };
-    names.split(',').map(|name| id_of(record, &parse(name)?)).collect()
+/// The nodes of a list of names and `zone:NAME`, and its zones.
+fn failure_of(
+    record: &GroupRecord,
+    list: &str,
+    monitors: &MonitorList,
+) -> Result<Outage, ApiError> {
+    let mut outage = Outage::default();
+    for name in list.split(',') {
+        if let Some(zone) = name.strip_prefix("zone:") {
+            outage.add_zone(record, zone, monitors)?;
+        } else {
+            let bad = |error: InvalidName| ApiError::new(ErrorReason::BadValue, error.to_string());
+            outage.nodes.insert(id_of(record, &name.parse().map_err(bad)?)?);
+        }
+    }
+    Ok(outage)
 }

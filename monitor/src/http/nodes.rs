@@ -102,14 +102,17 @@ async fn admit(
 
 /// Whether the joining process answers at its address, if that is registered for another node that does not report.
 async fn lives_where_another_did(group: &GroupHandle, request: &JoinRequest) -> HttpResult<bool> {
-    let (Some(identity), Some(process)) = (&request.identity, &request.process) else {
+    let own = request.identity.as_ref().map(|identity| identity.node_id);
+    let Some(process) = &request.process else { return Ok(false) };
+    if own.is_none() && !request.takes_place {
         return Ok(false);
-    };
-    let (own, host, port) = (identity.node_id, request.host.clone(), request.port);
+    }
+    let (host, port) = (request.host.clone(), request.port);
     let known = group.inspect(move |snapshot| {
         let (record, timers) = (snapshot.record, snapshot.timers);
         let is_there = |node: &NodeRecord| node.host == host && node.port == port;
-        let mut others = record.nodes.iter().filter(|(id, node)| **id != own && is_there(node));
+        let mut others =
+            record.nodes.iter().filter(|(id, node)| Some(**id) != own && is_there(node));
         let (other, _) = others.next()?;
         (!snapshot.is_reporting(*other)).then(|| timers.report_interval())
     });

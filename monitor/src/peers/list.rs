@@ -99,6 +99,7 @@ impl MemberView {
             keepers: facts.map(|facts| facts.keepers),
             nodes: facts.map(|facts| facts.nodes),
             version: facts.map(|facts| facts.version.clone()),
+            zone: facts.and_then(|facts| facts.zone.clone()),
         })
     }
 }

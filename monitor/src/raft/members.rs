@@ -36,17 +36,23 @@ impl ReplicaState {
             || report.is_some_and(|it| it.state == MonitorState::Ok && it.applied >= applied)
     }
 
+    /// Whether another monitor is taking its place. It has no URL, and keeps its vote until that one can have it, so the
+    /// majority does not shrink meanwhile.
+    fn is_retired(&self, id: MonitorId) -> bool {
+        id != self.id && self.address_of(id).urls.is_empty()
+    }
+
     /// A voter that is down keeps its vote until a monitor is removed.
     fn wanted_voters(&self, removed: Option<MonitorId>) -> BTreeSet<MonitorId> {
         let voters = self.voters();
         let mut able = self.others();
         able.retain(|id| Some(*id) != removed && (voters.contains(id) || self.is_ready(*id)));
-        able.sort_by_key(|id| (!voters.contains(id), !self.is_ready(*id)));
+        able.sort_by_key(|id| (self.is_retired(*id), !voters.contains(id), !self.is_ready(*id)));
         able.truncate((able.len() / 2 * 2).min(MOST_VOTERS - 1));
         able.into_iter().chain([self.id]).collect()
     }
 
-    /// The change that the leader makes by itself: a new address, or new voters.
+    /// The change that the leader makes by itself: a new address, new voters, or the removal of a retired monitor.
     fn due_change(&self, own_urls: &[String]) -> Option<MemberChange> {
         if !self.is_established() {
             return None;
@@ -55,14 +61,20 @@ impl ReplicaState {
         let moved = members.nodes().find_map(|(id, stored)| {
             let urls = if *id == self.id { own_urls } else { &self.peers.get(id)?.urls };
             let address = || MonitorAddress { name: stored.name.clone(), urls: urls.to_vec() };
-            (!urls.is_empty() && urls != stored.urls).then(|| [(*id, address())].into())
+            (!urls.is_empty() && urls != stored.urls && !self.is_retired(*id))
+                .then(|| [(*id, address())].into())
         });
         if let Some(moved) = moved {
             return Some(ChangeMembers::SetNodes(moved));
         }
         let wanted = self.wanted_voters(None);
         let is_due = members.membership().get_joint_config() != std::slice::from_ref(&wanted);
-        is_due.then_some(ChangeMembers::ReplaceAllVoters(wanted))
+        if is_due {
+            return Some(ChangeMembers::ReplaceAllVoters(wanted));
+        }
+        let mut others = self.others().into_iter();
+        let replaced = others.find(|id| self.is_retired(*id) && !wanted.contains(id))?;
+        Some(ChangeMembers::RemoveNodes([replaced].into()))
     }
 }
 
@@ -114,6 +126,33 @@ impl RaftMonitor {
         })
     }
 
+    /// Frees the name and the URL of the lost monitor whose place `new` takes, and returns that name. Like each change, this
+    /// needs a majority of the voters.
+    pub(crate) async fn retire_member(
+        &self,
+        new: MonitorId,
+        name: Option<&str>,
+        url: &str,
+    ) -> Result<Option<String>, ApiError> {
+        self.until(ReplicaState::is_established).await;
+        let _changing = self.changing.lock().await;
+        let members = self.with_state(ReplicaState::members);
+        let is_meant = |it: &MonitorAddress| {
+            Some(it.name.as_str()) == name || crate::peers::is_same_address(it.url(), url)
+        };
+        let former = members.nodes().find(|(id, address)| **id != new && is_meant(address));
+        let Some((id, address)) = former else { return Ok(None) };
+        if !self.with_state(|state| state.is_down(*id)) {
+            let message = format!("monitor {} cannot be replaced: it still answers", address.name);
+            return Err(ApiError::new(ErrorReason::NotReplaceable, message));
+        }
+        tracing::warn!("monitor {} is lost, and a new one takes its place", address.name);
+        let retired = MonitorAddress { name: format!("replaced-{id}"), urls: Vec::new() };
+        self.change_members(&self.engine()?, ChangeMembers::SetNodes([(*id, retired)].into()))
+            .await?;
+        Ok(Some(address.name.clone()))
+    }
+
     /// Adds a learner, and returns its name. The request may be repeated, also with other URLs.
     pub(crate) async fn add_member(
         &self,
@@ -156,7 +195,7 @@ impl RaftMonitor {
 fn check_new(new: &MonitorAddress, others: &[&MonitorAddress]) -> Result<(), ApiError> {
     let refuse = |reason, problem: String, other: &str| {
         let message = format!(
-            "{problem}; if this monitor replaces it, first run 'pgtandem monitors remove {other}'"
+            "{problem}; if this monitor replaces it, add --replace, or first run 'pgtandem monitors remove {other}'"
         );
         Err(ApiError::new(reason, message))
     };
@@ -170,7 +209,7 @@ fn check_new(new: &MonitorAddress, others: &[&MonitorAddress]) -> Result<(), Api
             return refuse(ErrorReason::DuplicateName, format!("there is a monitor {name}"), name);
         }
     }
-    if others.len() >= MOST_MONITORS {
+    if others.iter().filter(|other| !other.urls.is_empty()).count() >= MOST_MONITORS {
         let message =
             format!("there are {MOST_MONITORS} monitors, which is the limit: remove one first");
         return Err(ApiError::new(ErrorReason::Exists, message));

@@ -115,6 +115,7 @@ async fn register(
                 usual_name: config.several.usual_name(&config.monitors),
                 urls,
                 called: url.clone(),
+                takes_place: config.several.replaces,
             };
             let call = client.request(Method::POST, url, "/v1/monitors/join").bearer_auth(token);
             let error: ApiError =

@@ -48,7 +48,8 @@ pub async fn prepare(config: &MonitorConfig) -> Result<PreparedMonitor, MonitorR
             return Ok(!store.has_data().await?);
         }
         found(&store, config).await?;
-        Ok::<_, MonitorRunError>(create_first(&store, config.settings.clone()).await?)
+        let site = config.platform.first_site.as_ref();
+        Ok::<_, MonitorRunError>(create_first(&store, config.settings.clone(), site).await?)
     };
     let created = prepared.await;
     if let Some(embedded) = embedded {
@@ -165,6 +166,8 @@ pub(super) async fn embedded(
     let data = EmbeddedServer::data_dir_in(&config.data_dir);
     let programs = ProgramDirectory::find_for(&data, bin_dir.as_deref())
         .map_err(|error| MonitorRunError::Programs(error.to_string()))?;
+    durable::restrict(data.path(), 0o700)
+        .map_err(|error| MonitorRunError::data_dir(config, &error))?;
     let owner = owner(config)?;
     let embedded = EmbeddedServer::open(&config.data_dir, programs, Some(owner)).await?;
     tracing::info!(pid = embedded.pid(), "the monitor's own PostgreSQL is ready");

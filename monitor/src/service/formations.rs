@@ -56,8 +56,10 @@ impl MonitorService {
         if !self.identity.has_secrets {
             return Ok(false);
         }
-        let is_unused = |record: &GroupRecord| {
-            record.next_node == NodeId(1) && !record.quarantined && !record.is_following()
+        let follows_by_option = self.identity.platform.first_site.is_some();
+        let is_unused = move |record: &GroupRecord| {
+            let is_as_created = follows_by_option || !record.is_following();
+            record.next_node == NodeId(1) && !record.quarantined && is_as_created
         };
         group.inspect(move |group| is_unused(group.record)).await
     }
@@ -202,12 +204,17 @@ pub fn summary(record: &GroupRecord) -> FormationSummary {
 pub async fn create_first(
     store: &RecordStore,
     settings: GroupSettings,
+    site: Option<&FollowSite>,
 ) -> Result<bool, StoreError> {
     if store.load().await?.is_empty()
         && let Ok(name) = FIRST_FORMATION.parse()
     {
         let mut record = GroupRecord::new(name, GroupId(0), settings);
-        if store.create_formation(&mut record, &new_passwords()).await? {
+        let mut passwords = new_passwords();
+        if let Some(FollowSite { name: Some(name), key, .. }) = site {
+            (record, passwords) = (record.following(name.clone(), key), key.passwords.clone());
+        }
+        if store.create_formation(&mut record, &passwords).await? {
             tracing::info!(
                 formation.id = %FIRST_FORMATION,
                 "formation {FIRST_FORMATION} was created as the first one"

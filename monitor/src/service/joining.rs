@@ -30,6 +30,9 @@ pub(crate) struct MonitorJoin {
     pub urls: Vec<String>,
     /// The URL to which the request was sent. A first monitor that advertises none gets this one.
     pub called: String,
+    /// It takes the place of a lost monitor with its name or URL.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_place: bool,
 }
 
 /// The answer.
@@ -150,12 +153,17 @@ impl MonitorService {
             address.urls.push(join.called.replacen("https://", "http://", 1));
         }
         let first = StoredReplica::first(address);
-        let is_free = |name: &NodeName| self.monitor_list().named(name).is_err();
-        let name = join.name.or(join.usual_name.filter(is_free));
         let raft =
             self.replicate(store, first.identity, Box::pin(store.begin_replica(&first))).await;
-        let name =
-            raft.map_err(failed)?.add_member(join.id, name.map(Into::into), join.urls).await?;
+        let (raft, mut name) = (raft.map_err(failed)?, join.name.map(String::from));
+        if join.takes_place {
+            let url = join.urls.first().map_or("", String::as_str);
+            let former = raft.retire_member(join.id, name.as_deref(), url).await?;
+            name = name.or(former);
+        }
+        let is_free = |name: &NodeName| self.monitor_list().named(name).is_err();
+        let name = name.or(join.usual_name.filter(is_free).map(String::from));
+        let name = raft.add_member(join.id, name, join.urls).await?;
         self.advertise_monitors();
         let (present, former) = store.authorities().await.map_err(failed)?;
         Ok(JoinedMonitor { name, authorities: former.into_iter().chain([present]).collect() })

@@ -99,6 +99,7 @@ impl MonitorService {
             nodes: loads.iter().map(|load| load.nodes).sum(),
             hooks: net::token::hex(&Sha256::digest(String::from_iter(hooks))),
             needs_tokens: self.identity.access.needs_tokens,
+            zone: self.identity.platform.zone.clone(),
             authority: self.certificate.fingerprints().into_iter().next().unwrap_or_default(),
         });
     }

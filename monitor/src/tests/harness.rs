@@ -112,6 +112,7 @@ impl TestMonitor {
         let scheme = if access.needs_tokens { "https" } else { "http" };
         let (stop, stopping) = watch::channel(false);
         let identity = ProcessIdentity {
+            platform: crate::config::platform::PlatformConfig::default(),
             protocol: PROTOCOL,
             monitors: vec![format!("{scheme}://monitor:7432")],
             storage: "embedded".to_owned(),

@@ -125,6 +125,9 @@ pub struct IssuedCertificate {
     /// The load balancer's name in it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub balancer: Option<String>,
+    /// The formation's `certificate-names` in it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<String>,
 }
 
 fn join() -> TokenRole {

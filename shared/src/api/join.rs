@@ -31,7 +31,7 @@ pub struct JoinRequest {
     pub candidate_priority: u8,
     /// Whether it may be in the sync set.
     pub replication_quorum: bool,
-    /// Its location, for display.
+    /// The part of the platform that may fail as a whole.
     pub zone: Option<String>,
     /// A join token, if the monitor requires one.
     pub token: Option<String>,
@@ -64,6 +64,9 @@ pub struct JoinRequest {
     /// The highest rank of monitors that have answered this keeper.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monitor_rank: Option<MonitorRank>,
+    /// A node without an identity takes the place of a lost member with its name or address.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_place: bool,
 }
 
 impl JoinRequest {
@@ -90,6 +93,7 @@ impl JoinRequest {
             replaces: None,
             answers_there: false,
             monitor_rank: None,
+            takes_place: false,
         }
     }
 }
@@ -123,10 +127,10 @@ impl KeeperProcess {
         }
     }
 
-    /// Whether the header names a different node.
+    /// Whether the header is that of a different node, or of a keeper that has not joined.
     pub fn is_of_another(header: &str, formation: &FormationId, node: NodeId) -> bool {
         let named = header.split_once(' ').map(|(_, named)| named);
-        named.is_some_and(|named| named != format!("{formation}/{node}"))
+        named.is_none_or(|named| named != format!("{formation}/{node}"))
     }
 
     /// The header's value in an HTTP answer.

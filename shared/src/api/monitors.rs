@@ -75,6 +75,9 @@ pub struct MonitorStatus {
     pub nodes: Option<usize>,
     /// Its version.
     pub version: Option<String>,
+    /// Its zone, if it has one and is connected.
+    #[serde(default)]
+    pub zone: Option<String>,
 }
 
 named! {

@@ -140,6 +140,8 @@ reasons! {
     UnknownTimeline => "unknown_timeline", 3;
     /// Another operation or an election is in progress.
     Busy => "busy", 6;
+    /// The member whose place a keeper wants may still run, or the group may need its data.
+    NotReplaceable => "not_replaceable", 6;
     /// Another request changed the settings.
     ChangedMeanwhile => "changed_meanwhile", 6;
     /// No keeper has reported yet which settings its server has.

@@ -225,8 +225,28 @@ pub const MONITORS: DisturbanceMix = &[
     (2, Disturbance::SetNumber),
 ];
 
+/// Machines return with empty disks, while primaries change.
+pub const REPLACEMENTS: DisturbanceMix = &[
+    (5, Disturbance::Replace),
+    (1, Disturbance::CrashPostgres),
+    (1, Disturbance::CrashKeeper),
+    (3, Disturbance::CrashHost),
+    (3, Disturbance::Restart),
+    (3, Disturbance::Cut),
+    (3, Disturbance::Mend),
+    (2, Disturbance::Recover),
+    (1, Disturbance::FreezeHost),
+    (2, Disturbance::Thaw),
+    (1, Disturbance::KillMonitor),
+    (1, Disturbance::Join),
+    (2, Disturbance::Switchover),
+    (1, Disturbance::SetNumber),
+    (1, Disturbance::SetUpstream),
+];
+
 /// The names of the mixes.
-pub const MIXES: [(&str, DisturbanceMix); 10] = [
+pub const MIXES: [(&str, DisturbanceMix); 11] = [
+    ("replacements", REPLACEMENTS),
     ("promotions", PROMOTIONS),
     ("other-data", OTHER_DATA),
     ("lost-records", LOST_RECORDS),

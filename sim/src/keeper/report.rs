@@ -106,6 +106,7 @@ impl SimMachine {
     fn certificate(&self) -> ServedCertificate {
         ServedCertificate {
             balancer: None,
+            names: None,
             authorities: Vec::new(),
             host: String::new(),
             ends_at: Timestamp::MAX_UTC,

@@ -67,6 +67,9 @@ pub fn check(before: &GroupRecord, decision: &GroupDecision) -> Result<(), Strin
         return Err(format!("events {ids:?} instead of {expected:?} {}", because()));
     }
     check_pause(before, decision)?;
+    if rules.contains(&"replaced") && after.number_sync_standbys() < before.number_sync_standbys() {
+        return Err(format!("number-sync-standbys was lowered {}", because()));
+    }
     let kept = before.specs.iter().all(|spec| after.specs.contains(spec));
     // A record that could not be trusted is rebuilt.
     // A standby cluster has no specs: the archive has every commit.

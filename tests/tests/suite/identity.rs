@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use tests::harness::cluster::node_of;
 use tests::harness::ports::TestPort;
 use tests::harness::process::{TestDaemon, command, servers_in};
+use tests::harness::sql::SqlSession;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, NodeOptions, TestCluster, binaries};
 
@@ -151,6 +152,43 @@ async fn a_node_that_has_moved_is_the_node() -> Result<()> {
     let back = ends(standby.keeper_command()?).await?;
     is_refused(&back, &["copy of", standby.name(), "has moved to", ELSEWHERE])?;
     cluster.wait_until("the node where it has moved to", is_there).await?;
+    keeper.kill()?;
+    cluster.pass()
+}
+
+/// The disk of the only node is attached to another host by force. The first host keeps running without it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_is_taken_from_a_running_host() -> Result<()> {
+    let cluster = TestCluster::timed().nodes(1).on_volume(200).untraced().prepare()?;
+    let node = cluster.node("node1")?;
+    let volume = node.volume()?;
+    copy(&node.socket_dir(), &volume.dir().join("state"))?;
+    std::os::unix::fs::symlink(volume.dir().join("state"), node.state_dir())?;
+    cluster.monitor().start()?;
+    cluster.monitor().ready().await?;
+    cluster.start_nodes().await?;
+    node.sql().await?.run("create table kept as select 1").await?;
+
+    let dir = cluster.sandbox().root().join("copied");
+    node.freeze()?;
+    copy(volume.dir(), &dir)?;
+    volume.read_only()?;
+    node.thaw()?;
+    ensure!(node.keeper_ends().await?.code() == Some(2), "{}", node.keeper_log()?);
+    ensure!(!node.has_postgres(), "the first host still serves");
+    let names_cause = |it: &NodeStatus| it.warnings.iter().any(|text| text.contains("its storage"));
+    cluster.wait_for_node("node1", "the cause", names_cause).await?;
+
+    std::fs::remove_file(dir.join("data/postmaster.pid"))?;
+    let (name, port, rest) = (node.name().to_owned(), node.port(), node.rest_port());
+    let moved = ClonedMachine { dir, name, port, rest };
+    let log = cluster.sandbox().root().join("copied.txt");
+    let mut keeper =
+        TestDaemon::start("the keeper", moved.keeper(&cluster.monitor().url())?, &log)?;
+    let serves = |it: &GroupStatus| it.writable && it.nodes.iter().all(|it| it.host == ELSEWHERE);
+    cluster.wait_until("writes on the second host", serves).await?;
+    let sql = SqlSession::connect_locally(&moved.dir.join("sock"), port).await?;
+    sql.run("insert into kept select * from kept").await?;
     keeper.kill()?;
     cluster.pass()
 }

@@ -5,6 +5,7 @@
 
 mod adoption;
 mod archive_conflicts;
+mod autoheal;
 mod backup_commands;
 mod birth;
 mod busy;
@@ -16,6 +17,7 @@ mod clients;
 mod clocks;
 mod commands;
 mod complete_archive;
+mod containers;
 mod damage;
 mod dashboard;
 mod demo;
@@ -82,3 +84,4 @@ mod upgrades;
 mod verdict;
 mod watch;
 mod watchdog;
+mod zones;

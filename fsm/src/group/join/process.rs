@@ -86,7 +86,10 @@ pub fn admit(
         joining.and_then(|joining| joining.after.as_ref()) == Some(&accepted.id)
     };
     let has_ended = is_next && (!last.is_connected() || accepted.is_some_and(is_after));
+    // The disk of the former process may have been taken from it, and be the one of this process.
+    let may_lack_disk = group.report(id).is_some_and(|report| report.silent_ms >= fresh_ms);
     let may_live = match found {
+        AddressOccupant::Other if may_lack_disk => true,
         AddressOccupant::Other => return Err(copy(node, request, "runs at")),
         AddressOccupant::Unnamed if reports => return Err(copy(node, request, "runs at")),
         AddressOccupant::Postgres => true,

@@ -26,11 +26,16 @@ pub(in crate::http) async fn certify(
     let names = group.inspect(move |group| {
         let known = group.node(node).filter(|known| !known.secret.is_empty())?;
         secret::equal(&given, &known.secret)
-            .then(|| (known.host.clone(), group.record.settings.balancer_host().cloned()))
+            .then(|| (known.host.clone(), group.record.settings.clone()))
     });
-    let (host, balancer) = names.await?.ok_or_else(|| {
+    let (host, settings) = names.await?.ok_or_else(|| {
         let message = "only the keeper of a node gets a certificate for it";
         HttpFailure::unauthorized(ErrorReason::BadSecret, message)
     })?;
-    Ok(Json(service.certificate().certify((&formation, node), host, balancer, &request.request)?))
+    Ok(Json(service.certificate().certify(
+        (&formation, node),
+        host,
+        &settings,
+        &request.request,
+    )?))
 }

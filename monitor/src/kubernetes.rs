@@ -1,0 +1,120 @@
+//! Keeps two Services of Kubernetes at the right nodes, by their `EndpointSlice` objects. `fsm::group::routing` decides.
+//!
+//! What must hold: a former leader cannot undo a change. Each write carries the ticket, which every new leader raises,
+//! and the version of the slice that was read. A slice with a higher ticket is left alone.
+
+mod api;
+
+pub(crate) use api::KubernetesApi;
+
+use crate::group::GroupHandle;
+use api::{EndpointSlice, SliceAuthor};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The pause after an error, and the longest time between two evaluations.
+pub(crate) const RETRY: Duration = Duration::from_millis(500);
+
+/// How often a slice is read again, since other programs may change it.
+const COMPARISON: Duration = Duration::from_secs(5);
+
+/// The least time between a change and one for reads: kube-proxy applies changes once a second.
+const READS_PAUSE: Duration = Duration::from_secs(1);
+
+/// The names of the slices.
+#[derive(Clone, Debug)]
+pub(crate) struct ServiceNames {
+    pub writes: Option<String>,
+    pub reads: Option<String>,
+}
+
+/// Writes the slices, until the task of the group ends. The two do not wait for each other's requests.
+pub(crate) async fn follow(
+    api: &KubernetesApi,
+    names: &ServiceNames,
+    group: &GroupHandle,
+    problem: &watch::Sender<Option<String>>,
+) {
+    let changed_at = watch::Sender::new(Instant::now());
+    let keep = async |name: &Option<String>, is_for_reads: bool| match name {
+        Some(name) => {
+            let (known, error) = (None, None);
+            let changed_at = &changed_at;
+            SliceWriter { api, name, is_for_reads, changed_at, known, error }
+                .run(group, problem)
+                .await;
+        }
+        None => std::future::pending().await,
+    };
+    tokio::select! {
+        biased;
+        () = keep(&names.writes, false) => {}
+        () = keep(&names.reads, true) => {}
+    }
+}
+
+struct SliceWriter<'a> {
+    api: &'a KubernetesApi,
+    name: &'a str,
+    is_for_reads: bool,
+    /// When either slice was last changed.
+    changed_at: &'a watch::Sender<Instant>,
+    /// The slice as it was last read or written, so that a change of the primary needs one request.
+    known: Option<(EndpointSlice, Instant)>,
+    error: Option<String>,
+}
+
+impl SliceWriter<'_> {
+    async fn run(mut self, group: &GroupHandle, problem: &watch::Sender<Option<String>>) {
+        let mut seen = group.seen();
+        while let Ok((routes, author)) =
+            group.inspect(|group| (group.client_routes(), SliceAuthor::of(group.record))).await
+        {
+            let hosts = if self.is_for_reads { routes.reads } else { routes.writes };
+            let error = self.update(hosts, author).await.err().map(|why| {
+                format!(
+                    "the Service {} of Kubernetes may lead to the wrong nodes: {why}",
+                    self.name
+                )
+            });
+            if error != self.error {
+                if let Some(error) = &error {
+                    tracing::warn!("{error}");
+                }
+                problem.send_replace(error.clone());
+                self.error = error;
+            }
+            if self.error.is_some() {
+                sleep(RETRY).await;
+            } else {
+                drop(timeout(RETRY, seen.changed()).await);
+            }
+        }
+    }
+
+    async fn update(
+        &mut self,
+        hosts: Option<BTreeSet<String>>,
+        author: SliceAuthor,
+    ) -> Result<(), String> {
+        let (mut slice, read_at) = match self.known.take() {
+            Some((slice, at)) if at.elapsed() < COMPARISON => (slice, at),
+            Some(_) | None => (self.api.read(self.name).await?, Instant::now()),
+        };
+        let may_change = !self.is_for_reads || self.changed_at.borrow().elapsed() >= READS_PAUSE;
+        if let Some(hosts) = hosts
+            && may_change
+            && slice.needs(&hosts, &author)?
+        {
+            slice = self.api.write(self.name, &slice, &hosts, &author).await?;
+            self.changed_at.send_replace(Instant::now());
+            let hosts = Vec::from_iter(hosts).join(", ");
+            let hosts = if hosts.is_empty() { "no node" } else { &hosts };
+            tracing::info!("the Service {} now leads to {hosts}", self.name);
+        }
+        self.known = Some((slice, read_at));
+        Ok(())
+    }
+}

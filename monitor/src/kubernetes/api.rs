@@ -1,0 +1,176 @@
+//! The two requests to the API server of Kubernetes, with the service account of this pod.
+
+use fsm::group::GroupRecord;
+use program::causes::in_full;
+use reqwest::RequestBuilder;
+use serde::Deserialize;
+use serde_json::json;
+use shared::ids::Ticket;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Where the kubelet mounts the service account.
+const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+/// The annotation with the [`SliceAuthor`].
+const ANNOTATION: &str = "pgtandem/ticket";
+
+/// A request takes milliseconds. A longer one is probably on a connection to a lost server.
+const LIMIT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug)]
+pub(crate) struct KubernetesApi {
+    http: reqwest::Client,
+    /// The URL of the slices of this namespace.
+    slices: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct EndpointSlice {
+    metadata: SliceMetadata,
+    address_type: String,
+    endpoints: Option<Vec<SliceEndpoint>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SliceMetadata {
+    resource_version: String,
+    #[serde(default)]
+    annotations: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct SliceEndpoint {
+    addresses: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ApiRefusal {
+    message: String,
+}
+
+/// The record on which a write is based. A new cluster in the same place begins with low tickets again.
+#[derive(Debug)]
+pub(super) struct SliceAuthor {
+    cluster: Option<String>,
+    ticket: Ticket,
+}
+
+impl SliceAuthor {
+    pub(super) fn of(record: &GroupRecord) -> Self {
+        Self { cluster: record.system_identifier.map(|it| it.to_string()), ticket: record.ticket }
+    }
+}
+
+impl EndpointSlice {
+    /// Whether this author is to write these hosts. Monitors without a cluster may only have lost its record.
+    pub(super) fn needs(
+        &self,
+        hosts: &BTreeSet<String>,
+        author: &SliceAuthor,
+    ) -> Result<bool, String> {
+        let is_v6 = self.address_type == "IPv6";
+        let fits = |host: &&String| host.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6() == is_v6);
+        if let Some(host) = hosts.iter().find(|host| !fits(host)) {
+            let kind = &self.address_type;
+            return Err(format!("{host} is no {kind} address: give --host the address of the pod"));
+        }
+        let Some(own) = &author.cluster else { return Ok(false) };
+        let written = self.metadata.annotations.get(ANNOTATION).and_then(|it| it.split_once('/'));
+        let is_newer = written.is_some_and(|(cluster, ticket)| {
+            cluster == own && ticket.parse().is_ok_and(|it: u64| it > author.ticket.0)
+        });
+        let present = self.endpoints.iter().flatten().flat_map(|it| &it.addresses);
+        Ok(!is_newer && present.collect::<BTreeSet<_>>() != hosts.iter().collect())
+    }
+}
+
+impl KubernetesApi {
+    pub(crate) fn of_this_pod() -> Result<Self, String> {
+        let variable = |name| std::env::var(name).map_err(|_| format!("{name} is not set"));
+        let host = variable("KUBERNETES_SERVICE_HOST")?;
+        let port = variable("KUBERNETES_SERVICE_PORT")?.parse().unwrap_or(443);
+        let (server, namespace) = (shared::host::host_port(&host, port), of_account("namespace")?);
+        let http = net::trust::foreign_client(&of_account("ca.crt")?).map_err(|it| in_full(&it))?;
+        let http = http.no_proxy().build().map_err(|it| in_full(&it))?;
+        let slices = format!(
+            "https://{server}/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"
+        );
+        Ok(Self { http, slices })
+    }
+
+    pub(super) async fn read(&self, name: &str) -> Result<EndpointSlice, String> {
+        send(self.http.get(format!("{}/{name}", self.slices))).await
+    }
+
+    /// Fails if the slice has changed since it was read.
+    pub(super) async fn write(
+        &self,
+        name: &str,
+        read: &EndpointSlice,
+        hosts: &BTreeSet<String>,
+        author: &SliceAuthor,
+    ) -> Result<EndpointSlice, String> {
+        let endpoint = |host| json!({ "addresses": [host], "conditions": { "ready": true } });
+        let ticket = format!("{}/{}", author.cluster.as_deref().unwrap_or_default(), author.ticket);
+        let patch = json!({
+            "metadata": {
+                "resourceVersion": read.metadata.resource_version,
+                "annotations": { ANNOTATION: ticket },
+            },
+            "endpoints": hosts.iter().map(endpoint).collect::<Vec<_>>(),
+        });
+        let request = self.http.patch(format!("{}/{name}?fieldManager=pgtandem", self.slices));
+        send(request.header("content-type", "application/merge-patch+json").body(patch.to_string()))
+            .await
+    }
+}
+
+/// The kubelet replaces the token regularly, so it is read for each request.
+async fn send(request: RequestBuilder) -> Result<EndpointSlice, String> {
+    let failed = |error: reqwest::Error| in_full(&error.without_url());
+    let answer = request.bearer_auth(of_account("token")?).timeout(LIMIT).send().await;
+    let answer =
+        answer.map_err(|error| format!("cannot reach the API server: {}", failed(error)))?;
+    if answer.status().is_success() {
+        return answer.json().await.map_err(failed);
+    }
+    let status = answer.status();
+    Err(answer.json::<ApiRefusal>().await.map_or_else(|_| status.to_string(), |it| it.message))
+}
+
+fn of_account(file: &str) -> Result<String, String> {
+    let path = format!("{ACCOUNT}/{file}");
+    let text =
+        std::fs::read_to_string(&path).map_err(|error| format!("cannot read {path}: {error}"));
+    Ok(text?.trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn needs(host: &str, cluster: Option<&str>, ticket: u64) -> Result<bool, String> {
+        let slice: EndpointSlice = serde_json::from_value(json!({
+            "metadata": { "resourceVersion": "9", "annotations": { ANNOTATION: "7/20" } },
+            "addressType": "IPv4",
+            "endpoints": [{ "addresses": ["10.0.0.1"] }],
+        }))
+        .unwrap();
+        let author = SliceAuthor { cluster: cluster.map(Into::into), ticket: Ticket(ticket) };
+        slice.needs(&[host.to_owned()].into(), &author)
+    }
+
+    #[test]
+    fn a_former_leader_undoes_no_change() {
+        assert_eq!(needs("10.0.0.2", Some("7"), 19), Ok(false));
+        assert_eq!(needs("10.0.0.2", Some("7"), 20), Ok(true));
+        assert_eq!(needs("10.0.0.1", Some("7"), 21), Ok(false), "it is right already");
+        assert_eq!(needs("10.0.0.2", Some("8"), 1), Ok(true), "a new cluster");
+        assert_eq!(needs("10.0.0.2", None, 99), Ok(false), "monitors that have lost their disks");
+        assert!(needs("db-0", Some("7"), 21).unwrap_err().contains("--host"));
+    }
+}
