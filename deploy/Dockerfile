@@ -7,9 +7,9 @@ COPY . .
 RUN cargo build --locked --release --bin pgtandem --bin pgtandem-monitor --bin pgtandem-keeper
 
 FROM postgres:17-bookworm
-# curl is for the health checks, ca-certificates for hooks with https://.
+# curl is for health checks and the Jobs of the chart, ca-certificates for hooks with https://.
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates curl \
+    && apt-get install --yes --no-install-recommends ca-certificates curl pgbackrest \
     && rm -rf /var/lib/apt/lists/*
 COPY --from=build /src/target/release/pgtandem /usr/local/bin/
 COPY --from=build /src/target/release/pgtandem-monitor /usr/local/bin/

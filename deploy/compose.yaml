@@ -1,9 +1,23 @@
-# A monitor and three keepers on one host, for evaluation: docker compose -f deploy/compose.yaml up --build
+# A monitor and three keepers on one host, for evaluation:
+#   export APP_PASSWORD=...
+#   docker compose -f deploy/compose.yaml up --build --detach
+#   psql 'postgres://app@127.0.0.1:54321,127.0.0.1:54322,127.0.0.1:54323/app?target_session_attrs=read-write'
+#
 # In production, run each service on a separate host, with the address of that host.
 #
 # The addresses are fixed, since pg_hba.conf contains them.
 #
 # The cluster's status: docker compose -f deploy/compose.yaml exec monitor pgtandem status
+
+x-environment: &environment
+  PGTANDEM_MONITOR: https://172.30.78.10:7432
+  PGTANDEM_CONFIG: /run/pgtandem/keeper.toml
+  PGTANDEM_PGDATA: /var/lib/pgtandem/data
+  PGTANDEM_FORWARD_POSTGRES_LOG: "true"
+  PGTANDEM_APP_USER: app
+  PGTANDEM_APP_PASSWORD: ${APP_PASSWORD:?choose the password of the role app}
+  # Only this host reaches the published ports.
+  PGTANDEM_APP_FROM: all
 
 x-keeper: &keeper
   image: pgtandem
@@ -68,11 +82,9 @@ services:
   node1:
     <<: *keeper
     environment:
-      PGTANDEM_MONITOR: https://172.30.78.10:7432
-      PGTANDEM_CONFIG: /run/pgtandem/keeper.toml
+      <<: *environment
       PGTANDEM_NAME: node1
       PGTANDEM_HOST: 172.30.78.11
-      PGTANDEM_PGDATA: /var/lib/pgtandem/data
     ports: ["127.0.0.1:54321:5432", "127.0.0.1:8001:8008"]
     volumes: ["node1:/var/lib/pgtandem", "join:/run/pgtandem:ro"]
     networks:
@@ -82,11 +94,9 @@ services:
   node2:
     <<: *keeper
     environment:
-      PGTANDEM_MONITOR: https://172.30.78.10:7432
-      PGTANDEM_CONFIG: /run/pgtandem/keeper.toml
+      <<: *environment
       PGTANDEM_NAME: node2
       PGTANDEM_HOST: 172.30.78.12
-      PGTANDEM_PGDATA: /var/lib/pgtandem/data
     ports: ["127.0.0.1:54322:5432", "127.0.0.1:8002:8008"]
     volumes: ["node2:/var/lib/pgtandem", "join:/run/pgtandem:ro"]
     networks:
@@ -96,11 +106,9 @@ services:
   node3:
     <<: *keeper
     environment:
-      PGTANDEM_MONITOR: https://172.30.78.10:7432
-      PGTANDEM_CONFIG: /run/pgtandem/keeper.toml
+      <<: *environment
       PGTANDEM_NAME: node3
       PGTANDEM_HOST: 172.30.78.13
-      PGTANDEM_PGDATA: /var/lib/pgtandem/data
     ports: ["127.0.0.1:54323:5432", "127.0.0.1:8003:8008"]
     volumes: ["node3:/var/lib/pgtandem", "join:/run/pgtandem:ro"]
     networks:

@@ -1,0 +1,27 @@
+{{- $values := .Values }}
+{{- if gt (len .Release.Name) 40 }}
+{{- fail "the name of the release may have 40 characters, since those of the pods are made from it" }}
+{{- end }}
+{{- if lt (int $values.nodes.count) 1 }}
+{{- fail "nodes.count must be at least 1; `pgtandem site shutdown` or `kubectl scale` stops a cluster" }}
+{{- end }}
+{{- if and (eq (int $values.nodes.count) 1) (not $values.nodes.allowSingle) }}
+{{- fail "one node has no copy and no failover: confirm nodes.count=1 with nodes.allowSingle=true" }}
+{{- end }}
+{{- if not (has (int $values.monitors.count) (list 1 3 5)) }}
+{{- fail "monitors.count must be 1, 3 or 5" }}
+{{- end }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (print .Release.Name "-monitor") }}
+{{- if not (has (int .spec.replicas) (list 0 (int $values.monitors.count))) }}
+{{- fail (printf "monitors.count is %d, and cannot be changed by an upgrade" (int .spec.replicas)) }}
+{{- end }}
+{{- end }}
+{{- if not (has $values.zones.source (list "none" "node" "pod")) }}
+{{- fail "zones.source must be none, node or pod" }}
+{{- end }}
+{{- if and $values.site.name (not $values.backup.s3.bucket) }}
+{{- fail "sites share an archive: set backup.s3" }}
+{{- end }}
+{{- if and $values.site.key (not (and $values.site.name $values.backup.s3.path (or $values.app.password $values.app.passwordSecret))) }}
+{{- fail "a standby site needs site.name, and from the other site backup.s3.path and app.password or app.passwordSecret" }}
+{{- end }}
