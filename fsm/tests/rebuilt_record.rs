@@ -245,6 +245,11 @@ fn consistent_states_restore_the_serving_primary() {
             (node.admission, node.preferences.candidate_priority, node.joined),
             (Ticket(9), 70, None)
         );
+        assert_eq!(
+            node.preferences.zone.as_deref(),
+            Some("east"),
+            "not that of the keeper's option"
+        );
         assert_eq!((node.cascade.replicate_from, node.cascade.failed_attempts), (Some(C), 1));
     }
     let kept = keepsake();

@@ -58,7 +58,7 @@ fn no_node_is_replaced_while_all_disks_are_away() {
         run_for(&mut world, 15);
         assert_eq!(members(&world), before);
         let message = attempt(&world, request(1)).unwrap_err().message;
-        assert!(message.contains("check that the disk is mounted"), "{message}");
+        assert!(message.contains("check that the disk is mounted; if all disks"), "{message}");
     }
 }
 

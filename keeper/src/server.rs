@@ -48,6 +48,8 @@ pub struct LocalServer {
     crashes: CrashHistory,
     /// Since when the control file cannot be read, and why.
     unreadable: Option<(Millis, String)>,
+    /// Why the last search for a running postmaster has failed.
+    adoption_error: Option<String>,
     speed: replay::ReplaySpeed,
     run: ServerRun,
     scopes: ServerScopes,
@@ -94,6 +96,7 @@ impl LocalServer {
             postmaster: watch::Sender::new(None),
             exiting: None,
             written: None,
+            adoption_error: None,
             session: None,
             crashes: CrashHistory::default(),
             unreadable: None,

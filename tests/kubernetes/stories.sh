@@ -30,9 +30,18 @@ begin() {
   start_clients
 }
 
+# Waits by the ids: kubectl itself may wait for a new pod with the same name.
+delete_pods() { # GRACE NAME...
+  local ids
+  ids=$(kn get pods "${@:2}" --output custom-columns=:metadata.uid --no-headers)
+  kn delete pods "${@:2}" --grace-period "$1" --wait=false >/dev/null
+  are_gone() { ! kn get pods --output custom-columns=:metadata.uid --no-headers | grep -Fc "$ids"; }
+  within 120 are_gone || fail "pods do not end"
+}
+
 without_volumes() {
   kn delete pvc "${@/#/data-}" --wait=false >/dev/null
-  kn delete pod "$@" --grace-period 1 >/dev/null
+  delete_pods 1 "$@"
 }
 
 install_site() {
@@ -120,7 +129,7 @@ leads_to_standbys() {
 
 story_delete() {
   begin
-  kn delete pod "$(primary)" >/dev/null
+  delete_pods -1 "$(primary)"
   whole
   verdict
 }
@@ -147,7 +156,7 @@ story_roll() {
 story_all_pods() {
   local started
   begin
-  kn delete pods --all --grace-period "${GRACE:-5}" >/dev/null
+  delete_pods "${GRACE:-5}" db-{0,1,2} db-monitor-{0,1,2}
   writes_go_on
   local written=$EPOCHSECONDS
   started=$(kn get pods --output json | jq '[.items[].status.containerStatuses[].state.running.startedAt // empty | fromdate] | max')

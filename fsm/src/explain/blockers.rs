@@ -155,7 +155,8 @@ fn lacks_witnesses(record: &GroupRecord, ids: &BTreeSet<NodeId>) -> String {
     if listed.is_empty() {
         format!("{lost} that dropped nodes have; {give_up}")
     } else {
-        format!("{lost}; one of {} has to come back, or {give_up}", record.names_of(&listed))
+        let any = if listed.len() == 1 { "" } else { "one of " };
+        format!("{lost}; {any}{} has to come back, or {give_up}", record.names_of(&listed))
     }
 }
 

@@ -6,6 +6,7 @@ use super::replay::long_replay;
 use crate::Now;
 use crate::group::GroupSnapshot;
 use crate::group::detector::NodeHealth;
+use crate::group::eligibility::has_data;
 use crate::group::goals::goal_of;
 use crate::group::record::{GroupPhase, GroupRecord, NodeRecord};
 use crate::group::view::NodeEvidence;
@@ -261,6 +262,19 @@ fn expiry(report: &NodeReport, now: Now) -> Option<String> {
     })
 }
 
+/// A node that was dropped and has joined again may have the longest log, but no proof that it is the group's.
+fn unchecked_log(group: &GroupSnapshot<'_>, id: NodeId, report: &NodeReport) -> Option<String> {
+    let record = group.record;
+    let is_new = group.node(id)?.joined.is_some() && has_data(report);
+    let is_stuck = record.primary != Some(id)
+        && !record.lineage.0.is_empty()
+        && !record.is_following()
+        && !group.is_writable();
+    (is_new && is_stuck).then(|| {
+        "no primary has checked the data with which it has joined: `pgtandem failover --allow-data-loss` continues with its log only if the other nodes have candidate-priority 0".to_owned()
+    })
+}
+
 fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> Vec<String> {
     let Some(report) = group.report(id) else { return Vec::new() };
     // What it has last reported is out of date.
@@ -290,6 +304,7 @@ fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> 
     warnings.extend(long_replay(group, id).map(|replay| {
         format!("it has {replay} before it can take writes or follow a new primary")
     }));
+    warnings.extend(unchecked_log(group, id, report));
     warnings.extend(damage(group, id));
     warnings.extend(group.failed_conditions(id).into_iter().map(|failed| failed.text));
     warnings.extend(group.further_rule(id));

@@ -96,7 +96,7 @@ fn check_unique(
     for (id, node) in record.nodes.iter().filter(|(id, _)| Some(**id) != own) {
         if node.name == request.name {
             let message = format!(
-                "the name {0} is taken by node {id} at {1}:{2}; choose another --name, or drop that node first with `pgtandem drop node {0}`",
+                "the name {0} is taken by node {id} at {1}:{2}; if this is that node, check that its disk is mounted; otherwise choose another --name, or drop that node first with `pgtandem drop node {0}`",
                 node.name, node.host, node.port
             );
             return Err(refused(ErrorReason::DuplicateName, message, &node.name));

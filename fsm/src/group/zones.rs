@@ -74,7 +74,7 @@ impl GroupRecord {
             && !self.is_in_primary_zone(primary)
         {
             warnings.push(if self.zones().contains(zone.as_str()) {
-                format!("the primary is outside its zone {zone}: `pgtandem switchover` moves it")
+                format!("the primary is outside its zone {zone}: `pgtandem switchover` moves it if a standby there is ready")
             } else {
                 format!("primary-zone is {zone}, and no node is there")
             });

@@ -97,9 +97,7 @@ fn restored_node(
 
 fn restore_policy(node: &mut NodeRecord, policy: &NodePolicy) {
     let reported = std::mem::replace(&mut node.preferences, policy.preferences.clone());
-    if node.joined.is_some() {
-        node.preferences.zone = reported.zone;
-    }
+    node.preferences.zone = node.preferences.zone.take().or(reported.zone);
     node.maintenance = policy.maintenance;
     node.dropping = policy.dropping;
     node.cascade = policy.cascade;

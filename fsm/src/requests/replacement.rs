@@ -3,6 +3,7 @@
 //! The drop and the join are one decision, so the number of standbys that commits wait for never falls. The node gets a
 //! new id, so it is no witness for what the lost disk has confirmed.
 
+use crate::group::eligibility::has_data;
 use crate::group::join::{self, AcceptedJoin};
 use crate::group::record::EventNote;
 use crate::group::{GroupRecord, GroupSnapshot, NodeRecord};
@@ -22,7 +23,8 @@ pub fn join(
         return join::join(record, request, secret, group.now);
     };
     let wait = |why: String| {
-        let message = format!("{} cannot be replaced yet: {why}", node.name);
+        let (name, host) = (&node.name, &request.host);
+        let message = format!("the keeper at {host} cannot replace {name} yet: {why}");
         ApiError::about(ErrorReason::NotReplaceable, message, &[&node.name])
     };
     let is_gone = group.is_dead(old) || request.answers_there && is_at(node, request);
@@ -30,10 +32,17 @@ pub fn join(
         return Err(wait(format!("it is not found dead at {}:{}", node.host, node.port)));
     }
     if let Some(why) = group.why_needed(old) {
-        let name = &node.name;
-        return Err(wait(format!(
-            "{why}; check that the disk is mounted, or give it up with `pgtandem drop node {name} --force`"
-        )));
+        // While it is a member, its log counts in an election if the disk turns up.
+        let has_copy = |id| group.is_reporting(id) && group.report(id).is_some_and(has_data);
+        let last_resort = if group.ids().any(|id| id != old && has_copy(id)) {
+            String::new()
+        } else {
+            format!(
+                "; if all disks are lost, give it up with `pgtandem drop node {} --force`",
+                node.name
+            )
+        };
+        return Err(wait(format!("{why}; check that the disk is mounted{last_resort}")));
     }
     let joined = join::join(&without_node(record, old), request, secret, group.now);
     // The last report of a third node at this address may still be fresh.

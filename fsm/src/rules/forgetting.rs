@@ -41,7 +41,7 @@ fn long_dead(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
     let is_due = group.silence(id)? >= limit_ms && group.is_dead(id) && !record.is_sync_member(id);
     let has_others = group.ids().any(|other| group.is_reporting(other));
     (is_due && has_others && leaves_enough(group, id, by_default))
-        .then(|| format!("it has been dead for {}", format_ms(limit_ms)))
+        .then(|| format!("it has been dead for over {}", format_ms(limit_ms)))
 }
 
 /// Whether commits can wait for as many standbys as before. `by_default` is what an unset `number-sync-standbys` needs.

@@ -32,6 +32,7 @@ impl LocalServer {
         if self.exiting().is_some() {
             return None;
         }
+        let logged = self.adoption_error.take();
         match Postmaster::adopt(&self.instance).await {
             Ok(Some(found)) => {
                 tracing::info!(pid = found.pid(), "found the running postmaster {}", found.pid());
@@ -42,7 +43,10 @@ impl LocalServer {
             }
             Ok(None) => None,
             Err(error) => {
-                tracing::warn!("cannot check for a running PostgreSQL: {error}");
+                self.adoption_error = Some(error.to_string());
+                if self.adoption_error != logged {
+                    tracing::warn!("cannot check for a running PostgreSQL: {error}");
+                }
                 None
             }
         }

@@ -34,7 +34,7 @@ const STALE: &str = "this monitor has no connection to a leader, so its answer m
 
 /// Marks a request that another monitor has passed on.
 #[derive(Clone, Copy)]
-struct ForwardedRequest;
+pub(super) struct ForwardedRequest;
 
 /// Replaces the connection of a follower by that of its client.
 pub(super) fn restore_client(

@@ -54,6 +54,7 @@ pub(super) async fn remove(
 pub(super) async fn join(
     service: HttpState,
     Extension(connection): Extension<ClientConnection>,
+    forwarded: Option<Extension<super::forward::ForwardedRequest>>,
     headers: HeaderMap,
     JsonBody(join): JsonBody<MonitorJoin>,
 ) -> HttpResult<Json<JoinedMonitor>> {
@@ -62,7 +63,7 @@ pub(super) async fn join(
             ApiError::new(ErrorReason::HttpsRequired, "a monitor joins only over HTTPS").into()
         );
     }
-    service.check_has_data(&join)?;
+    service.check_has_data(&join, forwarded.is_some())?;
     service.access().admit_monitor(bearer(&headers))?;
     let url = join.urls.first().map_or("", String::as_str);
     let host = crate::certificate::host_of(url).unwrap_or_default();

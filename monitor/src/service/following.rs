@@ -105,10 +105,13 @@ impl MonitorService {
         self.groups.read().unwrap_or_else(PoisonError::into_inner).get(formation).cloned()
     }
 
-    /// Starts or updates the task of a stored group. With other passwords, it may be another formation of the same name.
+    /// Starts or updates the task of a stored group. With other passwords or a later founding, it is another formation of
+    /// the same name.
     pub(super) async fn take_group(&self, store: &RecordStore, stored: StoredGroup) {
         let StoredGroup { record, passwords } = stored;
-        let is_same = |group: &GroupHandle| group.context().passwords.present() == passwords;
+        let is_same = |group: &GroupHandle| {
+            group.context().passwords.present() == passwords && group.founded() == record.founded
+        };
         let former = {
             let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
             let former = groups.get(&record.formation).cloned();

@@ -59,11 +59,19 @@ impl MonitorService {
     }
 
     /// Tells only the founder that this monitor is empty, so that two monitors with different lists cannot both found.
-    pub(crate) fn check_has_data(&self, join: &MonitorJoin) -> Result<(), ApiError> {
+    /// A monitor that forwards the call has data, and the founder would take the answer for that one's.
+    pub(crate) fn check_has_data(
+        &self,
+        join: &MonitorJoin,
+        is_forwarded: bool,
+    ) -> Result<(), ApiError> {
         let Some(founder) = self.several.founder.borrow().clone() else {
             // The obstacle would contain that of the caller in turn.
             return self.store().map(drop).map_err(|_| unavailable("the monitor is starting"));
         };
+        if is_forwarded {
+            return Err(unavailable("it has data, but its leader has returned without any"));
+        }
         let message =
             format!("it is empty, and waits until the monitor at {founder} has reached all peers");
         let is_founder = join.urls.first().is_some_and(|url| is_same_address(url, &founder));

@@ -1,7 +1,7 @@
 //! Machines that return with an empty disk, and members that never return.
 
 use anyhow::{Context as _, Result, ensure};
-use shared::api::GroupStatus;
+use shared::api::{GroupStatus, NodeStatus};
 use shared::ids::NodeId;
 use std::fs;
 use tests::harness::cluster::node_of;
@@ -97,6 +97,33 @@ async fn disks_that_are_not_mounted_give_no_empty_cluster() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_given_up_returns_with_the_longest_log() -> Result<()> {
+    let cluster = start(3).await?;
+    let (primary, behind, ahead) =
+        (cluster.node("node1")?, cluster.node("node2")?, cluster.node("node3")?);
+    behind.kill_all()?;
+    cluster.wait_until("one standby", |it| it.sync.members.len() == 1).await?;
+    primary.sql().await?.run("create table kept as select 1").await?;
+    primary.kill_all()?;
+    ahead.kill_all()?;
+    behind.start_keeper()?;
+    cluster.wait_for_node("node3", "its death", |it| it.health == "bad").await?;
+    cluster.pgtandem(&["drop", "node", "node3", "--force", "--no-wait"]).await?;
+    ahead.start_keeper()?;
+    ensure!(ahead.keeper_ends().await?.code() == Some(6), "{}", ahead.keeper_log()?);
+    ahead.start_keeper()?;
+    let has_advice =
+        |it: &NodeStatus| it.warnings.iter().any(|text| text.contains("candidate-priority 0"));
+    cluster.wait_for_node("node3", "the way to its log", has_advice).await?;
+
+    cluster.perform(&["set", "node", "node2", "candidate-priority", "0"]).await?;
+    cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
+    cluster.wait_until("a primary", |it| it.writable).await?;
+    ahead.sql().await?.run("select from kept").await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_names_leave_neither_members_nor_slots() -> Result<()> {
     let mut cluster = start(3).await?;
     cluster.perform(&["set", "formation", "node-count", "3"]).await?;
@@ -112,8 +139,9 @@ async fn new_names_leave_neither_members_nor_slots() -> Result<()> {
         cluster.wait_until("three members", is_whole).await?;
         ensure!(cluster.settled().await?.number_sync_standbys == 1);
     }
+    // For each other member, one slot retains WAL and one admits its stream.
     for node in cluster.nodes().iter().filter(|node| node.is_up()) {
-        node.sql().await?.wait_until("select count(*) <= 3 from pg_replication_slots").await?;
+        node.sql().await?.wait_until("select count(*) <= 4 from pg_replication_slots").await?;
     }
     let only_used = "select count(*) = 2 from pg_replication_slots where active";
     cluster.primary().await?.sql().await?.wait_until(only_used).await?;

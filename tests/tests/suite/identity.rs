@@ -179,7 +179,7 @@ async fn a_disk_is_taken_from_a_running_host() -> Result<()> {
     let names_cause = |it: &NodeStatus| it.warnings.iter().any(|text| text.contains("its storage"));
     cluster.wait_for_node("node1", "the cause", names_cause).await?;
 
-    std::fs::remove_file(dir.join("data/postmaster.pid"))?;
+    copy(&node.socket_dir(), &dir.join("sock"))?;
     let (name, port, rest) = (node.name().to_owned(), node.port(), node.rest_port());
     let moved = ClonedMachine { dir, name, port, rest };
     let log = cluster.sandbox().root().join("copied.txt");

@@ -113,6 +113,33 @@ async fn peers_wait_for_one_with_other_secrets_and_have_names_in_order() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_empty_peers_found_nothing_beside_one_with_data() -> Result<()> {
+    let cluster = with_three(TestCluster::builder().untraced().prepare()?)?;
+    let mut monitors: Vec<_> = cluster.monitors().collect();
+    monitors.sort_by_key(|monitor| monitor.url());
+    let peers = monitors.iter().map(|monitor| monitor.url()).collect::<Vec<_>>().join(",");
+    let dir = format!("{}/secrets", cluster.sandbox().root().display());
+    ensure!(cluster.pgtandem(&["secrets", "create", &dir]).await?.code == 0);
+    for monitor in &monitors {
+        let file = format!("{dir}/monitor-secrets");
+        monitor.takes_only(&["--peers", &peers, "--secrets", &file]);
+        monitor.start()?;
+    }
+    cluster.monitors_settled().await?;
+    // The third one still takes the founder for its leader, and forwards to it.
+    monitors[..2].iter().try_for_each(|monitor| monitor.lose())?;
+    monitors[..2].iter().try_for_each(|monitor| monitor.start())?;
+    eventually("the cause of the wait", DEADLINE, async || {
+        let log = monitors[0].log()?;
+        ensure!(log.matches("founds the set").count() == 1, "a second set: {log}");
+        let causes = ["its leader has returned without", "needs a majority"];
+        Ok(if causes.iter().any(|cause| log.contains(cause)) { Ok(()) } else { Err(log) })
+    })
+    .await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn monitors_are_added_replaced_and_rescued() -> Result<()> {
     let cluster = with_three(TestCluster::builder().nodes(3).untraced().start().await?)?;
     let [first, second, third] = cluster.monitors().collect::<Vec<_>>()[..] else {
