@@ -25,7 +25,7 @@ monitors:
   tolerations: []
   env: []
 
-# The role and the database that a new cluster begins with.
+# The role and the database that a new cluster begins with. An upgrade cannot change them.
 app:
   user: app
   database: app
@@ -43,8 +43,8 @@ formation:
   forget-after: 1h
 # Settings of PostgreSQL, for `pgtandem config set`. `default` removes one.
 postgresql: {}
-# Lines of pg_hba.conf, for `pgtandem hba add`.
-hba: []
+# A list of lines of pg_hba.conf. It replaces all rules of `pgtandem hba`, even if it is empty.
+hba:
 # Names for the certificates beside those of the two Services.
 certificateNames: []
 
@@ -70,11 +70,19 @@ backup:
     keysSecret: ""
     # The server's authority as PEM, if it is not a public one.
     ca: ""
+  # The name of this cluster below the path. Each new cluster needs its own.
+  stanza: main
   full: 15 2 * * 0
   incremental: 15 2 * * 1-6
   retention: 4
   # Further options of pgBackRest, such as repo1-s3-key-type: web-id.
   options: {}
+
+# A new cluster begins with the backups of another stanza below the same path.
+restore:
+  stanza: ""
+  # Such as 2026-01-31 12:00:00+00. By default all that is archived.
+  toTime: ""
 
 site:
   # Declares this cluster as one of two sites.

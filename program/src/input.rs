@@ -21,6 +21,17 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
+/// Reads the JSON that `command` has printed into a file. The error is a sentence.
+pub fn read_output<T: serde::de::DeserializeOwned>(
+    path: &Path,
+    command: &str,
+) -> Result<T, String> {
+    let unusable = |why: String| format!("cannot use {}: {why}", path.display());
+    let content = read(path).map_err(|error| unusable(error.to_string()))?;
+    serde_json::from_str(String::from_utf8_lossy(&content).trim_start_matches('\u{feff}'))
+        .map_err(|_| unusable(format!("it is not the output of `{command}`")))
+}
+
 /// Reads a value from the first line of standard input.
 pub fn read_line() -> io::Result<String> {
     let mut line = String::new();

@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # What a platform does to a release of the chart. No story has a command of an operator unless it is about one.
 
-# Each story leaves the cluster whole, except the last one.
-STORIES=(compose install switchovers delete drain roll all-pods empty-volumes scale api-down node-off sites
+# Each story leaves the cluster whole.
+STORIES=(compose install values switchovers delete drain roll all-pods empty-volumes scale api-down node-off sites
   monitor-volumes data-volumes)
 
 t() { kn exec "${MONITOR:-db-monitor-0}" -- pgtandem "$@"; }
@@ -47,9 +47,13 @@ without_volumes() {
 install_site() {
   k create namespace "$SITE" >/dev/null
   k label namespace "$SITE" pod-security.kubernetes.io/enforce=restricted >/dev/null
+  install_release --set "site.name=$SITE" "$@"
+}
+
+install_release() {
   within 60 test -s "$LAB/s3.port"
   helm_db install --values "$HERE/values.yaml" --set "backup.s3.port=$(cat "$LAB/s3.port")" \
-    --set-file "backup.s3.ca=$LAB/s3.crt" --set "site.name=$SITE" "$@"
+    --set-file "backup.s3.ca=$LAB/s3.crt" "$@"
 }
 
 story_compose() {
@@ -92,6 +96,17 @@ story_install() {
   client curl --silent --fail --cacert "$LAB/$SITE.crt" --connect-to "localhost:7432:$(of_pod db-monitor-0 status.podIP):7432" \
     https://localhost:7432/metrics | grep -c ^pgtandem_ >/dev/null
   within 60 t check || fail "$(t check)"
+}
+
+story_values() {
+  local first='hostssl app app 192.0.2.1/32 scram-sha-256' last='hostssl app app 192.0.2.0/24 reject'
+  helm_db upgrade --reuse-values --set "hba={$first,$last}"
+  t hba show | tr '\n' ' ' | grep -c "$first.*$last" >/dev/null || fail "the rules are not in order: $(t hba show)"
+  helm_db rollback 1
+  ! t hba show | grep -c "$first" >/dev/null || fail "a rollback has left a rule"
+  ! helm_db upgrade --reuse-values --set app.user=another 2>/dev/null || fail "app.user cannot be changed"
+  kn logs job/db-secrets 2>/dev/null | grep -c 'app.user differs' >/dev/null || fail "$(kn logs job/db-secrets)"
+  kn delete job db-secrets >/dev/null
 }
 
 # Prints when an address first answers /primary for a later epoch.
@@ -203,7 +218,7 @@ story_api_down() {
   local epoch address pod pid back
   begin
   epoch=$(t status --json | jq .epoch) address=$(service db-rw) pod=$(primary)
-  t set node "$(standby)" candidate-priority 60 >/dev/null
+  t set node "$(standby)" candidate-priority 60 >/dev/null 2>&1
   local next node
   next=$(of_pod "$(standby)" status.podIP) node=$(of_pod "$pod" spec.nodeName)
   pid=$(on "$node" pgrep --oldest --exact pgtandem-keeper)
@@ -214,7 +229,7 @@ story_api_down() {
   back=$(now)
   first_answer "$address" "$epoch" >/dev/null
   echo "the Service is right $(since "$back") after the return of the API server"
-  t set node "$(primary)" candidate-priority 50 >/dev/null
+  t set node "$(primary)" candidate-priority 50 >/dev/null 2>&1
   whole
   verdict
 }
@@ -267,11 +282,23 @@ story_monitor_volumes() {
 }
 
 story_data_volumes() {
-  local ids
+  local ids rows segment
+  read_uris
+  rows=$(sql 'select count(*) from ledger')
+  segment=$(kn exec "$(primary)" -- psql -XAtqc 'select pg_walfile_name(pg_switch_wal())')
+  is_archived() { kn exec "$(primary)" -- psql -XAtqc "select 1 from pg_stat_archiver where last_archived_wal >= '$segment'" | grep -c 1; }
+  within 90 is_archived || fail "$segment is not archived"
   ids=$(t status --json | jq --compact-output '[.nodes[].id]')
   without_volumes db-{0,1,2}
   await '([.warnings[] | select(contains("check that the disk is mounted"))] | length) == 3 and all(.nodes[]; .health == "bad")'
   holds "[.nodes[].id] == $ids" || fail "a node was replaced"
   kn exec db-0 -- test ! -e /var/lib/pgtandem/data/PG_VERSION || fail "there is an empty cluster"
   echo "all nodes wait"
+
+  in_hub helm uninstall db --namespace "$SITE" >/dev/null
+  kn delete pvc -l app.kubernetes.io/instance=db >/dev/null
+  install_release --set restore.stanza=main,backup.stanza=second
+  read_uris
+  within 60 reads 'select count(*) from ledger' "$rows" || fail "the backups have $(read_sql 'select count(*) from ledger') of $rows rows"
+  echo "a new cluster has all rows from the backups"
 }

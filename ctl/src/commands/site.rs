@@ -202,11 +202,6 @@ async fn follow(
 }
 
 pub(super) fn read_key(path: &Path) -> Result<SiteKey, CommandFailure> {
-    let unusable = |why: &dyn std::fmt::Display| {
-        let message = format!("cannot use {}: {why}", path.display());
-        CommandFailure::new(CommandExit::Configuration, "site_key", message)
-    };
-    let text = program::input::read(path).map_err(|error| unusable(&error))?;
-    serde_json::from_str(String::from_utf8_lossy(&text).trim_start_matches('\u{feff}'))
-        .map_err(|_| unusable(&"it is not the output of `pgtandem-keeper site-key`"))
+    program::input::read_output(path, "pgtandem-keeper site-key")
+        .map_err(|message| CommandFailure::new(CommandExit::Configuration, "site_key", message))
 }

@@ -92,6 +92,10 @@ template:
       prometheus.io/scrape: "true"
       prometheus.io/port: {{ eq .part "nodes" | ternary "8008" "7432" | quote }}
       prometheus.io/scheme: {{ eq .part "nodes" | ternary "http" "https" }}
+      {{- if eq .part "nodes" }}
+      # A pod reads the keys at its start, so new ones replace it.
+      checksum/s3: {{ pick $root.Values.backup.s3 "accessKey" "secretKey" | toJson | sha256sum }}
+      {{- end }}
       kubectl.kubernetes.io/default-container: {{ eq .part "nodes" | ternary "keeper" "monitor" }}
   spec:
     {{- include "pgtandem.pod" $root | nindent 4 }}

@@ -25,3 +25,9 @@
 {{- if and $values.site.key (not (and $values.site.name $values.backup.s3.path (or $values.app.password $values.app.passwordSecret))) }}
 {{- fail "a standby site needs site.name, and from the other site backup.s3.path and app.password or app.passwordSecret" }}
 {{- end }}
+{{- if and $values.restore.toTime (not $values.restore.stanza) }}
+{{- fail "restore.toTime needs restore.stanza; `pgtandem restore` sets a running cluster back" }}
+{{- end }}
+{{- if and $values.restore.stanza (or (not $values.backup.s3.bucket) (eq $values.restore.stanza $values.backup.stanza)) }}
+{{- fail "restore.stanza needs backup.s3, and another backup.stanza for the new cluster" }}
+{{- end }}

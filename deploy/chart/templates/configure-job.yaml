@@ -24,8 +24,8 @@ apply config unset {{ include "pgtandem.word" $key }}
 {{- with $assignments }}
 apply config set{{ . }}
 {{- end }}
-{{- range .Values.hba }}
-apply hba add {{ include "pgtandem.word" . }}
+{{- if kindIs "slice" .Values.hba }}
+replace_hba{{ range .Values.hba }} {{ include "pgtandem.word" . }}{{ end }}
 {{- end }}
 {{- with .Values.site.name }}
 declare_site {{ include "pgtandem.word" . }}
@@ -52,11 +52,13 @@ spec:
       terminationGracePeriodSeconds: 1
       nodeSelector: {{ toJson .Values.monitors.nodeSelector }}
       tolerations: {{ toJson .Values.monitors.tolerations }}
+      volumes: [{name: scratch, emptyDir: {}}]
       containers:
         - name: configure
           {{- include "pgtandem.container" . | nindent 10 }}
           {{- include "pgtandem.script" (include "pgtandem.configure" .) | nindent 10 }}
           resources: {{ toJson .Values.monitors.resources }}
+          volumeMounts: [{name: scratch, mountPath: /tmp}]
           env:
             - {name: PGTANDEM_USER, value: helm}
             - {name: PGTANDEM_MONITOR, value: {{ include "pgtandem.monitorUrls" . | quote }}}

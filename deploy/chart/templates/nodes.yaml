@@ -43,7 +43,13 @@ spec:
             - name: PGTANDEM_APP_PASSWORD
               valueFrom: {secretKeyRef: {name: {{ .Release.Name }}-app, key: password}}
             {{- if $s3.bucket }}
-            - {name: PGTANDEM_PGBACKREST_STANZA, value: main}
+            - {name: PGTANDEM_PGBACKREST_STANZA, value: {{ .Values.backup.stanza | quote }}}
+            {{- with .Values.restore.stanza }}
+            - {name: PGTANDEM_RESTORE_STANZA, value: {{ quote . }}}
+            {{- end }}
+            {{- with .Values.restore.toTime }}
+            - {name: PGTANDEM_RESTORE_TO_TIME, value: {{ quote . }}}
+            {{- end }}
             {{- $options := dict
               "repo1-type" "s3"
               "repo1-s3-bucket" $s3.bucket

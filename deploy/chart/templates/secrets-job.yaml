@@ -48,7 +48,7 @@ metadata:
   name: {{ .Release.Name }}-secrets
   {{- include "pgtandem.before" (dict "root" . "weight" 1) | nindent 2 }}
 spec:
-  backoffLimit: 2
+  backoffLimit: 0
   template:
     spec:
       {{- include "pgtandem.pod" . | nindent 6 }}

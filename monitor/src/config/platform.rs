@@ -79,13 +79,8 @@ impl PlatformOptions {
 }
 
 fn standby_site(name: &FormationId, path: &Path) -> Result<FollowSite, MonitorConfigError> {
-    let unusable = |why: &dyn std::fmt::Display| {
-        MonitorConfigError::File(format!("cannot use {}: {why}", path.display()))
-    };
-    let content = program::input::read(path).map_err(|error| unusable(&error))?;
-    let text = String::from_utf8_lossy(&content);
-    let key: SiteKey = serde_json::from_str(text.trim_start_matches('\u{feff}'))
-        .map_err(|_| unusable(&"it is not the output of `pgtandem-keeper site-key`"))?;
+    let key: SiteKey = program::input::read_output(path, "pgtandem-keeper site-key")
+        .map_err(MonitorConfigError::File)?;
     if key.site == name.as_str() {
         let message = format!("both sites have the name {name}: choose another --standby-site");
         return Err(MonitorConfigError::Value(message));
