@@ -4,4 +4,4 @@ description: PostgreSQL with automatic failover
 type: application
 version: 0.3.0
 appVersion: 0.3.0
-kubeVersion: ">=1.27.0-0"
+kubeVersion: ">=1.29.0-0"

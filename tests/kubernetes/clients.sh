@@ -2,7 +2,7 @@
 # The applications of the stories. They use the URIs of the chart's Secret, from the network of a node.
 
 # The namespace of the release, and the node whose network the clients use.
-SITE=tokyo
+SITE=${SITE:-tokyo}
 CLIENT=n1
 CLIENTS=()
 

@@ -102,7 +102,7 @@ story_values() {
   local first='hostssl app app 192.0.2.1/32 scram-sha-256' last='hostssl app app 192.0.2.0/24 reject'
   helm_db upgrade --reuse-values --set "hba={$first,$last}"
   t hba show | tr '\n' ' ' | grep -c "$first.*$last" >/dev/null || fail "the rules are not in order: $(t hba show)"
-  helm_db rollback 1
+  in_hub helm rollback db 1 --namespace "$SITE" >/dev/null
   ! t hba show | grep -c "$first" >/dev/null || fail "a rollback has left a rule"
   ! helm_db upgrade --reuse-values --set app.user=another 2>/dev/null || fail "app.user cannot be changed"
   kn logs job/db-secrets 2>/dev/null | grep -c 'app.user differs' >/dev/null || fail "$(kn logs job/db-secrets)"

@@ -111,8 +111,16 @@ template:
         labelSelector:
           matchLabels: {{- include "pgtandem.selector" $ | nindent 12 }}
       {{- end }}
-    {{- if eq $root.Values.zones.source "node" }}
     initContainers:
+      {{- if eq .part "nodes" }}
+      # A Service may lead here for a second after a handover. While the address lives, a client is refused at once.
+      - name: linger
+        {{- include "pgtandem.container" $root | nindent 8 }}
+        {{- include "pgtandem.script" "trap 'sleep 2; exit 0' TERM; sleep infinity & wait" | nindent 8 }}
+        restartPolicy: Always
+        resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {cpu: 10m, memory: 16Mi}}
+      {{- end }}
+    {{- if eq $root.Values.zones.source "node" }}
       - name: zone
         {{- include "pgtandem.container" $root | nindent 8 }}
         {{- include "pgtandem.script" ($root.Files.Get "files/read-zone") | nindent 8 }}

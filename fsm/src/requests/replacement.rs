@@ -32,16 +32,7 @@ pub fn join(
         return Err(wait(format!("it is not found dead at {}:{}", node.host, node.port)));
     }
     if let Some(why) = group.why_needed(old) {
-        // While it is a member, its log counts in an election if the disk turns up.
-        let has_copy = |id| group.is_reporting(id) && group.report(id).is_some_and(has_data);
-        let last_resort = if group.ids().any(|id| id != old && has_copy(id)) {
-            String::new()
-        } else {
-            format!(
-                "; if all disks are lost, give it up with `pgtandem drop node {} --force`",
-                node.name
-            )
-        };
+        let last_resort = last_resort(group, old);
         return Err(wait(format!("{why}; check that the disk is mounted{last_resort}")));
     }
     let joined = join::join(&without_node(record, old), request, secret, group.now);
@@ -60,6 +51,24 @@ pub fn join(
         Box::new(record.decide(next, vec![note], group.now))
     });
     Ok(AcceptedJoin { node: id, decision })
+}
+
+/// What to do if the disk does not turn up. While the node is a member, its log still counts in an election, so it is not
+/// to be dropped as long as another one has data.
+fn last_resort(group: &GroupSnapshot<'_>, old: NodeId) -> String {
+    let has_copy = |id| group.is_reporting(id) && group.report(id).is_some_and(has_data);
+    if group.ids().any(|id| id != old && has_copy(id)) {
+        return String::new();
+    }
+    let backups = if group.record.archive.is_some() {
+        "start a new formation from the backups, or "
+    } else {
+        ""
+    };
+    format!(
+        "; if all disks are lost, {backups}begin an empty cluster with `pgtandem drop node {} --force`",
+        group.record.name_of(old)
+    )
 }
 
 /// The name comes first: a platform may give the address to another machine while its member restarts.
