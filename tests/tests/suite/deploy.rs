@@ -1,4 +1,4 @@
-//! Compares the files in `deploy/` with the programs, since there is no container engine here to run them.
+//! Compares the files in `deploy/` with the programs. `make test-kubernetes` runs them.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_yaml_ng::Value;
@@ -72,8 +72,8 @@ fn unit(service: &Value) -> Result<String> {
     for (name, value) in service["environment"].as_mapping().context("no environment")? {
         let name = name.as_str().context("no name")?;
         ensure!(known.contains(name), "{program} knows no {name}, but {known:?}");
-        // The file does not exist before the cluster runs.
-        if name != "PGTANDEM_CONFIG" {
+        // The file does not exist before the cluster runs, and a unit may not have the application's password.
+        if name != "PGTANDEM_CONFIG" && !name.starts_with("PGTANDEM_APP_") {
             print.env(name, value.as_str().context("no value")?);
         }
     }
