@@ -68,7 +68,7 @@ fn each_is_switched_off_in_turn() -> Result<()> {
     })
 }
 
-#[expect(clippy::print_stdout, reason = "the figure is for whoever runs the test")]
+#[expect(clippy::print_stdout, reason = "what was measured")]
 async fn switch_off(cluster: &TestCluster, workload: &ClientWorkload, zone: &str) -> Result<()> {
     cluster.settled().await?;
     ensure!(outcome_without(cluster, zone).await? == "would_take_writes");
