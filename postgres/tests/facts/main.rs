@@ -34,11 +34,27 @@ macro_rules! fact {
     };
 }
 
+/// The same for a fact about an upgrade from 15 to 18. The test is named after the old version.
+macro_rules! upgrade_fact {
+    ($name:ident, $says:literal) => {
+        mod $name {
+            #[tokio::test]
+            async fn on_15() {
+                crate::stage::observe(15, "17 (major upgrades)", $says, super::$name).await;
+            }
+        }
+    };
+}
+
 mod commit;
 mod contents;
 #[path = "../real/harness.rs"]
 mod harness;
 mod log_end;
+mod major_upgrade;
+mod major_upgrade_control;
+mod major_upgrade_logical;
+mod major_upgrade_stage;
 mod node;
 mod processes;
 mod replay_mark;
