@@ -8,7 +8,9 @@ use serde_json::json;
 use shared::ids::Ticket;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 /// Where the kubelet mounts the service account.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -16,14 +18,39 @@ const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The annotation with the [`SliceAuthor`].
 const ANNOTATION: &str = "pgtandem/ticket";
 
-/// A request takes milliseconds. A longer one is probably on a connection to a lost server.
-const LIMIT: Duration = Duration::from_secs(2);
+/// A request usually takes milliseconds. A longer one is probably on a connection to a lost server.
+const SHORTEST_LIMIT: Duration = Duration::from_secs(2);
+
+/// The API server itself ends a request after a minute.
+const LONGEST_LIMIT: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug)]
 pub(crate) struct KubernetesApi {
     http: reqwest::Client,
     /// The URL of the slices of this namespace.
     slices: String,
+    account: PathBuf,
+    /// Separate, since a slow etcd may delay only the writes, and each retry begins with a read.
+    read_limit: RequestLimit,
+    write_limit: RequestLimit,
+}
+
+/// The time limit of a kind of request: twice as long as the last one took, until its answer or its timeout.
+#[derive(Clone, Debug)]
+struct RequestLimit(watch::Sender<Duration>);
+
+impl RequestLimit {
+    fn new() -> Self {
+        Self(watch::Sender::new(SHORTEST_LIMIT))
+    }
+
+    fn get(&self) -> Duration {
+        *self.0.borrow()
+    }
+
+    fn follow(&self, taken: Duration) {
+        self.0.send_replace(taken.saturating_mul(2).clamp(SHORTEST_LIMIT, LONGEST_LIMIT));
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -93,17 +120,24 @@ impl KubernetesApi {
         let variable = |name| std::env::var(name).map_err(|_| format!("{name} is not set"));
         let host = variable("KUBERNETES_SERVICE_HOST")?;
         let port = variable("KUBERNETES_SERVICE_PORT")?.parse().unwrap_or(443);
-        let (server, namespace) = (shared::host::host_port(&host, port), of_account("namespace")?);
-        let http = net::trust::foreign_client(&of_account("ca.crt")?).map_err(|it| in_full(&it))?;
+        let (server, account) = (shared::host::host_port(&host, port), Path::new(ACCOUNT));
+        let (namespace, authority) =
+            (of_account(account, "namespace")?, of_account(account, "ca.crt")?);
+        let http = net::trust::foreign_client(&authority).map_err(|it| in_full(&it))?;
         let http = http.no_proxy().build().map_err(|it| in_full(&it))?;
         let slices = format!(
             "https://{server}/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"
         );
-        Ok(Self { http, slices })
+        Ok(Self::new(http, slices, account))
+    }
+
+    fn new(http: reqwest::Client, slices: String, account: &Path) -> Self {
+        let (read_limit, write_limit) = (RequestLimit::new(), RequestLimit::new());
+        Self { http, slices, account: account.to_owned(), read_limit, write_limit }
     }
 
     pub(super) async fn read(&self, name: &str) -> Result<EndpointSlice, String> {
-        send(self.http.get(format!("{}/{name}", self.slices))).await
+        self.send(self.http.get(format!("{}/{name}", self.slices)), &self.read_limit).await
     }
 
     /// Fails if the slice has changed since it was read.
@@ -124,34 +158,81 @@ impl KubernetesApi {
             "endpoints": hosts.iter().map(endpoint).collect::<Vec<_>>(),
         });
         let request = self.http.patch(format!("{}/{name}?fieldManager=pgtandem", self.slices));
-        send(request.header("content-type", "application/merge-patch+json").body(patch.to_string()))
-            .await
+        let request = request.header("content-type", "application/merge-patch+json");
+        self.send(request.body(patch.to_string()), &self.write_limit).await
+    }
+
+    /// The kubelet replaces the token regularly, so it is read for each request.
+    async fn send(
+        &self,
+        request: RequestBuilder,
+        limit: &RequestLimit,
+    ) -> Result<EndpointSlice, String> {
+        let request = request.bearer_auth(of_account(&self.account, "token")?);
+        let began = Instant::now();
+        let failed = |error: reqwest::Error| {
+            if error.is_timeout() {
+                limit.follow(began.elapsed());
+            }
+            in_full(&error.without_url())
+        };
+        let answer = request.timeout(limit.get()).send().await;
+        let answer =
+            answer.map_err(|error| format!("cannot reach the API server: {}", failed(error)))?;
+        let status = answer.status();
+        // A quick refusal does not show how long the work takes.
+        if !status.is_success() {
+            let refusal = answer.json::<ApiRefusal>().await;
+            return Err(refusal.map_or_else(|_| status.to_string(), |it| it.message));
+        }
+        let slice = answer.json().await.map_err(failed)?;
+        limit.follow(began.elapsed());
+        Ok(slice)
     }
 }
 
-/// The kubelet replaces the token regularly, so it is read for each request.
-async fn send(request: RequestBuilder) -> Result<EndpointSlice, String> {
-    let failed = |error: reqwest::Error| in_full(&error.without_url());
-    let answer = request.bearer_auth(of_account("token")?).timeout(LIMIT).send().await;
-    let answer =
-        answer.map_err(|error| format!("cannot reach the API server: {}", failed(error)))?;
-    if answer.status().is_success() {
-        return answer.json().await.map_err(failed);
-    }
-    let status = answer.status();
-    Err(answer.json::<ApiRefusal>().await.map_or_else(|_| status.to_string(), |it| it.message))
-}
-
-fn of_account(file: &str) -> Result<String, String> {
-    let path = format!("{ACCOUNT}/{file}");
-    let text =
-        std::fs::read_to_string(&path).map_err(|error| format!("cannot read {path}: {error}"));
-    Ok(text?.trim().to_owned())
+fn of_account(account: &Path, file: &str) -> Result<String, String> {
+    let path = account.join(file);
+    let text = std::fs::read_to_string(&path);
+    Ok(text.map_err(|error| format!("cannot read {}: {error}", path.display()))?.trim().to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use axum::routing::get;
+
+    #[tokio::test]
+    async fn a_slow_api_server_is_followed() {
+        let answer = async |is_slow: bool| {
+            if is_slow {
+                tokio::time::sleep(SHORTEST_LIMIT + Duration::from_millis(300)).await;
+            }
+            axum::Json(json!({ "metadata": { "resourceVersion": "9" }, "addressType": "IPv4" }))
+        };
+        let routes = axum::Router::new()
+            .route("/slow", get(move || answer(true)).patch(move || answer(true)))
+            .route("/quick", get(move || answer(false)).patch(move || answer(false)));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(axum::serve(listener, routes).into_future());
+        let account = tempfile::tempdir().unwrap();
+        std::fs::write(account.path().join("token"), "token").unwrap();
+        let http = net::trust::TrustedAuthorities::from_iter(None).web_client().unwrap();
+        let http = http.no_proxy().build().unwrap();
+        let api = KubernetesApi::new(http, url, account.path());
+
+        assert!(api.read("slow").await.is_err());
+        api.read("slow").await.unwrap();
+        let (hosts, author) = (BTreeSet::new(), SliceAuthor { cluster: None, ticket: Ticket(1) });
+        let update = async |name: &str| {
+            api.write(name, &api.read("quick").await.unwrap(), &hosts, &author).await
+        };
+        assert!(update("slow").await.is_err());
+        update("slow").await.expect("a quick read does not shorten the limit of writes");
+        update("quick").await.unwrap();
+        assert_eq!([api.read_limit.get(), api.write_limit.get()], [SHORTEST_LIMIT; 2]);
+    }
 
     fn needs(host: &str, cluster: Option<&str>, ticket: u64) -> Result<bool, String> {
         let slice: EndpointSlice = serde_json::from_value(json!({
