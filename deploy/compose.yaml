@@ -48,7 +48,7 @@ services:
       PGTANDEM_DATA_DIR: /var/lib/pgtandem/monitor
       PGTANDEM_ADVERTISE: https://172.30.78.10:7432
     restart: always
-    stop_grace_period: 60s
+    stop_grace_period: 70s
     healthcheck:
       test: [CMD, curl, --fail, --silent, --output, /dev/null, "http://127.0.0.1:7432/readyz"]
       interval: 5s

@@ -1,7 +1,9 @@
 //! Runs the monitor: from a configuration to a serving process, until its shutdown.
 
 mod error;
+mod export;
 mod join;
+mod major;
 mod prepare;
 
 pub use error::MonitorRunError;
@@ -14,8 +16,8 @@ use crate::http;
 use crate::service::{MonitorService, ProcessIdentity, TRANSFER_LIMIT};
 use crate::store::RecordStore;
 use error::cause;
+use export::{EXPORT_LIMIT, ExportFile};
 use net::server::{ConnectionLimits, WebServer};
-use postgres::embedded::EmbeddedServer;
 use program::notify::NotifyLine;
 use program::thread::OwnThread;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -32,9 +34,12 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(5);
 /// The time limit for each stop mode of the embedded PostgreSQL, in a planned stop and in an immediate one.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const STOP_NOW_TIMEOUT: Duration = Duration::from_millis(200);
-/// The longest planned stop: a change of the leader, the connections, and three stop modes of the embedded PostgreSQL.
-pub(crate) const LONGEST_STOP: Duration =
-    TRANSFER_LIMIT.saturating_add(CLOSE_LIMIT).saturating_add(STOP_TIMEOUT.saturating_mul(3));
+/// The longest planned stop: a change of the leader, the connections, the export, and three stop modes of the
+/// embedded PostgreSQL.
+pub(crate) const LONGEST_STOP: Duration = TRANSFER_LIMIT
+    .saturating_add(CLOSE_LIMIT)
+    .saturating_add(EXPORT_LIMIT)
+    .saturating_add(STOP_TIMEOUT.saturating_mul(3));
 /// The delay before an external database is tried again: initial and maximum.
 const RETRY: RetryDelays = RetryDelays::from_millis(200, 5000);
 /// Longer than clients keep an idle connection, so that none is closed while a client begins to use it.
@@ -81,10 +86,11 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
     });
     // Heartbeats and commits must not wait behind the work of thousands of groups.
     let thread = OwnThread::start("commits")?;
+    let store = thread.create(|| prepare::store(&config, embedded.as_deref()))?;
     let mut peers = thread.spawn(Arc::clone(&service).run_peers_loop());
     let ended = tokio::select! {
         excluded = &mut peers => Err(excluded.map_or(MonitorRunError::Broken, Into::into)),
-        ended = work(&config, &service, embedded.as_deref(), &thread, &mut line) => ended.map(|()| StopRequest::Planned),
+        ended = work(&config, &service, store.clone(), &thread, &mut line) => ended.map(|()| StopRequest::Planned),
         ended = &mut server => ended.map(|()| StopRequest::Planned).map_err(|_| MonitorRunError::Broken),
         stop = signals.stop(&service) => Ok(stop),
     };
@@ -104,8 +110,12 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
     }
     peers.abort();
     if let Some(embedded) = embedded {
-        let planned = matches!(ended, Ok(StopRequest::Planned));
-        embedded.stop(if planned { STOP_TIMEOUT } else { STOP_NOW_TIMEOUT }).await?;
+        if matches!(ended, Ok(StopRequest::Planned)) {
+            let export = ExportFile::in_dir(&config.data_dir);
+            export.write_and_stop(&store, &embedded, EXPORT_LIMIT).await?;
+        } else {
+            embedded.stop(STOP_NOW_TIMEOUT).await?;
+        }
     }
     if let Some(supervised) = supervised {
         supervised.abort();
@@ -166,11 +176,10 @@ fn most_connections() -> usize {
 async fn work(
     config: &MonitorConfig,
     service: &Arc<MonitorService>,
-    embedded: Option<&EmbeddedServer>,
+    store: RecordStore,
     thread: &OwnThread,
     line: &mut NotifyLine,
 ) -> Result<(), MonitorRunError> {
-    let store = thread.create(|| prepare::store(config, embedded))?;
     Box::pin(open(service, store, config)).await?;
     join::copied(service, config).await;
     tracing::info!("ready");

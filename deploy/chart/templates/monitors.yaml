@@ -7,7 +7,7 @@ metadata:
   labels: {{- include "pgtandem.labels" . | nindent 4 }}
 spec:
   {{- include "pgtandem.statefulSet" $part | nindent 2 }}
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 70
       volumes:
         {{- include "pgtandem.volumes" . | nindent 8 }}
         - name: secrets

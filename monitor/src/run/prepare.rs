@@ -1,7 +1,9 @@
 //! Prepares what the monitor needs to run: its directory, its database, the schema.
 
+use super::MonitorRunError;
+use super::export::{COMMAND_LIMIT, ExportFile};
 use super::join::found;
-use super::{MonitorRunError, STOP_TIMEOUT};
+use super::major::{self, MajorChange};
 use crate::config::{DatabaseChoice, MonitorConfig};
 use crate::lock::{self, DirectoryLock, LockError};
 use crate::service::create_first;
@@ -52,35 +54,52 @@ pub async fn prepare(config: &MonitorConfig) -> Result<PreparedMonitor, MonitorR
         Ok::<_, MonitorRunError>(create_first(&store, config.settings.clone(), site).await?)
     };
     let created = prepared.await;
-    if let Some(embedded) = embedded {
-        embedded.stop(STOP_TIMEOUT).await?;
-    }
+    stop(config, &store, embedded.as_deref()).await?;
     Ok(if created? { PreparedMonitor::New } else { PreparedMonitor::Already })
 }
 
 /// Makes a stopped monitor the only one. Returns how many formations its next start rebuilds from their keepers.
 pub async fn rescue(config: &MonitorConfig) -> Result<usize, MonitorRunError> {
-    let empty = || {
-        let why = "it has no data of a monitor; if all directories are lost, use `pgtandem-monitor run --adopt`";
-        MonitorRunError::data_dir(config, why)
-    };
     let is_embedded = matches!(config.database, DatabaseChoice::Embedded { .. });
-    if is_embedded && !config.data_dir.join("pgdata").exists() {
-        return Err(empty());
+    let has_export = ExportFile::in_dir(&config.data_dir).path().exists();
+    if is_embedded && !config.data_dir.join("pgdata").exists() && !has_export {
+        return Err(without_data(config));
     }
     let _lock = data_dir(config)?;
+    if let Some(programs) = programs(config).await?
+        && let Some(change) = MajorChange::find(config, &programs).await?
+    {
+        return Box::pin(change.rescue(&owner(config)?)).await;
+    }
     let embedded = embedded(config).await?;
     let store = store(config, embedded.as_deref())?;
-    let rescued = async {
-        store.find_primary().await;
-        migrate(&store).await?;
-        if store.has_data().await? { Ok(store.rescue().await?) } else { Err(empty()) }
-    };
-    let rescued = rescued.await;
-    if let Some(embedded) = embedded {
-        embedded.stop(STOP_TIMEOUT).await?;
-    }
+    let rescued = rescue_store(&store, config).await;
+    stop(config, &store, embedded.as_deref()).await?;
     rescued
+}
+
+pub(super) async fn rescue_store(
+    store: &RecordStore,
+    config: &MonitorConfig,
+) -> Result<usize, MonitorRunError> {
+    store.find_primary().await;
+    migrate(store).await?;
+    if store.has_data().await? { Ok(store.rescue().await?) } else { Err(without_data(config)) }
+}
+
+fn without_data(config: &MonitorConfig) -> MonitorRunError {
+    let why = "it has no data of a monitor; if all directories are lost, use `pgtandem-monitor run --adopt`";
+    MonitorRunError::data_dir(config, why)
+}
+
+/// The start of the embedded PostgreSQL has made the export stale, so each command writes a new one.
+async fn stop(
+    config: &MonitorConfig,
+    store: &RecordStore,
+    embedded: Option<&EmbeddedServer>,
+) -> Result<(), MonitorRunError> {
+    let Some(embedded) = embedded else { return Ok(()) };
+    ExportFile::in_dir(&config.data_dir).write_and_stop(store, embedded, COMMAND_LIMIT).await
 }
 
 /// Monitors on a shared database start one after the other: the next waits until the result is dropped.
@@ -158,17 +177,31 @@ fn owner(config: &MonitorConfig) -> Result<SystemUser, MonitorRunError> {
     }
 }
 
+/// The programs for the embedded PostgreSQL, if it is configured. They depend on `pgdata`, so that is settled first.
+async fn programs(config: &MonitorConfig) -> Result<Option<ProgramDirectory>, MonitorRunError> {
+    let DatabaseChoice::Embedded { bin_dir, .. } = &config.database else { return Ok(None) };
+    major::recover(config).await?;
+    let data = EmbeddedServer::data_dir_in(&config.data_dir);
+    let programs = ProgramDirectory::find_for(&data, bin_dir.as_deref());
+    programs.map(Some).map_err(|error| MonitorRunError::Programs(error.to_string()))
+}
+
 /// Starts or adopts the embedded PostgreSQL, if it is configured.
 pub(super) async fn embedded(
     config: &MonitorConfig,
 ) -> Result<Option<Arc<EmbeddedServer>>, MonitorRunError> {
-    let DatabaseChoice::Embedded { bin_dir, .. } = &config.database else { return Ok(None) };
+    let Some(programs) = programs(config).await? else { return Ok(None) };
     let data = EmbeddedServer::data_dir_in(&config.data_dir);
-    let programs = ProgramDirectory::find_for(&data, bin_dir.as_deref())
-        .map_err(|error| MonitorRunError::Programs(error.to_string()))?;
     durable::restrict(data.path(), 0o700)
+        .and_then(|()| durable::restrict(&ExportFile::in_dir(&config.data_dir).path(), 0o600))
         .map_err(|error| MonitorRunError::data_dir(config, &error))?;
     let owner = owner(config)?;
+    // Without `pgdata` this is a new monitor: only a rescue uses an export alone.
+    if data.path().exists()
+        && let Some(change) = MajorChange::find(config, &programs).await?
+    {
+        Box::pin(change.load(&owner)).await?;
+    }
     let embedded = EmbeddedServer::open(&config.data_dir, programs, Some(owner)).await?;
     tracing::info!(pid = embedded.pid(), "the monitor's own PostgreSQL is ready");
     Ok(Some(Arc::new(embedded)))

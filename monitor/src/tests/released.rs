@@ -48,6 +48,25 @@ async fn each_has_its_members_and_a_log_that_can_be_read() {
 }
 
 #[tokio::test]
+async fn an_export_of_an_older_schema_is_loaded_and_migrated() {
+    let (old, new) = tokio::join!(TestDatabase::start(), TestDatabase::start());
+    run(&old, include_str!("../../../tests/released/6a19d26/monitor.sql")).await;
+    run(&old, "CREATE TABLE pgtandem.\"of an operator\" AS SELECT 1").await;
+    let (closed, mut export) = (old.store(), Vec::new());
+    let mut session = sqlx::PgConnection::connect(&old.embedded.url()).await.unwrap();
+    closed.close_and_export(&mut export).await.unwrap();
+    assert!(closed.ping().await.is_err() && session.ping().await.is_err(), "a write may follow");
+
+    let store = new.store();
+    let newer = store.load_export(&mut b"schema 1000\n".as_slice()).await.unwrap_err();
+    assert!(newer.to_string().contains("a newer monitor"), "{newer}");
+    store.load_export(&mut export.as_slice()).await.unwrap();
+    let applied = store.migrate().await.unwrap();
+    assert!(!applied.is_empty() && applied == old.store().migrate().await.unwrap());
+    assert_eq!(store.load().await.unwrap()[0].record, old.store().load().await.unwrap()[0].record);
+}
+
+#[tokio::test]
 async fn the_group_is_served_to_the_same_tokens_by_the_same_authority() {
     let database = restored(released!("mon1/monitor.sql")).await;
     // Without the other two, it serves only if it has no log.

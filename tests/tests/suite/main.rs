@@ -46,6 +46,7 @@ mod metrics;
 mod monitor;
 mod monitor_members;
 mod monitor_networks;
+mod monitor_versions;
 mod monitors;
 mod moved_monitor;
 mod neighbours;
