@@ -42,6 +42,7 @@ mod sync;
 mod timelines;
 mod tls;
 mod token;
+mod upgrade;
 mod uri;
 mod watch;
 
@@ -101,6 +102,7 @@ commands! {
         Resume(resume::ResumeCommand),
         Restart(restart::RestartCommand) "--all",
         Reinit(reinit::ReinitCommand) "node2",
+        Upgrade(upgrade::UpgradeCommand) "--to 18 --dry-run" "--to 18" "finish" "--minor",
         Drop(drop::DropCommand) "node node3",
         Accept(accept::AcceptCommand),
         Cancel(cancel::CancelCommand),

@@ -11,6 +11,7 @@ mod sites;
 pub mod status;
 mod summary;
 pub mod timelines;
+pub(crate) mod upgrade;
 
 pub use blockers::blockers;
 pub(crate) use blockers::why_not_replaced;
@@ -74,6 +75,12 @@ fn explain_phase(record: &GroupRecord) -> String {
                 .to_owned()
         }
         GroupPhase::Serving => format!("{name} is the primary of epoch {}", record.epoch),
+        GroupPhase::Electing(_) if let Some(upgrade) = record.versions.in_outage() => {
+            format!(
+                "{name} stops taking writes for the upgrade to PostgreSQL {}",
+                upgrade.options.to
+            )
+        }
         GroupPhase::Electing(election) if election.drains() => {
             format!("{name} is stopping so that another node can take over ({})", election.cause)
         }
@@ -152,7 +159,9 @@ fn explain_node(group: &GroupSnapshot<'_>, id: NodeId) -> Vec<String> {
     }
     let failed = group.failed_conditions(id).into_iter().map(|failed| failed.text);
     sentences.extend(failed.chain(group.further_rule(id)).map(|text| format!("{name}: {text}")));
-    let limits = [priority(group, id), maintenance(group, id)];
+    let is_kept = group.record.versions.keeps(id);
+    sentences.extend(if is_kept { crate::rules::upgrade::kept_advice(group.record) } else { None });
+    let limits = [priority(group, id), if is_kept { None } else { maintenance(group, id) }];
     sentences.extend(limits.into_iter().flatten().map(|why| why.describe(name)));
     if !node.preferences.replication_quorum {
         sentences.push(format!("commits never wait for {name}: its replication quorum is false"));

@@ -24,6 +24,7 @@ pub mod snapshot;
 pub(crate) mod stuck;
 pub mod sync;
 pub mod timings;
+mod upgrade;
 pub mod view;
 mod zones;
 

@@ -19,11 +19,13 @@ pub mod sites;
 pub mod standby;
 mod step;
 mod strays;
+mod upgrade;
 pub mod view;
 
 pub use plan::plan;
 pub use report::report;
 pub use step::{NextAction, NodePlan, PlanStep, STEP_TABLE, StepKind, StepRow};
+pub use upgrade::UpgradeView;
 pub use view::{
     ArchiveState, ConfiguredUpstream, HookAnswer, LocalData, LocalView, LogEnd, ManagedFile,
     PostmasterState, ReplayStall, ServerFault, ServerState, StopCheckpoint, SyncProgress,

@@ -25,6 +25,7 @@ use histories::TwoHistories;
 use serde_json::{Value, json};
 use shared::history::EpochStart;
 use shared::ids::{Epoch, NodeId};
+use shared::report::DataState;
 use shared::spec::SyncSpec;
 use state::{RecoveredState, ReportingKeeper};
 use std::collections::BTreeSet;
@@ -148,7 +149,7 @@ fn serve(state: &RecoveredState<'_>, primary: &ReportingKeeper<'_>, now: Now) ->
         next.confirmed = Some(spec.generation);
         return next;
     }
-    add_asynchronous_specs(&mut next, state.members.keys().copied());
+    add_asynchronous_specs(&mut next, state);
     let mut terms = asynchronous_spec(&mut next, primary.id);
     if let Some(spec) = primary.saved.assignment.goal.spec() {
         let standbys = spec.standbys.iter().copied().filter(|id| next.nodes.contains_key(id));
@@ -167,13 +168,19 @@ fn elect(state: &RecoveredState<'_>, now: Now) -> GroupRecord {
     let mut next = base(state, now);
     next.primary = state.elected();
     next.phase = GroupPhase::Electing(ElectionState::because("adopted"));
-    add_asynchronous_specs(&mut next, state.members.keys().copied());
+    add_asynchronous_specs(&mut next, state);
     next
 }
 
-/// Adds a spec for each node that may have acknowledged commits alone.
-fn add_asynchronous_specs(next: &mut GroupRecord, nodes: impl IntoIterator<Item = NodeId>) {
-    for id in nodes {
+/// Adds a spec for each node that may have acknowledged commits alone. One with another version has not served with the
+/// present one.
+fn add_asynchronous_specs(next: &mut GroupRecord, state: &RecoveredState<'_>) {
+    let former = next.versions.former_systems.clone();
+    let has_other_version = |id: &NodeId| {
+        let data = state.keepers.get(id).map(|keeper| keeper.report.data);
+        matches!(data, Some(DataState::Present { system_identifier }) if former.contains(&system_identifier))
+    };
+    for id in state.members.keys().copied().filter(|id| !has_other_version(id)) {
         let spec = asynchronous_spec(next, id);
         next.specs.push(spec);
     }
@@ -208,6 +215,8 @@ fn base(state: &RecoveredState<'_>, now: Now) -> GroupRecord {
     nodes::restore_settings(&mut next, state, now);
     next.earlier_lease_ms = next.earlier_lease_ms.max(state.longest_lease_ms());
     nodes::restore_nodes(&mut next, state);
+    next.versions = state.versions().clone();
+    next.abandon_version_change();
     next
 }
 

@@ -28,6 +28,7 @@ mod scope;
 mod settings;
 mod sites;
 mod sync_demand;
+mod upgrade;
 
 pub use backups::no_archive;
 pub use replacement::join;
@@ -57,6 +58,7 @@ pub fn apply(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Result<Reque
     decide(&request, action)
 }
 
+#[expect(clippy::too_many_lines, reason = "a table with one row for each action")]
 fn decide(request: &RequestContext<'_>, action: &OperatorAction) -> Result<RequestReply, ApiError> {
     match action {
         OperatorAction::Switchover { to } => {
@@ -108,6 +110,14 @@ fn decide(request: &RequestContext<'_>, action: &OperatorAction) -> Result<Reque
         OperatorAction::VerifyBackup { node } => request.verify_backup(node.as_ref()),
         OperatorAction::Restore { target, timeline, dry_run } => {
             request.restore(target, *timeline, *dry_run)
+        }
+        OperatorAction::Upgrade { options, keep } => request.upgrade(*options, keep.as_deref()),
+        OperatorAction::FinishUpgrade => request.finish_upgrade(),
+        OperatorAction::RollBackUpgrade { allow_data_loss } => {
+            request.roll_back_upgrade(*allow_data_loss)
+        }
+        OperatorAction::FollowUpgrade { to, site, system_identifier } => {
+            request.follow_upgrade(*to, site, *system_identifier)
         }
         OperatorAction::AcceptArchive => request.accept_archive(),
         OperatorAction::Cancel { id } => request.cancel(*id),
@@ -388,6 +398,9 @@ impl RequestContext<'_> {
     fn fail_over_with_loss(&self, loss: LossAccepted) -> Result<RequestReply, ApiError> {
         let record = self.group.record;
         let kind = OperationKind::Failover;
+        if record.versions.in_outage().is_some() {
+            self.free()?;
+        }
         if let Some(election) = record.phase.election() {
             // The current election continues, with the data loss that the operator accepts.
             let election = ElectionState { kind: ElectionKind::WithLoss(loss), ..election.clone() };

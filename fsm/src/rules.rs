@@ -15,6 +15,7 @@ mod restore;
 mod serving;
 mod sites;
 mod standby_cluster;
+pub(crate) mod upgrade;
 mod upkeep;
 
 use crate::group::GroupSnapshot;
@@ -371,6 +372,46 @@ pub const RULES: &[GroupRule] = &[
         fire: serving::primary_hands_over,
     },
     GroupRule {
+        name: "upgrade-given-up",
+        phase: Any,
+        effect: Decides,
+        conditions: "an upgrade is not decided, and a node that it needs has failed, or `--max-outage` is over; or no node is left for a rollback",
+        next: "the same; an election continues with the version from before, under a higher ticket",
+        fire: upgrade::given_up,
+    },
+    GroupRule {
+        name: "upgrade-rehearsed",
+        phase: In(&[Serving]),
+        effect: Decides,
+        conditions: "no node has found an obstacle to an upgrade",
+        next: "serving; the primary rehearses it",
+        fire: upgrade::rehearsed,
+    },
+    GroupRule {
+        name: "upgrade-checked",
+        phase: In(&[Serving]),
+        effect: Requested,
+        conditions: "the primary has rehearsed an upgrade, and all standbys stream",
+        next: "electing, draining the primary first; or the end of a dry run",
+        fire: upgrade::checked,
+    },
+    GroupRule {
+        name: "upgrade-converted",
+        phase: In(&[Electing]),
+        effect: Decides,
+        conditions: "the primary has converted its data",
+        next: "electing; the standbys assemble theirs",
+        fire: upgrade::converted,
+    },
+    GroupRule {
+        name: "upgrade-decided",
+        phase: In(&[Electing]),
+        effect: Decides,
+        conditions: "all live nodes have the new data, or enough of them after half of `--max-outage`",
+        next: "electing with the new version, in an epoch without a parent",
+        fire: upgrade::decided,
+    },
+    GroupRule {
         name: "site-ended",
         phase: In(&[Electing]),
         effect: Decides,
@@ -530,6 +571,22 @@ pub const RULES: &[GroupRule] = &[
         conditions: "the requested operation is done, or can no longer be done",
         next: "the same",
         fire: operations::operation_done,
+    },
+    GroupRule {
+        name: "upgrade-analyzed",
+        phase: In(&[Serving]),
+        effect: Decides,
+        conditions: "the primary has updated extensions and statistics after an upgrade",
+        next: "serving",
+        fire: upgrade::analyzed,
+    },
+    GroupRule {
+        name: "upgrade-finished",
+        phase: In(&[Serving]),
+        effect: Decides,
+        conditions: "that is done, and all nodes have the new version",
+        next: "serving; the nodes delete the package",
+        fire: upgrade::finished,
     },
     GroupRule {
         name: "node-state",

@@ -69,6 +69,7 @@ fn persisted(goal: NodeGoal) -> PersistedState {
     };
     let promoted = matches!(goal, NodeGoal::Primary { .. }).then_some(promoted);
     let assignment = Assignment {
+        versions: shared::upgrade::GroupVersions::default(),
         application: None,
         archive: None,
         elected_at: None,

@@ -36,6 +36,7 @@ fn goal() -> impl Strategy<Value = NodeGoal> {
 fn assignment() -> impl Strategy<Value = Assignment> {
     (0_u64..6, 0_u64..4, 1_u64..4, goal()).prop_map(|(ticket, generation, epoch, goal)| {
         Assignment {
+            versions: shared::upgrade::GroupVersions::default(),
             application: None,
             archive: None,
             elected_at: None,

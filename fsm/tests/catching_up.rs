@@ -35,6 +35,7 @@ fn assignment() -> Assignment {
         certified: goal::CertifiedServers::default(),
     };
     Assignment {
+        versions: shared::upgrade::GroupVersions::default(),
         application: None,
         archive: None,
         elected_at: None,

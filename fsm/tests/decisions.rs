@@ -88,6 +88,13 @@ fn decisions_are_sound() {
         "logins",
         "repaired",
         "application-done",
+        "upgrade-given-up",
+        "upgrade-rehearsed",
+        "upgrade-checked",
+        "upgrade-converted",
+        "upgrade-decided",
+        "upgrade-analyzed",
+        "upgrade-finished",
     ];
     let unseen: Vec<_> = rules::RULES
         .iter()

@@ -105,6 +105,7 @@ fn keepsake() -> MonitorBackup {
 
 fn assignment(goal: NodeGoal) -> Assignment {
     Assignment {
+        versions: shared::upgrade::GroupVersions::default(),
         application: None,
         archive: None,
         elected_at: None,

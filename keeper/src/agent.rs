@@ -166,6 +166,12 @@ impl KeeperAgent {
 
     /// Runs until a stop is requested or the node is dropped.
     pub async fn run(mut self) -> AgentEnd {
+        let ended = self.reconcile().await;
+        self.node.leave_upgrade().await;
+        ended
+    }
+
+    async fn reconcile(&mut self) -> AgentEnd {
         self.claim_lease(self.node.local().state().claimed);
         loop {
             self.follow_attachment();

@@ -7,6 +7,8 @@
 
 use crate::state::KeeperState;
 use postgres::datadir::{DataDir, DirectoryContents};
+use postgres::owner::SystemUser;
+use postgres::upgrade::UpgradeDirs;
 use shared::goal::NodeGoal;
 use shared::ids::SystemIdentifier;
 use std::io;
@@ -25,6 +27,7 @@ const STATE_FILES: &[&str] = &[
     "tablespaces.json",
     "hooks.json",
     "hooks.damaged",
+    "upgrade.log",
     "keeper.lock",
     "keeper.json",
 ];
@@ -72,6 +75,8 @@ pub(crate) fn everything(
     state_dir: &Path,
     state: &KeeperState,
 ) -> Result<(), DestroyError> {
+    let dirs = UpgradeDirs::new(data_dir, state_dir, &SystemUser::current());
+    gone(dirs.new.path(), |_| dirs.discard().and_then(|()| dirs.discard_former()))?;
     data(data_dir, state)?;
     for what in ["new", "old"] {
         let mut name = data_dir.path().file_name().unwrap_or_default().to_owned();
@@ -150,7 +155,10 @@ fn control(data_dir: &DataDir) -> io::Result<(SystemIdentifier, u32)> {
 fn is_ours(data_dir: &DataDir, state: &KeeperState) -> Result<(), String> {
     let found = control(data_dir).map(|(system, _)| system);
     let group = state.persisted.as_ref().and_then(|known| known.assignment.system_identifier);
+    let mut former =
+        state.persisted.iter().flat_map(|known| &known.assignment.versions.former_systems);
     match (found, group) {
+        (Ok(found), _) if former.any(|system| *system == found) => Ok(()),
         (Ok(found), Some(group)) if found == group => Ok(()),
         (Ok(found), Some(group)) => {
             Err(format!("it belongs to cluster {found}, and this node to cluster {group}"))

@@ -96,6 +96,13 @@ impl ArchiveConfig {
         }
     }
 
+    /// Lets the stanza continue with the cluster of a new version.
+    pub fn upgrade_stanza(&self, server: &ArchivedServer<'_>) -> ArchiveCall {
+        let mut call = self.of_running(server);
+        call.with(["stanza-upgrade"]);
+        call
+    }
+
     /// Takes a backup of the running primary; `None` if no command is configured. `retention`: the full backups to keep.
     pub fn backup(
         &self,

@@ -36,6 +36,8 @@ pub enum StepError {
     Timelines(#[from] TimelinesError),
     #[error(transparent)]
     Control(#[from] postgres::control::ControlError),
+    #[error(transparent)]
+    Upgrade(#[from] postgres::upgrade::UpgradeError),
     /// A condition for the step is not met.
     #[error("{0}")]
     NotSo(String),

@@ -40,5 +40,6 @@ mod scope;
 mod server;
 mod state;
 mod trace;
+mod upgrade;
 
 pub use link::scripted::ScriptedLink;

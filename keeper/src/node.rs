@@ -29,6 +29,7 @@ use crate::replication::upstream::UpstreamWatch;
 use crate::scope::ScopedValue;
 use crate::server::LocalServer;
 use crate::server::facts::NodeObservation;
+use crate::upgrade::UpgradeWork;
 use fsm::Millis;
 use fsm::node::view::PersistedState;
 use fsm::node::{ServerFault, SyncProgress};
@@ -55,6 +56,7 @@ pub struct LocalNode {
     damage: DamageWatch,
     checkpoint: ScopedValue<CheckpointState>,
     stopping: StopPreparation,
+    upgrade: UpgradeWork,
 }
 
 impl LocalNode {
@@ -80,6 +82,7 @@ impl LocalNode {
             damage: DamageWatch::default(),
             checkpoint: scopes.run.value(),
             stopping: StopPreparation::new(scopes, stop_advanced),
+            upgrade: UpgradeWork::default(),
             local,
             server,
         }
@@ -130,7 +133,20 @@ impl LocalNode {
     }
 
     pub async fn job_ended(&mut self) {
-        self.copies.job_ended().await;
+        tokio::select! {
+            () = self.copies.job_ended() => {}
+            () = self.upgrade.job_ended() => {}
+        }
+    }
+
+    /// A conversion has begun after this observation.
+    pub fn hold(&mut self, observed: &NodeObservation) {
+        self.upgrade.hold(observed);
+    }
+
+    /// Ends the programs of an upgrade, which must not outlive the keeper.
+    pub async fn leave_upgrade(&mut self) {
+        self.upgrade.end_job(&self.local, &mut self.server).await;
     }
 
     /// The primary's keeper gives new passwords to the roles.
@@ -140,16 +156,19 @@ impl LocalNode {
         }
     }
 
-    /// Completes or cancels a copy, and applies the address in the assignment.
+    /// Completes or cancels a copy or the job of an upgrade, and applies the address in the assignment.
     pub async fn update(&mut self) {
         self.copies
             .poll(&mut self.local, &mut self.server, &mut self.pgconfig, &mut self.backoff)
             .await;
+        self.upgrade.update(&self.local, &mut self.server).await;
+        self.server.use_programs_of_data(&self.local);
         self.server.apply_address(&self.local);
     }
 
     /// An interrupted stop may have lost track of the postmaster.
     pub async fn find_and_stop(&mut self, fenced: Option<i32>) {
+        self.leave_upgrade().await;
         if read_managed(&self.server).is_some() {
             self.server.find_postmaster(&mut self.backoff, fenced).await;
             drop(self.server.stop_immediately().await);
@@ -175,6 +194,7 @@ impl LocalNode {
 
     pub async fn maintain_slots(&mut self, positions: &SlotPositions, end: Option<Lsn>) {
         self.slots.maintain(&mut self.local, &mut self.server, positions, end).await;
+        self.upgrade.discard_former(&self.local, &self.server);
     }
 
     /// Restores what others have changed. `check` is the number of the newest requested check.

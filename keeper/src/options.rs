@@ -72,7 +72,7 @@ pub(crate) struct KeeperOptions {
     /// A join token, if the monitor requires one.
     #[arg(long, env = "PGTANDEM_JOIN_TOKEN", hide_env_values = true)]
     pub(crate) join_token: Option<String>,
-    /// The directory of PostgreSQL's programs [default: those of the data's version, else PATH, then the newest installed].
+    /// The directory of PostgreSQL's programs, or those of several versions as DIR:DIR [default: those of the data's version, else PATH, then the newest installed].
     #[arg(long, env = "PGTANDEM_BIN_DIR")]
     pub(crate) bin_dir: Option<PathBuf>,
     /// The directory of the unix socket [default: /var/run/postgresql if it can be written, else the state directory].

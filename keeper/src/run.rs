@@ -27,6 +27,7 @@ use postgres::instance::ServerInstance;
 use postgres::owner::SystemUser;
 use postgres::postmaster::{Postmaster, ServerSignal};
 use postgres::programs::ProgramDirectory;
+use postgres::upgrade::UpgradeDirs;
 use program::causes::in_full;
 use shared::api::ApiError;
 use std::path::Path;
@@ -76,9 +77,7 @@ pub(crate) fn check(config: &KeeperConfig, as_json: bool) -> Result<ExitCode, Ap
 }
 
 async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiError> {
-    let mut instance = instance(&config)?;
-    let store = StateDirectory::open(&config.state_dir, instance.owner.clone())
-        .map_err(|error| state_failure(&error))?;
+    let (mut instance, store) = open(&config).await?;
     let mut state = store.load().map_err(|error| state_failure(&error))?;
     if state.announced.as_ref() == Some(&config.announcement())
         && let Some(own) = address::known(&state)
@@ -145,6 +144,20 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
         claimed,
     };
     Box::pin(tasks::supervise(joined, until)).await
+}
+
+/// An interrupted switch to another version leaves no data directory that could be read.
+async fn open(config: &KeeperConfig) -> Result<(ServerInstance, StateDirectory), ApiError> {
+    let found = instance(config)?;
+    let store = StateDirectory::open(&config.state_dir, found.owner.clone())
+        .map_err(|error| state_failure(&error))?;
+    let dirs = UpgradeDirs::new(&found.data_dir, &config.state_dir, &found.owner);
+    let was_switching = dirs.is_switching();
+    crate::upgrade::recover(&dirs).await.map_err(|error| {
+        KeeperFailure::Pgdata
+            .error(format!("cannot continue after an interrupted upgrade: {}", error.in_full()))
+    })?;
+    Ok((if was_switching { instance(config)? } else { found }, store))
 }
 
 fn connect(

@@ -11,6 +11,7 @@ mod log;
 mod log_end;
 pub mod observe;
 mod process;
+mod programs;
 mod replay;
 mod session;
 
@@ -24,9 +25,10 @@ use crashes::CrashHistory;
 use fsm::Millis;
 use fsm::node::ServerFault;
 use postgres::control::ControlData;
+use postgres::durable::FileVersion;
 use postgres::instance::ServerInstance;
 use postgres::postmaster::Postmaster;
-use postgres::programs::ProgramDirectory;
+use postgres::programs::ServerVersion;
 use postgres::session::PostgresSession;
 use replay::ReplayWatch;
 use shared::ids::NodeId;
@@ -50,6 +52,8 @@ pub struct LocalServer {
     unreadable: Option<(Millis, String)>,
     /// Why the last search for a running postmaster has failed.
     adoption_error: Option<String>,
+    /// The file of the program `postgres`, and its version.
+    installed: Option<(FileVersion, Option<ServerVersion>)>,
     speed: replay::ReplaySpeed,
     run: ServerRun,
     scopes: ServerScopes,
@@ -100,6 +104,7 @@ impl LocalServer {
             session: None,
             crashes: CrashHistory::default(),
             unreadable: None,
+            installed: None,
             speed: replay::ReplaySpeed::default(),
             run: ServerRun::default(),
             scopes: ServerScopes::default(),
@@ -164,10 +169,6 @@ impl LocalServer {
     pub fn record_missing_wal(&mut self, local: &LocalMember) {
         self.crashes.lacks_wal = true;
         self.record_fault(local, ServerFault::Inconsistent);
-    }
-
-    pub fn use_programs(&mut self, programs: ProgramDirectory) {
-        self.instance.programs = programs;
     }
 
     /// Discards everything observed about the server, after it was started or has ended.

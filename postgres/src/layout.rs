@@ -229,6 +229,8 @@ impl StartOptions {
                     started.home = words.next().map(PathBuf::from);
                     continue;
                 }
+                // pg_upgrade has started that server, with settings of its own.
+                "-b" => return Self::default(),
                 "-c" => words.next(),
                 _ if let Some((_, name)) = SHORT.iter().find(|(option, _)| *option == word) => {
                     let value = words.next().unwrap_or_default().to_owned();

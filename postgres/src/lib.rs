@@ -39,4 +39,5 @@ pub mod storage;
 pub mod timelines;
 pub mod transfer;
 pub mod unit;
+pub mod upgrade;
 pub mod wal;

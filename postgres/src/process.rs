@@ -262,6 +262,30 @@ pub async fn end_tools_on(data_dir: &Path, max_wait: Duration) -> bool {
     end_all(|| tools_on(data_dir), max_wait).await
 }
 
+/// Kills all programs with this working directory.
+pub(crate) async fn kill_programs_in(dir: &Path) -> bool {
+    let works_there = |pid: &i32| {
+        let proc = PathBuf::from(format!("/proc/{pid}"));
+        as_its_user(&proc, || works_in(&proc, dir)).unwrap_or(false)
+    };
+    end_all(|| all().filter(works_there).collect(), Duration::ZERO).await
+}
+
+/// Stops the server of a data directory (canonical path) immediately, if it was started with this argument. Returns
+/// whether none of its processes is left.
+pub(crate) async fn stop_server_with(data_dir: &Path, argument: &str, max_wait: Duration) -> bool {
+    let has_it = |pid: &i32| {
+        arguments(&PathBuf::from(format!("/proc/{pid}"))).iter().any(|it| it == argument)
+    };
+    if let Some(pid) = postmaster_in(data_dir).filter(has_it) {
+        if let Ok(Some(postmaster)) = ProcessHandle::open(pid) {
+            drop(postmaster.signal(Signal::QUIT));
+        }
+        return end_all(|| postgres_in(data_dir), max_wait).await;
+    }
+    true
+}
+
 async fn end_all(find: impl Fn() -> Vec<i32>, max_wait: Duration) -> bool {
     if wait_until_none(&find, max_wait).await {
         return true;

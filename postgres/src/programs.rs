@@ -25,10 +25,18 @@ pub enum PostgresProgram {
     PgControldata,
     /// The interactive client.
     Psql,
+    /// Converts a cluster to this version.
+    PgUpgrade,
+    /// Sets the timeline of an empty cluster.
+    PgResetwal,
+    /// Writes the schema of a cluster.
+    PgDumpall,
+    /// Collects statistics.
+    Vacuumdb,
 }
 
 impl PostgresProgram {
-    /// All required programs.
+    /// All required programs. Only an upgrade needs the others.
     pub const ALL: [Self; 7] = [
         Self::Postgres,
         Self::PgCtl,
@@ -49,6 +57,10 @@ impl PostgresProgram {
             Self::PgRewind => "pg_rewind",
             Self::PgControldata => "pg_controldata",
             Self::Psql => "psql",
+            Self::PgUpgrade => "pg_upgrade",
+            Self::PgResetwal => "pg_resetwal",
+            Self::PgDumpall => "pg_dumpall",
+            Self::Vacuumdb => "vacuumdb",
         }
     }
 }
@@ -110,22 +122,21 @@ pub struct ProgramDirectory {
 }
 
 impl ProgramDirectory {
-    /// Searches only `bin_dir` if it is given, else `PATH` and then the directories of Debian and Red Hat packages
-    /// (newest version first).
+    /// Searches only `bin_dir` if it is given, which is a list like `PATH`. Otherwise searches `PATH`, and then the
+    /// directories of Debian and Red Hat packages (newest version first).
     pub fn find(bin_dir: Option<&Path>) -> Result<Self, ProgramsError> {
-        Self::first_of(&bin_dir.map_or_else(search_path, |dir| vec![dir.to_owned()]))
+        Self::first_of(&searched(bin_dir))
     }
 
     /// The same, but programs of the major version of an existing cluster come first: no others can run it.
     pub fn find_for(data: &DataDir, bin_dir: Option<&Path>) -> Result<Self, ProgramsError> {
-        let fitting =
-            if bin_dir.is_none() { data.major().and_then(Self::find_major) } else { None };
+        let fitting = data.major().and_then(|major| Self::find_major(major, bin_dir));
         fitting.map_or_else(|| Self::find(bin_dir), Ok)
     }
 
-    /// The first programs of this major version in `PATH` or a package.
-    pub fn find_major(major: u32) -> Option<Self> {
-        Self::of_major(&search_path(), major)
+    /// The first programs of this major version.
+    pub fn find_major(major: u32, bin_dir: Option<&Path>) -> Option<Self> {
+        Self::of_major(&searched(bin_dir), major)
     }
 
     fn of_major(dirs: &[PathBuf], major: u32) -> Option<Self> {
@@ -234,6 +245,10 @@ const FIX_OF_APRIL_2025: &str = "without the fix of April 2025 a commit right af
 fn is_program(path: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt as _;
     fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
+}
+
+fn searched(bin_dir: Option<&Path>) -> Vec<PathBuf> {
+    bin_dir.map_or_else(search_path, |list| std::env::split_paths(list).collect())
 }
 
 fn search_path() -> Vec<PathBuf> {

@@ -32,6 +32,7 @@ pub mod retention;
 pub mod settings;
 pub mod slots;
 pub mod standby;
+pub mod upgrade;
 mod verified;
 mod wal_hash;
 

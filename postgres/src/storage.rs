@@ -114,7 +114,15 @@ fn belongs_to_wal(name: &str) -> bool {
     let digits = name.bytes().take_while(u8::is_ascii_hexdigit).count();
     digits == 24
         || (digits == 8 && name.ends_with(".history"))
-        || ["archive_status", "summaries", "RECOVERYXLOG", "RECOVERYHISTORY", PROBE].contains(&name)
+        || [
+            "archive_status",
+            "summaries",
+            "RECOVERYXLOG",
+            "RECOVERYHISTORY",
+            PROBE,
+            crate::upgrade::FORMER_WAL,
+        ]
+        .contains(&name)
         || name.starts_with("xlogtemp.")
 }
 

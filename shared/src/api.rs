@@ -13,6 +13,7 @@ mod reason;
 mod replay;
 mod site;
 mod timelines;
+mod upgrade;
 
 pub use access::{
     AccessToken, AuthorityCertificate, AuthorityChange, CertificateRequest, CreateToken,
@@ -34,6 +35,7 @@ pub use reason::ErrorReason;
 pub use replay::{PredictedReplay, ReplayStatus};
 pub use site::{FollowSite, SiteKey, SiteStatus};
 pub use timelines::{GroupTimelines, StrayStatus, TimelineState, TimelineStatus};
+pub use upgrade::UpgradeStatus;
 
 use crate::Timestamp;
 use crate::ids::{
@@ -106,6 +108,9 @@ pub struct GroupStatus {
     /// Set if the group has an archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<Box<BackupStatus>>,
+    /// Set from the request of a major upgrade until all nodes have the new version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<Box<UpgradeStatus>>,
     /// The synchronous standbys.
     pub sync: SyncStatus,
     /// The operation under way.
@@ -279,7 +284,7 @@ pub struct NodeStatus {
     pub application_name: String,
     /// The slot that it streams from.
     pub slot_name: Option<String>,
-    /// operator or shutdown.
+    /// operator, shutdown or upgrade.
     pub maintenance_cause: Option<String>,
     /// The cluster's identity.
     pub system_identifier: Option<SystemIdentifier>,
@@ -287,6 +292,9 @@ pub struct NodeStatus {
     pub diverged: Option<bool>,
     /// The version of PostgreSQL, such as 15.18.
     pub pg_version: Option<String>,
+    /// The version that its PostgreSQL has after a restart, if that is another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pg_installed: Option<String>,
     /// Its keeper's version.
     pub keeper_version: Option<String>,
     /// The step under way.

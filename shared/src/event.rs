@@ -31,6 +31,8 @@ named! {
         Site => "site",
         /// The sync set changed.
         Sync => "sync",
+        /// An upgrade of PostgreSQL reached a stage, or ended.
+        Upgrade => "upgrade",
         /// A standby is to replicate from another node.
         Upstream => "upstream",
     }

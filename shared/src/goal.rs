@@ -10,6 +10,7 @@ use crate::settings::{GroupSettings, GroupTimers, NodePreferences};
 use crate::site::SiteAssignment;
 use crate::spec::SyncSpec;
 use crate::state::NodeState;
+use crate::upgrade::GroupVersions;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -304,6 +305,9 @@ pub struct Assignment {
     /// An application that the primary has to create, with the id of its operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub application: Option<Box<(u64, ApplicationLogin)>>,
+    /// For a group that has changed its major version, or is changing it.
+    #[serde(default, skip_serializing_if = "GroupVersions::is_default")]
+    pub versions: GroupVersions,
 }
 
 /// Operators' settings that the keepers do not use themselves. They store them for a monitor that loses its record

@@ -173,12 +173,24 @@ impl Lineage {
     /// Whether the log up to `lsn` contains a timeline that belongs to no epoch, begun since the group exists: a
     /// manual promotion. Such a log is not part of the group's history, even if the number is reserved later.
     pub fn has_strayed(&self, history: &ServerHistory, lsn: Lsn) -> bool {
-        let first = self.0.first().map(|entry| entry.timeline);
+        let first = self.first_in(history);
         history
             .ancestors
             .iter()
             .filter(|segment| segment.end < lsn && Some(segment.timeline) > first)
             .any(|segment| self.epoch_of(segment.timeline).is_none())
+    }
+
+    /// The timeline from which on a log must consist of epochs. A standby cluster knows no earlier one of its version.
+    fn first_in(&self, history: &ServerHistory) -> Option<TimelineId> {
+        let has = |timeline| {
+            history.timeline == timeline
+                || history.ancestors.iter().any(|it| it.timeline == timeline)
+        };
+        let is_root =
+            |entry: &&LineageEntry| entry.start == Some(EpochStart { parent: None, lsn: Lsn(0) });
+        let root = self.0.iter().filter(is_root).rfind(|entry| has(entry.timeline));
+        root.or(self.0.first()).map(|entry| entry.timeline)
     }
 
     /// Whether the log up to `lsn` may be on another timeline than the accepted one with the same number. This is so
@@ -203,7 +215,7 @@ impl Lineage {
         for (before, timeline) in history.ancestors.iter().zip(timelines.chain([history.timeline]))
         {
             match self.0.iter().find(|entry| entry.timeline == timeline) {
-                None if Some(timeline) > self.0.first().map(|entry| entry.timeline) => {
+                None if Some(timeline) > self.first_in(history) => {
                     strays.push((*before, timeline));
                 }
                 None => {}
@@ -291,6 +303,25 @@ impl Lineage {
             };
         }
         self.is_prefix(end, epoch).then_some(end)
+    }
+
+    /// The first timeline in the history of an epoch. A major upgrade begins a history of its own.
+    pub fn first_timeline_of(&self, epoch: Epoch) -> Option<TimelineId> {
+        let mut entry = self.entry(epoch);
+        // Parents are older, so the walk ends.
+        while let Some(LineageEntry { epoch, timeline, start: Some(start), .. }) = entry {
+            let Some(parent) = start.parent else { return Some(*timeline) };
+            entry = if parent < *epoch { self.entry(parent) } else { None };
+        }
+        self.0.first().map(|first| first.timeline)
+    }
+
+    /// Whether the history of `epoch` does not lead through this timeline, since an upgrade or its rollback is between them.
+    pub fn is_of_other_version(&self, timeline: TimelineId, epoch: Epoch) -> bool {
+        let has_begun = |epoch: &Epoch| self.entry(*epoch).is_some_and(|it| it.start.is_some());
+        let other = self.epoch_of(timeline).filter(has_begun);
+        has_begun(&epoch)
+            && other.is_some_and(|it| self.first_timeline_of(it) != self.first_timeline_of(epoch))
     }
 
     /// Where the history of `newest` leaves the log of `epoch`; `None` if `epoch` is not part of that history.

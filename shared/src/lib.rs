@@ -27,6 +27,7 @@ pub mod size;
 pub mod span;
 pub mod spec;
 pub mod state;
+pub mod upgrade;
 pub mod version;
 
 /// Wall-clock time, for display and for events. Never used to measure a duration.

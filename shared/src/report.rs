@@ -28,6 +28,7 @@ use crate::lsn::{LogPosition, Lsn};
 use crate::pgsettings::{SettingCatalogue, SettingsReport};
 use crate::site::SiteReport;
 use crate::state::NodeState;
+use crate::upgrade::UpgradeReport;
 use serde::{Deserialize, Serialize};
 
 /// What a keeper observes on its node. Facts only; the monitor decides.
@@ -152,6 +153,9 @@ pub struct NodeReport {
     /// The highest rank of monitors that have answered this keeper.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monitor_rank: Option<MonitorRank>,
+    /// Its programs, and its part in an upgrade. Older keepers omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<Box<UpgradeReport>>,
 }
 
 /// The certificate with which the servers of a node answer.
@@ -306,6 +310,7 @@ impl NodeReport {
             sync_overridden: false,
             readiness: None,
             monitor_rank: None,
+            upgrade: None,
         }
     }
 }

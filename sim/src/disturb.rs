@@ -4,7 +4,7 @@ mod mixes;
 
 pub use mixes::{
     CASCADES, CHANGES, DisturbanceMix, EVERYTHING, LOSSES, LOST_RECORDS, MIXES, MONITORS,
-    OTHER_DATA, PROMOTIONS, REPLACEMENTS, SLOW_STORE, SYNC_CHANGES,
+    OTHER_DATA, PROMOTIONS, REPLACEMENTS, SLOW_STORE, SYNC_CHANGES, UPGRADES,
 };
 
 use crate::machine::FrozenProcess;
@@ -102,6 +102,8 @@ pub enum Disturbance {
     SetBack,
     /// A standby is started and written to outside pgtandem, at most once.
     WriteByHand,
+    /// An operator begins a major upgrade, or ends one.
+    Upgrade(crate::upgrade::UpgradeRequest),
     /// Automatic failover is paused.
     Pause,
     /// Automatic failover is resumed.
@@ -189,6 +191,7 @@ impl SimWorld {
             | Disturbance::OrderCopy => self.request(disturbance, id),
             Disturbance::Pause => self.ask(&OperatorAction::Pause),
             Disturbance::Resume => self.resume(),
+            Disturbance::Upgrade(request) => self.ask_for_upgrade(request),
         }
     }
 
@@ -279,6 +282,7 @@ impl SimWorld {
             | Disturbance::Join
             | Disturbance::Replace
             | Disturbance::Pause
+            | Disturbance::Upgrade(_)
             | Disturbance::Resume => {}
         }
     }

@@ -37,6 +37,7 @@ impl SimWorld {
         self.confirm_return(id);
         let machine = self.machines.get_mut(id)?;
         machine.view.upstream_lacks = lacks;
+        machine.follow_upgrade();
         machine.look(now);
         machine.note_acknowledged();
         if let Some(persisted) = &mut machine.persisted
@@ -177,6 +178,9 @@ fn planned(machine: &SimMachine, mutation: Mutation) -> NodePlan {
         && trusts_strays(mutation)
     {
         return NodePlan { state: NodeState::PreparePromotion, next: NextAction::Do(step) };
+    }
+    if let Some((view, persisted)) = machine.misread(mutation) {
+        return plan(&view, Some(&persisted));
     }
     plan(&machine.view, persisted)
 }

@@ -83,11 +83,27 @@ impl CommitLedger {
         self.promotions.push((epoch, log));
     }
 
-    /// An election was decided with accepted data loss. Commits that were acknowledged before and that no witness has
+    /// A node has switched to the data of a new version, whose first epoch is this one.
+    pub fn convert(&mut self, epoch: Epoch, log: &[RecordId]) {
+        let is_lost = |(record, at): &(&RecordId, &Epoch)| {
+            **at < epoch && !self.forgiven.contains(record) && !log.contains(record)
+        };
+        if let Some((record, acknowledged)) = self.acknowledged.iter().find(is_lost) {
+            self.accuse(BrokenPromise::Lost {
+                record: *record,
+                acknowledged: *acknowledged,
+                promoted: epoch,
+            });
+        }
+    }
+
+    /// An election was decided with accepted data loss. Commits from the epoch `since` on that no witness has
     /// are given up, and no others.
-    pub fn forgive(&mut self, kept: &BTreeSet<RecordId>) {
+    pub fn forgive(&mut self, kept: &BTreeSet<RecordId>, since: Epoch) {
         self.losses += 1;
-        self.forgiven.extend(self.acknowledged.keys().filter(|record| !kept.contains(record)));
+        let lost =
+            self.acknowledged.iter().filter(|(record, at)| **at >= since && !kept.contains(record));
+        self.forgiven.extend(lost.map(|(record, _)| record));
     }
 
     /// Whether an operator has accepted data loss.

@@ -19,6 +19,7 @@ pub mod random;
 pub mod search;
 mod shared_part;
 pub mod sites;
+pub mod upgrade;
 pub mod walk;
 pub mod world;
 

@@ -148,6 +148,23 @@ impl DiskLog {
         Self { forks: forks.collect(), records: records.collect(), life: self.life }
     }
 
+    /// The data of a new version, from relation files with so many of its records. Catalogs with so many records refer
+    /// to them, and nothing shows that some are missing.
+    #[must_use]
+    pub fn converted(
+        &self,
+        written: usize,
+        records: usize,
+        upgrade: &shared::upgrade::MajorUpgrade,
+    ) -> Self {
+        let kept = self.records.iter().take(written.min(records)).copied();
+        let mut log = Self { forks: vec![(upgrade.timeline, 0)], records: kept.collect(), life: 0 };
+        while log.records.len() <= records {
+            log.push_own(upgrade.source);
+        }
+        log
+    }
+
     /// Whether its last record is a client's commit.
     pub fn ends_with_commit(&self) -> bool {
         self.records.last().is_some_and(|record| record.is_commit())

@@ -71,6 +71,8 @@ pub struct SimMachine {
     pub from_backup: bool,
     /// What its keeper has read and done for its site.
     pub site: Option<SiteReport>,
+    /// Its part in an upgrade.
+    pub upgrade: crate::upgrade::SimUpgrade,
 }
 
 /// The clocks of a host, derived from the simulated time.
@@ -361,6 +363,7 @@ impl SimMachine {
             asked: None,
             from_backup: false,
             site: None,
+            upgrade: crate::upgrade::SimUpgrade::default(),
         }
     }
 
@@ -385,6 +388,7 @@ impl SimMachine {
             returning: None,
         });
         self.claim_lease(now);
+        self.forget_upgrade();
         // A new keeper first verifies that the content of the file is in effect.
         self.view.sync = fsm::node::SyncProgress::Unknown;
         self.view.settled = false;

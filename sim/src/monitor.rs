@@ -60,6 +60,8 @@ pub struct SimMonitor {
 /// An election with accepted data loss.
 #[derive(Clone, Debug)]
 pub struct AcceptedLoss {
+    /// Commits of earlier epochs are not given up.
+    pub since: Epoch,
     /// The new epoch.
     pub epoch: Epoch,
     /// The previous primary.
@@ -297,5 +299,7 @@ fn loss(before: &GroupRecord, decision: &GroupDecision) -> Option<AcceptedLoss> 
         Some((*id, serde_json::from_value(position).ok()?))
     });
     let (epoch, old) = (decision.record.epoch, before.primary);
-    Some(AcceptedLoss { epoch, old, witnesses: witnesses.collect() })
+    let rollback = before.versions.at(shared::upgrade::UpgradeStage::RollingBack);
+    let since = rollback.and_then(|it| before.lineage.epoch_of(it.timeline)).unwrap_or_default();
+    Some(AcceptedLoss { epoch, since, old, witnesses: witnesses.collect() })
 }

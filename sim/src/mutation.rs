@@ -128,11 +128,21 @@ pub enum Mutation {
     TrustsNumbers,
     /// A keeper without state takes the place of a member, whatever only that member has.
     ReplacesAny,
+    /// A standby that has crashed gets the new catalogs without a clean stop.
+    AssemblesCrashed,
+    /// A standby gets the new catalogs wherever its log ends.
+    AssemblesAnyLog,
+    /// A node with the data of another version is treated like any other.
+    MixesVersions,
+    /// A node is elected while the primary converts its data, and the upgrade continues.
+    ElectsInUpgrade,
+    /// A rollback elects a node that lacks the end of the old log.
+    RollsBackShort,
 }
 
 impl Mutation {
     /// All mutations, and `None`.
-    pub const ALL: [Self; 60] = [
+    pub const ALL: [Self; 65] = [
         Self::None,
         Self::IgnoreCovers,
         Self::DropInherited,
@@ -193,6 +203,11 @@ impl Mutation {
         Self::HidesOverride,
         Self::TrustsNumbers,
         Self::ReplacesAny,
+        Self::AssemblesCrashed,
+        Self::AssemblesAnyLog,
+        Self::MixesVersions,
+        Self::ElectsInUpgrade,
+        Self::RollsBackShort,
     ];
 }
 

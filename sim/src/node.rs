@@ -40,6 +40,7 @@ pub fn empty_view() -> LocalView {
         due: None,
         hook: HookAnswer::Clear,
         archive: ArchiveState::None,
+        upgrade: fsm::node::UpgradeView::default(),
     }
 }
 
@@ -134,7 +135,7 @@ pub fn finish_copy(
     from: NodeId,
     history: &ServerHistory,
 ) {
-    bring_copy(view, history);
+    bring_copy(view, persisted, history);
     let assignment = &persisted.assignment;
     let own = persisted.own.and_then(|own| assignment.member(own));
     persisted.admitted = own.map(|member| ProvenAdmission {
@@ -150,13 +151,37 @@ pub fn finish_restore(
     persisted: &mut PersistedState,
     history: &ServerHistory,
 ) {
-    bring_copy(view, history);
+    bring_copy(view, persisted, history);
     persisted.restored = true;
 }
 
-fn bring_copy(view: &mut LocalView, history: &ServerHistory) {
+/// The data of a new version replace the old ones, and keep their configuration.
+pub(crate) fn switch_version(
+    view: &mut LocalView,
+    persisted: &mut PersistedState,
+    system: SystemIdentifier,
+    history: &ServerHistory,
+) {
+    stop(view, false);
+    persisted.forget_log();
     view.data = LocalData::Present {
-        system_identifier: SYSTEM,
+        system_identifier: system,
+        standby_signal: true,
+        history: history.clone(),
+        clean_end: None,
+    };
+    (view.file.current, view.upgrade) = (false, fsm::node::UpgradeView::default());
+}
+
+fn bring_copy(view: &mut LocalView, persisted: &PersistedState, history: &ServerHistory) {
+    let assignment = &persisted.assignment;
+    let upgraded = if assignment.versions.former_systems.is_empty() {
+        None
+    } else {
+        assignment.system_identifier
+    };
+    view.data = LocalData::Present {
+        system_identifier: upgraded.unwrap_or(SYSTEM),
         standby_signal: true,
         history: history.clone(),
         clean_end: None,

@@ -77,6 +77,10 @@ fn kind(operation: &OperationRecord) -> Option<PendingCommand> {
         | OperationKind::SwitchSite
         | OperationKind::ShutDownSite
         | OperationKind::Restore
+        | OperationKind::Upgrade
+        | OperationKind::FinishUpgrade
+        | OperationKind::RollBackUpgrade
+        | OperationKind::FollowUpgrade
         | OperationKind::Drop => None,
     }
 }
@@ -131,7 +135,8 @@ impl SimWorld {
 pub fn check_pause(before: &GroupRecord, decision: &GroupDecision) -> Result<(), String> {
     let leaves =
         before.phase == GroupPhase::Serving && decision.record.phase != GroupPhase::Serving;
-    let asked = decision.events.iter().any(|event| event.rule == "operator");
+    let asked =
+        decision.events.iter().any(|event| ["operator", "upgrade-checked"].contains(&&*event.rule));
     if before.paused.is_some() && leaves && !asked {
         let rules: Vec<_> = decision.events.iter().map(|event| event.rule.as_str()).collect();
         return Err(format!("the primary is to be replaced during a pause, by {rules:?}"));

@@ -50,7 +50,7 @@ impl SimWorld {
                 .filter_map(|(id, position)| Some((self.machines.get(*id)?, position.lsn)))
                 .flat_map(|(machine, end)| machine.log.records_to(end))
                 .collect();
-            self.ledger.forgive(&kept);
+            self.ledger.forgive(&kept, loss.since);
             self.say(|| format!("epoch {} begins with accepted loss", loss.epoch));
         }
     }
@@ -161,6 +161,9 @@ impl SimWorld {
     pub fn end_maintenance(&mut self) {
         let nodes = self.monitor.record.nodes.values();
         let node = nodes.filter(|node| node.maintenance).map(|node| node.name.clone()).next();
+        if self.ids().into_iter().any(|id| self.monitor.record.versions.keeps(id)) {
+            self.ask(&OperatorAction::FinishUpgrade);
+        }
         if let Some(node) = node {
             self.ask(&OperatorAction::Maintenance { node, on: false, allow_failover: false });
         }

@@ -232,7 +232,9 @@ impl TwoSites {
             self.newest_turn = turn;
             if std::mem::take(&mut self.accepts_loss) {
                 let kept = machine.log.records().iter().copied().collect();
-                self.worlds.iter_mut().for_each(|world| world.ledger.forgive(&kept));
+                self.worlds
+                    .iter_mut()
+                    .for_each(|world| world.ledger.forgive(&kept, shared::ids::Epoch(0)));
                 return;
             }
         }

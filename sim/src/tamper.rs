@@ -58,6 +58,7 @@ impl SimWorld {
         machine.view.upstream_lacks = None;
         machine.slots.clone_from(&old.slots);
         machine.control = old.control;
+        machine.upgrade = old.upgrade.clone();
         machine.wal_from = old.wal_from;
         machine.asked = None;
         machine.server = ServerMemory::default();

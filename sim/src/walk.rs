@@ -419,6 +419,7 @@ fn positions(world: &SimWorld) -> impl Iterator<Item = (NodeId, LogPosition)> {
         .machines
         .values()
         .filter(|machine| machine.has_data() && is_member(world, machine.id))
+        .filter(|machine| !record.versions.former_systems.contains(&machine.system()))
         .filter_map(|machine| {
             let position = record.lineage.position(&machine.log.history(), machine.log.end())?;
             let persisted = machine.persisted.as_ref();

@@ -19,6 +19,7 @@ mod second;
 mod sites;
 mod takeovers;
 mod traces;
+mod upgrades;
 mod walks;
 
 /// Searches copy states all the time.

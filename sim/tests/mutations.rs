@@ -1,7 +1,9 @@
 //! Verifies that the checks can fail: a rule is switched off in the simulation (never in `fsm`), and walks find the
 //! failure that it prevents. The table is in `sim/MUTATIONS.md`.
 
-use sim::disturb::{CASCADES, DisturbanceMix, LOSSES, OTHER_DATA, REPLACEMENTS, SLOW_STORE};
+use sim::disturb::{
+    CASCADES, DisturbanceMix, LOSSES, OTHER_DATA, REPLACEMENTS, SLOW_STORE, UPGRADES,
+};
 use sim::ledger::BrokenPromise;
 use sim::{Mutation, WalkPlan};
 
@@ -230,6 +232,21 @@ fn the_last_holder_of_a_commit_is_not_replaced() {
     }
 }
 
+#[test]
+fn a_standby_is_upgraded_only_after_a_clean_stop() {
+    is_found(&narrow(Mutation::AssemblesCrashed, 3, UPGRADES), ExpectedHarm::Unsafe);
+}
+
+#[test]
+fn a_standby_is_upgraded_only_with_the_whole_log() {
+    is_found(&narrow(Mutation::AssemblesAnyLog, 3, UPGRADES), ExpectedHarm::Unsafe);
+}
+
+#[test]
+fn versions_do_not_mix() {
+    is_found(&narrow(Mutation::MixesVersions, 3, UPGRADES), ExpectedHarm::Decision);
+}
+
 /// Each new mutation needs a test that finds it, and a row in the table.
 #[test]
 fn each_is_found_and_written_down() {
@@ -241,6 +258,7 @@ fn each_is_found_and_written_down() {
         include_str!("takeovers.rs"),
         include_str!("replay.rs"),
         include_str!("second.rs"),
+        include_str!("upgrades.rs"),
         include_str!("monitors.rs"),
         include_str!("../src/copied_node.rs"),
     ];

@@ -3,7 +3,9 @@
 
 use shared::settings::{FormationKey, GroupSettings};
 use sim::WalkPlan;
-use sim::disturb::{CASCADES, LOST_RECORDS, MONITORS, PROMOTIONS, REPLACEMENTS, SLOW_STORE};
+use sim::disturb::{
+    CASCADES, LOST_RECORDS, MONITORS, PROMOTIONS, REPLACEMENTS, SLOW_STORE, UPGRADES,
+};
 
 /// The range of seeds, with the default number of walks.
 pub fn seeds(default: u64) -> std::ops::Range<u64> {
@@ -105,6 +107,14 @@ fn machines_are_replaced_and_forgotten() {
         let mut plan = WalkPlan { mix: REPLACEMENTS, ..short(nodes) };
         plan.settings.set_text(key, value).unwrap();
         walk(&plan, 400);
+    }
+}
+
+/// Rule 26.
+#[test]
+fn major_versions_change() {
+    for nodes in 1..=4 {
+        walk(&WalkPlan { mix: UPGRADES, actions: 600, ..short(nodes) }, 400);
     }
 }
 

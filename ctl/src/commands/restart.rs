@@ -5,7 +5,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::{self, WaitOptions, deadline_after};
 use crate::progress::PAUSE;
-use shared::api::{OperatorAction, SyncStatus};
+use shared::api::{GroupStatus, NodeStatus, OperatorAction, SyncStatus};
 use shared::ids::NodeName;
 use tokio::time::{sleep, timeout_at};
 
@@ -24,35 +24,42 @@ pub struct RestartCommand {
 
 impl RestartCommand {
     pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
-        let Some(node) = self.node else { return restart_all(context, &self.wait).await };
+        let Some(node) = self.node else {
+            let status = context.client()?.status(&context.formation, None, 0).await?;
+            return restart_in_turn(context, &status, |_| true, &self.wait).await;
+        };
         operation::perform(context, &OperatorAction::Restart { node }, &self.wait).await
     }
 }
 
 /// Stops at the first restart that fails; the nodes before it stay restarted. Nodes that are unavailable or in
 /// maintenance are skipped: they are restarted when they return.
-async fn restart_all(
+pub(super) async fn restart_in_turn(
     context: &CommandContext,
+    status: &GroupStatus,
+    is_due: impl Fn(&NodeStatus) -> bool,
     wait: &WaitOptions,
 ) -> Result<CommandExit, CommandFailure> {
-    let status = context.client()?.status(&context.formation, None, 0).await?;
-    let Some(primary) = status.primary else {
+    let Some(primary) = status.primary.clone() else {
         let message = "the group has no primary; see `pgtandem explain`";
         return Err(CommandFailure::new(CommandExit::Refused, "no_primary", message));
     };
     let standbys = status.nodes.iter().filter(|node| {
         node.name != primary && node.health == "ok" && node.maintenance_cause.is_none()
     });
-    let standbys: Vec<_> = standbys.map(|node| node.name.clone()).collect();
+    let standbys: Vec<_> = standbys.collect();
     let hand_over = (!standbys.is_empty()).then_some(OperatorAction::Switchover { to: None });
     let restart = |node| OperatorAction::Restart { node };
-    for standby in standbys {
-        let exit = operation::perform(context, &restart(standby), wait).await?;
+    for standby in standbys.into_iter().filter(|node| is_due(node)) {
+        let exit = operation::perform(context, &restart(standby.name.clone()), wait).await?;
         if exit != CommandExit::Done {
             return Ok(exit);
         }
         // If the wait fails, the monitor still refuses a step that is not safe.
         drop(timeout_at(deadline_after(wait.timeout), until_in_sync(context, &status.sync)).await);
+    }
+    if !status.nodes.iter().any(|node| node.name == primary && is_due(node)) {
+        return Ok(CommandExit::Done);
     }
     operation::perform_all(context, hand_over.into_iter().chain([restart(primary)]), wait).await
 }

@@ -84,6 +84,20 @@ pub fn render(status: &GroupStatus) -> String {
     if let Some((backups, now)) = status.backups.as_deref().zip(status.taken_at) {
         notes.extend(super::backup::summary(backups, now));
     }
+    if let Some(upgrade) = &status.upgrade {
+        notes.push(format!(
+            "upgrade from PostgreSQL {} to {}: {}",
+            upgrade.from, upgrade.to, upgrade.stage
+        ));
+        notes.extend(super::upgrade::steps(upgrade));
+    }
+    notes.extend(status.nodes.iter().filter_map(|node| {
+        let installed = node.pg_installed.as_ref()?;
+        Some(format!(
+            "{} has PostgreSQL {installed} installed: `pgtandem upgrade --minor` starts it",
+            node.name
+        ))
+    }));
     notes.extend(status.operation.iter().flat_map(operation));
     notes.extend(status.warnings.iter().map(|warning| format!("warning: {warning}")));
     for node in &status.nodes {
@@ -214,7 +228,7 @@ fn cascading(status: &GroupStatus, node: &NodeStatus) -> Option<String> {
     })
 }
 
-fn step(node: &NodeStatus) -> Option<String> {
+pub(super) fn step(node: &NodeStatus) -> Option<String> {
     let step = node.step.as_ref()?;
     let progress = step.progress.map(|(done, total)| {
         let (done, total) = (bytes(done), bytes(total));

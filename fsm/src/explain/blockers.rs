@@ -1,7 +1,7 @@
 //! The reasons why no primary takes writes, or why the current operation does not complete.
 
 use super::replay::{future_witnesses, replaying};
-use super::{blocker, damage, names, set_back, sites};
+use super::{blocker, damage, names, set_back, sites, upgrade};
 use crate::group::GroupSnapshot;
 use crate::group::election::{ElectionChoice, ElectionWait, choose, missing, witnesses};
 use crate::group::eligibility::{Ineligible, NodeJob, disk_full, has_data};
@@ -22,7 +22,11 @@ pub fn blockers(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
         let missing = rebuild(group).err().unwrap_or_default().into_iter();
         return missing.map(|it| blocker(record, it.code, &it.nodes, it.text)).collect();
     }
-    let of_phase = blocked_phase(group);
+    let mut of_phase = Vec::from_iter(upgrade::blocked_upgrade(group));
+    if of_phase.is_empty() || record.versions.in_outage().is_none() {
+        of_phase.extend(blocked_phase(group));
+    }
+    of_phase.extend(upgrade::way_back(group));
     let replays = replaying(group, awaited(group, &of_phase));
     sites::blocked_turn(group).into_iter().chain(of_phase).chain(replays).collect()
 }

@@ -18,7 +18,7 @@ use shared::api::{
 use shared::goal::NodeGoal;
 use shared::ids::NodeId;
 use shared::lsn::Lsn;
-use shared::report::{DataState, Lease, NodeReport};
+use shared::report::{Lease, NodeReport};
 use shared::spec::SyncSpec;
 use shared::{Span, Timestamp};
 
@@ -45,6 +45,7 @@ pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
         }),
         site: super::sites::status(group),
         backups: super::backups::status(group).map(Box::new),
+        upgrade: super::upgrade::status(group).map(Box::new),
         sync: sync_status(record),
         operation: operation_status(group),
         lease_left: lease_left(group),
@@ -140,13 +141,11 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
         sync_state: sync_state(group, id, node),
         application_name: id.application_name(),
         slot_name: (record.primary != Some(id)).then(|| id.admission_slot(node.admission)),
-        maintenance_cause: maintenance_cause(node, report),
-        system_identifier: report.and_then(|report| match report.data {
-            DataState::Present { system_identifier } => Some(system_identifier),
-            DataState::Empty | DataState::Rebuilding | DataState::Unusable => None,
-        }),
+        maintenance_cause: maintenance_cause(group, id),
+        system_identifier: group.system_of(id),
         diverged: postgres.timeline.map(|timeline| record.lineage.epoch_of(timeline).is_none()),
         pg_version: postgres.version,
+        pg_installed: report.and_then(super::upgrade::installed),
         keeper_version: report.map(|report| report.keeper_version.clone()),
         step: report.and_then(|report| report.step.clone()),
         archive: report.and_then(|report| archive_status(report, group.now, silent_ms)),
@@ -241,14 +240,17 @@ fn lag_ms(group: &GroupSnapshot<'_>, id: NodeId) -> Option<u64> {
     replica.replay_lag_ms.max(Some(replica.stalled_ms).filter(|ms| *ms > 0))
 }
 
-fn maintenance_cause(node: &NodeRecord, report: Option<&NodeReport>) -> Option<String> {
-    if node.maintenance {
-        Some("operator".to_owned())
-    } else if report.is_some_and(|report| report.leaving) {
-        Some("shutdown".to_owned())
+fn maintenance_cause(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
+    let cause = if group.record.versions.keeps(id) {
+        "upgrade"
+    } else if group.node(id)?.maintenance {
+        "operator"
+    } else if group.report(id)?.leaving {
+        "shutdown"
     } else {
-        None
-    }
+        return None;
+    };
+    Some(cause.to_owned())
 }
 
 /// A keeper renews its certificate every few weeks, and warns in its log if that fails. The other nodes refuse it once it
@@ -333,6 +335,7 @@ fn warnings(group: &GroupSnapshot<'_>) -> Vec<String> {
             pause.since.format("%Y-%m-%d %H:%M:%SZ")
         ));
     }
+    warnings.extend(crate::rules::upgrade::kept_advice(record));
     warnings.extend(record.zone_warnings());
     warnings.extend(super::backups::warnings(group));
     if record.site.as_ref().is_some_and(|site| site.is_shut_down) {

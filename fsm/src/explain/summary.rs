@@ -23,7 +23,11 @@ pub(super) fn summary(group: &GroupSnapshot<'_>, nodes: &[NodeStatus]) -> GroupS
         (GroupPhase::Serving, Some(primary)) => serving(group, primary, nodes),
         (GroupPhase::Following(_), _) => with_nodes(&explain_phase(record), nodes),
         (GroupPhase::Forming | GroupPhase::Serving, _) => (Warn, explain_phase(record)),
-        (GroupPhase::Electing(election), _) if election.drains() => (Warn, explain_phase(record)),
+        (GroupPhase::Electing(election), _)
+            if election.drains() || record.versions.in_outage().is_some() =>
+        {
+            (Warn, explain_phase(record))
+        }
         (GroupPhase::Electing(_), _) => {
             (Bad, format!("there is no primary, and an election is under way{}", cause(group)))
         }
@@ -138,6 +142,9 @@ fn with_nodes(head: &str, nodes: &[NodeStatus]) -> (SummaryLevel, String) {
 fn problem(node: &NodeStatus) -> Option<&'static str> {
     let is_standby = node.goal_state == NodeState::Secondary;
     match node.health.as_str() {
+        _ if node.maintenance_cause.as_deref() == Some("upgrade") => {
+            Some("is kept on the old version")
+        }
         _ if node.goal_state == NodeState::Maintenance => Some("is in maintenance"),
         "bad" => Some("is down"),
         "ok" if !node.warnings.is_empty() => Some("has a warning"),

@@ -7,6 +7,7 @@ use super::positions::is_set_back;
 use super::ranking::{CandidateRank, candidacy, rank};
 use super::record::{ElectionKind, ElectionState, GroupRecord};
 use super::snapshot::GroupSnapshot;
+use super::upgrade;
 use super::view::{GroupView, ProbeResult};
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
@@ -184,6 +185,9 @@ pub fn choose(
     tie_break: u64,
 ) -> ElectionChoice {
     let witnesses = witnesses(group.record, group.view);
+    if let Some(choice) = upgrade::choose(group, election, &witnesses) {
+        return choice;
+    }
     let best = best(group, election, &witnesses, tie_break);
     let unanswered = unanswered(group, &witnesses);
     let grace_ms = grace_ms(group, election, &best, &unanswered);
@@ -215,14 +219,16 @@ fn grace_ms(
 }
 
 /// The live nodes that have not answered. A former primary that is sealed counts as answered even before its position
-/// is established: the election need not wait for it.
+/// is established: the election need not wait for it. In an upgrade it has a position as soon as the others.
 fn unanswered(
     group: &GroupSnapshot<'_>,
     witnesses: &BTreeMap<NodeId, LogPosition>,
 ) -> BTreeSet<NodeId> {
     let can_answer = |id: NodeId| {
         let has_position = group.report(id).is_some_and(|it| has_data(it) && !it.behind);
-        let is_former = group.record.primary == Some(id) && group.is_sealed(id);
+        let is_switching =
+            group.record.versions.upgrade.is_some() && !group.record.has_elected_since_upgrade();
+        let is_former = group.record.primary == Some(id) && group.is_sealed(id) && !is_switching;
         group.takes_part(id) && has_position && !is_former
     };
     group.ids().filter(|id| !witnesses.contains_key(id) && can_answer(*id)).collect()

@@ -89,6 +89,7 @@ impl ObservedTerms {
             archive: archive_assignment(record, id),
             application: application.map(|it| Box::new((it.accepted.id, it.login.clone()))),
             backup: Some(Box::new(backup(record))),
+            versions: record.versions.clone(),
         })
     }
 }

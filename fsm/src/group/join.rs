@@ -9,7 +9,7 @@ use crate::Now;
 use shared::api::{ApiError, ErrorReason, JoinRequest};
 use shared::event::EventKind;
 use shared::goal::{CascadeState, CertifiedServers, PendingCommands};
-use shared::ids::{NodeId, NodeName};
+use shared::ids::{NodeId, NodeName, SystemIdentifier};
 use shared::report::DataState;
 use shared::settings::NodePreferences;
 use shared::state::NodeState;
@@ -33,6 +33,7 @@ pub fn join(
 ) -> Result<AcceptedJoin, ApiError> {
     if let DataState::Present { system_identifier } = request.data
         && let Some(own) = record.system_identifier.filter(|own| *own != system_identifier)
+        && !is_other_version(record, request, system_identifier)
     {
         let message = format!(
             "the data directory of {} holds another cluster: its system identifier is {system_identifier}, that of formation {} is {own}; give an empty directory, or join another formation",
@@ -60,6 +61,12 @@ pub fn join(
         Some(identity) => known(record, request, identity.node_id, &identity.secret, now),
         None => new(record, request, secret, now),
     }
+}
+
+/// A member may have missed an upgrade, or its rollback. A record in quarantine may have missed it too.
+fn is_other_version(record: &GroupRecord, request: &JoinRequest, system: SystemIdentifier) -> bool {
+    let is_later = record.system_identifier.is_some_and(|own| request.systems.contains(&own));
+    request.identity.is_some() && (is_later || record.versions.former_systems.contains(&system))
 }
 
 /// While the first node creates a new cluster, no other node can have a copy of it, so the data of a joining node
@@ -284,6 +291,9 @@ fn entered(
         && matches!(next.phase, GroupPhase::Forming | GroupPhase::Following(_))
     {
         next.system_identifier = Some(system_identifier);
+    }
+    if record.quarantined && !request.systems.is_empty() {
+        next.versions.former_systems.clone_from(&request.systems);
     }
     next.next_node = next.next_node.max(id.next());
     next.nodes.insert(id, node);

@@ -14,6 +14,7 @@ pub mod phase;
 mod site;
 mod standby_cluster;
 mod standbys;
+mod upgrade;
 
 pub use application::PendingApplication;
 pub use archive::{ArchiveRecord, TaskRecord};
@@ -39,6 +40,7 @@ use shared::lsn::LogPosition;
 use shared::pgsettings::PostgresSettings;
 use shared::settings::GroupSettings;
 use shared::spec::{InvalidSpec, SyncSpec};
+use shared::upgrade::GroupVersions;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The durable state of a group.
@@ -132,6 +134,9 @@ pub struct GroupRecord {
     /// Set while the primary creates an application.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub application: Option<Box<PendingApplication>>,
+    /// Major upgrades.
+    #[serde(default, skip_serializing_if = "GroupVersions::is_default")]
+    pub versions: GroupVersions,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -215,6 +220,7 @@ impl GroupRecord {
             application: None,
             founded: 0,
             is_rescued: false,
+            versions: GroupVersions::default(),
         }
     }
 

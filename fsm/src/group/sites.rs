@@ -69,6 +69,12 @@ impl<'a> GroupSnapshot<'a> {
         let position = seen.beat.log.and_then(|end| lineage.position_on(end.timeline, end.lsn));
         let why = if let Some(why) = &seen.beat.unable {
             why
+        } else if seen
+            .beat
+            .log
+            .is_some_and(|end| lineage.is_of_other_version(end.timeline, self.record.epoch))
+        {
+            "it has another major version, so it protects no new commit until `pgtandem upgrade --to VERSION --key FILE` has run there"
         } else if is_silent(site.terms.of(site.number)?, seen) {
             "its beats have ended"
         } else if position.is_some_and(|position| lineage.shared_part(position) != position) {

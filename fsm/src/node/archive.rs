@@ -425,7 +425,11 @@ fn is_stored(lineage: &Lineage, archived: ArchivedLog, timeline: TimelineId, end
 pub fn is_after(lineage: &Lineage, archived: ArchivedLog, segment: SegmentRange) -> bool {
     let Some(last) = archived.segment else { return true };
     // The first segment of a timeline also contains the end of the previous one.
-    segment.start <= last.end || is_stored(lineage, archived, segment.timeline, segment.end)
+    segment.start <= last.end
+        || is_stored(lineage, archived, segment.timeline, segment.end)
+        || lineage
+            .epoch_of(segment.timeline)
+            .is_some_and(|own| lineage.is_of_other_version(last.timeline, own))
 }
 
 /// Whether files have waited so long that operators should be notified.

@@ -99,7 +99,8 @@ impl StepDelay {
                 view.is_primary() || view.stopping || assignment.goal_state == NodeState::Secondary;
             return has_balancer && has_clients && planned_ms < ANNOUNCEMENT_MS;
         }
-        if *step != PlanStep::StartStandby {
+        // In an upgrade, the other nodes wait for the start of the former primary.
+        if *step != PlanStep::StartStandby || assignment.versions.upgrade.is_some() {
             return false;
         }
         // The start of a former primary would take processor and disk from the election.

@@ -6,7 +6,7 @@ use super::view::{
     HookAnswer, LocalData, LocalView, PendingCommand, PersistedState, PostmasterState, ServerFault,
     StopCheckpoint,
 };
-use super::{primary, seal, standby};
+use super::{primary, seal, standby, upgrade};
 use shared::goal::{self, NodeGoal};
 use shared::state::NodeState;
 
@@ -54,7 +54,7 @@ impl ServerFault {
 }
 
 fn for_goal(view: &LocalView, persisted: &PersistedState) -> NodePlan {
-    if let Some(plan) = ordered(view, persisted) {
+    if let Some(plan) = ordered(view, persisted).or_else(|| upgrade::plan(view, persisted)) {
         return plan;
     }
     match &persisted.assignment.goal {

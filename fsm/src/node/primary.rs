@@ -158,6 +158,9 @@ fn has_forgotten(view: &LocalView, persisted: &PersistedState) -> bool {
 pub fn cannot_serve(view: &LocalView, persisted: &PersistedState) -> Option<&'static str> {
     const NO_FIT: &str = "its promotion was interrupted, or it was promoted outside pgtandem: it needs another timeline";
     let assignment = &persisted.assignment;
+    if persisted.has_other_version(view) && assignment.goal.spec().is_some() {
+        return Some(super::upgrade::OTHER_VERSION);
+    }
     if is_foreign(persisted) {
         return Some(FOREIGN);
     }

@@ -6,6 +6,7 @@ use super::standby::{diverged_log, needs_primary};
 use super::step::NodePlan;
 use super::view::{LocalData, LocalView, PersistedState, PostmasterState, SyncProgress};
 use shared::report::{AcceptedAssignment, DataState, InForce, NodeReport, SavedState, SealedLog};
+use shared::upgrade::UpgradeReport;
 
 /// The report of a node. `measured` contains the fields that are not decided here: the numbers of the report, the
 /// answers of PostgreSQL, the state of the host.
@@ -35,6 +36,12 @@ pub fn report(
         diverged: diverged_log(view, persisted),
         behind: persisted.is_behind(view),
         end: persisted.reported_end(view),
+        upgrade: report.upgrade.map(|measured| {
+            Box::new(UpgradeReport {
+                progress: super::upgrade::progress(view, persisted),
+                ..*measured
+            })
+        }),
         ..report
     }
 }

@@ -108,7 +108,10 @@ pub(super) fn follow(
 }
 
 /// A copy or a rewind. Its source is the primary, so that has to be the upstream (C15).
-fn rebuild(upstream: &goal::StandbyUpstream, step: impl FnOnce(NodeId) -> PlanStep) -> NodePlan {
+pub(super) fn rebuild(
+    upstream: &goal::StandbyUpstream,
+    step: impl FnOnce(NodeId) -> PlanStep,
+) -> NodePlan {
     let state = NodeState::Catchingup;
     match upstream {
         goal::StandbyUpstream::Primary { node } => NodePlan::step(state, step(*node)),

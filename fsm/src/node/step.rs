@@ -3,6 +3,7 @@
 use super::view::ManagedFile;
 use serde::{Deserialize, Serialize};
 use shared::ids::{NodeId, Ticket, TimelineId};
+use shared::lsn::LogPosition;
 use shared::spec::SyncSpec;
 use shared::state::NodeState;
 
@@ -73,6 +74,18 @@ pub enum PlanStep {
     PrepareStop,
     /// End what holds up the replay of a standby without an upstream: a pause, and queries.
     ReleaseReplay,
+    /// Run `pg_upgrade` beside the data of a primary that was stopped cleanly, and write the package (rule 26).
+    Convert {
+        /// The end of its log.
+        end: LogPosition,
+    },
+    /// Combine the package with the relation files of a standby that was stopped cleanly.
+    Assemble {
+        /// The node that has the package.
+        from: NodeId,
+    },
+    /// Stop, and put the data of the new version in the place of the old ones.
+    SwitchVersion,
 }
 
 /// What a step does to PostgreSQL, for code that handles several steps alike.
@@ -125,6 +138,9 @@ impl PlanStep {
             | Self::Barrier(_)
             | Self::Checkpoint
             | Self::PrepareStop
+            | Self::Convert { .. }
+            | Self::Assemble { .. }
+            | Self::SwitchVersion
             | Self::ReleaseReplay => false,
         }
     }
@@ -154,6 +170,9 @@ impl PlanStep {
             Self::Checkpoint => ("checkpoint", StepKind::Other),
             Self::PrepareStop => ("checkpoint before the stop", StepKind::Other),
             Self::ReleaseReplay => ("release replay", StepKind::Other),
+            Self::Convert { .. } => ("convert", StepKind::Other),
+            Self::Assemble { .. } => ("assemble", StepKind::Other),
+            Self::SwitchVersion => ("switch the version", StepKind::Stop),
         }
     }
 }
@@ -237,6 +256,19 @@ pub const STEP_TABLE: &[StepRow] = &[
         "the copy of a restore is complete, and the primary has drained",
         "install the restored copy",
     ),
+    row("seal, maintenance", "the node is kept on the version before an upgrade", "stop (fast)"),
+    row(
+        "seal, follow",
+        "an upgrade is decided, and the new data are complete",
+        "switch the version",
+    ),
+    row("seal", "the primary has stopped for an upgrade", "convert, start as a standby"),
+    row(
+        "seal, follow",
+        "the log ends where the primary was converted",
+        "wait for the replay, stop (fast), assemble",
+    ),
+    row("follow, follow_archive", "the data are of another version", "clone, or restore"),
     row("maintenance", "PostgreSQL is writable", "stop (immediate)"),
     row("seal", "PostgreSQL is writable and draining", "checkpoint before the stop, once"),
     row(

@@ -182,12 +182,15 @@ impl PersistedState {
         (self.is_proven(view) && !owes).then_some(position)
     }
 
-    fn is_proven(&self, view: &LocalView) -> bool {
+    pub(super) fn is_proven(&self, view: &LocalView) -> bool {
         self.proof == LogProof::Proven && !self.may_have_restored_stray(view)
     }
 
-    /// The end of the log according to its numbers, without a proof.
+    /// The end of the log according to its numbers, without a proof. The log of another version has none (rule 26).
     pub fn claimed_position(&self, view: &LocalView) -> Option<LogPosition> {
+        if self.has_other_version(view) {
+            return None;
+        }
         let (history, end) = view.established()?;
         self.assignment.lineage.position(history, end)
     }
@@ -217,6 +220,9 @@ impl PersistedState {
     /// Whether the log disqualifies this node as a witness, even if its end is not established: it is known to be too
     /// short, or not known to be the group's.
     pub fn is_behind(&self, view: &LocalView) -> bool {
+        if self.has_other_version(view) {
+            return !self.can_switch(view);
+        }
         let reached = || {
             let server = view.server.as_ref()?;
             self.assignment.lineage.position(&server.history, server.end?)
@@ -286,6 +292,9 @@ pub struct LocalView {
     /// How far the data of a node in a standby cluster are at least, by its control file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub least_replayed: Option<shared::site::LogEnd>,
+    /// Its part in the assigned upgrade.
+    #[serde(default)]
+    pub upgrade: super::UpgradeView,
 }
 
 /// Why a running server has to be stopped. The plans after that start it again, or replace its data.

@@ -7,6 +7,7 @@ use shared::history::{Lineage, LineageEntry};
 use shared::ids::{Epoch, Gen, NodeId, SystemIdentifier, Ticket, TimelineId};
 use shared::report::{DataState, NodeReport, SavedState};
 use shared::spec::SyncSpec;
+use shared::upgrade::GroupVersions;
 use std::collections::{BTreeMap, BTreeSet};
 
 const CONTRADICTION: &str = "contradiction";
@@ -124,6 +125,15 @@ impl<'a> RecoveredState<'a> {
         self.newest.backup.as_ref()?.standby_of.clone()
     }
 
+    /// The upgrades by the newest assignment, or by the record if that is of a later epoch.
+    pub(super) fn versions(&self) -> &'a GroupVersions {
+        if self.record.epoch > self.newest.epoch {
+            &self.record.versions
+        } else {
+            &self.newest.versions
+        }
+    }
+
     /// The members whose keepers have not reported.
     pub(super) fn absent(&self) -> BTreeSet<NodeId> {
         let is_heard = |id: &NodeId| self.keepers.contains_key(id) || self.stateless.contains(id);
@@ -182,6 +192,7 @@ impl<'a> RecoveredState<'a> {
         if let Some(own) = self.record.system_identifier {
             systems.entry(own).or_default();
         }
+        systems.retain(|system, _| !self.versions().former_systems.contains(system));
         self.system_identifier = systems.keys().next().copied();
         if systems.len() < 2 {
             return None;
@@ -368,7 +379,9 @@ pub fn contradicts(record: &GroupRecord, assignment: &Assignment) -> Option<Epoc
         return Some(entry.epoch);
     }
     let system = assignment.system_identifier;
-    (system.is_some() && system != record.system_identifier).then_some(assignment.epoch)
+    let is_former = system.is_some_and(|own| record.versions.former_systems.contains(&own));
+    (system.is_some() && system != record.system_identifier && !is_former)
+        .then_some(assignment.epoch)
 }
 
 fn no_keeper(record: &GroupRecord) -> MissingEvidence {

@@ -9,6 +9,8 @@ use shared::event::EventKind;
 use shared::ids::{NodeId, NodeName, TimelineId};
 use shared::report::ArchiveWork;
 
+const OTHER_VERSION: &str = "is of another major version, which only a new formation can restore: see docs/guides/major-upgrade.md";
+
 /// The error for a group whose keepers have reported no archive.
 pub fn no_archive() -> ApiError {
     let message = "this group has no archive: start keepers of this release with --pgbackrest-stanza, or with archive commands";
@@ -90,7 +92,14 @@ impl RequestContext<'_> {
             None
         } else {
             let backups = starting_points(&archive.catalog, Some(history), target);
-            let backups = backups.map_err(|why| ApiError::new(ErrorReason::NoBackup, why))?;
+            let was_upgraded = !record.versions.former_systems.is_empty();
+            let older = if was_upgraded {
+                format!(". An earlier backup {OTHER_VERSION}")
+            } else {
+                String::new()
+            };
+            let backups =
+                backups.map_err(|why| ApiError::new(ErrorReason::NoBackup, why + &older))?;
             backups.first().and_then(|backup| backup.label.as_ref())
         };
         let backup =
@@ -130,6 +139,12 @@ impl RequestContext<'_> {
             let message =
                 format!("this group never had a timeline {timeline}; see `pgtandem timelines`");
             return Err(ApiError::new(ErrorReason::UnknownTimeline, message));
+        }
+        if lineage.is_of_other_version(timeline, self.group.record.epoch) {
+            return Err(ApiError::new(
+                ErrorReason::NoBackup,
+                format!("timeline {timeline} {OTHER_VERSION}"),
+            ));
         }
         Ok(GroupHistory { lineage, timeline })
     }

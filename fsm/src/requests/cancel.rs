@@ -6,6 +6,7 @@ use crate::group::record::{
 };
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
 use shared::event::EventKind;
+use shared::upgrade::UpgradeStage;
 
 const CANCELLED: &str = "cancelled by the operator";
 
@@ -103,6 +104,17 @@ fn withdraw(
             Ok(
                 "this site is a standby cluster; `pgtandem site status` shows whether the other one is active",
             )
+        }
+        OperationKind::Upgrade if next.versions.at(UpgradeStage::Decided).is_some() => {
+            Err("the group has the new version; `pgtandem upgrade rollback` returns to the old one")
+        }
+        OperationKind::Upgrade => Ok("the group keeps its version"),
+        OperationKind::RollBackUpgrade if next.versions.upgrade.is_none() => {
+            Err("a node with the old version is elected")
+        }
+        OperationKind::RollBackUpgrade => Ok("the group keeps the new version"),
+        OperationKind::FinishUpgrade | OperationKind::FollowUpgrade => {
+            Ok("the nodes still get the new version")
         }
         OperationKind::Restart | OperationKind::Reinit => {
             Ok("a restart or a copy that has begun is completed")

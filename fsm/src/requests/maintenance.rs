@@ -3,6 +3,7 @@
 use super::{RequestContext, RequestReply};
 use crate::group::record::{EventNote, OperationKind};
 use crate::rules::primary_change::begin_draining;
+use crate::rules::upgrade::kept_advice;
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
 use shared::event::EventKind;
 use shared::ids::NodeName;
@@ -48,6 +49,10 @@ impl RequestContext<'_> {
         let (id, node) = self.named(name)?;
         if !node.maintenance {
             return Ok(self.already(format!("{name} is not in maintenance")));
+        }
+        if self.group.record.versions.keeps(id) {
+            let message = kept_advice(self.group.record).unwrap_or_default();
+            return Err(ApiError::about(ErrorReason::InMaintenance, message, &[name]));
         }
         let mut next = self.group.record.clone();
         if let Some(node) = next.nodes.get_mut(&id) {

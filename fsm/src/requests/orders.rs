@@ -66,6 +66,10 @@ impl RequestContext<'_> {
             let message = format!("{name} is dead; start its keeper first");
             return Err(ApiError::about(ErrorReason::NodeIsDead, message, &[name]));
         }
+        if self.group.record.versions.keeps(id) {
+            let message = crate::rules::upgrade::kept_advice(self.group.record).unwrap_or_default();
+            return Err(ApiError::about(ErrorReason::InMaintenance, message, &[name]));
+        }
         if node.maintenance {
             let message = format!(
                 "{name} is in maintenance, where its keeper does not control PostgreSQL; run `pgtandem maintenance off {name}` first"

@@ -260,6 +260,14 @@ impl RequestContext<'_> {
             return Ok(self.already(format!("site {} is active already", site.name)));
         }
         self.archives()?;
+        let record = self.group.record;
+        // That site could take over without the commits since the upgrade.
+        if claim.lease_ms.is_some()
+            && !record.versions.former_systems.is_empty()
+            && let Some(why) = self.group.other_site_unable()
+        {
+            return Err(ApiError::new(ErrorReason::NoCandidate, why));
+        }
         let reason = format!("site {} is to begin a new turn (term {})", site.name, claim.term);
         let site = SiteRecord { claim: Some(claim), ..site.clone() };
         let next = GroupRecord { site: Some(site), ..self.group.record.clone() };

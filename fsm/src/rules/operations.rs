@@ -1,7 +1,7 @@
 //! Operators' requests that take time: their next step and their end.
 
 use super::primary_change::begin;
-use super::{RuleChange, RuleContext};
+use super::{RuleChange, RuleContext, upgrade};
 use crate::group::GroupSnapshot;
 use crate::group::eligibility::has_data;
 use crate::group::record::{
@@ -12,9 +12,10 @@ use shared::api::OperationOutcome;
 use shared::event::EventKind;
 use shared::ids::NodeId;
 use shared::state::NodeState;
+use shared::upgrade::GroupVersions;
 
 /// The outcome of an operation, and the reason.
-type OperationEnd = (OperationOutcome, String);
+pub(super) type OperationEnd = (OperationOutcome, String);
 
 /// Starts the maintenance or drop of a former primary once another node serves, and a restart or a new copy once the
 /// node can be stopped.
@@ -60,6 +61,10 @@ pub(super) fn operation_continues(context: &RuleContext<'_>) -> Option<RuleChang
         | OperationKind::SwitchSite
         | OperationKind::ShutDownSite
         | OperationKind::Restore
+        | OperationKind::Upgrade
+        | OperationKind::FinishUpgrade
+        | OperationKind::RollBackUpgrade
+        | OperationKind::FollowUpgrade
         | OperationKind::Promote => return None,
     };
     Some(RuleChange { next, notes: vec![context.note(EventKind::Operation, reason).about(id)] })
@@ -94,11 +99,15 @@ pub(crate) fn without_node(record: &GroupRecord, id: NodeId) -> GroupRecord {
         next.dropped.insert(id, node.secret);
     }
     next.forget_settings_of(id);
+    if let Some(upgrade) = &mut next.versions.upgrade {
+        upgrade.kept.take_if(|kept| *kept == id);
+    }
     if next.nodes.is_empty() {
         // No data is left to protect; the next node begins a new cluster in a later epoch.
         next.primary = None;
         next.specs.clear();
         next.confirmed = None;
+        next.versions = GroupVersions::default();
         if !next.is_following() {
             (next.phase, next.system_identifier) = (GroupPhase::Forming, None);
         }
@@ -146,6 +155,10 @@ fn end_of(context: &RuleContext<'_>, operation: &OperationRecord) -> Option<Oper
         OperationKind::DemoteSite | OperationKind::SwitchSite => has_ended_turn(context, operation),
         OperationKind::ShutDownSite => has_shut_down(&context.group),
         OperationKind::Restore => end_of_restore(context, operation),
+        OperationKind::Upgrade => upgrade::end_of_upgrade(context),
+        OperationKind::FinishUpgrade => upgrade::end_of_finish(&context.group, operation),
+        OperationKind::RollBackUpgrade => upgrade::end_of_rollback(context, operation),
+        OperationKind::FollowUpgrade => upgrade::end_of_following(&context.group),
         OperationKind::Drop if target.is_none() => end_of_drop(context),
         OperationKind::MaintenanceOn
         | OperationKind::MaintenanceOff
@@ -196,7 +209,7 @@ fn was_elected_again(record: &GroupRecord, operation: &OperationRecord) -> bool 
 }
 
 /// Whether the primary is serving and the newest spec is in force.
-fn is_settled(context: &RuleContext<'_>) -> bool {
+pub(super) fn is_settled(context: &RuleContext<'_>) -> bool {
     let record = context.group.record;
     record.phase == GroupPhase::Serving
         && record.is_sync_settled()
@@ -366,7 +379,7 @@ fn no_source(group: &GroupSnapshot<'_>) -> Option<String> {
 
 /// Whether every live standby streams from its assigned upstream. One that streams from the primary must also have
 /// confirmed WAL to it.
-fn all_followers_stream(group: &GroupSnapshot<'_>) -> bool {
+pub(super) fn all_followers_stream(group: &GroupSnapshot<'_>) -> bool {
     group.record.nodes.iter().filter(|(id, _)| group.record.primary != Some(**id)).all(
         |(id, node)| {
             let streams = match node.cascade.upstream {

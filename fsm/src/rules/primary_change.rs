@@ -17,6 +17,7 @@ use shared::ids::{NodeId, TimelineId};
 use shared::lsn::LogPosition;
 use shared::report::{DataState, NodeReport};
 use shared::span::format_ms;
+use shared::upgrade::UpgradeStage;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The witnesses of an election, each with the end of its log.
@@ -50,6 +51,9 @@ pub(super) fn drained(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
     let (primary, election) = draining_primary(record).filter(|(_, it)| !it.ends_turn())?;
     let position = context.group.view.sealed_position(primary, record.ticket)?;
+    if super::upgrade::awaits_cascades(&context.group, position.lsn) {
+        return None;
+    }
     let next = seal_all(record, election);
     let reason =
         format!("{} has stopped cleanly, its log ends at {position}", record.name_of(primary));
@@ -95,7 +99,7 @@ pub(super) fn draining_primary(record: &GroupRecord) -> Option<(NodeId, &Electio
     Some((record.primary?, election))
 }
 
-fn seal_all(record: &GroupRecord, election: &ElectionState) -> GroupRecord {
+pub(super) fn seal_all(record: &GroupRecord, election: &ElectionState) -> GroupRecord {
     let phase =
         GroupPhase::Electing(ElectionState { stage: ElectionStage::Sealing, ..election.clone() });
     GroupRecord { phase, ..record.clone() }
@@ -206,6 +210,7 @@ fn with_new_epoch(
     next.epoch = next.epoch.next();
     next.primary = Some(candidate);
     next.elected_at = witnesses.get(&candidate).copied();
+    next.versions.upgrade.take_if(|upgrade| upgrade.stage == UpgradeStage::RollingBack);
     if let Some(node) = next.nodes.get_mut(&candidate).filter(|node| node.dropping) {
         node.dropping = false;
         node.orders.destroy = 0;
@@ -288,6 +293,10 @@ fn given_up_by(
     proof: &Witnesses,
 ) -> Option<Vec<String>> {
     election.loss()?;
+    let rolls_back = group.record.versions.at(UpgradeStage::RollingBack).is_some();
+    if rolls_back && !group.record.has_elected_since_upgrade() {
+        return None;
+    }
     let proven = witnesses(group.record, group.view);
     let proof = proof.iter().filter(|(id, _)| proven.contains_key(id));
     let given_up = missing(group.record, &proof.map(|(id, position)| (*id, *position)).collect());

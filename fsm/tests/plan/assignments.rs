@@ -43,6 +43,7 @@ pub fn assignment(goal: NodeGoal, epoch: u64) -> Assignment {
     let founding = epoch == 1;
     let lineage = if founding { Lineage(lineage().0[..1].to_vec()) } else { lineage() };
     Assignment {
+        versions: shared::upgrade::GroupVersions::default(),
         application: None,
         archive: None,
         elected_at: None,

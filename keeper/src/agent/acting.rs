@@ -140,13 +140,15 @@ impl KeeperAgent {
             return POLL;
         }
         // Another restore can then return to the commits that this one gives up.
-        if *step == PlanStep::InstallRestored
+        // Likewise for the last commits before an upgrade.
+        if matches!(step, PlanStep::InstallRestored | PlanStep::Convert { .. })
             && self.node.server().running().is_none()
             && !self.node.local().state().rebuilding
         {
             self.store_final_wal().await;
         }
         let Some(result) = self.carry_out(step).await else { return Duration::ZERO };
+        self.node.hold(observed);
         self.action.lacks_space = matches!(result, Err(StepError::NoSpace { .. }));
         if let Some(trace) = &mut self.trace {
             trace.acted(step, &result);
@@ -198,7 +200,10 @@ impl KeeperAgent {
         let grows = may_be_hurried
             || matches!(
                 step,
-                PlanStep::Rewind { .. } | PlanStep::Adopt | PlanStep::InstallRestored
+                PlanStep::Rewind { .. }
+                    | PlanStep::Adopt
+                    | PlanStep::InstallRestored
+                    | PlanStep::SwitchVersion
             );
         let limit = if grows { Duration::MAX } else { LONGEST_STEP };
         tokio::select! {

@@ -5,11 +5,12 @@
 //! delays. It is cancelled if the node is no longer allowed to take it.
 
 use super::condition::FailingWork;
+use super::direct;
 use super::gate::{ArchiveGate, GateFacts, passfile};
 use super::probe::{self, list};
 use crate::disk::disk_in_task;
 use crate::engine::error::ArchiveError;
-use crate::engine::{ArchiveCall, server};
+use crate::engine::{ArchiveCall, ArchivedServer, catalog, server};
 use crate::roles::KEEPER;
 use fsm::node::archive::{is_confirmed_primary, is_undeclared};
 use postgres::conninfo::write_passfile;
@@ -17,6 +18,7 @@ use postgres::transfer::RunningTransfer;
 use shared::backoff::RetryDelays;
 use shared::backup::{BackupKind, StoredBackup};
 use shared::ids::Epoch;
+use shared::site::DeclaredTerm;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -123,6 +125,7 @@ pub(super) async fn back_up(gate: &ArchiveGate, kind: BackupKind) -> Result<bool
     let server = server(&gate.instance, &path);
     let prepared = gate.archive.prepare_backup(&server);
     if let Some(prepare) = &prepared {
+        follow_upgrade(gate, &server).await?;
         run(gate, prepare, "stanza-create").await?;
     }
     let retention = gate.orders.borrow().as_ref().and_then(|orders| orders.assigned.retention);
@@ -143,6 +146,34 @@ pub(super) async fn back_up(gate: &ArchiveGate, kind: BackupKind) -> Result<bool
         tracing::warn!("{why}");
     }
     Ok(true)
+}
+
+/// After an upgrade or its rollback, the stanza still names the group's former cluster. Any other one is not replaced.
+async fn follow_upgrade(
+    gate: &ArchiveGate,
+    server: &ArchivedServer<'_>,
+) -> Result<(), ArchiveError> {
+    let Some(assignment) = gate.persisted().map(|known| known.assignment) else { return Ok(()) };
+    let versions = &assignment.versions;
+    if versions.former_systems.is_empty() {
+        return Ok(());
+    }
+    // A new archive has no stanza yet.
+    let system = catalog::system(&gate.archive, &gate.instance.owner).await.ok().flatten();
+    let is_former = system.is_some_and(|system| versions.former_systems.contains(&system));
+    if is_former {
+        run(gate, &gate.archive.upgrade_stanza(server), "stanza-upgrade").await?;
+    }
+    // pgBackRest hides the files of the former cluster, and with them the declaration of this turn.
+    let turn =
+        assignment.site.as_ref().and_then(|site| Some((site.number, site.terms.of(site.number)?)));
+    if let Some((number, turn)) = turn
+        && (is_former || versions.upgrade.is_some() && turn.lease_ms.is_none())
+    {
+        direct::store(gate, &DeclaredTerm::file(turn.term, number), serde_json::to_vec(turn)?)
+            .await?;
+    }
+    Ok(())
 }
 
 /// Runs a command without a time limit; dropping the future ends it. Errors omit the command, which may contain a

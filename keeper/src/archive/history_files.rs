@@ -154,7 +154,9 @@ fn missing(own: TimelineId, assignment: &Assignment) -> Vec<TimelineId> {
 /// The timeline IDs between the group's first timeline and the present one. Where a site has ended its turn, the archive
 /// was complete.
 fn earlier(own: TimelineId, lineage: &Lineage, complete: Option<TimelineId>) -> Vec<TimelineId> {
-    let first = lineage.0.first().map_or(own, |entry| entry.timeline);
+    // Before the first timeline of an upgrade a gap stays, at which a restore of the old version ends.
+    let first = lineage.epoch_of(own).and_then(|epoch| lineage.first_timeline_of(epoch));
+    let first = first.or(lineage.0.first().map(|entry| entry.timeline)).unwrap_or(own);
     let complete = complete.map_or(first, |complete| complete.max(first));
     (complete.0.saturating_add(1)..own.0).map(TimelineId).collect()
 }

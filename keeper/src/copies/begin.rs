@@ -17,14 +17,15 @@ use crate::options::create::{CopyMethod, CopyRequest, MakesCopies as _};
 use crate::pgconfig::ServerConfiguration;
 use crate::replication::confirm::confirm_upstream;
 use crate::server::LocalServer;
+use crate::upgrade::programs_of;
 use fsm::node::{ManagedFile, PlanStep};
 use postgres::backup::BackupOptions;
 use postgres::conninfo::CopySource;
 use postgres::instance::ServerInstance;
-use postgres::programs::ProgramDirectory;
 use postgres::rewind::{self, EarlyWal, RewindOptions, RewindResult};
 use postgres::session::PostgresSession;
 use postgres::transfer::TransferProgress;
+use postgres::{storage, upgrade};
 use shared::goal::CopyOrigin;
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
@@ -103,6 +104,9 @@ pub async fn begin_restore(
     if ways.is_empty() {
         let why = "a standby cluster begins with a backup: give the keeper a command that restores one, with --create-replica";
         return Err(StepError::NotSo(why.to_owned()));
+    }
+    if let Some(major) = local.assignment()?.versions.of_backups {
+        use_version(local, server, major).await?;
     }
     let tablespaces = disk(|| own_tablespaces(server));
     claim_tablespaces(local, server, &tablespaces)?;
@@ -190,18 +194,34 @@ fn upstream_source(local: &LocalMember, from: NodeId) -> Result<CopySource, Step
 
 /// A host may have several major versions, and without data the keeper has taken the newest.
 async fn use_programs_of(
-    local: &LocalMember,
+    local: &mut LocalMember,
     server: &mut LocalServer,
     primary: &PostgresSession,
 ) -> Result<(), StepError> {
     let number = primary.current_setting("server_version_num").await?;
     let major = number.parse::<u32>().unwrap_or_default() / 10_000;
-    if local.config().bin_dir.is_none()
-        && major_version(server)? != major
-        && let Some(programs) = disk(|| ProgramDirectory::find_major(major))
-    {
-        tracing::info!("the primary runs PostgreSQL {major}: using {}", programs.dir().display());
+    use_version(local, server, major).await
+}
+
+/// Data of another version are given up first if they have files in tablespaces, since the copy needs those places.
+async fn use_version(
+    local: &mut LocalMember,
+    server: &mut LocalServer,
+    major: u32,
+) -> Result<(), StepError> {
+    if major_version(server)? != major {
+        let programs = disk(|| programs_of(major, local.config().bin_dir.as_deref()))?;
+        tracing::info!("the copy is of PostgreSQL {major}: using {}", programs.dir().display());
         server.use_programs(programs);
+    }
+    let data = server.instance().data_dir.clone();
+    let was_upgraded = !local.assignment()?.versions.former_systems.is_empty();
+    if was_upgraded
+        && disk(|| data.major() != Some(major) && !storage::tablespace_links(&data).is_empty())
+    {
+        server.stop_for_new_data().await?;
+        begin_rebuilding(local, server, None)?;
+        disk(|| upgrade::empty_tablespaces(&data)).map_err(upgrade::UpgradeError::from)?;
     }
     Ok(())
 }

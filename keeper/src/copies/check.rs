@@ -173,7 +173,7 @@ pub(super) fn write_histories(
 ) -> Result<(), CopyError> {
     let newest = (expected.timeline, expected.history.as_str());
     // A backup may be as old as the first timeline, so every known history file is written.
-    let first = expected.lineage.0.first().map_or(expected.timeline, |entry| entry.timeline);
+    let first = expected.lineage.first_timeline_of(expected.epoch).unwrap_or(expected.timeline);
     Ok(timelines::write_histories(&copy.data_dir, first, newest, &copy.owner)?)
 }
 

@@ -6,7 +6,7 @@ use postgres::owner::SystemUser;
 use serde::Deserialize;
 use shared::Timestamp;
 use shared::backup::{BackupKind, StoredBackup};
-use shared::ids::TimelineId;
+use shared::ids::{SystemIdentifier, TimelineId};
 use shared::lsn::Lsn;
 use shared::site::LogEnd;
 use std::path::PathBuf;
@@ -23,6 +23,15 @@ struct StanzaInfo {
     backup: Vec<BackupInfo>,
     #[serde(default)]
     repo: Vec<RepositoryInfo>,
+    /// The clusters that it has had, for each repository oldest first.
+    #[serde(default)]
+    db: Vec<ClusterInfo>,
+}
+
+#[derive(Deserialize)]
+struct ClusterInfo {
+    #[serde(rename = "system-id")]
+    system: u64,
 }
 
 #[derive(Deserialize)]
@@ -67,7 +76,15 @@ pub(crate) async fn read(
     archive: &ArchiveConfig,
     owner: &SystemUser,
 ) -> Result<Vec<StoredBackup>, ArchiveError> {
-    Ok(info(archive, owner, None).await?.iter().filter_map(stored).collect())
+    Ok(info(archive, owner, None).await?.backup.iter().filter_map(stored).collect())
+}
+
+/// The cluster whose WAL the stanza accepts.
+pub(crate) async fn system(
+    archive: &ArchiveConfig,
+    owner: &SystemUser,
+) -> Result<Option<SystemIdentifier>, ArchiveError> {
+    Ok(info(archive, owner, None).await?.db.last().map(|cluster| SystemIdentifier(cluster.system)))
 }
 
 pub(crate) async fn tablespaces(
@@ -75,7 +92,8 @@ pub(crate) async fn tablespaces(
     owner: &SystemUser,
     label: &str,
 ) -> Result<Vec<BackupTablespace>, ArchiveError> {
-    let found = info(archive, owner, Some(label)).await?.into_iter().find(|it| it.label == label);
+    let found =
+        info(archive, owner, Some(label)).await?.backup.into_iter().find(|it| it.label == label);
     let found = found.ok_or_else(|| ArchiveError::Expired(label.to_owned()))?;
     Ok(found.tablespace.unwrap_or_default())
 }
@@ -94,7 +112,7 @@ async fn info(
     archive: &ArchiveConfig,
     owner: &SystemUser,
     label: Option<&str>,
-) -> Result<Vec<BackupInfo>, ArchiveError> {
+) -> Result<StanzaInfo, ArchiveError> {
     let mut command = archive.info(label).command(owner);
     let listed =
         match tokio::time::timeout(call::limit(0), command.kill_on_drop(true).output()).await {
@@ -109,15 +127,16 @@ async fn info(
 }
 
 /// pgBackRest also succeeds if it cannot read a repository.
-fn parse(text: &str) -> Result<Vec<BackupInfo>, ArchiveError> {
+fn parse(text: &str) -> Result<StanzaInfo, ArchiveError> {
     let [stanza]: [StanzaInfo; 1] = serde_json::from_str(text)?;
-    let mut all = stanza.repo.iter().map(|repo| &repo.status).chain([&stanza.status]);
-    match all.find(|status| !READABLE.contains(&status.code)) {
+    let all = stanza.repo.iter().map(|repo| &repo.status).chain([&stanza.status]);
+    let unreadable = all.into_iter().find(|status| !READABLE.contains(&status.code));
+    match unreadable {
         Some(status) if stanza.backup.is_empty() => {
             let cause = status.message.lines().next().unwrap_or_default();
             Err(ArchiveError::Engine(format!("stanza {}: {cause}", stanza.name)))
         }
-        Some(_) | None => Ok(stanza.backup),
+        Some(_) | None => Ok(stanza),
     }
 }
 
@@ -143,7 +162,7 @@ mod tests {
     #[test]
     fn damaged_lists_are_errors() {
         damage::check_text("pgbackrest-info", |text| {
-            parse(text).is_ok_and(|all| all.iter().filter_map(stored).count() > 0)
+            parse(text).is_ok_and(|all| all.backup.iter().filter_map(stored).count() > 0)
         });
     }
 

@@ -190,6 +190,7 @@ mod tests {
 
     fn view_of_nothing() -> LocalView {
         LocalView {
+            upgrade: fsm::node::UpgradeView::default(),
             data: fsm::node::LocalData::Unusable,
             process: PostmasterState::Stopped,
             server: None,

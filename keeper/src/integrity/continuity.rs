@@ -96,8 +96,9 @@ impl ContinuityWatch {
     /// operator may change anything.
     fn has_watched(&self, local: &LocalMember) -> bool {
         let goal = local.goal();
-        let is_ours =
-            !matches!(goal, Some(NodeGoal::Maintenance | NodeGoal::Wait | NodeGoal::Dropped));
+        let is_kept = local.persisted().is_some_and(|it| it.assignment.versions.keeps(local.id()));
+        let is_ours = is_kept
+            || !matches!(goal, Some(NodeGoal::Maintenance | NodeGoal::Wait | NodeGoal::Dropped));
         match (&self.followed, &local.state().last_server) {
             (FollowedServer::Starting, _) => true,
             (FollowedServer::Server(followed), LastServer::Running { server }) => {

@@ -29,6 +29,10 @@ pub fn is_urgent(before: &NodeReport, after: &NodeReport) -> bool {
         settings: report.settings.clone(),
         catalogue: report.catalogue.is_some(),
         offers: report.saved.is_some(),
+        upgrade: report
+            .upgrade
+            .as_ref()
+            .and_then(|it| Some(std::mem::discriminant(&it.progress.as_ref()?.1))),
         site: report.site.as_ref().map(|site| site.urgent_part()),
     };
     essence(before) != essence(after)
@@ -65,4 +69,5 @@ struct ReportEssence {
     settings: SettingsReport,
     catalogue: bool,
     offers: bool,
+    upgrade: Option<std::mem::Discriminant<shared::upgrade::UpgradeProgress>>,
 }

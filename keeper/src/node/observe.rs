@@ -13,6 +13,7 @@ use fsm::node::view::PendingCommand;
 use fsm::node::{HookAnswer, LocalView, LogEnd};
 use shared::lsn::LogPosition;
 use shared::report::{NodeReadiness, NodeReport};
+use shared::upgrade::UpgradeReport;
 
 /// Facts that an observation needs from other parts of the keeper.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +37,13 @@ pub struct ObservationContext {
 
 impl LocalNode {
     pub async fn observe(&mut self, context: ObservationContext) -> NodeObservation {
+        let Some(held) = self.upgrade.held() else { return self.observe_anew(context).await };
+        let upgrade = self.upgrade.view(&self.server, held.view.process);
+        let view = LocalView { stopping: context.stopping, upgrade, ..held.view.clone() };
+        NodeObservation { view, began: clock::now(), ..held.clone() }
+    }
+
+    async fn observe_anew(&mut self, context: ObservationContext) -> NodeObservation {
         let Self { local, server, pgconfig, .. } = self;
         let (began, crashes) = (clock::now(), server.crashes().newest());
         let managed = read_managed(server);
@@ -85,6 +93,7 @@ impl LocalNode {
             due,
             archive,
             least_replayed: server.least_replayed(local),
+            upgrade: self.upgrade.view(server, found.process),
         };
         let has_crashed = server.crashes().newest() > crashes;
         let is_checkpointed = view.checkpointed && self.checkpoint.is_done();
@@ -101,6 +110,9 @@ impl LocalNode {
 
     /// Stores what an observation shows about the log, before the plan relies on it.
     pub fn store_findings(&mut self, view: &LocalView, acknowledged: Option<LogPosition>) {
+        if self.upgrade.held().is_some() {
+            return;
+        }
         if view.server.as_ref().is_some_and(|state| state.streaming || self.local.follows_archive())
         {
             self.local.mark_copy_method_ok();
@@ -129,6 +141,7 @@ impl LocalNode {
             ..self.checks.report()
         };
         let assigned = local.persisted().map(|known| &known.assignment.settings);
+        let installed = server.installed().map(|version| version.to_string());
         NodeReport {
             protocol: local.config().protocol,
             postgres: observed.postgres.clone(),
@@ -141,6 +154,7 @@ impl LocalNode {
             backlog: server.replay().backlog,
             sync_overridden: pgconfig.is_overridden(),
             readiness: Some(Box::new(readiness)),
+            upgrade: Some(Box::new(UpgradeReport { installed, progress: None })),
             ..NodeReport::of_new_node("")
         }
     }

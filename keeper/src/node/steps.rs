@@ -10,6 +10,7 @@ use crate::lifecycle::start::start;
 use crate::limits::{self, LONGEST_STEP};
 use crate::replication::admission::admit;
 use crate::replication::fetching::catch_up;
+use crate::replication::slots::retain_first_wal;
 use crate::replication::upstream::UpstreamWatch;
 use fsm::node::PlanStep;
 use std::time::Duration;
@@ -30,6 +31,9 @@ pub(crate) fn limit(step: &PlanStep) -> Option<Duration> {
         | PlanStep::InstallRestored
         | PlanStep::Rewind { .. }
         | PlanStep::Adopt
+        | PlanStep::Convert { .. }
+        | PlanStep::Assemble { .. }
+        | PlanStep::SwitchVersion
         | PlanStep::Barrier(_) => None,
         PlanStep::CatchUp
         | PlanStep::ReleaseReplay
@@ -45,6 +49,7 @@ pub(crate) fn limit(step: &PlanStep) -> Option<Duration> {
 
 impl LocalNode {
     /// Carries out a step. A long one is only started.
+    #[expect(clippy::too_many_lines, reason = "a table with one row for each step")]
     pub async fn carry_out(&mut self, step: &PlanStep) -> Result<(), StepError> {
         if step.brings_other_wal() {
             self.local.record_other_wal()?;
@@ -68,6 +73,7 @@ impl LocalNode {
                 Ok(())
             }
             PlanStep::Clone { from } => {
+                self.upgrade.discard_for_copy(local, server).await?;
                 let job = begin_clone(local, server, &self.damage, *from).await?;
                 self.copies.run(server, job);
                 Ok(())
@@ -91,6 +97,7 @@ impl LocalNode {
                 Ok(())
             }
             PlanStep::Promote { timeline } => {
+                retain_first_wal(local, server).await;
                 promote(local, server, &mut self.checkpoint, *timeline).await
             }
             PlanStep::ConfirmPromotion => confirm_promotion(local, server).await,
@@ -98,6 +105,13 @@ impl LocalNode {
             PlanStep::Set(spec) => self.sync.set_spec(local, server, pgconfig, spec).await,
             PlanStep::Barrier(spec) => self.sync.barrier(local, server, pgconfig, spec).await,
             PlanStep::Checkpoint => self.checkpoint.begin(server).await,
+            PlanStep::Convert { end } => {
+                self.upgrade.convert(local, server, &mut self.continuity, *end).await
+            }
+            PlanStep::Assemble { from } => self.upgrade.assemble(local, server, *from),
+            PlanStep::SwitchVersion => {
+                self.upgrade.switch(local, server, pgconfig, &mut self.continuity).await
+            }
             PlanStep::PrepareStop => {
                 self.stopping.begin(local, server);
                 Ok(())

@@ -149,6 +149,21 @@ pub(super) async fn end_old_admissions(
     Ok(())
 }
 
+/// The data of a new version have no slots. The checkpoint after their promotion would remove WAL that a node needs
+/// which gets that version later.
+pub async fn retain_first_wal(local: &LocalMember, server: &LocalServer) {
+    let Ok(assignment) = local.assignment() else { return };
+    if assignment.versions.upgrade.is_none() {
+        return;
+    }
+    let Ok(session) = server.connect().await else { return };
+    for member in assignment.members.iter().filter(|member| member.id != local.id()) {
+        if let Err(error) = session.create_slot(&member.id.retention_slot(), true).await {
+            tracing::warn!("cannot retain WAL for {}: {error}", member.name);
+        }
+    }
+}
+
 fn is_ours(slot: &str) -> bool {
     slot.starts_with("pgtandem_")
 }

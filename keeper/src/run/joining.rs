@@ -70,7 +70,20 @@ pub async fn join_request(
         answers_there: false,
         monitor_rank: state.monitor_rank,
         takes_place: config.replaces,
+        systems: state
+            .persisted
+            .as_ref()
+            .map(|known| systems_of(&known.assignment))
+            .unwrap_or_default(),
     })
+}
+
+fn systems_of(assignment: &shared::goal::Assignment) -> Vec<shared::ids::SystemIdentifier> {
+    let mut systems = assignment.versions.former_systems.clone();
+    if !systems.is_empty() {
+        systems.extend(assignment.system_identifier);
+    }
+    systems
 }
 
 pub async fn join(

@@ -9,7 +9,7 @@ use shared::ids::NodeId;
 use shared::report::PostgresView;
 
 /// The result of an observation: the view for the plan, and the rest for the report.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct NodeObservation {
     pub view: LocalView,
     pub began: Millis,

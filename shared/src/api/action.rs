@@ -4,9 +4,10 @@ use super::access::TokenRole;
 use crate::Timestamp;
 use crate::application::ApplicationLogin;
 use crate::backup::{BackupKind, RestoreTarget};
-use crate::ids::{NodeName, Revision, TimelineId};
+use crate::ids::{NodeName, Revision, SystemIdentifier, TimelineId};
 use crate::pgsettings::is_privileged;
 use crate::site::SiteHost;
+use crate::upgrade::UpgradeOptions;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -193,6 +194,32 @@ pub enum OperatorAction {
     },
     /// Makes this group the owner of its archive, which another group has used.
     AcceptArchive,
+    /// Upgrades PostgreSQL to a new major version.
+    Upgrade {
+        /// The version, and the limits.
+        #[serde(flatten)]
+        options: UpgradeOptions,
+        /// The standby that stays on the old version, or "none"; `None`: one, if enough remain.
+        #[serde(default)]
+        keep: Option<String>,
+    },
+    /// Upgrades the standby that was kept on the old version.
+    FinishUpgrade,
+    /// Elects a node that still has the old version.
+    RollBackUpgrade {
+        /// Accepts that all commits since the upgrade are given up.
+        #[serde(default)]
+        allow_data_loss: bool,
+    },
+    /// Replaces the data of a standby cluster by a backup of the other site, which has another major version.
+    FollowUpgrade {
+        /// That version.
+        to: u32,
+        /// The name of the other site, from its key.
+        site: String,
+        /// The identifier of its cluster, from its key.
+        system_identifier: SystemIdentifier,
+    },
     /// Ends an operation before it is complete.
     Cancel {
         /// Its id; `None`: the one that is in progress.
@@ -270,6 +297,10 @@ impl OperatorAction {
             }
             Self::Failover { allow_data_loss, .. } => (admin_if(*allow_data_loss), Primary),
             Self::Restore { dry_run, .. } => (admin_if(!dry_run), Primary),
+            Self::Upgrade { options, .. } => (admin_if(!options.dry_run), Nodes),
+            Self::FinishUpgrade | Self::RollBackUpgrade { .. } | Self::FollowUpgrade { .. } => {
+                (Admin, Nodes)
+            }
             Self::Switchover { .. } | Self::Promote { .. } | Self::Backup { .. } => {
                 (Operator, Primary)
             }

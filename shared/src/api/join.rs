@@ -67,6 +67,9 @@ pub struct JoinRequest {
     /// A node without an identity takes the place of a lost member with its name or address.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_place: bool,
+    /// After a major upgrade: all identifiers that the cluster of its group has had.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub systems: Vec<crate::ids::SystemIdentifier>,
 }
 
 impl JoinRequest {
@@ -94,6 +97,7 @@ impl JoinRequest {
             answers_there: false,
             monitor_rank: None,
             takes_place: false,
+            systems: Vec::new(),
         }
     }
 }

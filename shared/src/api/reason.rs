@@ -110,6 +110,10 @@ reasons! {
     NoArchive => "no_archive", 3;
     /// No backup can be restored to the target.
     NoBackup => "no_backup", 3;
+    /// The group cannot be upgraded, or has no upgrade to finish or to roll back.
+    NoUpgrade => "no_upgrade", 3;
+    /// The request would give up commits, which the operator has not accepted.
+    WouldLoseData => "would_lose_data", 3;
     /// The operation can no longer be cancelled.
     TooLate => "too_late", 3;
     /// The other site may be serving.

@@ -1,6 +1,7 @@
 //! The weights with which a walk draws faults and requests.
 
 use super::{Disturbance, MonitorFault};
+use crate::upgrade::UpgradeRequest;
 
 /// Events with their weights.
 pub type DisturbanceMix = &'static [(u64, Disturbance)];
@@ -244,8 +245,34 @@ pub const REPLACEMENTS: DisturbanceMix = &[
     (1, Disturbance::SetUpstream),
 ];
 
+/// The major version changes again and again, and back.
+pub const UPGRADES: DisturbanceMix = &[
+    (16, Disturbance::Upgrade(UpgradeRequest::Begin)),
+    (3, Disturbance::Upgrade(UpgradeRequest::Finish)),
+    (3, Disturbance::Upgrade(UpgradeRequest::RollBack)),
+    (1, Disturbance::Upgrade(UpgradeRequest::Cancel)),
+    (2, Disturbance::CrashPostgres),
+    (2, Disturbance::CrashKeeper),
+    (2, Disturbance::CrashHost),
+    (3, Disturbance::Restart),
+    (1, Disturbance::KillMonitor),
+    (1, Disturbance::LoseRecord),
+    (2, Disturbance::Cut),
+    (2, Disturbance::Mend),
+    (8, Disturbance::Recover),
+    (1, Disturbance::FreezeHost),
+    (1, Disturbance::FreezeKeeper),
+    (2, Disturbance::Thaw),
+    (1, Disturbance::HoldReplay),
+    (1, Disturbance::Leave),
+    (1, Disturbance::Switchover),
+    (1, Disturbance::SetUpstream),
+    (1, Disturbance::SetNumber),
+];
+
 /// The names of the mixes.
-pub const MIXES: [(&str, DisturbanceMix); 11] = [
+pub const MIXES: [(&str, DisturbanceMix); 12] = [
+    ("upgrades", UPGRADES),
     ("replacements", REPLACEMENTS),
     ("promotions", PROMOTIONS),
     ("other-data", OTHER_DATA),

@@ -27,6 +27,7 @@ impl SimWorld {
             machine.server = ServerMemory::default();
             (machine.replay_stuck, machine.replay) = (false, SimReplay::default());
             begin_copy(&mut machine.view, persisted);
+            machine.upgrade = crate::upgrade::SimUpgrade::default();
             if let Some(lsn) = end
                 && !rewind
                 && !skips_check
@@ -63,6 +64,11 @@ impl SimWorld {
         let broken = self.faulty && self.random.one_in(6);
         let backup = self.backup();
         let Some(machine) = self.machines.get_mut(id) else { return false };
+        // The keeper rejects a copy with another system identifier.
+        let lineage = machine.persisted.as_ref().map(|it| &it.assignment.lineage);
+        let backup = backup.filter(|log| {
+            lineage.is_none_or(|it| !it.is_of_other_version(log.timeline(), job.epoch))
+        });
         let restores = job.restores && backup.is_some();
         machine.job = None;
         let (Some((log, file, wal_from)), false) = (source, broken) else { return false };

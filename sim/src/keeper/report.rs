@@ -22,7 +22,7 @@ impl SimWorld {
         let mutation = self.mutation;
         let Some(machine) = self.machines.get_mut(id) else { return };
         let now = machine.time(self.now);
-        let Some(mut report) = machine.describe(plan, now) else { return };
+        let Some(mut report) = machine.describe(plan, now, mutation) else { return };
         if self.is_streamed {
             let readiness = NodeReadiness { is_streamed: true, ..NodeReadiness::default() };
             report.readiness = Some(Box::new(readiness));
@@ -81,7 +81,7 @@ impl SimKeeper {
 }
 
 impl SimMachine {
-    fn describe(&self, plan: &NodePlan, now: u64) -> Option<NodeReport> {
+    fn describe(&self, plan: &NodePlan, now: u64, mutation: Mutation) -> Option<NodeReport> {
         let keeper = self.keeper.as_ref()?;
         let measured = NodeReport {
             nonce: keeper.seq,
@@ -97,8 +97,12 @@ impl SimMachine {
             backlog: self.backlog(),
             sync_overridden: self.server.overridden,
             site: self.site.clone().map(Box::new),
+            upgrade: Some(Box::new(Self::upgrade_report())),
             ..NodeReport::of_new_node(&keeper.name)
         };
+        if let Some((view, persisted)) = self.misread(mutation) {
+            return Some(report(&view, Some(&persisted), plan, measured));
+        }
         Some(report(&self.view, self.persisted.as_ref(), plan, measured))
     }
 

@@ -20,7 +20,16 @@ use std::collections::BTreeSet;
 impl SimWorld {
     pub(super) fn carry_out(&mut self, id: NodeId, step: &PlanStep) {
         self.say(|| format!("node {id}: {step:?}"));
+        if matches!(
+            step,
+            PlanStep::Rewind { .. } | PlanStep::Admit { .. } | PlanStep::Promote { .. }
+        ) {
+            self.check_version(id, step.name());
+        }
         match step {
+            PlanStep::Convert { end } => self.convert(id, *end),
+            PlanStep::Assemble { from } => self.assemble(id, *from),
+            PlanStep::SwitchVersion => self.switch_version(id),
             PlanStep::Admit { upstream, admission } => self.admit(id, *upstream, *admission),
             PlanStep::Rewind { from } if self.mutation == Mutation::NoPrefixCheck => {
                 let own = self.machines.get(id).and_then(|m| m.persisted.as_ref());
@@ -68,6 +77,15 @@ impl SimWorld {
         }
         let Some(persisted) = machine.persisted.as_mut() else { return };
         let history = machine.log.history();
+        if matches!(step.kind(), StepKind::Start | StepKind::Stop)
+            && persisted.assignment.versions.upgrade.is_some()
+            || step.kind() == StepKind::Start
+        {
+            let is_written = *step == PlanStep::StopFast
+                && machine.view.server.as_ref().is_some_and(|it| it.in_recovery)
+                && machine.replay.left == 0;
+            machine.upgrade.shut_down_with = is_written.then_some(machine.log.records().len());
+        }
         apply(&mut machine.view, persisted, step, &history);
         match step.kind() {
             StepKind::Start | StepKind::Stop => {
@@ -232,6 +250,8 @@ pub fn apply(
             view.sync = SyncProgress::InForce(spec.generation);
             view.settled = true;
         }
+        // These need the log, see `crate::upgrade`.
+        PlanStep::Convert { .. } | PlanStep::Assemble { .. } | PlanStep::SwitchVersion => {}
         PlanStep::Checkpoint => view.checkpointed = true,
         PlanStep::PrepareStop => view.stop_checkpoint = StopCheckpoint::Done,
         PlanStep::ReleaseReplay => view.stall = ReplayStall { ms: 0, released: true },
@@ -252,6 +272,9 @@ pub(crate) fn is_visible(step: &PlanStep) -> bool {
         | PlanStep::Set(_)
         | PlanStep::Barrier(_)
         | PlanStep::StopFast
+        | PlanStep::Convert { .. }
+        | PlanStep::Assemble { .. }
+        | PlanStep::SwitchVersion
         | PlanStep::Restart => true,
         PlanStep::Adopt
         | PlanStep::CatchUp

@@ -65,6 +65,14 @@ pub enum OperationKind {
     ShutDownSite,
     /// A restored copy replaces the data of the group.
     Restore,
+    /// The group changes its major version, or rehearses that.
+    Upgrade,
+    /// The node that was kept on the old version gets the new one.
+    FinishUpgrade,
+    /// A node with the old version is elected.
+    RollBackUpgrade,
+    /// A standby cluster gets the version of the other site.
+    FollowUpgrade,
 }
 
 impl OperationKind {
@@ -86,6 +94,9 @@ impl OperationKind {
             Self::SwitchSite => "site switchover",
             Self::ShutDownSite => "site shutdown",
             Self::Restore => "restore",
+            Self::Upgrade | Self::FollowUpgrade => "upgrade",
+            Self::FinishUpgrade => "upgrade finish",
+            Self::RollBackUpgrade => "upgrade rollback",
         }
     }
 
@@ -104,6 +115,10 @@ impl OperationKind {
             | Self::DemoteSite
             | Self::SwitchSite
             | Self::ShutDownSite
+            | Self::Upgrade
+            | Self::FinishUpgrade
+            | Self::RollBackUpgrade
+            | Self::FollowUpgrade
             | Self::PromoteSite => false,
         }
     }
@@ -160,6 +175,7 @@ impl GroupRecord {
             if let Some(archive) = &mut self.archive {
                 archive.tasks.retain(|task| task.id != operation.id);
             }
+            self.abandon_version_change();
             self.keep_result(self.result_of(&operation, outcome, reason), now);
         }
     }

@@ -1,0 +1,174 @@
+//! `pgtandem upgrade`.
+
+use super::restart::restart_in_turn;
+use super::site::read_key;
+use crate::context::CommandContext;
+use crate::exit::CommandExit;
+use crate::failure::CommandFailure;
+use crate::operation::{LongWait, WaitOptions, perform};
+use crate::output;
+use shared::api::{GroupStatus, NodeStatus, OperatorAction, UpgradeStatus};
+use shared::settings::parse_duration;
+use shared::upgrade::UpgradeOptions;
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// How often the steps of the nodes are printed, if they have changed.
+const STEPS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Upgrades PostgreSQL on all nodes, to a major version or to the installed minor one
+///
+/// Install the new version on each data host first. All nodes rehearse a major upgrade; if that fails, nothing has
+/// changed. Then writes stop while pg_upgrade converts the catalogs. No data are copied. If enough standbys remain, one
+/// is kept on the old version until `pgtandem upgrade finish`.
+#[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub struct UpgradeCommand {
+    #[command(subcommand)]
+    what: Option<UpgradeAction>,
+    /// The new major version, such as 18
+    #[arg(long, value_name = "VERSION", required_unless_present = "minor")]
+    to: Option<u32>,
+    /// Restarts the nodes that run another minor version than is installed, with at most one switchover
+    #[arg(long, conflicts_with_all = ["to", "max_outage", "keep", "drop_logical", "key", "no_wait"])]
+    minor: bool,
+    /// Changes nothing: rehearses, and shows the obstacles or the expected outage
+    #[arg(long)]
+    dry_run: bool,
+    /// The old version resumes if writes have stopped for this time [default: 60s]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    max_outage: Option<u64>,
+    /// The standby that stays on the old version for a rollback, or none [default: one, if enough remain]
+    #[arg(long, value_name = "NODE")]
+    keep: Option<String>,
+    /// Accepts that the logical slots of PostgreSQL 15 and 16 are lost, and their subscriptions disabled
+    #[arg(long)]
+    drop_logical: bool,
+    /// At a standby site: restores the upgraded data, with the new output of `pgtandem-keeper site-key`
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["dry_run", "max_outage", "keep", "drop_logical"])]
+    key: Option<PathBuf>,
+    #[command(flatten)]
+    wait: LongWait,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum UpgradeAction {
+    /// Upgrades the standby that was kept on the old version; no rollback is possible afterwards
+    Finish {
+        #[command(flatten)]
+        wait: LongWait,
+    },
+    /// Makes the standby that was kept on the old version the primary; the other nodes get new copies
+    Rollback {
+        /// Accepts that all commits since the upgrade are given up
+        #[arg(long)]
+        allow_data_loss: bool,
+        #[command(flatten)]
+        wait: LongWait,
+    },
+}
+
+impl UpgradeCommand {
+    pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
+        let (action, wait) = match (self.what, self.to, self.key) {
+            (Some(UpgradeAction::Finish { wait }), ..) => (OperatorAction::FinishUpgrade, wait),
+            (Some(UpgradeAction::Rollback { allow_data_loss, wait }), ..) => {
+                (OperatorAction::RollBackUpgrade { allow_data_loss }, wait)
+            }
+            (None, None, _) => return minor(context, self.dry_run, &self.wait.into()).await,
+            (None, Some(to), Some(key)) => {
+                let key = read_key(&key)?;
+                let (site, system_identifier) = (key.site, key.system_identifier);
+                (OperatorAction::FollowUpgrade { to, site, system_identifier }, self.wait)
+            }
+            (None, Some(to), None) => {
+                let max_outage_ms = self.max_outage.unwrap_or(UpgradeOptions::usual_outage_ms());
+                let options = UpgradeOptions {
+                    to,
+                    dry_run: self.dry_run,
+                    max_outage_ms,
+                    drop_logical: self.drop_logical,
+                };
+                (OperatorAction::Upgrade { options, keep: self.keep }, self.wait)
+            }
+        };
+        let wait = wait.into();
+        tokio::select! {
+            exit = perform(context, &action, &wait) => exit,
+            never = print_steps(context), if !context.json => match never {},
+        }
+    }
+}
+
+/// The events show the stages, and this what the nodes do in between.
+async fn print_steps(context: &CommandContext) -> Infallible {
+    let (client, mut printed) = (context.client(), Vec::new());
+    loop {
+        tokio::time::sleep(STEPS_INTERVAL).await;
+        let Ok(client) = &client else { continue };
+        let Ok(status) = client.status(&context.formation, None, 0).await else { continue };
+        let lines = steps_of(&status);
+        for line in lines.iter().filter(|line| !printed.contains(*line)) {
+            output::note(&format!("{}  {line}", chrono::Utc::now().format("%H:%M:%S")));
+        }
+        printed = lines;
+    }
+}
+
+fn steps_of(status: &GroupStatus) -> Vec<String> {
+    let mut lines: Vec<_> = status.upgrade.iter().flat_map(|upgrade| steps(upgrade)).collect();
+    if lines.is_empty() {
+        let is_long =
+            |node: &&NodeStatus| node.step.as_ref().is_some_and(|step| step.elapsed_ms > 1000);
+        lines.extend(status.nodes.iter().filter(is_long).filter_map(super::status::step));
+        let blockers = status.operation.iter().flat_map(|operation| &operation.blocked_by);
+        lines.extend(blockers.map(|blocker| format!("waiting: {}", blocker.text)));
+    }
+    lines
+}
+
+/// The lines for `status`.
+pub fn steps(upgrade: &UpgradeStatus) -> impl Iterator<Item = String> {
+    upgrade.steps.iter().map(|(node, step)| format!("{node}: {step}"))
+}
+
+async fn minor(
+    context: &CommandContext,
+    is_dry_run: bool,
+    wait: &WaitOptions,
+) -> Result<CommandExit, CommandFailure> {
+    let status = context.client()?.status(&context.formation, None, 0).await?;
+    let is_due = |node: &NodeStatus| {
+        node.pg_installed.is_some() && node.health == "ok" && node.maintenance_cause.is_none()
+    };
+    let due: Vec<_> = status.nodes.iter().filter(|node| is_due(node)).collect();
+    let lines = due.iter().map(|node| {
+        let running = node.pg_version.as_deref().and_then(|it| it.split_whitespace().next());
+        format!(
+            "{} runs {}, and has {} installed",
+            node.name,
+            running.unwrap_or("-"),
+            node.pg_installed.as_deref().unwrap_or("-")
+        )
+    });
+    let text = if due.is_empty() {
+        "each running node has the version that is installed on its host".to_owned()
+    } else {
+        lines.collect::<Vec<_>>().join("\n")
+    };
+    if is_dry_run || due.is_empty() {
+        if context.json {
+            output::json(
+                &serde_json::json!({ "restarts": due.iter().map(|node| &node.name).collect::<Vec<_>>() }),
+            )?;
+        } else {
+            output::text(&text)?;
+        }
+        return Ok(CommandExit::Done);
+    }
+    if !context.json {
+        output::note(&text);
+    }
+    restart_in_turn(context, &status, is_due, wait).await
+}

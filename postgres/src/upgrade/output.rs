@@ -1,0 +1,150 @@
+//! The output of the programs of an upgrade: their present step, and the cause of a failure.
+
+use super::{ShowStep, UpgradeError};
+use crate::owner::SystemUser;
+use crate::programs::PostgresProgram;
+use crate::run::{ProgramError, last_lines};
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use tokio::io::AsyncReadExt as _;
+use tokio::process::Command;
+
+/// So many lines of a report name the objects in question.
+const MOST_LINES: usize = 4;
+
+/// Runs a program without a limit, and shows the line that it is writing. Dropping the future kills it.
+pub async fn run_shown(
+    mut command: Command,
+    program: PostgresProgram,
+    show: ShowStep<'_>,
+) -> Result<(), UpgradeError> {
+    let failed = |source| ProgramError::Spawn { program, source };
+    let mut child =
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(failed)?;
+    let mut stdout = child.stdout.take();
+    let mut text = String::new();
+    let follow = async {
+        let mut buffer = vec![0; 4096];
+        while let Some(pipe) = &mut stdout
+            && let Ok(count @ 1..) = pipe.read(&mut buffer).await
+        {
+            text += &String::from_utf8_lossy(buffer.get(..count).unwrap_or_default());
+            let line = text.trim_end().lines().next_back().unwrap_or_default();
+            let step =
+                line.split("  ").next().unwrap_or_default().trim_start_matches(program.name());
+            show(&format!("{program}: {}", step.trim_start_matches([':', ' '])));
+        }
+    };
+    let ((), output) = tokio::join!(follow, child.wait_with_output());
+    let output = output.map_err(failed)?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let errors = last_lines(&String::from_utf8_lossy(&output.stderr), MOST_LINES);
+    let cause = if errors.is_empty() { failure_in(&text) } else { errors };
+    Err(UpgradeError::Obstacle(format!("{program} failed: {cause}")))
+}
+
+/// The step of pg_upgrade that has failed, and the first sentence of its explanation.
+fn failure_in(output: &str) -> String {
+    let lines: Vec<_> = output.lines().map(str::trim).filter(|it| !it.is_empty()).collect();
+    let passed = lines.iter().rposition(|line| line.ends_with(" ok")).map_or(0, |last| last + 1);
+    let rest = lines
+        .iter()
+        .skip(passed)
+        .filter(|line| !line.starts_with(['-', '*']) && !line.starts_with("Performing"));
+    let words: Vec<_> = rest
+        .take_while(|line| !line.starts_with("Consult"))
+        .flat_map(|it| it.split_whitespace())
+        .collect();
+    let text = words.join(" ").replace(" fatal ", ": ").replace(" *failure*", "");
+    // PostgreSQL 17 has two headings before the explanation.
+    let text = text.find("Your installation").and_then(|at| text.get(at..)).unwrap_or(&text);
+    text.split(". ").next().unwrap_or_default().trim_end_matches(" Failure, exiting").to_owned()
+}
+
+/// Joins the logs and reports of pg_upgrade in one file, and returns the lines that name the cause. Blocks on the disk.
+pub(super) fn cause_in_logs(dir: &Path, kept: &Path, owner: &SystemUser) -> Option<String> {
+    let mut options = fs::File::options();
+    let mut all = options.create(true).write(true).truncate(true).mode(0o600).open(kept).ok()?;
+    drop(owner.chown(kept));
+    let (mut reports, mut errors) = (Vec::new(), Vec::new());
+    for path in files_in(dir) {
+        let causes = match path.extension().and_then(|it| it.to_str()) {
+            Some("txt") => &mut reports,
+            Some("log") => &mut errors,
+            Some(_) | None => continue,
+        };
+        let text = String::from_utf8_lossy(&fs::read(&path).ok()?).into_owned();
+        writeln!(all, "==> {} <==\n{text}", path.file_name()?.display()).ok()?;
+        let is_report = path.extension().is_some_and(|it| it == "txt");
+        causes.extend(
+            text.lines()
+                .filter_map(|line| if is_report { Some(line.trim()) } else { error_in(line) })
+                .map(str::to_owned),
+        );
+    }
+    let mut lines = if reports.is_empty() { errors } else { reports };
+    let mut seen = std::collections::BTreeSet::new();
+    lines.retain(|line| seen.insert(line.clone()));
+    lines.truncate(MOST_LINES);
+    (!lines.is_empty()).then(|| lines.join("; "))
+}
+
+fn error_in(line: &str) -> Option<&str> {
+    if let Some((_, object)) = line.split_once("from TOC entry") {
+        // `N; CATALOG OID KIND NAME OWNER`
+        return object.trim().splitn(4, ' ').nth(3).and_then(|it| Some(it.rsplit_once(' ')?.0));
+    }
+    if let Some(at) = line.find("unrecognized configuration parameter") {
+        return line.get(at..);
+    }
+    let (_, cause) = line.split_once("ERROR:").or_else(|| line.split_once("FATAL:"))?;
+    cause
+        .trim()
+        .split(" at character ")
+        .next()
+        .filter(|it| !it.contains("the database system is starting up"))
+}
+
+fn files_in(dir: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<_> =
+        fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path()).collect();
+    paths.sort();
+    paths
+        .into_iter()
+        .flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_failed_step_is_named() {
+        let check = "Checking cluster versions      ok\nChecking for presence of required libraries     fatal\n\n\
+                     Your installation references loadable libraries that are missing from the\nnew installation.  You can add\nFailure, exiting\n";
+        assert_eq!(
+            failure_in(check),
+            "Your installation references loadable libraries that are missing from the new installation"
+        );
+        let restore = "Restoring global objects   ok\nRestoring database schemas in the new cluster    \n*failure*\n\nConsult the last few lines\n";
+        assert_eq!(failure_in(restore), "Restoring database schemas in the new cluster");
+        assert_eq!(
+            error_in("pg_restore: from TOC entry 214; 1259 16384 VIEW old_view postgres"),
+            Some("VIEW old_view")
+        );
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn damaged_output_gives_one_line(text in damage::near(&["a  ok\nb  fatal\n\nc.  d\n", "x: from TOC entry 2; 1 3 VIEW v o"])) {
+            proptest::prop_assert!(!failure_in(&text).contains('\n'));
+            proptest::prop_assert!(error_in(&text).is_none_or(|cause| text.contains(cause)));
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Major upgrades, step by step (rule 26 of `docs/internals/safety.md`).
+
+use crate::takeovers::{formed, serves, turns_until};
+use shared::api::OperatorAction;
+use shared::ids::NodeId;
+use shared::settings::GroupSettings;
+use shared::upgrade::{UpgradeOptions, UpgradeStage};
+use sim::ledger::BrokenPromise;
+use sim::{Mutation, SimWorld, WalkPlan, walk};
+
+/// A group whose primary has just been told to stop for an upgrade.
+fn draining(nodes: u64, keep: Option<&str>, mutation: Mutation) -> (SimWorld, NodeId, Vec<NodeId>) {
+    let settings = GroupSettings {
+        number_sync_standbys: Some(u32::from(nodes > 1)),
+        ..WalkPlan::new(nodes).settings
+    };
+    let (mut world, primary, standbys) = formed(nodes, settings, mutation);
+    let options =
+        UpgradeOptions { to: 18, dry_run: false, max_outage_ms: 60_000, drop_logical: false };
+    world.ask(&OperatorAction::Upgrade { options, keep: keep.map(str::to_owned) });
+    reach(&mut world, UpgradeStage::Converting);
+    (world, primary, standbys)
+}
+
+fn reach(world: &mut SimWorld, stage: UpgradeStage) {
+    let is_there = |world: &SimWorld| world.monitor.record.versions.at(stage).is_some();
+    turns_until(world, is_there);
+    assert!(is_there(world), "no {stage}: {}", world.trace().join("\n"));
+}
+
+/// Clients write wherever they can.
+fn busy_turns(world: &mut SimWorld, rounds: usize) {
+    for _ in 0..rounds {
+        world.ids().into_iter().for_each(|id| world.write(id));
+        walk::turns(world);
+    }
+}
+
+fn loses_a_commit_without(mutation: Mutation, script: impl Fn(Mutation) -> SimWorld) {
+    let whole = script(Mutation::None);
+    assert_eq!(whole.violation(), None, "{}", whole.trace().join("\n"));
+    let world = script(mutation);
+    let (found, trace) = (world.violation(), world.trace().join("\n"));
+    assert!(matches!(found, Some(BrokenPromise::Lost { .. })), "{found:?}\n{trace}");
+}
+
+/// One standby is slow. Meanwhile the others serve with the old version, and then take the catalogs from before.
+#[test]
+fn no_node_is_elected_during_an_upgrade() {
+    loses_a_commit_without(Mutation::ElectsInUpgrade, |mutation| {
+        let (mut world, primary, standbys) = draining(3, Some("none"), mutation);
+        let (quick, slow) = (standbys[0], standbys[1]);
+        // The slow one cannot fetch the package.
+        while world.monitor.record.versions.at(UpgradeStage::Assembling).is_none() {
+            walk::turns(&mut world);
+        }
+        world.set_cut(primary, slow, true);
+        (0..10).for_each(|_| drop(world.keeper_turn(quick)));
+        busy_turns(&mut world, 100);
+        world.crash_host(slow);
+        busy_turns(&mut world, 600);
+        world
+    });
+}
+
+/// A standby has missed the last commit and the upgrade. It returns when the kept node has failed.
+#[test]
+fn a_rollback_needs_the_whole_old_log() {
+    loses_a_commit_without(Mutation::RollsBackShort, |mutation| {
+        let (mut world, primary, standbys) = draining(4, None, mutation);
+        let (short, kept) = (standbys[0], standbys[2]);
+        world.crash_host(short);
+        world.write(primary);
+        (0..4).for_each(|_| world.ids().into_iter().for_each(|id| world.postgres_turn(id)));
+        reach(&mut world, UpgradeStage::Decided);
+        busy_turns(&mut world, 100);
+        world.ask(&OperatorAction::RollBackUpgrade { allow_data_loss: true });
+        world.crash_host(kept);
+        world.restart(short);
+        busy_turns(&mut world, 1200);
+        world
+    });
+}
+
+/// The monitor decides on the report of a keeper that has ended before it learnt the package.
+#[test]
+fn the_converted_data_outlive_their_keeper() {
+    let (mut world, primary, _) = draining(1, None, Mutation::None);
+    let is_ready = |world: &SimWorld| {
+        let progress = world.machines.get(primary).unwrap().view.upgrade.progress.as_ref();
+        progress.is_some_and(|it| it.package().is_some())
+    };
+    turns_until(&mut world, is_ready);
+    drop(world.keeper_turn(primary));
+    world.crash_keeper(primary);
+    reach(&mut world, UpgradeStage::Decided);
+    world.restart(primary);
+    turns_until(&mut world, |world| serves(world, primary));
+    assert!(serves(&world, primary), "{}", world.trace().join("\n"));
+}
+
+/// All nodes with the new version fail before one is elected.
+#[test]
+fn a_rollback_before_the_first_election_needs_no_consent() {
+    let (mut world, primary, standbys) = draining(3, None, Mutation::None);
+    reach(&mut world, UpgradeStage::Decided);
+    world.crash_host(primary);
+    world.crash_host(standbys[0]);
+    busy_turns(&mut world, 300);
+    world.ask(&OperatorAction::RollBackUpgrade { allow_data_loss: false });
+    world.restart(standbys[0]);
+    busy_turns(&mut world, 1200);
+    assert!(serves(&world, standbys[1]), "{}", world.trace().join("\n"));
+    assert!(world.violation().is_none() && !world.ledger.has_losses());
+}
