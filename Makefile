@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm first-day test-drivers test-kubernetes lint-chart bench-balancer
+.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm first-day test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -184,6 +184,10 @@ bench-clients: setup ## Measure the outage for real clients at a failover, for d
 bench-balancer: setup ## Count the connections that fail behind HAProxy in 50 switchovers and 20 failovers
 	$(RELEASE_WITH) --bin bench_balancer
 	target/release/bench_balancer
+
+bench-upgrade: setup ## Measure how long writes stop for a major upgrade: FROM=15,17 SIZE=small,tables,large
+	$(RELEASE_WITH) --bin bench_upgrade
+	target/release/bench_upgrade $(addprefix --from ,$(FROM)) $(addprefix --size ,$(SIZE))
 
 bench-idle: setup ## Measure the CPU time of an idle cluster: IDLE_SECONDS=60 NODE_TIMEOUT=3s
 	$(RELEASE_WITH) --bin bench_idle

@@ -36,6 +36,7 @@ pub mod sql;
 pub mod template;
 pub mod terminal;
 pub mod verdict;
+pub mod versions;
 pub mod volume;
 pub mod wait;
 pub mod workload;

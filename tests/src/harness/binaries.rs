@@ -78,10 +78,12 @@ pub fn postgres(name: &str) -> Result<PathBuf> {
     })
 }
 
-/// Whether the programs in this directory were built with TLS.
+/// Whether the programs in each directory of this list were built with TLS.
 pub fn has_tls(bin_dir: &Path) -> bool {
-    let libraries = command(&bin_dir.join("pg_config")).arg("--libs").output();
-    libraries.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("-lssl"))
+    std::env::split_paths(bin_dir).all(|dir| {
+        let libraries = command(&dir.join("pg_config")).arg("--libs").output();
+        libraries.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("-lssl"))
+    })
 }
 
 fn is_file(path: &Path) -> bool {

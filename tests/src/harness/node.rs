@@ -40,6 +40,8 @@ pub struct NodeOptions {
     pub build: ProgramBuild,
     /// The programs of PostgreSQL, if they are not the usual ones.
     pub bin_dir: Option<PathBuf>,
+    /// The `PATH` of its keeper, if it is not the usual one.
+    pub path: Option<String>,
 }
 
 /// A node, running or not.
@@ -196,6 +198,7 @@ impl ClusterNode {
         command.arg("--socket-dir").arg(self.socket_dir());
         command.args(["--auth", "trust"]);
         prefer_quick_initdb(&mut command)?;
+        command.envs(self.options.path.as_ref().map(|path| ("PATH", path)));
         if let Some(dir) = self.options.bin_dir.clone().or_else(binaries::bin_dir) {
             command.arg("--bin-dir").arg(dir);
         }

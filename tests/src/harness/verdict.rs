@@ -35,6 +35,14 @@ use tokio_postgres::Row;
 /// The time limit for states that are already settled.
 const SOON: Duration = Duration::from_secs(15);
 
+/// A hash of all that the workload has written.
+pub const CONTENT: &str = "select count(*)::text || ' rows, ' || \
+    coalesce(sum(hashtextextended(row, 0))::text, '') from (\
+    select writer || ' ' || id from ledger union all \
+    select 'stock ' || id || ' ' || changes from stock union all \
+    select 'register ' || key || ' ' || value from registers union all \
+    select 'list ' || key || ' ' || items::text from lists) content (row)";
+
 /// The exceptions for this test. By default there are none.
 #[derive(Debug)]
 pub struct ClusterVerdict<'a> {
@@ -167,12 +175,6 @@ impl ClusterVerdict<'_> {
 
     /// Checks that a standby has the same rows after it has replayed all WAL of the primary.
     async fn same_on_standbys(&self, primary: &ClusterNode) -> Result<()> {
-        const CONTENT: &str = "select count(*)::text || ' rows, ' || \
-            coalesce(sum(hashtextextended(row, 0))::text, '') from (\
-            select writer || ' ' || id from ledger union all \
-            select 'stock ' || id || ' ' || changes from stock union all \
-            select 'register ' || key || ' ' || value from registers union all \
-            select 'list ' || key || ' ' || items::text from lists) content (row)";
         let source = primary.sql().await?;
         // Commits that were waiting for a standby when its copy was started are invisible there until another
         // transaction ends (docs/internals/postgres-facts.md).

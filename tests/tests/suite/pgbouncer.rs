@@ -98,13 +98,23 @@ fn example(name: &str) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[expect(clippy::print_stdout, reason = "what was measured")]
 async fn switchovers_beneath_pgbouncer_cost_no_error() -> Result<()> {
+    cost_no_error(NodeOptions::default(), &[&["switchover"][..]; SWITCHOVERS]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_major_upgrade_beneath_pgbouncer_costs_no_error() -> Result<()> {
+    let options = NodeOptions::default().with_versions(&[15, 18])?;
+    cost_no_error(options, &[&["upgrade", "--to", "18", "--keep", "none"]]).await
+}
+
+#[expect(clippy::print_stdout, reason = "what was measured")]
+async fn cost_no_error(options: NodeOptions, commands: &[&[&str]]) -> Result<()> {
     let bouncer = RunningBouncer::start()?;
     let hooks = ["pre_demote", "post_promote"].map(|event| bouncer.hook(event));
     let arguments: Vec<_> =
         hooks.into_iter().flat_map(|hook| ["--hook".to_owned(), hook]).collect();
-    let node = || NodeOptions { arguments: arguments.clone(), ..NodeOptions::default() };
+    let node = || NodeOptions { arguments: arguments.clone(), ..options.clone() };
     let builder = TestCluster::builder().node(node()).node(node()).node(node());
     let cluster = builder.starting(&[1]).start().await?;
     cluster.start_keepers(&["node2", "node3"])?;
@@ -130,9 +140,9 @@ async fn switchovers_beneath_pgbouncer_cost_no_error() -> Result<()> {
         .await
     };
     has_clients().await?;
-    for _ in 0..SWITCHOVERS {
+    for arguments in commands {
         let begin = Instant::now();
-        let result = cluster.perform(&["switchover"]).await?;
+        let result = cluster.perform(arguments).await?;
         println!("to {:?} in {:?}", result.new_primary, begin.elapsed());
         cluster.settled().await?;
         has_clients().await?;
@@ -150,7 +160,7 @@ async fn switchovers_beneath_pgbouncer_cost_no_error() -> Result<()> {
         ensure!(!complained.contains(word), "{complained}{}", bouncer.log());
     }
     let paused = bouncer.log().matches("PAUSE").count();
-    ensure!(paused >= SWITCHOVERS, "it was paused {paused} times: {}", bouncer.log());
+    ensure!(paused >= commands.len(), "it was paused {paused} times: {}", bouncer.log());
     cluster.verdict(workload).await.map(drop)
 }
 

@@ -13,12 +13,12 @@ use tests::harness::{ClientWorkload, ClusterBuilder, ClusterNode, NodeOptions, T
 use tests::network::{NetworkHost, TestNetwork};
 
 /// Every host has a separate `/dev/shm`, which only this test uses.
-const PLACE: &str = "/dev/shm/space";
+pub const PLACE: &str = "/dev/shm/space";
 /// Its path while it is unavailable.
 const AWAY: &str = "/dev/shm/away";
 
 /// Creates a tablespace with a table, in addition to the usual writer.
-async fn write_elsewhere(cluster: &TestCluster) -> Result<ClientWorkload> {
+pub async fn write_elsewhere(cluster: &TestCluster) -> Result<ClientWorkload> {
     for node in cluster.nodes() {
         on_host(node, &["install", "-d", "-o", "postgres", "-m", "700", PLACE]).await?;
     }

@@ -1,0 +1,191 @@
+//! `pgtandem upgrade`: a major version with its kept node and its rollback, and a minor version.
+
+use crate::backup_commands::fails;
+use crate::set_back::warns;
+use anyhow::{Context as _, Result, ensure};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use tests::harness::verdict::CONTENT;
+use tests::harness::versions::{PromotionHold, programs_of};
+use tests::harness::{ClusterNode, NodeOptions, TestCluster};
+
+pub async fn start(hold: &PromotionHold, nodes: usize, majors: &[u32]) -> Result<TestCluster> {
+    let options = hold.added_to(NodeOptions::default().with_versions(majors)?);
+    (0..nodes).fold(TestCluster::builder(), |all, _| all.node(options.clone())).start().await
+}
+
+/// Returns the hash of the rows at the upgrade.
+pub async fn upgrade(
+    cluster: &TestCluster,
+    hold: &PromotionHold,
+    to: u32,
+    more: &[&str],
+) -> Result<String> {
+    let (answer, content) = hold.upgrade(cluster, to, more).await?;
+    content.filter(|_| answer.code == 0).with_context(|| format!("{answer:?}"))
+}
+
+/// The kept node replays no commit after its switch, so its rows can be compared.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn under_load_with_a_kept_node() -> Result<()> {
+    let hold = PromotionHold::new()?;
+    let cluster = start(&hold, 3, &[15, 18]).await?;
+    let (workload, copies) = (cluster.workload().await?, cluster.copies()?);
+    let content = upgrade(&cluster, &hold, 18, &[]).await?;
+    workload.goes_on().await?;
+    warns(cluster.monitor(), "node3 is kept on PostgreSQL 15").await?;
+    fails(&cluster, &["upgrade", "--to", "19"], "upgrade finish").await?;
+    fails(&cluster, &["maintenance", "off", "node3"], "upgrade finish").await?;
+    cluster.perform(&["switchover"]).await?;
+    let kept = cluster.node("node3")?;
+    ensure!(kept.sql().await.is_err(), "the kept node serves");
+    let settings = kept.pgdata().join("postgresql.auto.conf");
+    fs::write(&settings, fs::read_to_string(&settings)? + "recovery_min_apply_delay = 1h\n")?;
+    let compare = async {
+        let is_new = |it: &shared::api::NodeStatus| {
+            it.pg_version.as_ref().is_some_and(|it| it.starts_with("18"))
+        };
+        cluster
+            .wait_for_node("node3", "has the new version", |it| it.pg_running && is_new(it))
+            .await?;
+        let sql = kept.sql().await?;
+        ensure!(sql.value::<String>(CONTENT, &[]).await? == content);
+        sql.run("alter system reset recovery_min_apply_delay").await?;
+        sql.run("select pg_reload_conf()").await
+    };
+    tokio::try_join!(cluster.perform(&["upgrade", "finish"]), compare)?;
+    cluster.has_version(18).await?;
+    ensure!(cluster.copies()? == copies, "a node was copied");
+    fails(&cluster, &["upgrade", "rollback", "--allow-data-loss"], "only a backup").await?;
+    cluster.perform(&["upgrade", "--to", "18"]).await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn twice_in_a_row_and_a_failover() -> Result<()> {
+    let hold = PromotionHold::new()?;
+    let cluster = start(&hold, 2, &[15, 16, 18]).await?;
+    let (workload, copies) = (cluster.workload().await?, cluster.copies()?);
+    for major in [16, 18] {
+        upgrade(&cluster, &hold, major, &[]).await?;
+        cluster.has_version(major).await?;
+        workload.goes_on().await?;
+    }
+    let old = cluster.primary().await?;
+    old.kill_all()?;
+    cluster.settled().await?;
+    old.start_keeper()?;
+    cluster.settled().await?;
+    ensure!(cluster.copies()? == copies, "a node was copied");
+    cluster.perform(&["reinit", old.name()]).await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollback_returns_to_the_rows_of_the_upgrade() -> Result<()> {
+    let hold = PromotionHold::new()?;
+    let cluster = start(&hold, 3, &[15, 18]).await?;
+    let workload = cluster.workload().await?;
+    let content = upgrade(&cluster, &hold, 18, &["--keep", "node2"]).await?;
+    workload.goes_on().await?;
+    workload.finish().await;
+    ensure!(cluster.refused(&["upgrade", "rollback"]).await? == "would_lose_data");
+    cluster.perform(&["upgrade", "rollback", "--allow-data-loss"]).await?;
+    cluster.has_version(15).await?;
+    ensure!(cluster.primary().await?.name() == "node2");
+    for node in cluster.nodes() {
+        ensure!(node.sql().await?.value::<String>(CONTENT, &[]).await? == content);
+    }
+    ensure!(upgrade(&cluster, &hold, 18, &["--keep", "none"]).await? == content);
+    cluster.has_version(18).await?;
+    cluster.checks().without_workload().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn obstacles_are_named_and_nothing_changes() -> Result<()> {
+    let hold = PromotionHold::new()?;
+    let cluster = start(&hold, 2, &[15, 18]).await?;
+    crate::neighbours::configure(&cluster, &["wal_level=logical", "max_prepared_transactions=1"])
+        .await?;
+    let (workload, sql) = (cluster.workload().await?, cluster.primary().await?.sql().await?);
+    let servers =
+        || cluster.nodes().iter().map(ClusterNode::postmaster).collect::<Result<Vec<_>>>();
+    let before = servers()?;
+    fails(&cluster, &["upgrade", "--to", "17"], "--bin-dir has no PostgreSQL 17").await?;
+    ensure!(cluster.pgtandem(&["upgrade", "--to", "14"]).await?.code == 1);
+    fails(&cluster, &["upgrade", "--to", "18", "--max-outage", "1s"], "raise it").await?;
+    for (cause, named, remedy) in [
+        ("begin; prepare transaction 'open'", "'open' is open", "rollback prepared 'open'"),
+        (
+            "select pg_create_logical_replication_slot('s', 'pgoutput')",
+            "--drop-logical",
+            "select pg_drop_replication_slot('s')",
+        ),
+        (
+            "create database shut allow_connections false",
+            "ALLOW_CONNECTIONS true",
+            "drop database shut",
+        ),
+        ("create view v as select daticulocale from pg_database", "VIEW v", "drop view v"),
+        ("create table r (p regproc)", "public.r.p", "drop table r"),
+        ("create extension adminpack", "adminpack", "drop extension adminpack"),
+        (
+            "alter system set vacuum_defer_cleanup_age = 1",
+            "vacuum_defer_cleanup_age",
+            "alter system reset vacuum_defer_cleanup_age",
+        ),
+    ] {
+        sql.run(cause).await?;
+        cluster.standbys_catch_up().await?;
+        fails(&cluster, &["upgrade", "--to", "18"], named).await?;
+        sql.run(remedy).await?;
+    }
+    cluster.standbys_catch_up().await?;
+    let rehearsed = cluster.perform(&["upgrade", "--to", "18", "--dry-run"]).await?;
+    ensure!(rehearsed.reason.contains("writes would stop for about"), "{rehearsed:?}");
+    cluster.has_version(15).await?;
+    ensure!(servers()? == before, "a server was restarted");
+    cluster.verdict(workload).await.map(drop)
+}
+
+/// Debian has one minor version at a time, so `postgres` is replaced by a program that names a later one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn minor_restarts_only_the_nodes_with_other_programs() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    fs::set_permissions(root.path(), Permissions::from_mode(0o755))?;
+    let mut builder = TestCluster::builder();
+    for name in ["node1", "node2", "node3"] {
+        let dir = root.path().join(name);
+        fs::create_dir(&dir)?;
+        for entry in fs::read_dir(programs_of(15))?.flatten() {
+            symlink(entry.path(), dir.join(entry.file_name()))?;
+        }
+        builder = builder.node(NodeOptions { bin_dir: Some(dir), ..NodeOptions::default() });
+    }
+    let cluster = builder.start().await?;
+    let (workload, before) = (cluster.workload().await?, cluster.settled().await?);
+    let servers =
+        || cluster.nodes().iter().map(ClusterNode::postmaster).collect::<Result<Vec<_>>>();
+    let old = servers()?;
+    ensure!(cluster.pgtandem(&["upgrade", "--minor"]).await?.code == 0 && servers()? == old);
+    for name in ["node1", "node3"] {
+        let (path, real) =
+            (root.path().join(name).join("postgres"), programs_of(15).join("postgres"));
+        let script = format!(
+            "#!/bin/sh\n[ \"$1\" = --version ] && exec echo 'postgres (PostgreSQL) 15.99'\nexec {} \"$@\"\n",
+            real.display()
+        );
+        fs::write(path.with_extension("new"), script)?;
+        fs::set_permissions(path.with_extension("new"), Permissions::from_mode(0o755))?;
+        fs::rename(path.with_extension("new"), path)?;
+        cluster.wait_for_node(name, "has other programs", |it| it.pg_installed.is_some()).await?;
+    }
+    let planned = cluster.pgtandem(&["upgrade", "--minor", "--dry-run"]).await?;
+    ensure!(planned.json == serde_json::json!({ "restarts": ["node1", "node3"] }), "{planned:?}");
+    let done = cluster.pgtandem(&["upgrade", "--minor"]).await?;
+    ensure!(done.code == 0, "{done:?}");
+    ensure!(cluster.settled().await?.epoch == before.epoch.next(), "not one switchover");
+    let restarted: Vec<_> = servers()?.iter().zip(&old).map(|(now, then)| now != then).collect();
+    ensure!(restarted == [true, false, true], "{restarted:?}");
+    cluster.verdict(workload).await.map(drop)
+}
