@@ -1,15 +1,19 @@
 # One image for the monitor and the keepers: the three programs on top of the official PostgreSQL image.
 #   docker build -f deploy/Dockerfile -t pgtandem .
 
+ARG POSTGRES=17
+
 FROM rust:1.95.0-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --release --bin pgtandem --bin pgtandem-monitor --bin pgtandem-keeper
 
-FROM postgres:17-bookworm
+FROM postgres:${POSTGRES}-bookworm
+# A second major version, for an upgrade.
+ARG ALSO=
 # curl is for health checks and the Jobs of the chart, ca-certificates for hooks with https://.
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates curl pgbackrest \
+    && apt-get install --yes --no-install-recommends ca-certificates curl pgbackrest ${ALSO:+postgresql-$ALSO} \
     && rm -rf /var/lib/apt/lists/*
 COPY --from=build /src/target/release/pgtandem /usr/local/bin/
 COPY --from=build /src/target/release/pgtandem-monitor /usr/local/bin/
