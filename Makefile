@@ -98,7 +98,7 @@ soak: setup build tools check-deep test-drivers test-kubernetes first-day ## Run
 	target/debug/chaos calm --minutes $(MINUTES)
 	target/debug/chaos calm --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_DIR=/tmp $(NEXTEST) --profile gate -E 'binary(suite)'
-	$(NEXTEST) -E 'binary(facts)'
+	$(NEXTEST) -E 'binary(facts) + test(/^major_kills::/)'
 	for major in 16 17 18; do $(MAKE) --no-print-directory test-on POSTGRES=$$major; done
 
 # Debian's pgBackRest does not know newer versions, and the tutorial shows the packaged one.

@@ -77,7 +77,7 @@ fn explain_phase(record: &GroupRecord) -> String {
         GroupPhase::Serving => format!("{name} is the primary of epoch {}", record.epoch),
         GroupPhase::Electing(_) if let Some(upgrade) = record.versions.in_outage() => {
             format!(
-                "{name} stops taking writes for the upgrade to PostgreSQL {}",
+                "{name} takes no writes during the upgrade to PostgreSQL {}",
                 upgrade.options.to
             )
         }
@@ -159,9 +159,7 @@ fn explain_node(group: &GroupSnapshot<'_>, id: NodeId) -> Vec<String> {
     }
     let failed = group.failed_conditions(id).into_iter().map(|failed| failed.text);
     sentences.extend(failed.chain(group.further_rule(id)).map(|text| format!("{name}: {text}")));
-    let is_kept = group.record.versions.keeps(id);
-    sentences.extend(if is_kept { crate::rules::upgrade::kept_advice(group.record) } else { None });
-    let limits = [priority(group, id), if is_kept { None } else { maintenance(group, id) }];
+    let limits = [priority(group, id), maintenance(group, id)];
     sentences.extend(limits.into_iter().flatten().map(|why| why.describe(name)));
     if !node.preferences.replication_quorum {
         sentences.push(format!("commits never wait for {name}: its replication quorum is false"));

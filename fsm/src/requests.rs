@@ -163,6 +163,15 @@ impl RequestContext<'_> {
         force: bool,
         destroy: bool,
     ) -> Result<RequestReply, ApiError> {
+        let record = self.group.record;
+        if !force
+            && record.nodes.iter().any(|(id, it)| it.name == *node && record.versions.keeps(*id))
+        {
+            let message = format!(
+                "{node} is kept for a rollback: run `pgtandem upgrade finish` first, or add --force"
+            );
+            return Err(ApiError::about(ErrorReason::InMaintenance, message, &[node]));
+        }
         match (force, destroy) {
             (false, destroy) => self.drop_node(node, destroy),
             (true, false) => self.drop_by_force(node),
@@ -400,6 +409,9 @@ impl RequestContext<'_> {
         let kind = OperationKind::Failover;
         if record.versions.in_outage().is_some() {
             self.free()?;
+        }
+        if let Some(rollback) = crate::explain::upgrade::only_way_back(&self.group) {
+            return Err(ApiError::new(ErrorReason::NoCandidate, rollback.text));
         }
         if let Some(election) = record.phase.election() {
             // The current election continues, with the data loss that the operator accepts.

@@ -22,9 +22,13 @@ use postgres::upgrade::{ClusterConversion, PACKAGE, UpgradeDirs};
 use shared::goal::NodeGoal;
 use shared::upgrade::{MajorUpgrade, UpgradeProgress, UpgradeStage};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, watch};
 
 const WARNING: &str = "upgrade";
+
+/// Writes must not stop long after the rehearsal, when the operator no longer expects it.
+const LONGEST_PREPARED: Duration = Duration::from_mins(1);
 
 #[derive(Debug)]
 pub struct UpgradeWork {
@@ -33,8 +37,8 @@ pub struct UpgradeWork {
     of: Option<Option<u64>>,
     progress: watch::Sender<Option<UpgradeProgress>>,
     job: Option<UpgradeJob>,
-    /// The empty cluster that this process has created for the conversion.
-    prepared: Option<ClusterConversion>,
+    /// The empty cluster that this process has created for the conversion, and when.
+    prepared: Option<(ClusterConversion, Instant)>,
     /// The last observation before the conversion. The servers of pg_upgrade must not be observed.
     held: Option<NodeObservation>,
     /// Locked by work on the files, which an aborted job cannot interrupt.
@@ -124,6 +128,11 @@ impl UpgradeWork {
                 self.end_job(local, server).await;
                 self.progress.send_replace(None);
             }
+            let is_late = |(_, since): &mut (_, Instant)| since.elapsed() > LONGEST_PREPARED;
+            if upgrade.stage == UpgradeStage::Preparing && self.prepared.take_if(is_late).is_some()
+            {
+                self.fail(local, server, "it has waited a minute for the group".to_owned());
+            }
             self.begin_due_job(local, server, upgrade);
         }
         if self.is_switching
@@ -194,7 +203,7 @@ impl UpgradeWork {
             Ok(outcome) => {
                 let (progress, prepared) =
                     outcome.map_or((None, None), |it| (Some(it.progress), it.prepared));
-                self.prepared = prepared;
+                self.prepared = prepared.map(|conversion| (conversion, Instant::now()));
                 if let Some(UpgradeProgress::Converted { package }) = progress.clone() {
                     self.spawn(JobKind::Assemble, local, server, |job| job.mark_ready(package));
                 }

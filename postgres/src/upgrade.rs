@@ -10,7 +10,7 @@ pub mod package;
 mod rehearsal;
 mod switch;
 
-pub use conversion::ClusterConversion;
+pub use conversion::{ClusterConversion, check_configuration};
 pub use output::run_shown;
 pub use rehearsal::SchemaSource;
 

@@ -37,7 +37,7 @@ impl SimWorld {
         self.confirm_return(id);
         let machine = self.machines.get_mut(id)?;
         machine.view.upstream_lacks = lacks;
-        machine.follow_upgrade();
+        machine.follow_upgrade(now, self.mutation);
         machine.look(now);
         machine.note_acknowledged();
         if let Some(persisted) = &mut machine.persisted

@@ -138,11 +138,15 @@ pub enum Mutation {
     ElectsInUpgrade,
     /// A rollback elects a node that lacks the end of the old log.
     RollsBackShort,
+    /// A node gives up its old data as soon as the new ones are complete.
+    SwitchesEarly,
+    /// A keeper that starts deletes new data whose package is not assigned yet.
+    DiscardsConverted,
 }
 
 impl Mutation {
     /// All mutations, and `None`.
-    pub const ALL: [Self; 65] = [
+    pub const ALL: [Self; 67] = [
         Self::None,
         Self::IgnoreCovers,
         Self::DropInherited,
@@ -208,6 +212,8 @@ impl Mutation {
         Self::MixesVersions,
         Self::ElectsInUpgrade,
         Self::RollsBackShort,
+        Self::SwitchesEarly,
+        Self::DiscardsConverted,
     ];
 }
 

@@ -15,11 +15,16 @@ use shared::upgrade::{
     MajorUpgrade, UpgradeOptions, UpgradePackage, UpgradeProgress, UpgradeReport, UpgradeStage,
 };
 
+/// Shorter than a keeper waits, like all times here.
+const LONGEST_PREPARED_MS: u64 = 2000;
+
 /// What a host has of an upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SimUpgrade {
     /// The upgrade that the keeper process works on.
     of: Option<u64>,
+    /// When the primary has rehearsed.
+    prepared_at: u64,
     /// The complete data of the new version; durable.
     ready: Option<Box<(UpgradePackage, DiskLog)>>,
     /// The standby was stopped cleanly with this many records, all replayed; durable.
@@ -55,8 +60,12 @@ impl SimMachine {
     }
 
     /// Discards the files of other upgrades, and rehearses.
-    pub(crate) fn follow_upgrade(&mut self) {
+    pub(crate) fn follow_upgrade(&mut self, now: u64, mutation: Mutation) {
         let upgrade = self.assigned_upgrade();
+        let is_assigned = upgrade.as_ref().is_some_and(|it| it.package.is_some());
+        if mutation == Mutation::DiscardsConverted && self.upgrade.of.is_none() && !is_assigned {
+            self.upgrade.ready = None;
+        }
         if self.upgrade.of != upgrade.as_ref().map(|it| it.id) || upgrade.is_none() {
             self.upgrade.of = upgrade.as_ref().map(|it| it.id);
             // The hash of a simulated package is the id of its upgrade.
@@ -82,9 +91,7 @@ impl SimMachine {
         let is_primary = self.persisted.as_ref().is_some_and(PersistedState::is_primary);
         let next = match upgrade.stage {
             _ if !self.is_ready() => return,
-            UpgradeStage::Preparing if upgrade.source == self.id => {
-                UpgradeProgress::Prepared { outage_ms: 1 }
-            }
+            UpgradeStage::Preparing if upgrade.source == self.id => self.prepare_upgrade(now),
             UpgradeStage::Rehearsing | UpgradeStage::Preparing => UpgradeProgress::Checked,
             UpgradeStage::Decided if is_primary => {
                 UpgradeProgress::Analyzed { warnings: Vec::new() }
@@ -95,6 +102,16 @@ impl SimMachine {
             | UpgradeStage::RollingBack => return,
         };
         self.view.upgrade.progress = Some(next);
+    }
+
+    fn prepare_upgrade(&mut self, now: u64) -> UpgradeProgress {
+        if matches!(self.view.upgrade.progress, None | Some(UpgradeProgress::Checked)) {
+            self.upgrade.prepared_at = now;
+        }
+        if now > self.upgrade.prepared_at + LONGEST_PREPARED_MS {
+            return UpgradeProgress::Failed { text: "it has waited for the group".to_owned() };
+        }
+        UpgradeProgress::Prepared { outage_ms: 1 }
     }
 
     /// The identifier of its data.
@@ -112,6 +129,12 @@ impl SimMachine {
         let (mut view, versions) = (self.view.clone(), &mut persisted.assignment.versions);
         if mutation == Mutation::MixesVersions && self.upgrade.ready.is_none() {
             versions.former_systems.clear();
+            return Some((view, persisted));
+        }
+        if mutation == Mutation::SwitchesEarly && self.upgrade.ready.is_some() {
+            versions.at(UpgradeStage::Assembling)?;
+            versions.upgrade.as_mut()?.stage = UpgradeStage::Decided;
+            versions.former_systems.push(self.system());
             return Some((view, persisted));
         }
         let package = versions.upgrade.as_mut()?.package.as_mut()?;

@@ -490,6 +490,8 @@ pub fn describe(world: &SimWorld) -> String {
         "phase {:?}, primary {:?}, specs {:?}, operation {:?}, lineage {:?}",
         record.phase, record.primary, record.specs, record.operation, record.lineage
     );
+    let group = world.monitor.snapshot(world.monitor_now());
+    text += &format!("\nblocked by {:?}", fsm::explain::blockers(&group));
     for (id, machine) in world.machines.iter() {
         let persisted = machine.persisted.as_ref();
         let plan = fsm::node::plan(&machine.view, persisted);

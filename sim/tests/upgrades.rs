@@ -82,21 +82,44 @@ fn a_rollback_needs_the_whole_old_log() {
     });
 }
 
+fn has_no_primary_without(mutation: Mutation, script: impl Fn(Mutation) -> SimWorld) {
+    for (mutation, expected) in [(Mutation::None, true), (mutation, false)] {
+        let mut world = script(mutation);
+        let has_primary = |world: &SimWorld| world.ids().into_iter().any(|id| serves(world, id));
+        turns_until(&mut world, has_primary);
+        assert_eq!(has_primary(&world), expected, "{mutation}: {}", world.trace().join("\n"));
+    }
+}
+
 /// The monitor decides on the report of a keeper that has ended before it learnt the package.
 #[test]
 fn the_converted_data_outlive_their_keeper() {
-    let (mut world, primary, _) = draining(1, None, Mutation::None);
-    let is_ready = |world: &SimWorld| {
-        let progress = world.machines.get(primary).unwrap().view.upgrade.progress.as_ref();
-        progress.is_some_and(|it| it.package().is_some())
-    };
-    turns_until(&mut world, is_ready);
-    drop(world.keeper_turn(primary));
-    world.crash_keeper(primary);
-    reach(&mut world, UpgradeStage::Decided);
-    world.restart(primary);
-    turns_until(&mut world, |world| serves(world, primary));
-    assert!(serves(&world, primary), "{}", world.trace().join("\n"));
+    has_no_primary_without(Mutation::DiscardsConverted, |mutation| {
+        let (mut world, primary, _) = draining(1, None, mutation);
+        let is_ready = |world: &SimWorld| {
+            let progress = world.machines.get(primary).unwrap().view.upgrade.progress.as_ref();
+            progress.is_some_and(|it| it.package().is_some())
+        };
+        turns_until(&mut world, is_ready);
+        drop(world.keeper_turn(primary));
+        world.crash_keeper(primary);
+        world.restart(primary);
+        drop(world.keeper_turn(primary));
+        reach(&mut world, UpgradeStage::Decided);
+        world
+    });
+}
+
+/// The standby fails while it assembles its data, so the upgrade is given up.
+#[test]
+fn the_old_data_stay_until_the_decision() {
+    has_no_primary_without(Mutation::SwitchesEarly, |mutation| {
+        let (mut world, _, standbys) = draining(2, None, mutation);
+        reach(&mut world, UpgradeStage::Assembling);
+        world.crash_host(standbys[0]);
+        turns_until(&mut world, |world| world.monitor.record.versions.upgrade.is_none());
+        world
+    });
 }
 
 /// All nodes with the new version fail before one is elected.
@@ -107,6 +130,12 @@ fn a_rollback_before_the_first_election_needs_no_consent() {
     world.crash_host(primary);
     world.crash_host(standbys[0]);
     busy_turns(&mut world, 300);
+    world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: true });
+    assert!(
+        world.trace().last().is_some_and(|line| line.contains("no_candidate")),
+        "{:?}",
+        world.trace().last()
+    );
     world.ask(&OperatorAction::RollBackUpgrade { allow_data_loss: false });
     world.restart(standbys[0]);
     busy_turns(&mut world, 1200);

@@ -3,7 +3,7 @@
 
 # Each story leaves the cluster whole.
 STORIES=(compose install values switchovers delete drain roll all-pods empty-volumes scale api-down node-off sites
-  monitor-volumes data-volumes)
+  monitor-volumes data-volumes upgrade)
 
 t() { kn exec "${MONITOR:-db-monitor-0}" -- pgtandem "$@"; }
 holds() { t status --json | jq --exit-status "$1" >/dev/null; }
@@ -301,4 +301,13 @@ story_data_volumes() {
   read_uris
   within 60 reads 'select count(*) from ledger' "$rows" || fail "the backups have $(read_sql 'select count(*) from ledger') of $rows rows"
   echo "a new cluster has all rows from the backups"
+}
+
+story_upgrade() {
+  begin
+  t upgrade --to 16
+  t upgrade finish
+  whole
+  await 'all(.nodes[]; .pg_version | startswith("16")) and .upgrade == null'
+  verdict
 }

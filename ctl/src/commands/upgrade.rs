@@ -23,7 +23,11 @@ const STEPS_INTERVAL: Duration = Duration::from_secs(2);
 /// changed. Then writes stop while pg_upgrade converts the catalogs. No data are copied. If enough standbys remain, one
 /// is kept on the old version until `pgtandem upgrade finish`.
 #[derive(Debug, clap::Args)]
-#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
+    arg_required_else_help = true
+)]
 pub struct UpgradeCommand {
     #[command(subcommand)]
     what: Option<UpgradeAction>,
@@ -103,9 +107,14 @@ impl UpgradeCommand {
 
 /// The events show the stages, and this what the nodes do in between.
 async fn print_steps(context: &CommandContext) -> Infallible {
-    let (client, mut printed) = (context.client(), Vec::new());
+    let (client, mut printed, mut is_first) = (context.client(), Vec::new(), true);
     loop {
         tokio::time::sleep(STEPS_INTERVAL).await;
+        if std::mem::take(&mut is_first) {
+            output::note(
+                "Ctrl-C does not end this operation: `pgtandem cancel` does, and `pgtandem watch` shows it",
+            );
+        }
         let Ok(client) = &client else { continue };
         let Ok(status) = client.status(&context.formation, None, 0).await else { continue };
         let lines = steps_of(&status);
@@ -121,7 +130,10 @@ fn steps_of(status: &GroupStatus) -> Vec<String> {
     if lines.is_empty() {
         let is_long =
             |node: &&NodeStatus| node.step.as_ref().is_some_and(|step| step.elapsed_ms > 1000);
-        lines.extend(status.nodes.iter().filter(is_long).filter_map(super::status::step));
+        for node in status.nodes.iter().filter(is_long) {
+            lines.extend(super::status::step(node));
+            lines.extend(node.warnings.iter().map(|text| format!("{}: {text}", node.name)));
+        }
         let blockers = status.operation.iter().flat_map(|operation| &operation.blocked_by);
         lines.extend(blockers.map(|blocker| format!("waiting: {}", blocker.text)));
     }

@@ -22,6 +22,9 @@ pub fn blockers(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
         let missing = rebuild(group).err().unwrap_or_default().into_iter();
         return missing.map(|it| blocker(record, it.code, &it.nodes, it.text)).collect();
     }
+    if let Some(rollback) = upgrade::only_way_back(group) {
+        return vec![rollback];
+    }
     let mut of_phase = Vec::from_iter(upgrade::blocked_upgrade(group));
     if of_phase.is_empty() || record.versions.in_outage().is_none() {
         of_phase.extend(blocked_phase(group));
@@ -133,7 +136,11 @@ fn explain_waiting(record: &GroupRecord, waiting: &ElectionWait) -> Blocker {
         ElectionWait::Answers(ids) => (
             "waiting_for_answers",
             ids,
-            format!("{} have not reported their log positions yet", record.names_of(ids)),
+            if ids.len() == 1 {
+                format!("{} has not reported its log position yet", record.names_of(ids))
+            } else {
+                format!("{} have not reported their log positions yet", record.names_of(ids))
+            },
         ),
         ElectionWait::Witnesses(ids) => ("not_enough_witnesses", ids, lacks_witnesses(record, ids)),
         ElectionWait::Candidate => (

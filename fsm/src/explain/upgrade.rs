@@ -2,6 +2,7 @@
 
 use super::blocker;
 use crate::group::GroupSnapshot;
+use crate::group::eligibility::NodeJob;
 use crate::rules::upgrade::kept_advice;
 use shared::api::{Blocker, UpgradeStatus};
 use shared::ids::NodeId;
@@ -81,6 +82,12 @@ pub(super) fn blocked_upgrade(group: &GroupSnapshot<'_>) -> Option<Blocker> {
     Some(blocker(record, "upgrade", &nodes, text))
 }
 
+/// The same if no node with the new version can be elected, even with accepted loss.
+pub(crate) fn only_way_back(group: &GroupSnapshot<'_>) -> Option<Blocker> {
+    way_back(group)
+        .filter(|_| !group.ids().any(|id| group.is_eligible(id, NodeJob::NamedCandidate)))
+}
+
 /// A group that gets no primary with the new version may have one with the old.
 pub(super) fn way_back(group: &GroupSnapshot<'_>) -> Option<Blocker> {
     let record = group.record;
@@ -91,8 +98,10 @@ pub(super) fn way_back(group: &GroupSnapshot<'_>) -> Option<Blocker> {
     } else {
         "`pgtandem upgrade rollback` loses no commit"
     };
-    let text =
-        format!("{how}, and returns to PostgreSQL {} on {}", upgrade.from, record.name_of(id));
+    let (from, to, name) = (upgrade.from, upgrade.options.to, record.name_of(id));
+    let text = format!(
+        "if no node with PostgreSQL {to} returns, {how}, and continues with {from} on {name}"
+    );
     Some(blocker(record, "rollback", &BTreeSet::from([id]), text))
 }
 

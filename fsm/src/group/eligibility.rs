@@ -37,6 +37,8 @@ pub(crate) enum Ineligible {
     NotInGroup,
     /// It is in maintenance, or entering it.
     Maintenance,
+    /// It has the version from before an upgrade.
+    Kept,
     Dropping,
     /// The failure detector considers it dead, for this reason.
     Dead(String),
@@ -151,6 +153,9 @@ impl Ineligible {
             Self::Maintenance => {
                 format!("{name} is in maintenance; `pgtandem maintenance off {name}` ends that")
             }
+            Self::Kept => {
+                format!("{name} is kept on the old version; `pgtandem upgrade finish` upgrades it")
+            }
             Self::Dropping => format!("{name} is being dropped"),
             Self::Dead(why) => format!("{name} is dead: {why}"),
             Self::Unheard => format!("{name} has not reported since the monitor started"),
@@ -202,7 +207,9 @@ fn not_in_group(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
 }
 
 pub(crate) fn maintenance(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
-    group.node(id)?.maintenance.then_some(Ineligible::Maintenance)
+    let why =
+        if group.record.versions.keeps(id) { Ineligible::Kept } else { Ineligible::Maintenance };
+    group.node(id)?.maintenance.then_some(why)
 }
 
 pub(crate) fn dropping(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {

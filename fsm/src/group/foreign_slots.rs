@@ -62,6 +62,19 @@ impl GroupSnapshot<'_> {
         ))
     }
 
+    /// A sentence about the slots of the primary that an upgrade from this version does not keep.
+    pub(crate) fn slots_lost_in_upgrade(&self, from: u32) -> Option<String> {
+        let slots = slots_of(self.view, self.record.primary?)?.iter();
+        let lost = slots.filter(|slot| slot.kind == SlotKind::Physical || from < 17);
+        let names: Vec<_> = lost.map(|slot| slot.name.as_str()).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "These replication slots are not kept, and their consumers must begin again: {}",
+                names.join(", ")
+            )
+        })
+    }
+
     /// The slots of the primary whose consumers could not continue on this node, one sentence each.
     pub(crate) fn slots_left_behind(&self, successor: NodeId) -> Vec<String> {
         let Some(primary) = self.record.primary else { return Vec::new() };

@@ -18,7 +18,10 @@ impl<'a> GroupSnapshot<'a> {
 
     /// The conditions that a node does not meet.
     pub fn failed_conditions(&self, id: NodeId) -> Vec<FailedCondition> {
-        let Some(node) = self.node(id) else { return Vec::new() };
+        // What a kept node has reported is about the old version.
+        let Some(node) = self.node(id).filter(|_| !self.record.versions.keeps(id)) else {
+            return Vec::new();
+        };
         let mut failed = self.readiness(id).map(|it| it.failed.clone()).unwrap_or_default();
         for (from, error) in &node.failed_logins {
             failed.push(ReadyCondition::Logins.fails(format!(

@@ -39,7 +39,7 @@ impl<'a> GroupSnapshot<'a> {
         let of_nodes = self.ids().find_map(|id| self.why_not_upgraded(id));
         of_nodes.or_else(|| self.why_not_archived()).or_else(|| {
             (!self.is_writable())
-                .then(|| "the group takes no writes: see `pgtandem explain`".to_owned())
+                .then(|| "the group takes no writes, or its sync set is changing: see `pgtandem explain`, and try again".to_owned())
         })
     }
 
@@ -89,7 +89,8 @@ impl<'a> GroupSnapshot<'a> {
         let counts = |id: NodeId| self.is_ready_for(upgrade, id) || more.contains(&id);
         let standbys = self.record.eligible_standbys_below(Some(upgrade.source));
         let standbys: Vec<_> = standbys.filter(|id| upgrade.kept != Some(*id)).collect();
-        let needed = self.record.number_sync_standbys().min(standbys.len());
+        // A copy of the only standby may take hours, and going back costs nothing.
+        let needed = self.record.number_sync_standbys().max(1).min(standbys.len());
         counts(upgrade.source)
             && upgrade.kept.is_none_or(counts)
             && standbys.into_iter().filter(|id| counts(*id)).count() >= needed

@@ -73,7 +73,9 @@ fn why_refused(group: &GroupSnapshot<'_>, upgrade: &MajorUpgrade) -> Option<Stri
     if group.ids().any(|id| group.upgrade_progress(id).is_none()) {
         return None;
     }
-    failures(group)
+    let failed = failures(group)?;
+    let obstacle = group.upgrade_obstacle().filter(|_| upgrade.stage == UpgradeStage::Preparing);
+    Some(obstacle.into_iter().fold(failed, |failed, why| format!("{failed}; {why}")))
 }
 
 /// The nodes that have failed, with their causes.
@@ -126,10 +128,8 @@ pub(super) fn rehearsed(context: &RuleContext<'_>) -> Option<RuleChange> {
     }
     let mut next = record.clone();
     next.versions.upgrade.as_mut()?.stage = UpgradeStage::Preparing;
-    let reason = format!(
-        "no node has found an obstacle; {} measures the outage",
-        record.name_of(upgrade.source)
-    );
+    let reason =
+        format!("{} rehearses last, and measures the outage", record.name_of(upgrade.source));
     Some(RuleChange { next, notes: vec![context.note(EventKind::Upgrade, reason)] })
 }
 
@@ -148,13 +148,15 @@ pub(super) fn checked(context: &RuleContext<'_>) -> Option<RuleChange> {
         );
         return Some(ended(context, OperationOutcome::Refused, &reason));
     }
+    let slots =
+        group.slots_lost_in_upgrade(from).map(|text| format!(". {text}")).unwrap_or_default();
     if options.dry_run {
         let kept = upgrade.kept.map_or_else(
             || "no standby would be kept for a rollback".to_owned(),
             |id| format!("{} would be kept on {from} for a rollback", record.name_of(id)),
         );
         let reason = format!(
-            "PostgreSQL {from} can be upgraded to {}: writes would stop for about {outage}, and {kept}. Nothing was changed",
+            "PostgreSQL {from} can be upgraded to {}: writes would stop for about {outage}, and {kept}{slots}. Nothing was changed",
             options.to
         );
         return Some(ended(context, OperationOutcome::Done, &reason));
@@ -165,7 +167,7 @@ pub(super) fn checked(context: &RuleContext<'_>) -> Option<RuleChange> {
     let mut next = begin_draining(record, CAUSE, Some(upgrade.source));
     next.versions.upgrade.as_mut()?.stage = UpgradeStage::Converting;
     let reason = format!(
-        "{} stops for about {outage}, and converts its data",
+        "{} stops for about {outage}, and converts its data{slots}",
         record.name_of(upgrade.source)
     );
     let note = context.phase_note(&next, reason).about(upgrade.source);

@@ -22,6 +22,9 @@ use std::sync::Arc;
 use tokio::net::UnixListener;
 use tokio::sync::{Mutex, watch};
 
+/// Well before the keeper restarts a server whose replay stands still.
+const STALLED_MS: u64 = 500;
+
 /// How often the server is checked for the configured archive settings.
 const ASK_MS: u64 = 5000;
 
@@ -201,6 +204,7 @@ pub fn gate_facts(
         checkpointed: observed.is_checkpointed,
         segment_size,
         rebuilding: local.state().rebuilding || is_copying,
+        is_replay_stalled: observed.view.stall.ms >= STALLED_MS,
         restores: observed.view.file.restore || is_copying,
         position: observed
             .postgres

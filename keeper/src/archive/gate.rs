@@ -72,6 +72,8 @@ pub struct GateFacts {
     pub segment_size: u64,
     /// A rewind or a copy is running.
     pub rebuilding: bool,
+    /// An election or the commits wait for a replay that stands still. That of `DROP DATABASE` waits for the archiver.
+    pub is_replay_stalled: bool,
     /// The server has a `restore_command`.
     pub restores: bool,
     /// The end of the log of a running server.
@@ -239,7 +241,7 @@ impl ArchiveGate {
                 }
                 ArchivePush::Store => (self.to_push(question, file, &facts), true),
                 ArchivePush::Forget(why) => (ArchiveReply::Done { why: why.to_owned() }, true),
-                ArchivePush::Keep(why) => (no(why), false),
+                ArchivePush::Keep(why) => (no(why), facts.is_replay_stalled),
                 ArchivePush::Leave => (ArchiveReply::Leave, true),
             },
             ArchiveVerb::Get => match may_get(&context, file) {

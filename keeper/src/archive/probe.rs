@@ -76,6 +76,9 @@ async fn probe(gate: &ArchiveGate) -> Result<(), ArchiveError> {
     // pgBackRest needs the control file.
     let facts = gate.facts.borrow().clone().filter(|facts| !facts.rebuilding);
     let Some(persisted) = facts.map(|facts| facts.persisted) else { return Ok(()) };
+    if persisted.own.is_some_and(|own| persisted.assignment.versions.keeps(own)) {
+        return Ok(());
+    }
     check_owner(gate).await?;
     let site = persisted.assignment.site.as_deref();
     // Commands need to store other files than WAL only for sites.

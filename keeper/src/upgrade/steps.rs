@@ -3,7 +3,7 @@
 use super::jobs::{JobContext, JobKind, JobResult, programs_of, reached};
 use super::{UpgradeWork, WARNING, assigned, dirs_of};
 use crate::archive::queue;
-use crate::disk::disk;
+use crate::disk::{disk, disk_in_task};
 use crate::error::StepError;
 use crate::integrity::continuity::ContinuityWatch;
 use crate::limits::{LONGEST_STEP, SQL_LIMIT};
@@ -14,11 +14,11 @@ use crate::server::LocalServer;
 use postgres::control::ClusterState;
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
 use postgres::upgrade::package::{self, PackageFile};
-use postgres::upgrade::{ClusterConversion, PACKAGE};
+use postgres::upgrade::{ClusterConversion, PACKAGE, check_configuration};
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
 use shared::size::format_bytes;
-use shared::upgrade::{UpgradePackage, UpgradeProgress};
+use shared::upgrade::{UpgradePackage, UpgradeProgress, UpgradeStage};
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
@@ -56,7 +56,7 @@ impl UpgradeWork {
             Some(_) if let Some(file) = waiting.as_ref().and_then(|all| all.first()) => {
                 format!("{file} cannot be archived, and restores of the old version need it")
             }
-            Some(conversion) => {
+            Some((conversion, _)) => {
                 continuity.expect_any_server(local)?;
                 self.begin("pg_upgrade");
                 self.spawn(JobKind::Convert, local, server, |job| job.convert(conversion, end));
@@ -78,9 +78,16 @@ impl UpgradeWork {
         let member = local.assignment()?.member(from).ok_or(StepError::NotYet("the source"))?;
         let source =
             PackageSource { target: local.replicator_at(member), notices: local.notices().clone() };
-        let to = upgrade.options.to;
+        let (to, is_undecided) = (upgrade.options.to, upgrade.stage == UpgradeStage::Assembling);
         self.begin("fetching the new files");
-        self.spawn(JobKind::Assemble, local, server, |job| job.assemble(source, package, to));
+        self.spawn(JobKind::Assemble, local, server, async move |job| {
+            if is_undecided {
+                let bin_dir = job.bin_dir.clone();
+                let programs = disk_in_task(move || programs_of(to, bin_dir.as_deref())).await?;
+                check_configuration(&job.instance, programs).await?;
+            }
+            job.assemble(source, package, to).await
+        });
         Ok(())
     }
 

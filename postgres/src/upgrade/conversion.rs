@@ -33,10 +33,10 @@ const ISOLATED: &[&str] = &[
     "log_destination=stderr",
     "log_statement=none",
     "lc_messages=C",
-    "statement_timeout=0",
-    "idle_session_timeout=0",
-    "idle_in_transaction_session_timeout=0",
 ];
+
+/// For `PGOPTIONS`, which overrides the settings of roles and databases.
+pub(super) const UNLIMITED: &str = "-c default_transaction_read_only=off -c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 -c idle_in_transaction_session_timeout=0";
 
 /// An old cluster, and the new one that is made from it.
 #[derive(Clone, Debug)]
@@ -162,6 +162,7 @@ impl ClusterConversion {
             "--jobs",
             &jobs.to_string(),
         ]);
+        command.env("PGOPTIONS", UNLIMITED);
         command.arg("--username").arg(&self.superuser).arg("--socketdir").arg(&self.dirs.work);
         for (name, instance) in [("old", &self.old), ("new", &self.new)] {
             command.arg(format!("--{name}-bindir")).arg(instance.programs.dir());
@@ -174,6 +175,9 @@ impl ClusterConversion {
             let cause = cause_in_logs(&logs, &kept, &self.old.owner);
             let (error, kept) = (error.to_string(), kept.display());
             return Err(UpgradeError::Obstacle(match cause {
+                Some(cause) if cause.contains(config::FILE) => {
+                    format!("{error}: {cause}; remove that setting with `pgtandem config unset`")
+                }
                 Some(cause) => format!(
                     "{error}: {cause}; change, drop or install what it names (its logs are in {kept})"
                 ),
@@ -186,6 +190,20 @@ impl ClusterConversion {
         fs::rename(global.join("pg_control.old"), global.join("pg_control"))?;
         Ok(durable::sync_dir(&global)?)
     }
+}
+
+/// Fails unless the programs of the new version can read the node's configuration files.
+pub async fn check_configuration(
+    node: &ServerInstance,
+    programs: ProgramDirectory,
+) -> Result<(), UpgradeError> {
+    let new = ServerInstance { programs, ..node.clone() };
+    let read = new.configured_by(&node.data_dir.join("postgresql.conf"), "port").await;
+    read.map(drop).map_err(|error| {
+        UpgradeError::Obstacle(format!(
+            "its configuration has changed since the rehearsal: {error}"
+        ))
+    })
 }
 
 fn major_of(instance: &ServerInstance) -> Result<u32, UpgradeError> {

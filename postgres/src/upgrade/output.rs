@@ -15,6 +15,8 @@ use tokio::process::Command;
 /// So many lines of a report name the objects in question.
 const MOST_LINES: usize = 4;
 
+const STOPPED: &str = "due to administrator command";
+
 /// Runs a program without a limit, and shows the line that it is writing. Dropping the future kills it.
 pub async fn run_shown(
     mut command: Command,
@@ -35,7 +37,10 @@ pub async fn run_shown(
             let line = text.trim_end().lines().next_back().unwrap_or_default();
             let step =
                 line.split("  ").next().unwrap_or_default().trim_start_matches(program.name());
-            show(&format!("{program}: {}", step.trim_start_matches([':', ' '])));
+            let step = step.trim_start_matches([':', ' ']);
+            if step.starts_with(char::is_alphabetic) {
+                show(&format!("{program}: {step}"));
+            }
         }
     };
     let ((), output) = tokio::join!(follow, child.wait_with_output());
@@ -45,7 +50,8 @@ pub async fn run_shown(
     }
     let errors = last_lines(&String::from_utf8_lossy(&output.stderr), MOST_LINES);
     let cause = if errors.is_empty() { failure_in(&text) } else { errors };
-    Err(UpgradeError::Obstacle(format!("{program} failed: {cause}")))
+    let text = format!("{program} failed: {cause}");
+    Err(UpgradeError::Obstacle(text.trim_end_matches([':', ' ']).to_owned()))
 }
 
 /// The step of pg_upgrade that has failed, and the first sentence of its explanation.
@@ -80,6 +86,10 @@ pub(super) fn cause_in_logs(dir: &Path, kept: &Path, owner: &SystemUser) -> Opti
         };
         let text = String::from_utf8_lossy(&fs::read(&path).ok()?).into_owned();
         writeln!(all, "==> {} <==\n{text}", path.file_name()?.display()).ok()?;
+        // After a failure, pg_upgrade stops the server under the other databases.
+        if text.contains("pg_restore") && text.contains(STOPPED) && !text.contains("LOG:") {
+            continue;
+        }
         let is_report = path.extension().is_some_and(|it| it == "txt");
         causes.extend(
             text.lines()
@@ -107,7 +117,7 @@ fn error_in(line: &str) -> Option<&str> {
         .trim()
         .split(" at character ")
         .next()
-        .filter(|it| !it.contains("the database system is starting up"))
+        .filter(|it| !it.contains("the database system is") && !it.contains(STOPPED))
 }
 
 fn files_in(dir: &Path) -> Vec<PathBuf> {

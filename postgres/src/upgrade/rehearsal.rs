@@ -1,7 +1,7 @@
 //! The rehearsal: pg_upgrade converts a cluster that has the node's schema and configuration, and no rows. That finds
 //! what `pg_upgrade --check` does not, such as a view on a catalog column that was removed.
 
-use super::conversion::{ClusterConversion, OWN_SERVER};
+use super::conversion::{ClusterConversion, OWN_SERVER, UNLIMITED};
 use super::{ShowStep, UpgradeDirs, UpgradeError, version_dir};
 use crate::control::ControlData;
 use crate::instance::{INITDB_LIMIT, ServerInstance};
@@ -113,7 +113,7 @@ impl ClusterConversion {
     ) -> Result<Self, UpgradeError> {
         let mut scratch = self.clone();
         [scratch.old.data_dir, scratch.new.data_dir] = self.dirs.scratch_dirs();
-        show("reading the schema");
+        show("reading the schema, which waits up to 30 s for locked tables");
         let dump = self.dirs.scratch.join("schema.sql");
         self.dump_schema(source, &dump).await?;
         show("loading the schema into a scratch cluster");
@@ -121,7 +121,7 @@ impl ClusterConversion {
         let server = scratch.start_old().await?;
         // The dump also creates the first superuser, so not all of its statements succeed.
         let mut psql = run::command(&scratch.old, PostgresProgram::Psql);
-        psql.current_dir(&self.dirs.work).args([
+        psql.current_dir(&self.dirs.work).env("PGOPTIONS", UNLIMITED).args([
             "-X",
             "-q",
             "-o",
@@ -163,6 +163,9 @@ impl ClusterConversion {
         for _ in 0..DUMP_ATTEMPTS {
             let mut command = run::command(node, PostgresProgram::PgDumpall);
             command.current_dir(&self.dirs.work).env("PGPASSFILE", &source.passfile);
+            // A cancelled dump must not keep its locks while it waits for another one.
+            command
+                .env("PGOPTIONS", format!("{UNLIMITED} -c client_connection_check_interval=500"));
             command.args([
                 "--schema-only",
                 "--no-tablespaces",
@@ -172,7 +175,7 @@ impl ClusterConversion {
             command.args([
                 "--no-sync",
                 "--no-password",
-                "--lock-wait-timeout=30s",
+                "--lock-wait-timeout=10s",
                 "-U",
                 source.user,
             ]);

@@ -78,7 +78,7 @@ const ROWS: &[CommandRow] = &[
     row("pgtandem maintenance off", Changes, "node3", ("node9", 1)),
     row("pgtandem restart", Changes, "node3", ("node9", 1)),
     row("pgtandem reinit", Changes, "node3", ("node1", 3)),
-    row("pgtandem upgrade", Elsewhere("major_upgrades"), "", ("--to 99", 3)),
+    row("pgtandem upgrade", Elsewhere("major_upgrades"), "", ("--to 14", 1)),
     row("pgtandem upgrade finish", Elsewhere("major_upgrades"), "", ("--formation nowhere", 1)),
     row("pgtandem upgrade rollback", Elsewhere("major_upgrades"), "", ("", 3)),
     row("pgtandem accept timeline", Elsewhere("timelines"), "", ("99 --reason none", 3)),
@@ -161,10 +161,10 @@ const ROWS: &[CommandRow] = &[
 fn leaves(command: &clap::Command, path: &str) -> Vec<String> {
     let path = format!("{path} {}", command.get_name()).trim().to_owned();
     let below: Vec<_> = command.get_subcommands().filter(|c| c.get_name() != "help").collect();
-    if below.is_empty() {
-        return vec![path];
-    }
-    below.into_iter().flat_map(|command| leaves(command, &path)).collect()
+    let runs_alone =
+        below.is_empty() || command.is_args_conflicts_with_subcommands_set() && path.contains(' ');
+    let below = below.into_iter().flat_map(|command| leaves(command, &path));
+    below.chain(runs_alone.then(|| path.clone())).collect()
 }
 
 #[test]

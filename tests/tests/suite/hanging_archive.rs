@@ -4,6 +4,8 @@ use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use std::fs;
 use std::time::{Duration, Instant};
+use tests::harness::process::working_in;
+use tests::harness::repository::ArchiveDirectory;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, TestCluster};
 
@@ -157,4 +159,34 @@ async fn a_second_signal_is_a_fast_stop() -> Result<()> {
         cluster.verdict(workload).await?;
     }
     Ok(())
+}
+
+/// The replay of `DROP DATABASE` waits for the archiver, and that of a standby waits for the primary's.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dropped_database_does_not_hold_up_a_failover() -> Result<()> {
+    let archive = ArchiveDirectory::new()?;
+    let cluster =
+        TestCluster::timed().node(archive.options()).node(archive.options()).start().await?;
+    let (workload, old) = (cluster.workload().await?, cluster.node("node1")?);
+    old.sql().await?.run("create database brief").await?;
+    archive.answer("node1.* push 0", 7)?;
+    archiver_hangs(old).await?;
+    let standby = cluster.node("node2")?;
+    eventually("an archiver that waits", DEADLINE, async || {
+        let is_push = |pid: &i32| {
+            fs::read_to_string(format!("/proc/{pid}/cmdline"))
+                .is_ok_and(|it| it.contains("wal-push"))
+        };
+        Ok(working_in(&standby.pgdata()).into_iter().find(is_push).ok_or("none".to_owned()))
+    })
+    .await?;
+    old.sql().await?.run("drop database brief").await?;
+    let begin = Instant::now();
+    old.kill_all()?;
+    workload.goes_on().await?;
+    let outage = workload.so_far().outage_since(begin);
+    ensure!(outage < GAP, "writes waited for {outage:?}");
+    archive.mend()?;
+    old.start_keeper()?;
+    cluster.verdict(workload).await.map(drop)
 }

@@ -63,6 +63,8 @@ async fn backups_continue_after_a_rollback() -> Result<()> {
     rows_and_time(&cluster, 1).await?;
     cluster.perform(&["upgrade", "--to", "16"]).await?;
     cluster.backed_up().await?;
+    let checked = cluster.pgtandem(&["check"]).await?;
+    ensure!(!checked.stdout.contains("ArchiveMismatchError"), "{checked:?}");
     cluster.primary().await?.sql().await?.run("drop table t1").await?;
     cluster.perform(&["upgrade", "rollback", "--allow-data-loss"]).await?;
     cluster.has_version(15).await?;

@@ -41,12 +41,11 @@ enum KillTarget {
 impl KilledAt {
     fn has_come(self, status: &GroupStatus, primary: &ClusterNode, before: &GroupStatus) -> bool {
         let stage = status.upgrade.as_ref().map(|upgrade| upgrade.stage);
-        let converts_in =
-            |dir: &str| primary.pgdata().with_extension(dir).join("postmaster.pid").exists();
+        let converts_in = |dir: &str| primary.dir().join(dir).join("postmaster.pid").exists();
         match self {
-            Self::Rehearsal => converts_in("pgtandem-rehearsal/new"),
+            Self::Rehearsal => converts_in("data.pgtandem-rehearsal/new"),
             Self::Drain => stage >= Some(UpgradeStage::Converting),
-            Self::Conversion => converts_in("pgtandem-upgrade"),
+            Self::Conversion => converts_in("data.pgtandem-upgrade"),
             Self::Assembly => stage >= Some(UpgradeStage::Assembling),
             Self::Switch => stage >= Some(UpgradeStage::Decided),
             Self::Promotion => status.epoch > before.epoch.next(),
@@ -141,7 +140,10 @@ async fn kill_in_turn(target: KillTarget, steps: &[KilledAt]) -> Result<()> {
             }
             cluster.has_version(if content.is_some() { to } else { from }).await?;
         }
-        cluster.verdict(workload).await?;
+        let checks = cluster
+            .checks()
+            .expecting("the lease has expired", "a new keeper gets none in a drain");
+        checks.of(workload).await?;
     }
     Ok(())
 }

@@ -3,6 +3,8 @@
 use crate::backup_commands::fails;
 use crate::set_back::warns;
 use anyhow::{Context as _, Result, ensure};
+use shared::api::{GroupStatus, NodeStatus};
+use shared::upgrade::UpgradeStage;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use tests::harness::verdict::CONTENT;
@@ -36,15 +38,17 @@ async fn under_load_with_a_kept_node() -> Result<()> {
     warns(cluster.monitor(), "node3 is kept on PostgreSQL 15").await?;
     fails(&cluster, &["upgrade", "--to", "19"], "upgrade finish").await?;
     fails(&cluster, &["maintenance", "off", "node3"], "upgrade finish").await?;
+    fails(&cluster, &["switchover", "--to", "node3"], "upgrade finish").await?;
+    fails(&cluster, &["passwords", "rotate"], "upgrade finish").await?;
+    fails(&cluster, &["drop", "node", "node3"], "kept for a rollback").await?;
     cluster.perform(&["switchover"]).await?;
     let kept = cluster.node("node3")?;
     ensure!(kept.sql().await.is_err(), "the kept node serves");
     let settings = kept.pgdata().join("postgresql.auto.conf");
     fs::write(&settings, fs::read_to_string(&settings)? + "recovery_min_apply_delay = 1h\n")?;
     let compare = async {
-        let is_new = |it: &shared::api::NodeStatus| {
-            it.pg_version.as_ref().is_some_and(|it| it.starts_with("18"))
-        };
+        let is_new =
+            |it: &NodeStatus| it.pg_version.as_ref().is_some_and(|it| it.starts_with("18"));
         cluster
             .wait_for_node("node3", "has the new version", |it| it.pg_running && is_new(it))
             .await?;
@@ -140,12 +144,43 @@ async fn obstacles_are_named_and_nothing_changes() -> Result<()> {
         fails(&cluster, &["upgrade", "--to", "18"], named).await?;
         sql.run(remedy).await?;
     }
+    sql.run("select pg_create_physical_replication_slot('barman', true)").await?;
     cluster.standbys_catch_up().await?;
     let rehearsed = cluster.perform(&["upgrade", "--to", "18", "--dry-run"]).await?;
     ensure!(rehearsed.reason.contains("writes would stop for about"), "{rehearsed:?}");
+    ensure!(rehearsed.reason.contains("must begin again: barman"), "{rehearsed:?}");
     cluster.has_version(15).await?;
     ensure!(servers()? == before, "a server was restarted");
     cluster.verdict(workload).await.map(drop)
+}
+
+/// The role's settings must not stop pg_upgrade, and the standby's new one must.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_setting_that_is_changed_after_the_rehearsal_leads_back() -> Result<()> {
+    let hold = PromotionHold::new()?;
+    let cluster = start(&hold, 2, &[15, 18]).await?;
+    let sql = cluster.primary().await?.sql().await?;
+    sql.run("create database shop").await?;
+    sql.run("alter role postgres set default_transaction_read_only = on").await?;
+    cluster.standbys_catch_up().await?;
+    let change = async {
+        let is_rehearsed = |it: &GroupStatus| {
+            it.upgrade.as_ref().is_some_and(|it| it.stage == UpgradeStage::Preparing)
+        };
+        cluster.wait_until("the rehearsal of the standby", is_rehearsed).await?;
+        cluster
+            .node("node2")?
+            .sql()
+            .await?
+            .run("alter system set vacuum_defer_cleanup_age = 1")
+            .await
+    };
+    tokio::try_join!(
+        fails(&cluster, &["upgrade", "--to", "18"], "changed since the rehearsal"),
+        change
+    )?;
+    cluster.has_version(15).await?;
+    cluster.checks().without_workload().await
 }
 
 /// Debian has one minor version at a time, so `postgres` is replaced by a program that names a later one.
