@@ -59,8 +59,8 @@ fn add_program(page: &mut String, mut program: Command) {
 fn add_commands(page: &mut String, parent: &Command, path: &str, shared: &BTreeSet<String>) {
     for command in parent.get_subcommands().filter(|command| command.get_name() != "help") {
         let path = format!("{path} {}", command.get_name());
-        if command.has_subcommands() {
-            add_commands(page, command, &path, shared);
+        add_commands(page, command, &path, shared);
+        if command.has_subcommands() && !command.is_args_conflicts_with_subcommands_set() {
             continue;
         }
         let mut usage = path;

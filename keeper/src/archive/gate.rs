@@ -58,6 +58,7 @@ const LONGEST_SOCKET: usize = 107;
 
 /// The part of the agent's last observation that the gate needs.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct GateFacts {
     /// The accepted assignment.
     pub persisted: PersistedState,

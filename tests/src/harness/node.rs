@@ -228,6 +228,11 @@ impl ClusterNode {
         Ok(command)
     }
 
+    /// The programs with which it creates a cluster, if they are not the usual ones.
+    pub(super) fn first_bin_dir(&self) -> Option<PathBuf> {
+        std::env::split_paths(self.options.bin_dir.as_ref()?).next()
+    }
+
     /// Sets the build of its keeper from the next start on.
     pub fn install(&self, build: ProgramBuild) {
         *self.build.lock().unwrap_or_else(PoisonError::into_inner) = build;

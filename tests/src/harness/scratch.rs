@@ -11,7 +11,7 @@ use std::process::Command;
 impl ClusterNode {
     /// Creates a cluster in the data directory, with additional settings at the end of `postgresql.conf`.
     pub fn init_by_hand(&self, settings: &str) -> Result<()> {
-        init_cluster(&self.pgdata())?;
+        init_with(self.own_program("initdb")?, &self.pgdata())?;
         let path = self.pgdata().join("postgresql.conf");
         let socket_dir = self.socket_dir();
         let text = format!(
@@ -116,15 +116,23 @@ impl ClusterNode {
     }
 
     fn pg_ctl(&self, arguments: &[&str]) -> Result<()> {
-        let mut command = as_postgres("pg_ctl")?;
+        let mut command = self.own_program("pg_ctl")?;
         command.arg("-D").arg(self.pgdata()).args(arguments);
         run(command)
+    }
+
+    fn own_program(&self, name: &str) -> Result<Command> {
+        self.first_bin_dir()
+            .map_or_else(|| as_postgres(name), |dir| program_as_postgres(&dir.join(name)))
     }
 }
 
 /// Creates a cluster with `trust` authentication for all local users.
 pub fn init_cluster(dir: &Path) -> Result<()> {
-    let mut command = as_postgres("initdb")?;
+    init_with(as_postgres("initdb")?, dir)
+}
+
+fn init_with(mut command: Command, dir: &Path) -> Result<()> {
     command.arg("-D").arg(dir).args(["-U", "postgres", "-A", "trust", "-k", "--no-sync"]);
     run(command)
 }

@@ -16,9 +16,11 @@ pub const PATH_WITH_LATER_PGBACKREST: &str = "/opt/pgtandem-test/pgbackrest/bin:
 
 const HOOK: &str = "#!/bin/sh\ncd \"${0%/*}\"\nwhile [ -e hold ]; do : >held; sleep 0.05; done\n";
 
-/// Where `make setup` installs the programs of a major version.
+/// Where `make setup` installs the programs of a major version. Those of conda-forge are of the same date.
 pub fn programs_of(major: u32) -> PathBuf {
+    let conda = PathBuf::from(format!("/opt/pgtandem-test/conda/{major}/bin"));
     match major {
+        _ if conda.exists() => conda,
         15 => "/usr/lib/postgresql/15/bin".into(),
         _ => format!("/opt/pgtandem-test/{major}/bin").into(),
     }

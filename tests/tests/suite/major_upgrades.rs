@@ -31,11 +31,11 @@ pub async fn upgrade(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn under_load_with_a_kept_node() -> Result<()> {
     let hold = PromotionHold::new()?;
-    let cluster = start(&hold, 3, &[15, 18]).await?;
+    let cluster = start(&hold, 3, &[16, 18]).await?;
     let (workload, copies) = (cluster.workload().await?, cluster.copies()?);
     let content = upgrade(&cluster, &hold, 18, &[]).await?;
     workload.goes_on().await?;
-    warns(cluster.monitor(), "node3 is kept on PostgreSQL 15").await?;
+    warns(cluster.monitor(), "node3 is kept on PostgreSQL 16").await?;
     fails(&cluster, &["upgrade", "--to", "19"], "upgrade finish").await?;
     fails(&cluster, &["maintenance", "off", "node3"], "upgrade finish").await?;
     fails(&cluster, &["switchover", "--to", "node3"], "upgrade finish").await?;
