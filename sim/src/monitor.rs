@@ -45,6 +45,8 @@ pub struct SimMonitor {
     pub violation: Option<BrokenPromise>,
     /// Elections with accepted data loss that the ledger has not processed yet.
     pub losses: Vec<AcceptedLoss>,
+    /// The upgrade whose commits an operator has agreed to give up.
+    pub may_lose: Option<u64>,
     /// One-shot commands that have not been carried out.
     pub owed: OwedOrders,
     /// The rule that is switched off, if any.
@@ -82,6 +84,7 @@ impl SimMonitor {
             decisions: None,
             violation: None,
             losses: Vec::new(),
+            may_lose: None,
             owed: OwedOrders::default(),
             blind: MissingRule::default(),
             tampered: false,
@@ -212,7 +215,10 @@ impl SimMonitor {
         if decision.events.iter().any(|event| event.rule == "record-is-old") && !self.tampered {
             self.accuse("the record is older than what keepers know".to_owned());
         }
-        self.losses.extend(loss(&self.record, &decision));
+        let rollback = self.record.versions.at(shared::upgrade::UpgradeStage::RollingBack);
+        if rollback.is_none_or(|upgrade| self.may_lose == Some(upgrade.id)) {
+            self.losses.extend(loss(&self.record, &decision));
+        }
         self.cascaded += decision.events.iter().filter(|event| event.rule == "cascaded").count();
         let next = decision.record.clone();
         if let Some(decisions) = &mut self.decisions {

@@ -2,6 +2,7 @@
 //! `fsm`.
 
 pub mod monitor;
+mod upgrade;
 
 /// A rule that is switched off, or a known bug that is reintroduced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -142,11 +143,21 @@ pub enum Mutation {
     SwitchesEarly,
     /// A keeper that starts deletes new data whose package is not assigned yet.
     DiscardsConverted,
+    /// The version changes as soon as the primary has converted its data.
+    DecidesAlone,
+    /// The decision of an upgrade keeps the ticket.
+    DecidesUnsealed,
+    /// An upgrade that is given up keeps the ticket.
+    GivesUpUnsealed,
+    /// The epoch of the new version continues the old one.
+    ContinuesOldEpoch,
+    /// A rollback does not ask whether commits may be given up.
+    RollsBackUnasked,
 }
 
 impl Mutation {
     /// All mutations, and `None`.
-    pub const ALL: [Self; 67] = [
+    pub const ALL: [Self; 72] = [
         Self::None,
         Self::IgnoreCovers,
         Self::DropInherited,
@@ -214,6 +225,11 @@ impl Mutation {
         Self::RollsBackShort,
         Self::SwitchesEarly,
         Self::DiscardsConverted,
+        Self::DecidesAlone,
+        Self::DecidesUnsealed,
+        Self::GivesUpUnsealed,
+        Self::ContinuesOldEpoch,
+        Self::RollsBackUnasked,
     ];
 }
 

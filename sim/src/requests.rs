@@ -19,14 +19,27 @@ impl SimWorld {
             return;
         }
         let now = self.monitor_now();
-        let reply = requests::apply(&self.monitor.snapshot(now), action);
+        let reply = requests::apply(&self.monitor.snapshot(now), &self.as_heard(action));
         self.say(|| {
             format!("operator: {action:?}: {}", reply.as_ref().err().map_or("fine", |e| &e.reason))
         });
         if let Ok(RequestReply::Decided(decision, _)) = reply {
+            if let OperatorAction::RollBackUpgrade { allow_data_loss: true }
+            | OperatorAction::Failover { allow_data_loss: true, .. } = action
+            {
+                self.monitor.may_lose = decision.record.versions.upgrade.as_ref().map(|it| it.id);
+            }
             self.monitor.propose(*decision, now);
             self.decide();
         }
+    }
+
+    fn as_heard(&self, action: &OperatorAction) -> OperatorAction {
+        let is_rollback = matches!(action, OperatorAction::RollBackUpgrade { .. });
+        if is_rollback && self.mutation == crate::Mutation::RollsBackUnasked {
+            return OperatorAction::RollBackUpgrade { allow_data_loss: true };
+        }
+        action.clone()
     }
 
     /// A failover with accepted data loss. An operator who states that the old primary is fenced has switched off its

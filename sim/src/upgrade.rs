@@ -51,7 +51,7 @@ impl SimMachine {
 
     /// Each simulated upgrade is from 15 to 18.
     pub(crate) fn upgrade_report() -> UpgradeReport {
-        UpgradeReport { installed: Some("15.18".to_owned()), progress: None }
+        UpgradeReport { installed: Some("15.18".to_owned()), ..UpgradeReport::default() }
     }
 
     /// A new keeper process has only the files.

@@ -1,6 +1,7 @@
 //! Major upgrades, step by step (rule 26 of `docs/internals/safety.md`).
 
 use crate::takeovers::{formed, serves, turns_until};
+use fsm::group::election::witnesses;
 use shared::api::OperatorAction;
 use shared::ids::NodeId;
 use shared::settings::GroupSettings;
@@ -26,6 +27,11 @@ fn reach(world: &mut SimWorld, stage: UpgradeStage) {
     let is_there = |world: &SimWorld| world.monitor.record.versions.at(stage).is_some();
     turns_until(world, is_there);
     assert!(is_there(world), "no {stage}: {}", world.trace().join("\n"));
+}
+
+fn has_package(world: &SimWorld, id: NodeId) -> bool {
+    let progress = world.machines.get(id).unwrap().view.upgrade.progress.as_ref();
+    progress.is_some_and(|it| it.package().is_some())
 }
 
 /// Clients write wherever they can.
@@ -96,11 +102,7 @@ fn has_no_primary_without(mutation: Mutation, script: impl Fn(Mutation) -> SimWo
 fn the_converted_data_outlive_their_keeper() {
     has_no_primary_without(Mutation::DiscardsConverted, |mutation| {
         let (mut world, primary, _) = draining(1, None, mutation);
-        let is_ready = |world: &SimWorld| {
-            let progress = world.machines.get(primary).unwrap().view.upgrade.progress.as_ref();
-            progress.is_some_and(|it| it.package().is_some())
-        };
-        turns_until(&mut world, is_ready);
+        turns_until(&mut world, |world| has_package(world, primary));
         drop(world.keeper_turn(primary));
         world.crash_keeper(primary);
         world.restart(primary);
@@ -120,6 +122,72 @@ fn the_old_data_stay_until_the_decision() {
         turns_until(&mut world, |world| world.monitor.record.versions.upgrade.is_none());
         world
     });
+}
+
+/// The primary fails for good before a standby has fetched its files.
+#[test]
+fn the_decision_waits_for_a_standby() {
+    has_no_primary_without(Mutation::DecidesAlone, |mutation| {
+        let (mut world, primary, standbys) = draining(3, Some("none"), mutation);
+        turns_until(&mut world, |world| has_package(world, primary));
+        standbys.iter().for_each(|id| world.set_cut(primary, *id, true));
+        busy_turns(&mut world, 100);
+        world.crash_host(primary);
+        world
+    });
+}
+
+#[test]
+fn a_rollback_gives_up_commits_only_with_consent() {
+    loses_a_commit_without(Mutation::RollsBackUnasked, |mutation| {
+        let (mut world, ..) = draining(3, None, mutation);
+        reach(&mut world, UpgradeStage::Decided);
+        busy_turns(&mut world, 200);
+        world.ask(&OperatorAction::RollBackUpgrade { allow_data_loss: false });
+        busy_turns(&mut world, 600);
+        world
+    });
+}
+
+/// The seals are about logs of the old version.
+#[test]
+fn the_decision_needs_new_seals() {
+    for mutation in [Mutation::None, Mutation::DecidesUnsealed] {
+        let (mut world, ..) = draining(3, None, mutation);
+        reach(&mut world, UpgradeStage::Decided);
+        let is_invalid = matches!(world.violation(), Some(BrokenPromise::Record(_)));
+        assert_eq!(is_invalid, mutation != Mutation::None, "{}", world.trace().join("\n"));
+    }
+}
+
+/// The primary has sealed its log before `pg_upgrade` added to it.
+#[test]
+fn giving_up_needs_new_seals() {
+    for mutation in [Mutation::None, Mutation::GivesUpUnsealed] {
+        let (mut world, primary, _) = draining(3, None, mutation);
+        turns_until(&mut world, |world| has_package(world, primary));
+        let end = world.machines.get(primary).unwrap().log.end();
+        world.monitor.decisions = Some(Vec::new());
+        world.crash_host(primary);
+        turns_until(&mut world, |world| world.monitor.record.versions.upgrade.is_none());
+        let mut records = world.monitor.decisions.iter().flatten().map(|(_, it)| &it.record);
+        let given_up = records.find(|record| record.versions.upgrade.is_none()).unwrap();
+        let counted = witnesses(given_up, &world.monitor.view).get(&primary).copied();
+        let is_false = counted.is_some_and(|position| position.lsn < end);
+        assert_eq!(is_false, mutation != Mutation::None, "{}", world.trace().join("\n"));
+    }
+}
+
+/// Otherwise a restore would begin with a backup of the old version.
+#[test]
+fn the_new_version_continues_no_old_log() {
+    for mutation in [Mutation::None, Mutation::ContinuesOldEpoch] {
+        let (mut world, ..) = draining(3, None, mutation);
+        reach(&mut world, UpgradeStage::Decided);
+        let record = &world.monitor.record;
+        let end = record.versions.upgrade.as_ref().unwrap().package.as_ref().unwrap().end;
+        assert_eq!(record.lineage.is_prefix(end, record.epoch), mutation != Mutation::None);
+    }
 }
 
 /// All nodes with the new version fail before one is elected.

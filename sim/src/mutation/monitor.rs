@@ -14,7 +14,6 @@ use shared::ids::{Epoch, Gen, NodeId, TimelineId};
 use shared::lsn::LogPosition;
 use shared::report::{DataState, NodeReport, SealedLog};
 use shared::spec::SyncSpec;
-use shared::upgrade::UpgradeStage;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How old the data is on which a monitor decides that reads its record twice.
@@ -91,15 +90,8 @@ impl MissingRule {
         if self.mutation == Mutation::StaleView {
             return self.step_as_of_before(record, view, now, tie_break);
         }
-        if self.mutation == Mutation::ElectsInUpgrade
-            && record.versions.at(UpgradeStage::Assembling).is_some()
-        {
-            return elect_in_upgrade(record, view, now, tie_break);
-        }
-        if self.mutation == Mutation::RollsBackShort
-            && record.versions.at(UpgradeStage::RollingBack).is_some()
-        {
-            return roll_back_to_any(record, view, now, tie_break);
+        if let Some(step) = super::upgrade::step_without(self.mutation, record) {
+            return step(record, view, now, tie_break);
         }
         let seen = self.see(record, view);
         if let Some(believed) = self.believe(record) {
@@ -266,44 +258,6 @@ impl MissingRule {
             _ => {}
         }
     }
-}
-
-/// The upgrade holds up no election, and is decided nevertheless.
-fn elect_in_upgrade(
-    record: &GroupRecord,
-    view: &GroupView,
-    now: u64,
-    tie_break: u64,
-) -> Option<GroupDecision> {
-    let step =
-        |record: &GroupRecord| rules::step(&GroupSnapshot::new(record, view, at(now)), tie_break);
-    let mut held = record.clone();
-    held.phase = GroupPhase::Electing(fsm::group::record::ElectionState::because("upgrade"));
-    let is_decided = |it: &GroupDecision| it.record.versions.at(UpgradeStage::Decided).is_some();
-    if let Some(decision) = step(&held).filter(is_decided) {
-        return Some(decision);
-    }
-    let mut believed = record.clone();
-    let (upgrade, operation) = (believed.versions.upgrade.take(), believed.operation.take());
-    let mut decision = step(&believed)?;
-    (decision.record.versions.upgrade, decision.record.operation) = (upgrade, operation);
-    Some(decision)
-}
-
-/// Any log of the old version is long enough.
-fn roll_back_to_any(
-    record: &GroupRecord,
-    view: &GroupView,
-    now: u64,
-    tie_break: u64,
-) -> Option<GroupDecision> {
-    let mut believed = record.clone();
-    believed.versions.upgrade.as_mut()?.package.as_mut()?.end.lsn = shared::lsn::Lsn(0);
-    let mut decision = rules::step(&GroupSnapshot::new(&believed, view, at(now)), tie_break)?;
-    if let Some(upgrade) = &mut decision.record.versions.upgrade {
-        upgrade.package.clone_from(&record.versions.upgrade.as_ref()?.package);
-    }
-    Some(decision)
 }
 
 /// Adds every node that is allowed in the sync set to each new one.
