@@ -5,6 +5,7 @@
 
 mod afterwards;
 mod jobs;
+mod kept;
 mod rehearsal;
 mod steps;
 
@@ -47,6 +48,7 @@ pub struct UpgradeWork {
     is_switching: bool,
     /// The old data of a switch may still exist.
     has_former: bool,
+    kept: kept::KeptPrograms,
 }
 
 impl Default for UpgradeWork {
@@ -60,6 +62,7 @@ impl Default for UpgradeWork {
             files: Arc::default(),
             is_switching: false,
             has_former: true,
+            kept: kept::KeptPrograms::default(),
         }
     }
 }
@@ -91,6 +94,11 @@ impl UpgradeWork {
         }
     }
 
+    /// See [`shared::upgrade::UpgradeReport::lacks`].
+    pub fn lacks(&self) -> Vec<u32> {
+        self.kept.lacks.clone()
+    }
+
     /// The observation that stands for all later ones, while pg_upgrade runs.
     pub fn held(&self) -> Option<&NodeObservation> {
         self.held.as_ref()
@@ -115,6 +123,7 @@ impl UpgradeWork {
         if local.persisted().is_none() {
             return;
         }
+        self.kept.update(local);
         let upgrade = assigned(local);
         if self.of != Some(upgrade.map(|it| it.id)) {
             self.end_job(local, server).await;

@@ -142,6 +142,9 @@ pub struct UpgradeReport {
     /// The id of the assigned upgrade, and how far this node is with it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<(u64, UpgradeProgress)>,
+    /// Those of the upgrade's two major versions whose programs a kept node cannot find.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lacks: Vec<u32>,
 }
 
 /// How far a node is with an upgrade.

@@ -60,7 +60,7 @@ pub(super) fn blocked_upgrade(group: &GroupSnapshot<'_>) -> Option<Blocker> {
             ),
         ),
         UpgradeStage::Assembling => {
-            let awaited = group.awaited_for(upgrade);
+            let awaited = Some(group.awaited_for(upgrade)).filter(|it| !it.is_empty())?;
             let text = format!(
                 "the data of PostgreSQL {} are not complete yet on {}",
                 upgrade.options.to,

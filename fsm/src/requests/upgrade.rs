@@ -145,7 +145,8 @@ impl RequestContext<'_> {
 
     pub(super) fn finish_upgrade(&self) -> Result<RequestReply, ApiError> {
         let record = self.group.record;
-        let Some(kept) = record.versions.upgrade.as_ref().and_then(|upgrade| upgrade.kept) else {
+        let upgrade = record.versions.upgrade.as_ref();
+        let Some((kept, to)) = upgrade.and_then(|it| Some((it.kept?, it.options.to))) else {
             return Ok(self.already("no node is kept on an old version"));
         };
         self.free()?;
@@ -157,6 +158,7 @@ impl RequestContext<'_> {
             );
             return Err(ApiError::new(ErrorReason::NotReporting, message));
         }
+        self.has_programs(kept, to)?;
         let mut next = record.clone();
         next.set_kept_in_service(Some(kept), true);
         if let Some(upgrade) = &mut next.versions.upgrade {
@@ -168,6 +170,18 @@ impl RequestContext<'_> {
             format!("{name} gets the new version; no rollback is possible afterwards"),
         );
         Ok(self.accepted(next, OperationKind::FinishUpgrade, Some(kept), note.about(kept)))
+    }
+
+    /// Both ways out of an upgrade give up the other one.
+    fn has_programs(&self, id: NodeId, major: u32) -> Result<(), ApiError> {
+        let report = self.group.report(id).and_then(|report| report.upgrade.as_ref());
+        if report.is_some_and(|report| report.lacks.contains(&major)) {
+            let name = self.group.record.name_of(id);
+            return Err(refused(format!(
+                "{name} cannot find the programs of PostgreSQL {major}: install them there, or add them to its --bin-dir"
+            )));
+        }
+        Ok(())
     }
 
     /// The primary is not drained: its commits are given up anyway.
@@ -196,6 +210,7 @@ impl RequestContext<'_> {
                 upgrade.from
             )));
         };
+        self.has_programs(id, upgrade.from)?;
         let name = record.name_of(id);
         if record.has_elected_since_upgrade() && !allow_data_loss {
             let message = format!(

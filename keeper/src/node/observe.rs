@@ -154,7 +154,11 @@ impl LocalNode {
             backlog: server.replay().backlog,
             sync_overridden: pgconfig.is_overridden(),
             readiness: Some(Box::new(readiness)),
-            upgrade: Some(Box::new(UpgradeReport { installed, progress: None })),
+            upgrade: Some(Box::new(UpgradeReport {
+                installed,
+                progress: None,
+                lacks: self.upgrade.lacks(),
+            })),
             ..NodeReport::of_new_node("")
         }
     }

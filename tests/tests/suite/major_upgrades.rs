@@ -7,9 +7,13 @@ use shared::api::{GroupStatus, NodeStatus};
 use shared::upgrade::UpgradeStage;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
+use std::process::Stdio;
+use tests::harness::scratch::as_postgres;
 use tests::harness::verdict::CONTENT;
 use tests::harness::versions::{PromotionHold, programs_of};
 use tests::harness::{ClusterNode, NodeOptions, TestCluster};
+use tokio::process::{Child, Command};
 
 pub async fn start(hold: &PromotionHold, nodes: usize, majors: &[u32]) -> Result<TestCluster> {
     let options = hold.added_to(NodeOptions::default().with_versions(majors)?);
@@ -27,7 +31,24 @@ pub async fn upgrade(
     content.filter(|_| answer.code == 0).with_context(|| format!("{answer:?}"))
 }
 
-/// The kept node replays no commit after its switch, so its rows can be compared.
+/// Takes the free WAL senders of a primary with one standby, until the result is dropped.
+async fn occupy_senders(primary: &ClusterNode) -> Result<Vec<Child>> {
+    let sql = primary.sql().await?;
+    sql.wait_until("select exists (select from pg_stat_replication where state = 'streaming')")
+        .await?;
+    let free = "select current_setting('max_wal_senders')::int - count(*) from pg_stat_replication";
+    let open = |_| {
+        let mut psql = Command::from(as_postgres("psql")?);
+        psql.arg("--host").arg(primary.socket_dir()).arg(format!("--port={}", primary.port()));
+        psql.arg("dbname=postgres replication=database");
+        Ok(psql.stdin(Stdio::piped()).kill_on_drop(true).spawn()?)
+    };
+    let sessions = (0..sql.value::<i64>(free, &[]).await?).map(open).collect::<Result<_>>()?;
+    sql.wait_until(&format!("select ({free}) = 0")).await?;
+    Ok(sessions)
+}
+
+/// The kept node gets no WAL sender after its switch, so its rows can be compared.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn under_load_with_a_kept_node() -> Result<()> {
     let hold = PromotionHold::new()?;
@@ -44,18 +65,16 @@ async fn under_load_with_a_kept_node() -> Result<()> {
     cluster.perform(&["switchover"]).await?;
     let kept = cluster.node("node3")?;
     ensure!(kept.sql().await.is_err(), "the kept node serves");
-    let settings = kept.pgdata().join("postgresql.auto.conf");
-    fs::write(&settings, fs::read_to_string(&settings)? + "recovery_min_apply_delay = 1h\n")?;
+    let senders = occupy_senders(cluster.primary().await?).await?;
     let compare = async {
         let is_new =
             |it: &NodeStatus| it.pg_version.as_ref().is_some_and(|it| it.starts_with("18"));
         cluster
             .wait_for_node("node3", "has the new version", |it| it.pg_running && is_new(it))
             .await?;
-        let sql = kept.sql().await?;
-        ensure!(sql.value::<String>(CONTENT, &[]).await? == content);
-        sql.run("alter system reset recovery_min_apply_delay").await?;
-        sql.run("select pg_reload_conf()").await
+        ensure!(kept.sql().await?.value::<String>(CONTENT, &[]).await? == content);
+        drop(senders);
+        Ok(())
     };
     tokio::try_join!(cluster.perform(&["upgrade", "finish"]), compare)?;
     cluster.has_version(18).await?;
@@ -183,6 +202,44 @@ async fn a_setting_that_is_changed_after_the_rehearsal_leads_back() -> Result<()
     cluster.checks().without_workload().await
 }
 
+/// Makes a directory of programs that a test may change.
+fn install(major: u32, dir: &Path) -> Result<()> {
+    fs::create_dir(dir)?;
+    for entry in fs::read_dir(programs_of(major))?.flatten() {
+        symlink(entry.path(), dir.join(entry.file_name()))?;
+    }
+    Ok(())
+}
+
+/// Somebody removes packages from the host of the kept node, where nothing seems to use them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neither_way_out_begins_without_its_programs() -> Result<()> {
+    let (root, hold) = (tempfile::tempdir()?, PromotionHold::new()?);
+    fs::set_permissions(root.path(), Permissions::from_mode(0o755))?;
+    let (old, new) = (root.path().join("15"), root.path().join("18"));
+    install(15, &old)?;
+    install(18, &new)?;
+    let usual = hold.added_to(NodeOptions::default().with_versions(&[15, 18])?);
+    let kept =
+        NodeOptions { bin_dir: Some(std::env::join_paths([&old, &new])?.into()), ..usual.clone() };
+    let cluster = TestCluster::builder().node(usual.clone()).node(usual).node(kept).start().await?;
+    let workload = cluster.workload().await?;
+    upgrade(&cluster, &hold, 18, &["--keep", "node3"]).await?;
+    for (major, dir, command) in [
+        (15, &old, &["upgrade", "rollback", "--allow-data-loss"][..]),
+        (18, &new, &["upgrade", "finish"]),
+    ] {
+        fs::remove_dir_all(dir)?;
+        warns(cluster.monitor(), &format!("has no PostgreSQL {major}")).await?;
+        fails(&cluster, command, &format!("programs of PostgreSQL {major}")).await?;
+        install(major, dir)?;
+    }
+    cluster.wait_for_node("node3", "has its programs", |it| it.warnings.is_empty()).await?;
+    cluster.perform(&["upgrade", "finish"]).await?;
+    cluster.has_version(18).await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
 /// Debian has one minor version at a time, so `postgres` is replaced by a program that names a later one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn minor_restarts_only_the_nodes_with_other_programs() -> Result<()> {
@@ -191,10 +248,7 @@ async fn minor_restarts_only_the_nodes_with_other_programs() -> Result<()> {
     let mut builder = TestCluster::builder();
     for name in ["node1", "node2", "node3"] {
         let dir = root.path().join(name);
-        fs::create_dir(&dir)?;
-        for entry in fs::read_dir(programs_of(15))?.flatten() {
-            symlink(entry.path(), dir.join(entry.file_name()))?;
-        }
+        install(15, &dir)?;
         builder = builder.node(NodeOptions { bin_dir: Some(dir), ..NodeOptions::default() });
     }
     let cluster = builder.start().await?;
