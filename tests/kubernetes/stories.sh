@@ -309,5 +309,11 @@ story_upgrade() {
   t upgrade finish
   whole
   await 'all(.nodes[]; .pg_version | startswith("16")) and .upgrade == null'
+  helm_db upgrade --reuse-values --set image=localhost/pgtandem:16 --wait
+  kn rollout status statefulset db db-monitor --timeout 300s >/dev/null
+  whole
+  for monitor in db-monitor-{0,1,2}; do
+    [ "$(kn exec "$monitor" -- cat /var/lib/pgtandem/monitor/pgdata/PG_VERSION)" = 16 ] || fail "$monitor has not moved its database"
+  done
   verdict
 }

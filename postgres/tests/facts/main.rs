@@ -20,15 +20,18 @@ macro_rules! fact {
         mod $name {
             #[tokio::test]
             async fn on_15() {
-                crate::stage::observe(15, $section, $says, super::$name).await;
+                crate::stage::observe(crate::versions::programs(15), $section, $says, super::$name)
+                    .await;
             }
             #[tokio::test]
             async fn on_16() {
-                crate::stage::observe(16, $section, $says, super::$name).await;
+                crate::stage::observe(crate::versions::programs(16), $section, $says, super::$name)
+                    .await;
             }
             #[tokio::test]
             async fn on_18() {
-                crate::stage::observe(18, $section, $says, super::$name).await;
+                crate::stage::observe(crate::versions::programs(18), $section, $says, super::$name)
+                    .await;
             }
         }
     };
@@ -40,7 +43,13 @@ macro_rules! upgrade_fact {
         mod $name {
             #[tokio::test]
             async fn on_15() {
-                crate::stage::observe(15, "17 (major upgrades)", $says, super::$name).await;
+                crate::stage::observe(
+                    crate::versions::before_upgrade(),
+                    "17 (major upgrades)",
+                    $says,
+                    super::$name,
+                )
+                .await;
             }
         }
     };

@@ -58,7 +58,13 @@ mod slot_of_17 {
     #[tokio::test]
     async fn on_18() {
         let says = "a logical slot of 17 stays, and decodes after the result was started as a standby and promoted";
-        crate::stage::observe(17, "17 (major upgrades)", says, super::slot_of_17).await;
+        crate::stage::observe(
+            crate::versions::programs(17),
+            "17 (major upgrades)",
+            says,
+            super::slot_of_17,
+        )
+        .await;
     }
 }
 

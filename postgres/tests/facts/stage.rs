@@ -3,7 +3,6 @@
 
 use crate::harness::TestPlace;
 use crate::node::FactNode;
-use crate::versions;
 use postgres::datadir::DataDir;
 use postgres::session::PostgresSession;
 use shared::ids::{Epoch, Gen, NodeId};
@@ -57,12 +56,11 @@ impl FactStage {
 
 /// Tests a fact on one major version. The message of a panic includes the fact.
 pub async fn observe(
-    major: u32,
+    programs: postgres::programs::ProgramDirectory,
     section: &'static str,
     says: &'static str,
     fact: impl AsyncFnOnce(&FactStage),
 ) {
-    let programs = versions::programs(major);
     let version = programs.version().unwrap().to_string();
     let teller = PanicTeller { section, says, version };
     let stage = FactStage { place: TestPlace::within(parent(), programs) };

@@ -23,3 +23,9 @@ pub fn programs(major: u32) -> ProgramDirectory {
         panic!("no usable PostgreSQL {major} for tests: run 'make setup', or list its directory of programs in {VARIABLE}")
     })
 }
+
+/// A 15 of the same date as the later versions: `pg_upgrade` may reject the schema of a later minor release.
+pub fn before_upgrade() -> ProgramDirectory {
+    let conda = PathBuf::from("/opt/pgtandem-test/conda/15/bin");
+    ProgramDirectory::find(Some(&conda)).unwrap_or_else(|_| programs(15))
+}

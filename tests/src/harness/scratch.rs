@@ -25,14 +25,14 @@ impl ClusterNode {
     }
 
     /// Creates the data directory with `pg_upgrade` from that of a stopped primary, for the programs in `bin_dir`.
-    pub fn upgrade_by_hand(&self, old: &Self, bin_dir: &Path) -> Result<()> {
+    pub fn upgrade_by_hand(&self, old: &Self, old_bin_dir: &Path, bin_dir: &Path) -> Result<()> {
         let mut initdb = program_as_postgres(&bin_dir.join("initdb"))?;
         initdb.arg("-D").arg(self.pgdata());
         initdb.args(["-U", "postgres", "-A", "trust", "-k", "--no-sync"]);
         run(initdb)?;
         let mut upgrade = program_as_postgres(&bin_dir.join("pg_upgrade"))?;
         upgrade.current_dir(self.socket_dir()).args(["-U", "postgres", "--no-sync"]);
-        upgrade.arg("-b").arg(binaries::postgres("postgres")?.with_file_name(""));
+        upgrade.arg("-b").arg(old_bin_dir);
         upgrade.args(["-o", "-c archive_mode=off"]);
         upgrade.arg("-d").arg(old.pgdata()).arg("-D").arg(self.pgdata());
         run(upgrade)

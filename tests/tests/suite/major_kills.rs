@@ -118,6 +118,8 @@ async fn kill_at(
 /// Each upgrade that succeeds uses up a version.
 async fn kill_in_turn(target: KillTarget, steps: &[KilledAt]) -> Result<()> {
     let majors: Vec<_> = (15..=18).filter(|major| programs_of(*major).exists()).collect();
+    let is_drain_killed =
+        target == KillTarget::Primary(KilledProcess::Keeper) && steps.contains(&KilledAt::Drain);
     let (hold, mut steps) = (PromotionHold::new()?, steps.iter().peekable());
     while steps.peek().is_some() {
         let cluster = start(&hold, 3, &majors).await?;
@@ -140,9 +142,10 @@ async fn kill_in_turn(target: KillTarget, steps: &[KilledAt]) -> Result<()> {
             }
             cluster.has_version(if content.is_some() { to } else { from }).await?;
         }
-        let checks = cluster
-            .checks()
-            .expecting("the lease has expired", "a new keeper gets none in a drain");
+        let mut checks = cluster.checks();
+        if is_drain_killed {
+            checks = checks.expecting("the lease has expired", "a new keeper gets none in a drain");
+        }
         checks.of(workload).await?;
     }
     Ok(())

@@ -5,9 +5,9 @@ use crate::site_turns::{change, two_sites, write};
 use crate::sites::have_rows;
 use anyhow::{Result, ensure};
 use shared::api::GroupStatus;
-use std::path::Path;
 use tests::harness::pair::{SharedArchive, SitePair, follow, following, monitor_of};
 use tests::harness::repository::ArchiveDirectory;
+use tests::harness::versions::programs_of;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClientWorkload, TestCluster};
 
@@ -88,17 +88,18 @@ async fn settings_of_the_active_site_change() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_major_upgrade_begins_a_new_archive() -> Result<()> {
-    let (old, workload) = small_sites().await?;
+    let (old_bin_dir, bin_dir) = (&programs_of(15), &programs_of(18));
+    let archive = SharedArchive::Directory(ArchiveDirectory::of_version(old_bin_dir)?);
+    let (old, workload) = two_sites(archive, 1).await?;
     let primary = old.tokyo.primary().await?;
     old.verdict(&old.tokyo, workload).await?;
     primary.sql().await?.run("drop table ledger").await?;
     for node in old.nodes() {
         node.stop_keeper().await?;
     }
-    let bin_dir = Path::new("/opt/pgtandem-test/18/bin");
     let archive = SharedArchive::Directory(ArchiveDirectory::of_version(bin_dir)?);
     let new = SitePair::monitors(TestCluster::builder, archive, 1).await?;
-    new.tokyo.node(primary.name())?.upgrade_by_hand(primary, bin_dir)?;
+    new.tokyo.node(primary.name())?.upgrade_by_hand(primary, old_bin_dir, bin_dir)?;
     new.start_nodes().await?;
     let workload = new.workload().await?;
     change(&new.tokyo, &new.osaka, 10).await?;
