@@ -77,11 +77,10 @@ pub(crate) fn everything(
 ) -> Result<(), DestroyError> {
     let dirs = UpgradeDirs::new(data_dir, state_dir, &SystemUser::current());
     gone(dirs.new.path(), |_| dirs.discard().and_then(|()| dirs.discard_former()))?;
+    let copies = ["new", "old"].map(|what| data_dir.beside(what));
     data(data_dir, state)?;
-    for what in ["new", "old"] {
-        let mut name = data_dir.path().file_name().unwrap_or_default().to_owned();
-        name.push(format!(".pgtandem-{what}"));
-        gone(&data_dir.path().with_file_name(name), |path| std::fs::remove_dir_all(path))?;
+    for copy in copies {
+        gone(&copy, |path| std::fs::remove_dir_all(path))?;
     }
     for file in STATE_FILES {
         gone(&state_dir.join(file), |path| std::fs::remove_file(path))?;

@@ -2,7 +2,7 @@
 
 use postgres::durable;
 use postgres::owner::SystemUser;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{fs, io};
 
 /// Runs work that blocks on the disk, for the agent. Spawned tasks use `disk_in_task`.
@@ -20,12 +20,6 @@ pub async fn disk_in_task<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
             Err(_ending) => std::future::pending().await,
         },
     }
-}
-
-pub(crate) fn beside(path: &Path, what: &str) -> PathBuf {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(format!(".pgtandem-{what}"));
-    path.with_file_name(name)
 }
 
 /// Copies into an existing directory, usually on another file system.

@@ -186,6 +186,7 @@ impl LocalNode {
         }
         pgconfig.detect_low_settings(local, server);
         self.upstream.detect_skipped_timeline(local, server).await;
+        self.upstream.detect_replaced_programs(local, server, observed.postgres.version.as_deref());
     }
 
     pub async fn check_archiving(&mut self) {

@@ -5,8 +5,8 @@
 
 mod afterwards;
 mod jobs;
-mod kept;
 mod rehearsal;
+mod spare;
 mod steps;
 
 pub(crate) use jobs::programs_of;
@@ -48,7 +48,7 @@ pub struct UpgradeWork {
     is_switching: bool,
     /// The old data of a switch may still exist.
     has_former: bool,
-    kept: kept::KeptPrograms,
+    spare: spare::SparePrograms,
 }
 
 impl Default for UpgradeWork {
@@ -62,7 +62,7 @@ impl Default for UpgradeWork {
             files: Arc::default(),
             is_switching: false,
             has_former: true,
-            kept: kept::KeptPrograms::default(),
+            spare: spare::SparePrograms::default(),
         }
     }
 }
@@ -96,7 +96,7 @@ impl UpgradeWork {
 
     /// See [`shared::upgrade::UpgradeReport::lacks`].
     pub fn lacks(&self) -> Vec<u32> {
-        self.kept.lacks.clone()
+        self.spare.lacks()
     }
 
     /// The observation that stands for all later ones, while pg_upgrade runs.
@@ -123,7 +123,7 @@ impl UpgradeWork {
         if local.persisted().is_none() {
             return;
         }
-        self.kept.update(local);
+        self.spare.update(local);
         let upgrade = assigned(local);
         if self.of != Some(upgrade.map(|it| it.id)) {
             self.end_job(local, server).await;

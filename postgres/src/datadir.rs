@@ -52,6 +52,22 @@ impl DataDir {
         fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone())
     }
 
+    /// The directory that a copy or an upgrade exchanges: a symbolic link to it stays. In the middle of the exchange,
+    /// the link leads nowhere. Without the former data beside its target, a volume is not mounted.
+    pub fn place(&self) -> PathBuf {
+        let is_exchanged =
+            |target: &PathBuf| ["old", "former"].iter().any(|it| beside(target, it).exists());
+        let linked =
+            || fs::read_link(&self.path).ok().map(|to| self.path.with_file_name("").join(to));
+        let place = fs::canonicalize(&self.path).ok().or_else(|| linked().filter(is_exchanged));
+        place.unwrap_or_else(|| self.path.clone())
+    }
+
+    /// The path of a directory beside [`Self::place`], on the same file system.
+    pub fn beside(&self, what: &str) -> PathBuf {
+        beside(&self.place(), what)
+    }
+
     /// The path of a file in the directory.
     pub fn join(&self, name: impl AsRef<Path>) -> PathBuf {
         self.path.join(name)
@@ -165,9 +181,29 @@ impl DataDir {
     }
 }
 
+/// `PATH.pgtandem-WHAT`.
+pub fn beside(path: &Path, what: &str) -> PathBuf {
+    let mut name = path.file_name().unwrap_or_default().to_owned();
+    name.push(format!(".pgtandem-{what}"));
+    path.with_file_name(name)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_without_a_target_is_followed_only_in_an_exchange() {
+        let temp = tempfile::tempdir().unwrap();
+        let root = temp.path().canonicalize().unwrap();
+        let (dir, real) = (DataDir::new(root.join("data")), root.join("real"));
+        std::os::unix::fs::symlink("real", dir.path()).unwrap();
+        assert_eq!(dir.place(), dir.path());
+        fs::create_dir(&real).unwrap();
+        assert_eq!(dir.place(), real);
+        fs::rename(&real, dir.beside("old")).unwrap();
+        assert_eq!(dir.place(), real);
+    }
 
     #[test]
     fn contents_are_recognized() {

@@ -84,16 +84,8 @@ pub struct UpgradeDirs {
 impl UpgradeDirs {
     /// Blocks on the disk.
     pub fn new(data_dir: &DataDir, state_dir: &Path, owner: &SystemUser) -> Self {
-        let given = data_dir.path();
-        // In the middle of a switch, a link leads nowhere.
-        let linked = || Ok::<_, io::Error>(given.with_file_name("").join(fs::read_link(given)?));
-        let path =
-            fs::canonicalize(given).or_else(|_| linked()).unwrap_or_else(|_| given.to_owned());
-        let beside = |what: &str| {
-            let mut name = path.file_name().unwrap_or_default().to_owned();
-            name.push(format!(".pgtandem-{what}"));
-            path.with_file_name(name)
-        };
+        let path = data_dir.place();
+        let beside = |what| crate::datadir::beside(&path, what);
         Self {
             new: DataDir::new(beside("upgrade")),
             former: DataDir::new(beside("former")),

@@ -182,7 +182,7 @@ impl Lineage {
     }
 
     /// The timeline from which on a log must consist of epochs. A standby cluster knows no earlier one of its version.
-    fn first_in(&self, history: &ServerHistory) -> Option<TimelineId> {
+    pub fn first_in(&self, history: &ServerHistory) -> Option<TimelineId> {
         let has = |timeline| {
             history.timeline == timeline
                 || history.ancestors.iter().any(|it| it.timeline == timeline)

@@ -142,7 +142,7 @@ pub struct UpgradeReport {
     /// The id of the assigned upgrade, and how far this node is with it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<(u64, UpgradeProgress)>,
-    /// Those of the upgrade's two major versions whose programs a kept node cannot find.
+    /// The major versions that it needs for a rollback or the end of the upgrade, and whose programs it cannot find.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lacks: Vec<u32>,
 }
@@ -218,4 +218,10 @@ impl UpgradeProgress {
 /// The major version in a text such as `15.18 (Debian 15.18-0+deb12u1)` or `19beta1`.
 pub fn major_of(version: &str) -> Option<u32> {
     version.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok()
+}
+
+/// Whether a running server, with a version such as `15.18 (Debian)`, has another one than its installed programs.
+pub fn is_other_release(running: &str, installed: &str) -> bool {
+    // A beta version has no minor number.
+    running.split_whitespace().next().is_some_and(|own| own.contains('.') && own != installed)
 }

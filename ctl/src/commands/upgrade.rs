@@ -1,11 +1,12 @@
 //! `pgtandem upgrade`.
 
-use super::restart::restart_in_turn;
+mod minor;
+
 use super::site::read_key;
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
-use crate::operation::{LongWait, WaitOptions, perform};
+use crate::operation::{LongWait, perform};
 use crate::output;
 use shared::api::{GroupStatus, NodeStatus, OperatorAction, UpgradeStatus};
 use shared::settings::parse_duration;
@@ -80,7 +81,9 @@ impl UpgradeCommand {
             (Some(UpgradeAction::Rollback { allow_data_loss, wait }), ..) => {
                 (OperatorAction::RollBackUpgrade { allow_data_loss }, wait)
             }
-            (None, None, _) => return minor(context, self.dry_run, &self.wait.into()).await,
+            (None, None, _) => {
+                return minor::upgrade(context, self.dry_run, &self.wait.into()).await;
+            }
             (None, Some(to), Some(key)) => {
                 let key = read_key(&key)?;
                 let (site, system_identifier) = (key.site, key.system_identifier);
@@ -143,44 +146,4 @@ fn steps_of(status: &GroupStatus) -> Vec<String> {
 /// The lines for `status`.
 pub fn steps(upgrade: &UpgradeStatus) -> impl Iterator<Item = String> {
     upgrade.steps.iter().map(|(node, step)| format!("{node}: {step}"))
-}
-
-async fn minor(
-    context: &CommandContext,
-    is_dry_run: bool,
-    wait: &WaitOptions,
-) -> Result<CommandExit, CommandFailure> {
-    let status = context.client()?.status(&context.formation, None, 0).await?;
-    let is_due = |node: &NodeStatus| {
-        node.pg_installed.is_some() && node.health == "ok" && node.maintenance_cause.is_none()
-    };
-    let due: Vec<_> = status.nodes.iter().filter(|node| is_due(node)).collect();
-    let lines = due.iter().map(|node| {
-        let running = node.pg_version.as_deref().and_then(|it| it.split_whitespace().next());
-        format!(
-            "{} runs {}, and has {} installed",
-            node.name,
-            running.unwrap_or("-"),
-            node.pg_installed.as_deref().unwrap_or("-")
-        )
-    });
-    let text = if due.is_empty() {
-        "each running node has the version that is installed on its host".to_owned()
-    } else {
-        lines.collect::<Vec<_>>().join("\n")
-    };
-    if is_dry_run || due.is_empty() {
-        if context.json {
-            output::json(
-                &serde_json::json!({ "restarts": due.iter().map(|node| &node.name).collect::<Vec<_>>() }),
-            )?;
-        } else {
-            output::text(&text)?;
-        }
-        return Ok(CommandExit::Done);
-    }
-    if !context.json {
-        output::note(&text);
-    }
-    restart_in_turn(context, &status, is_due, wait).await
 }

@@ -52,6 +52,13 @@ fn warnings(group: &GroupSnapshot<'_>, site: &SiteRecord) -> Vec<String> {
         return warnings;
     }
     warnings.extend(group.other_site_unable());
+    // pgBackRest hides the beats of another version.
+    let read = record.archiver().and_then(|id| group.site_report(id));
+    if !record.versions.former_systems.is_empty() && read.is_some_and(|it| it.other.is_none()) {
+        warnings.push(
+            "no standby site is seen with this major version: one with another protects no new commit until `pgtandem upgrade --to VERSION --key FILE` has run there".to_owned(),
+        );
+    }
     if site.is_undeclared {
         let remedy = if site.claim.is_some() {
             "`pgtandem status` has the cause"

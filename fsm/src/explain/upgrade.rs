@@ -7,7 +7,7 @@ use crate::rules::upgrade::kept_advice;
 use shared::api::{Blocker, UpgradeStatus};
 use shared::ids::NodeId;
 use shared::report::NodeReport;
-use shared::upgrade::{UpgradeProgress, UpgradeStage};
+use shared::upgrade::{UpgradeProgress, UpgradeStage, is_other_release};
 use std::collections::BTreeSet;
 
 pub(super) fn status(group: &GroupSnapshot<'_>) -> Option<UpgradeStatus> {
@@ -108,7 +108,5 @@ pub(super) fn way_back(group: &GroupSnapshot<'_>) -> Option<Blocker> {
 /// The version of the installed programs, if the running server has another one.
 pub(super) fn installed(report: &NodeReport) -> Option<String> {
     let installed = report.upgrade.as_ref()?.installed.as_ref()?;
-    let running = report.postgres.version.as_ref()?.split_whitespace().next()?;
-    // A beta version has no minor number.
-    (running.contains('.') && running != installed).then(|| installed.clone())
+    is_other_release(report.postgres.version.as_ref()?, installed).then(|| installed.clone())
 }

@@ -57,9 +57,19 @@ impl GroupView {
     /// Kept as long as a node runs this version.
     fn take_catalogue(&mut self, catalogue: SettingCatalogue) {
         self.catalogues.insert(catalogue.version.clone(), catalogue.into());
+        let run = self.running_versions();
+        self.catalogues.retain(|version, _| run.contains(version));
+    }
+
+    /// Those of the versions that run, or all while no server does.
+    pub(crate) fn catalogues_in_use(&self) -> Vec<&SettingCatalogue> {
+        let (run, all) = (self.running_versions(), self.catalogues.values().map(AsRef::as_ref));
+        all.filter(|it: &&SettingCatalogue| run.is_empty() || run.contains(&it.version)).collect()
+    }
+
+    fn running_versions(&self) -> Vec<String> {
         let reports = self.nodes.values().filter_map(|evidence| evidence.report.as_ref());
-        let run: Vec<_> = reports.filter_map(|report| report.postgres.version.as_ref()).collect();
-        self.catalogues.retain(|version, _| run.contains(&version));
+        reports.filter_map(|report| report.postgres.version.clone()).collect()
     }
 
     /// Stores which monitor answers a node, unless that is older than what is stored.

@@ -39,7 +39,7 @@ impl ServerFault {
         let follows = matches!(goal, NodeGoal::Follow { .. } | NodeGoal::FollowArchive { .. });
         let (applies, step) = match self {
             Self::LowSettings => (follows, PlanStep::StopFast),
-            Self::SkippedTimeline => {
+            Self::SkippedTimeline | Self::ReplacedPrograms => {
                 (follows || matches!(goal, NodeGoal::FastForward { .. }), PlanStep::StopFast)
             }
             Self::BrokenSessions => {

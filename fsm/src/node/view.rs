@@ -304,6 +304,8 @@ pub enum ServerFault {
     LowSettings,
     /// A standby waits for a timeline that was never written.
     SkippedTimeline,
+    /// A standby does not stream, and its WAL receiver has to load a library of another minor release.
+    ReplacedPrograms,
     /// Each new session ends with an error.
     BrokenSessions,
     /// A standby would replay into an empty directory in the place of a tablespace.

@@ -71,7 +71,7 @@ impl RequestContext<'_> {
         before: &SettingValues,
         changes: &BTreeMap<String, Option<String>>,
     ) -> Result<SettingValues, ApiError> {
-        let catalogues: Vec<_> = self.group.view.catalogues.values().map(AsRef::as_ref).collect();
+        let catalogues = self.group.view.catalogues_in_use();
         let mut after = before.clone();
         let mut refusals: Vec<SettingRefusal> = Vec::new();
         for (name, value) in changes {

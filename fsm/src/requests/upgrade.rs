@@ -12,6 +12,7 @@ use shared::event::EventKind;
 use shared::ids::{NodeId, NodeName, SystemIdentifier, TimelineId};
 use shared::upgrade::{MajorUpgrade, UpgradeOptions, UpgradeStage};
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 fn refused(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorReason::NoUpgrade, message)
@@ -158,7 +159,7 @@ impl RequestContext<'_> {
             );
             return Err(ApiError::new(ErrorReason::NotReporting, message));
         }
-        self.has_programs(kept, to)?;
+        self.have_programs([kept], to)?;
         let mut next = record.clone();
         next.set_kept_in_service(Some(kept), true);
         if let Some(upgrade) = &mut next.versions.upgrade {
@@ -172,16 +173,26 @@ impl RequestContext<'_> {
         Ok(self.accepted(next, OperationKind::FinishUpgrade, Some(kept), note.about(kept)))
     }
 
-    /// Both ways out of an upgrade give up the other one.
-    fn has_programs(&self, id: NodeId, major: u32) -> Result<(), ApiError> {
+    fn lacks_programs(&self, id: NodeId, major: u32) -> bool {
         let report = self.group.report(id).and_then(|report| report.upgrade.as_ref());
-        if report.is_some_and(|report| report.lacks.contains(&major)) {
-            let name = self.group.record.name_of(id);
-            return Err(refused(format!(
-                "{name} cannot find the programs of PostgreSQL {major}: install them there, or add them to its --bin-dir"
-            )));
+        report.is_some_and(|report| report.lacks.contains(&major))
+    }
+
+    /// Each way out of an upgrade gives up the other one, so its nodes must be able to run.
+    fn have_programs(
+        &self,
+        ids: impl IntoIterator<Item = NodeId>,
+        major: u32,
+    ) -> Result<(), ApiError> {
+        let lacking: BTreeSet<_> =
+            ids.into_iter().filter(|id| self.lacks_programs(*id, major)).collect();
+        if lacking.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        Err(refused(format!(
+            "{} cannot find the programs of PostgreSQL {major}: install them there, or add them to --bin-dir",
+            self.group.record.names_of(&lacking)
+        )))
     }
 
     /// The primary is not drained: its commits are given up anyway.
@@ -210,7 +221,7 @@ impl RequestContext<'_> {
                 upgrade.from
             )));
         };
-        self.has_programs(id, upgrade.from)?;
+        self.have_programs([id], upgrade.from)?;
         let name = record.name_of(id);
         if record.has_elected_since_upgrade() && !allow_data_loss {
             let message = format!(
@@ -233,6 +244,12 @@ impl RequestContext<'_> {
         );
         next.change_system(upgrade.old_system);
         next.set_kept_in_service(upgrade.kept, true);
+        let standbys =
+            || next.eligible_standbys_below(Some(id)).filter(|it| group.is_reporting(*it));
+        let able = standbys().filter(|it| !self.lacks_programs(*it, upgrade.from));
+        if able.count() < next.number_sync_standbys() {
+            self.have_programs(standbys(), upgrade.from)?;
+        }
         next.versions.upgrade =
             Some(Box::new(MajorUpgrade { stage: UpgradeStage::RollingBack, ..upgrade.clone() }));
         let reason =

@@ -1,12 +1,12 @@
 //! Checks before a copy or a rewind. After its start the old data counts as lost, so it must not start if it would
 //! fail half-way. An error says what is missing, and the check is repeated.
 
-use crate::disk::{beside, disk};
+use crate::disk::disk;
 use crate::error::StepError;
 use crate::member::LocalMember;
 use crate::options::create::{CopyMethod, MakesCopies as _};
 use crate::server::LocalServer;
-use postgres::datadir::DataDir;
+use postgres::datadir::{DataDir, beside};
 use postgres::session::PostgresSession;
 use postgres::session::primary::OutsideTablespace;
 use postgres::storage;
@@ -77,7 +77,7 @@ pub(super) async fn is_copy_faster(
     }
     let Some(data) = upstream.data_size().await? else { return Ok(false) };
     Ok(rewind > data.saturating_add(data / 2).saturating_add(QUICK_REWIND)
-        && disk(|| can_be_exchanged(server.instance().data_dir.path()))
+        && disk(|| can_be_exchanged(&server.instance().data_dir.place()))
         && upstream.tablespaces().await?.is_empty()
         && check_space_to_clone(local, server, upstream, data, &[]).await.is_ok())
 }
@@ -160,8 +160,8 @@ async fn size_of_unarchived(
 
 /// The data directory, and the directory of an incomplete copy.
 fn data_dirs(server: &LocalServer) -> [DataDir; 2] {
-    let path = server.instance().data_dir.path();
-    [path.to_owned(), beside(path, "new")].map(DataDir::new)
+    let dir = &server.instance().data_dir;
+    [dir.clone(), DataDir::new(dir.beside("new"))]
 }
 
 /// In bytes. `pg_rewind` transfers all of its source's `pg_wal`, and each page that was changed since the last common
@@ -216,7 +216,5 @@ fn can_be_exchanged(dir: &Path) -> bool {
         fs::symlink_metadata(path).ok().filter(fs::Metadata::is_dir).map(|it| it.dev())
     };
     let is_inside = dir.parent().and_then(device) == device(dir) && !storage::is_mount_point(dir);
-    is_inside
-        && !dir.is_symlink()
-        && fs::create_dir(&new).and_then(|()| fs::remove_dir(&new)).is_ok()
+    is_inside && fs::create_dir(&new).and_then(|()| fs::remove_dir(&new)).is_ok()
 }

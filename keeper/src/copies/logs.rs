@@ -1,7 +1,6 @@
 //! The log files that a server keeps in its data directory. They show why the node was rebuilt. A copy or a rewind
 //! replaces them by those of the source, so they are saved beside the data directory meanwhile.
 
-use crate::disk::beside;
 use postgres::datadir::DataDir;
 use postgres::instance::ServerInstance;
 use std::path::{Component, Path, PathBuf};
@@ -40,7 +39,7 @@ fn replace(logs: &Path, by: &Path) -> io::Result<()> {
 }
 
 fn place(data_dir: &DataDir) -> PathBuf {
-    beside(data_dir.path(), "log")
+    data_dir.beside("log")
 }
 
 /// The log directory of the server if it is inside the data directory.

@@ -9,12 +9,13 @@ use super::job::JobResult;
 use super::own_files::SavedFiles;
 use super::{logs, sync, unarchived};
 use crate::archive::queue::{ask_about_unmarked, ask_again};
-use crate::disk::{beside, disk_in_task};
+use crate::disk::disk_in_task;
 use crate::engine::catalog;
 use crate::limits::SQL_LIMIT;
 use crate::options::create::{CopyMethod, CopyRequest, MakesCopies as _};
 use fsm::backups::GroupHistory;
 use postgres::backup::BackupOptions;
+use postgres::datadir::beside;
 use postgres::datadir::{DataDir, DirectoryContents};
 use postgres::instance::ServerInstance;
 use postgres::session::primary::OutsideTablespace;
@@ -76,7 +77,7 @@ impl CopyTask {
     }
 
     async fn by(&mut self, way: &CopyMethod, shown: &ShownProgress) -> Result<(), CopyError> {
-        let path = self.data_dir.path().to_owned();
+        let path = self.data_dir.place();
         let empty = matches!(
             self.data_dir.contents(),
             DirectoryContents::Missing | DirectoryContents::Empty

@@ -18,6 +18,7 @@ use postgres::timelines::skipped::SkippedTimelines;
 use postgres::{backup_label, segment, timelines};
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
+use shared::upgrade::is_other_release;
 use tokio::task::JoinHandle;
 
 /// No query is sent to the upstream if a stream starts within this time, or has lasted this long. If the next WAL is
@@ -123,6 +124,30 @@ impl UpstreamWatch {
         let answer = question.answer;
         self.question = Some(question);
         answer
+    }
+
+    /// Detects a standby that cannot stream since another minor release was installed. PostgreSQL loads the library of
+    /// its WAL receiver for each connection, and that may need symbols which the running server lacks.
+    pub fn detect_replaced_programs(
+        &mut self,
+        local: &LocalMember,
+        server: &mut LocalServer,
+        running: Option<&str>,
+    ) {
+        let could_stream = |it: &UpstreamQuestion| it.denials > 0 && it.streams_since.is_none();
+        // PostgreSQL connects only after it has replayed its log.
+        if self.question.as_ref().is_some_and(could_stream)
+            && server.replay().backlog.is_none_or(|backlog| !backlog.is_notable())
+            && let Some((running, installed)) = running.zip(server.installed())
+            && is_other_release(running, &installed.to_string())
+            && server.record_fault(local, ServerFault::ReplacedPrograms)
+        {
+            tracing::warn!(
+                node.id = local.id().0,
+                "restarting PostgreSQL: it does not stream, and {installed} was installed since its start"
+            );
+            self.question = None;
+        }
     }
 
     /// Detects a standby that may wait for a timeline that never existed. Its next start removes the cause.

@@ -3,7 +3,8 @@
 
 use super::ScratchCopy;
 use super::scratch::{CompleteCopy, remove_tree};
-use crate::disk::{beside, copy_all, disk_in_task};
+use crate::disk::{copy_all, disk_in_task};
+use postgres::datadir::beside;
 use postgres::{durable, storage};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};

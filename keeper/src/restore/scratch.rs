@@ -1,7 +1,7 @@
 //! The place of a restored copy: a directory beside the data directory, and one in each tablespace.
 
 use super::RestoredCopy;
-use crate::disk::{beside, disk_in_task};
+use crate::disk::disk_in_task;
 use postgres::datadir::DataDir;
 use postgres::instance::ServerInstance;
 use postgres::postmaster::{Postmaster, ServerSignal};
@@ -57,7 +57,7 @@ impl ScratchCopy {
             CopyPurpose::NewGroup => ("source", 4),
         };
         let instance = ServerInstance {
-            data_dir: DataDir::new(beside(&node.data_dir.canonical(), name)),
+            data_dir: DataDir::new(node.data_dir.beside(name)),
             port,
             socket_dir: state_dir.to_owned(),
             listen_addresses: String::new(),

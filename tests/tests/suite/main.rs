@@ -47,6 +47,7 @@ mod major_kills;
 mod major_upgrades;
 mod manual;
 mod metrics;
+mod minor_upgrades;
 mod monitor;
 mod monitor_members;
 mod monitor_networks;

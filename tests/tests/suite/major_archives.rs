@@ -5,6 +5,7 @@ use crate::restores::{restore_to, rows_and_time};
 use crate::site_turns::{change, write};
 use crate::sites::have_rows;
 use anyhow::{Result, ensure};
+use shared::api::GroupStatus;
 use tests::harness::pair::{
     SharedArchive, SitePair, copy_key, fill_segment, following, monitor_of, set_lease,
 };
@@ -27,6 +28,15 @@ async fn with_backup(
     cluster.start_nodes().await?;
     cluster.backed_up().await?;
     Ok(cluster)
+}
+
+async fn restores_a_later_time(cluster: &TestCluster) -> Result<()> {
+    cluster.backed_up().await?;
+    let time = rows_and_time(cluster, 11).await?;
+    write(cluster, 21).await?;
+    restore_to(cluster, &time).await?;
+    have_rows(cluster, 20).await?;
+    cluster.checks().without_workload().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,12 +78,7 @@ async fn backups_continue_after_a_rollback() -> Result<()> {
     cluster.primary().await?.sql().await?.run("drop table t1").await?;
     cluster.perform(&["upgrade", "rollback", "--allow-data-loss"]).await?;
     cluster.has_version(15).await?;
-    cluster.backed_up().await?;
-    let time = rows_and_time(&cluster, 11).await?;
-    write(&cluster, 21).await?;
-    restore_to(&cluster, &time).await?;
-    have_rows(&cluster, 20).await?;
-    cluster.checks().without_workload().await
+    restores_a_later_time(&cluster).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -84,12 +89,7 @@ async fn an_archive_of_commands_continues_in_its_directory() -> Result<()> {
     rows_and_time(&cluster, 1).await?;
     cluster.perform(&["upgrade", "--to", "16"]).await?;
     cluster.has_version(16).await?;
-    cluster.backed_up().await?;
-    let time = rows_and_time(&cluster, 11).await?;
-    write(&cluster, 21).await?;
-    restore_to(&cluster, &time).await?;
-    have_rows(&cluster, 20).await?;
-    cluster.checks().without_workload().await
+    restores_a_later_time(&cluster).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -125,8 +125,14 @@ async fn one_site_after_the_other() -> Result<()> {
     tokyo.perform(&["upgrade", "--to", "16"]).await?;
     tokyo.backed_up().await?;
     write(tokyo, 11).await?;
+    let warns = |status: &GroupStatus| {
+        status.site.iter().flat_map(|site| &site.warnings).any(|it| it.contains("--key FILE"))
+    };
+    tokyo.wait_until("a warning", warns).await?;
     let key = copy_key(tokyo.primary().await?, osaka)?;
     osaka.perform(&["upgrade", "--to", "16", "--key", &key]).await?;
+    tokyo.wait_until("no warning", |status| !warns(status)).await?;
+    set_lease(tokyo, osaka, 120).await?;
     fill_segment(tokyo.primary().await?).await?;
     have_rows(osaka, 20).await?;
     change(tokyo, osaka, 20).await?;

@@ -1,4 +1,4 @@
-//! `pgtandem upgrade`: a major version with its kept node and its rollback, and a minor version.
+//! `pgtandem upgrade`: a major version with its kept node and its rollback.
 
 use crate::backup_commands::fails;
 use crate::set_back::warns;
@@ -112,6 +112,7 @@ async fn a_rollback_returns_to_the_rows_of_the_upgrade() -> Result<()> {
     let content = upgrade(&cluster, &hold, 18, &["--keep", "node2"]).await?;
     workload.goes_on().await?;
     workload.finish().await;
+    cluster.perform(&["config", "set", "io_workers=4"]).await?;
     ensure!(cluster.refused(&["upgrade", "rollback"]).await? == "would_lose_data");
     cluster.perform(&["upgrade", "rollback", "--allow-data-loss"]).await?;
     cluster.has_version(15).await?;
@@ -119,6 +120,7 @@ async fn a_rollback_returns_to_the_rows_of_the_upgrade() -> Result<()> {
     for node in cluster.nodes() {
         ensure!(node.sql().await?.value::<String>(CONTENT, &[]).await? == content);
     }
+    ensure!(cluster.pgtandem(&["config", "unset", "io_workers"]).await?.code == 0);
     ensure!(upgrade(&cluster, &hold, 18, &["--keep", "none"]).await? == content);
     cluster.has_version(18).await?;
     cluster.checks().without_workload().await
@@ -211,70 +213,47 @@ fn install(major: u32, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Somebody removes packages from the host of the kept node, where nothing seems to use them.
+/// Somebody removes packages that nothing seems to use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn neither_way_out_begins_without_its_programs() -> Result<()> {
     let (root, hold) = (tempfile::tempdir()?, PromotionHold::new()?);
     fs::set_permissions(root.path(), Permissions::from_mode(0o755))?;
-    let (old, new) = (root.path().join("15"), root.path().join("18"));
-    install(15, &old)?;
-    install(18, &new)?;
-    let usual = hold.added_to(NodeOptions::default().with_versions(&[15, 18])?);
-    let kept =
-        NodeOptions { bin_dir: Some(std::env::join_paths([&old, &new])?.into()), ..usual.clone() };
+    let [old, old_of_kept, new_of_kept] =
+        ["15", "kept-15", "kept-18"].map(|it| root.path().join(it));
+    for (major, dir) in [(15, &old), (15, &old_of_kept), (18, &new_of_kept)] {
+        install(major, dir)?;
+    }
+    let with = |dirs: [&Path; 2]| -> Result<_> {
+        let bin_dir = Some(std::env::join_paths(dirs)?.into());
+        Ok(hold.added_to(NodeOptions { bin_dir, ..NodeOptions::default() }))
+    };
+    let (usual, kept) = (with([&old, &programs_of(18)])?, with([&old_of_kept, &new_of_kept])?);
     let cluster = TestCluster::builder().node(usual.clone()).node(usual).node(kept).start().await?;
     let workload = cluster.workload().await?;
     upgrade(&cluster, &hold, 18, &["--keep", "node3"]).await?;
-    for (major, dir, command) in [
-        (15, &old, &["upgrade", "rollback", "--allow-data-loss"][..]),
-        (18, &new, &["upgrade", "finish"]),
+    let rollback = &["upgrade", "rollback", "--allow-data-loss"][..];
+    for (major, dir, nodes, command) in [
+        (15, &old, &["node1", "node2"][..], rollback),
+        (15, &old_of_kept, &["node3"], rollback),
+        (18, &new_of_kept, &["node3"], &["upgrade", "finish"]),
     ] {
+        let warn = async |expected: bool| -> Result<()> {
+            let warns =
+                |it: &NodeStatus| it.warnings.iter().any(|it| it.contains("has no PostgreSQL"));
+            for node in nodes {
+                cluster
+                    .wait_for_node(node, "knows its programs", |it| warns(it) == expected)
+                    .await?;
+            }
+            Ok(())
+        };
         fs::remove_dir_all(dir)?;
-        warns(cluster.monitor(), &format!("has no PostgreSQL {major}")).await?;
+        warn(true).await?;
         fails(&cluster, command, &format!("programs of PostgreSQL {major}")).await?;
         install(major, dir)?;
+        warn(false).await?;
     }
-    cluster.wait_for_node("node3", "has its programs", |it| it.warnings.is_empty()).await?;
     cluster.perform(&["upgrade", "finish"]).await?;
     cluster.has_version(18).await?;
-    cluster.verdict(workload).await.map(drop)
-}
-
-/// Debian has one minor version at a time, so `postgres` is replaced by a program that names a later one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn minor_restarts_only_the_nodes_with_other_programs() -> Result<()> {
-    let root = tempfile::tempdir()?;
-    fs::set_permissions(root.path(), Permissions::from_mode(0o755))?;
-    let mut builder = TestCluster::builder();
-    for name in ["node1", "node2", "node3"] {
-        let dir = root.path().join(name);
-        install(15, &dir)?;
-        builder = builder.node(NodeOptions { bin_dir: Some(dir), ..NodeOptions::default() });
-    }
-    let cluster = builder.start().await?;
-    let (workload, before) = (cluster.workload().await?, cluster.settled().await?);
-    let servers =
-        || cluster.nodes().iter().map(ClusterNode::postmaster).collect::<Result<Vec<_>>>();
-    let old = servers()?;
-    ensure!(cluster.pgtandem(&["upgrade", "--minor"]).await?.code == 0 && servers()? == old);
-    for name in ["node1", "node3"] {
-        let (path, real) =
-            (root.path().join(name).join("postgres"), programs_of(15).join("postgres"));
-        let script = format!(
-            "#!/bin/sh\n[ \"$1\" = --version ] && exec echo 'postgres (PostgreSQL) 15.99'\nexec {} \"$@\"\n",
-            real.display()
-        );
-        fs::write(path.with_extension("new"), script)?;
-        fs::set_permissions(path.with_extension("new"), Permissions::from_mode(0o755))?;
-        fs::rename(path.with_extension("new"), path)?;
-        cluster.wait_for_node(name, "has other programs", |it| it.pg_installed.is_some()).await?;
-    }
-    let planned = cluster.pgtandem(&["upgrade", "--minor", "--dry-run"]).await?;
-    ensure!(planned.json == serde_json::json!({ "restarts": ["node1", "node3"] }), "{planned:?}");
-    let done = cluster.pgtandem(&["upgrade", "--minor"]).await?;
-    ensure!(done.code == 0, "{done:?}");
-    ensure!(cluster.settled().await?.epoch == before.epoch.next(), "not one switchover");
-    let restarted: Vec<_> = servers()?.iter().zip(&old).map(|(now, then)| now != then).collect();
-    ensure!(restarted == [true, false, true], "{restarted:?}");
     cluster.verdict(workload).await.map(drop)
 }

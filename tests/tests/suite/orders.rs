@@ -89,12 +89,16 @@ async fn reinit() -> Result<()> {
     standby.stop_keeper().await?;
     let wal = standby.move_wal()?;
     let log = standby.log_in_pgdata("why it was copied")?;
+    let real = standby.dir().join("other-disk");
+    std::fs::rename(standby.pgdata(), &real)?;
+    std::os::unix::fs::symlink(&real, standby.pgdata())?;
     standby.start_keeper()?;
     cluster.settled().await?;
     let directory = standby.pgdata_inode()?;
     cluster.perform(&["reinit", standby.name()]).await?;
     ensure!(standby.pgdata_inode()? != directory, "it is the copy that was there");
     ensure!(std::fs::read_link(standby.pgdata().join("pg_wal"))? == wal, "its WAL has moved");
+    ensure!(standby.pgdata().canonicalize()? == real, "its data have moved");
     ensure!(std::fs::read_to_string(log)? == "why it was copied");
     let events = cluster.monitor().events(0).await?;
     let at = |what: &str| {

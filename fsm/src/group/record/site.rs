@@ -111,13 +111,13 @@ impl GroupRecord {
     /// Gives each timeline of the other site an epoch. With these, elections and proofs are the same as for timelines
     /// of this group. Returns whether there were new ones.
     pub(crate) fn learn_timelines(&mut self, history: &ServerHistory) -> bool {
-        let first = self.lineage.0.first().map(|entry| entry.timeline);
+        let first = self.lineage.first_in(history);
         let before = history.ancestors.iter().copied().map(Some);
         let timelines = history.ancestors.iter().map(|segment| segment.timeline);
         let starts = std::iter::once(None).chain(before);
         let mut has_learnt = false;
         for (timeline, before) in timelines.chain([history.timeline]).zip(starts) {
-            // Timelines from before the group have no epoch.
+            // Timelines from before the group, or before its first backup of this version, have no epoch.
             if first > Some(timeline) || self.lineage.epoch_of(timeline).is_some() {
                 continue;
             }
@@ -135,5 +135,31 @@ impl GroupRecord {
             has_learnt = true;
         }
         has_learnt
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use shared::history::HistorySegment;
+    use shared::ids::GroupId;
+    use shared::settings::GroupSettings;
+
+    /// A backup has no history file, so the ancestors of its timeline are read later.
+    #[test]
+    fn an_ancestor_of_the_backup_after_an_upgrade_gets_no_epoch() {
+        let mut record =
+            GroupRecord::new("default".parse().unwrap(), GroupId(0), GroupSettings::default());
+        let mut learns = |timeline, ancestors: &[(u32, u64)]| {
+            let segment =
+                |&(number, end)| HistorySegment { timeline: TimelineId(number), end: Lsn(end) };
+            let ancestors = ancestors.iter().map(segment).collect();
+            record.learn_timelines(&ServerHistory { timeline: TimelineId(timeline), ancestors })
+        };
+        assert!(learns(1, &[]) && learns(7, &[]));
+        assert!(!learns(7, &[(3, 900)]));
+        assert!(learns(9, &[(3, 900), (7, 950)]));
+        let timelines: Vec<_> = record.lineage.0.iter().map(|entry| entry.timeline.0).collect();
+        assert_eq!(timelines, [1, 7, 9]);
     }
 }
