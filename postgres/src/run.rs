@@ -96,8 +96,7 @@ pub async fn run(
 
 /// The last `count` non-empty lines, joined for an error message.
 pub fn last_lines(text: &str, count: usize) -> String {
-    let lines: Vec<&str> =
-        text.lines().map(str::trim_end).filter(|line| !line.is_empty()).collect();
+    let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let skipped = lines.len().saturating_sub(count);
     lines.into_iter().skip(skipped).collect::<Vec<_>>().join("; ")
 }

@@ -130,7 +130,9 @@ fn the_decision_waits_for_a_standby() {
     has_no_primary_without(Mutation::DecidesAlone, |mutation| {
         let (mut world, primary, standbys) = draining(3, Some("none"), mutation);
         turns_until(&mut world, |world| has_package(world, primary));
-        standbys.iter().for_each(|id| world.set_cut(primary, *id, true));
+        for id in standbys {
+            world.set_cut(primary, id, true);
+        }
         busy_turns(&mut world, 100);
         world.crash_host(primary);
         world

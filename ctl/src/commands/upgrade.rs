@@ -100,20 +100,20 @@ impl UpgradeCommand {
                 (OperatorAction::Upgrade { options, keep: self.keep }, self.wait)
             }
         };
-        let wait = wait.into();
+        let (wait, can_cancel) = (wait.into(), matches!(action, OperatorAction::Upgrade { .. }));
         tokio::select! {
             exit = perform(context, &action, &wait) => exit,
-            never = print_steps(context), if !context.json => match never {},
+            never = print_steps(context, can_cancel), if !context.json => match never {},
         }
     }
 }
 
 /// The events show the stages, and this what the nodes do in between.
-async fn print_steps(context: &CommandContext) -> Infallible {
-    let (client, mut printed, mut is_first) = (context.client(), Vec::new(), true);
+async fn print_steps(context: &CommandContext, mut can_cancel: bool) -> Infallible {
+    let (client, mut printed) = (context.client(), Vec::new());
     loop {
         tokio::time::sleep(STEPS_INTERVAL).await;
-        if std::mem::take(&mut is_first) {
+        if std::mem::take(&mut can_cancel) {
             output::note(
                 "Ctrl-C does not end this operation: `pgtandem cancel` does, and `pgtandem watch` shows it",
             );

@@ -38,7 +38,8 @@ pub async fn run_shown(
             let step =
                 line.split("  ").next().unwrap_or_default().trim_start_matches(program.name());
             let step = step.trim_start_matches([':', ' ']);
-            if step.starts_with(char::is_alphabetic) {
+            // The sentences of a notice are no steps.
+            if step.starts_with(char::is_alphabetic) && !step.ends_with('.') {
                 show(&format!("{program}: {step}"));
             }
         }
