@@ -168,6 +168,7 @@ async fn complete(
         }
         (JobResult::OfNewGroup, _) => Ok(local.persist(|state| state.rebuilding = false)?),
         (JobResult::Restored { way }, _) => {
+            server.use_programs_of_data(local);
             local.persist(|state| {
                 state.rebuilding = false;
                 state.made_by = Some(way);

@@ -162,7 +162,7 @@ impl LocalNode {
             .poll(&mut self.local, &mut self.server, &mut self.pgconfig, &mut self.backoff)
             .await;
         self.upgrade.update(&self.local, &mut self.server).await;
-        self.server.use_programs_of_data(&self.local);
+        self.server.return_to_programs_of_data(&self.local);
         self.server.apply_address(&self.local);
     }
 

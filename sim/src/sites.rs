@@ -542,6 +542,21 @@ impl TwoSites {
         self.ask(site, &promotion(true));
     }
 
+    /// The same, with the statement that no client reaches the other site.
+    pub fn take_over_fenced(&mut self, site: usize) {
+        self.accepts_loss = true;
+        let (allow_data_loss, fenced) = (true, true);
+        self.ask(
+            site,
+            &OperatorAction::PromoteSite {
+                allow_data_loss,
+                fenced,
+                lease_ms: None,
+                new_archive: false,
+            },
+        );
+    }
+
     /// All faults end. Returns whether an operator gets an active site without accepting any loss.
     pub fn converges(&mut self) -> bool {
         for _ in 0..40 {

@@ -1,6 +1,7 @@
 //! Two sites take turns, whatever fails. Each rule of the sites is needed.
 
 use shared::api::OperatorAction;
+use shared::upgrade::{UpgradeOptions, UpgradeStage};
 use sim::sites::{SiteMutation, TwoSites};
 
 /// The number of walks.
@@ -165,4 +166,55 @@ fn a_missing_declaration_proves_nothing() {
         returns(SiteMutation::BeatsWithoutTerms, TwoSites::expire_declarations).violation.is_some()
     );
     assert!(returns(SiteMutation::TrustsEmptyArchive, TwoSites::empty_archive).violation.is_some());
+}
+
+/// The first site has upgraded three nodes, and keeps one.
+fn with_a_kept_node() -> TwoSites {
+    let mut sites = TwoSites::new(7, 3, SiteMutation::None).unwrap();
+    let options =
+        UpgradeOptions { to: 18, dry_run: false, max_outage_ms: 60_000, drop_logical: false };
+    // The simulated archive has one version.
+    sites.cut_off[0] = true;
+    sites.ask(0, &OperatorAction::Upgrade { options, keep: None });
+    sites.rounds(300);
+    assert!(is_decided(&sites), "{:#?}", sites.trace());
+    sites
+}
+
+fn is_decided(sites: &TwoSites) -> bool {
+    sites.worlds[0].monitor.record.versions.at(UpgradeStage::Decided).is_some()
+}
+
+#[test]
+fn a_site_that_has_lost_its_turn_does_not_roll_back() {
+    let mut sites = with_a_kept_node();
+    let first = &mut sites.worlds[0];
+    first.ids().into_iter().for_each(|id| first.crash_host(id));
+    sites.take_over_fenced(1);
+    sites.rounds(600);
+    sites.cut_off[0] = false;
+    let first = &mut sites.worlds[0];
+    first.ids().into_iter().for_each(|id| first.restart(id));
+    sites.rounds(300);
+    assert!(
+        sites.is_active(1) && sites.worlds[0].monitor.record.is_following(),
+        "{:#?}",
+        sites.trace()
+    );
+    sites.ask(0, &OperatorAction::RollBackUpgrade { allow_data_loss: true });
+    sites.rounds(600);
+    assert_eq!(sites.violation, None, "{:#?}", sites.trace());
+    assert!(sites.worlds[0].monitor.record.is_following());
+}
+
+/// The end of the turn would give up the way back. A site with a lease could be replaced during the rollback.
+#[test]
+fn a_site_with_a_kept_node_neither_hands_over_nor_rolls_back_with_a_lease() {
+    let mut sites = with_a_kept_node();
+    sites.ask(0, &OperatorAction::DemoteSite);
+    assert!(sites.worlds[0].monitor.record.operation.is_none(), "{:#?}", sites.trace());
+    let site = sites.worlds[0].monitor.record.change().site.as_mut().unwrap();
+    site.terms.first.as_mut().unwrap().lease_ms = Some(20_000);
+    sites.ask(0, &OperatorAction::RollBackUpgrade { allow_data_loss: true });
+    assert!(is_decided(&sites), "{:#?}", sites.trace());
 }

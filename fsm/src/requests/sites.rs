@@ -98,6 +98,12 @@ impl RequestContext<'_> {
         self.free()?;
         self.has_primary()?;
         self.archives()?;
+        if let Some(advice) = crate::rules::upgrade::kept_advice(record) {
+            return Err(ApiError::new(
+                ErrorReason::InMaintenance,
+                format!("no rollback is possible after this turn. {advice}"),
+            ));
+        }
         let mut next = begin_draining(record, kind.name(), None);
         if let GroupPhase::Electing(election) = &mut next.phase {
             election.stage = ElectionStage::EndingTurn;

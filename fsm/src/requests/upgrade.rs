@@ -80,16 +80,20 @@ impl RequestContext<'_> {
         ))
     }
 
-    /// While the primary is stopped it writes no beats, so a site with a lease would count as lost.
     fn check_site(&self, to: u32) -> Result<(), ApiError> {
-        let record = self.group.record;
-        if let Some(cluster) = record.standby_cluster() {
+        if let Some(cluster) = self.group.record.standby_cluster() {
             return Err(refused(format!(
                 "this is a standby cluster: upgrade {} first, and then run `pgtandem upgrade --to {to} --key FILE` here, with its new key",
                 cluster.of
             )));
         }
-        let Some(site) = &record.site else { return Ok(()) };
+        self.has_turn_without_lease()
+    }
+
+    /// A stopped primary writes no beats, and pgBackRest hides the beats and declarations of another version. So a site
+    /// with a lease would count as lost, and would not see the takeover.
+    fn has_turn_without_lease(&self) -> Result<(), ApiError> {
+        let Some(site) = &self.group.record.site else { return Ok(()) };
         if site.claim.is_some() || site.is_undeclared {
             return Err(refused(
                 "the turn of this site is not declared yet: see `pgtandem site status`",
@@ -212,6 +216,7 @@ impl RequestContext<'_> {
         {
             self.free()?;
         }
+        self.has_turn_without_lease()?;
         let Some(id) = group.way_back(upgrade) else {
             let kept =
                 upgrade.kept.map(|id| format!(": start the keeper of {}", record.name_of(id)));
@@ -274,6 +279,11 @@ impl RequestContext<'_> {
                 format!("this is the key of {site}, and this site follows {}", cluster.of);
             return Err(ApiError::new(ErrorReason::OtherCluster, message));
         }
+        let outdated = || {
+            refused(format!(
+                "this key is from before the upgrade: run `pgtandem-keeper site-key` at {site} again"
+            ))
+        };
         if record.system_identifier == Some(system)
             && record.versions.of_backups.is_none_or(|it| it == to)
         {
@@ -282,9 +292,12 @@ impl RequestContext<'_> {
             {
                 return Ok(self.already(format!("this site follows with PostgreSQL {to} already")));
             }
-            return Err(refused(format!(
-                "this key is from before the upgrade: run `pgtandem-keeper site-key` at {site} again"
-            )));
+            return Err(outdated());
+        }
+        if record.versions.of_backups == Some(to)
+            && record.versions.former_systems.contains(&system)
+        {
+            return Err(outdated());
         }
         if record.operation.as_ref().is_none_or(|it| it.kind != OperationKind::FollowUpgrade) {
             self.free()?;
@@ -292,7 +305,7 @@ impl RequestContext<'_> {
         self.is_started()?;
         let mut next = record.clone();
         next.change_system(system);
-        (next.versions.upgrade, next.versions.of_backups) = (None, Some(to));
+        next.versions.of_backups = Some(to);
         next.ticket = next.ticket.next();
         if next.present_timeline().is_some() {
             next.epoch = next.epoch.next();

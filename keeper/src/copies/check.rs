@@ -27,7 +27,7 @@ use std::{fs, io};
 pub(super) struct ExpectedCopy {
     system_identifier: Option<SystemIdentifier>,
     /// The major version of the installed programs.
-    major: u32,
+    pub(super) major: u32,
     /// `None` in a standby cluster, whose log comes from the archive.
     log: Option<ExpectedLog>,
 }
@@ -77,7 +77,7 @@ impl ExpectedCopy {
     fn why_not(&self, found: &FoundCopy) -> Option<String> {
         if found.major != self.major {
             return Some(format!(
-                "it is of PostgreSQL {}, and the programs are of {}",
+                "it is of PostgreSQL {}, and the programs are of {}: install its version, or add that to --bin-dir",
                 found.major, self.major
             ));
         }

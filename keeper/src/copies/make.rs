@@ -18,6 +18,7 @@ use postgres::backup::BackupOptions;
 use postgres::datadir::beside;
 use postgres::datadir::{DataDir, DirectoryContents};
 use postgres::instance::ServerInstance;
+use postgres::programs::ProgramDirectory;
 use postgres::session::primary::OutsideTablespace;
 use postgres::session::{PostgresSession, SessionTarget};
 use postgres::transfer::{RunningTransfer, TransferProgress};
@@ -44,6 +45,7 @@ pub(super) struct CopyTask {
     /// The methods to try, in order.
     pub(super) ways: Vec<CopyMethod>,
     pub(super) expected: ExpectedCopy,
+    pub(super) bin_dir: Option<PathBuf>,
     /// For queries about WAL that is not archived yet; `None` in a standby cluster.
     pub(super) primary: Option<watch::Receiver<SessionTarget>>,
     /// The estimated size.
@@ -94,6 +96,7 @@ impl CopyTask {
             self.request.backup = self.newest_backup().await;
         }
         self.fill(way, shown).await?;
+        self.use_programs_of_backup().await;
         self.finish(way).await?;
         if empty {
             return Ok(());
@@ -102,6 +105,21 @@ impl CopyTask {
         remove(&old).await?;
         swap(&path, &target, &old).map_err(|error| CopyError::NotMoved(target, error))?;
         Ok(remove(&old).await?)
+    }
+
+    /// A standby cluster has no primary that could be asked for its version.
+    async fn use_programs_of_backup(&mut self) {
+        if self.primary.is_some() {
+            return;
+        }
+        let (copy, bin_dir) = (self.request.copy.data_dir.clone(), self.bin_dir.clone());
+        let find = move || {
+            let major = copy.major()?;
+            Some((major, ProgramDirectory::find_major(major, bin_dir.as_deref())?))
+        };
+        if let Some((major, programs)) = disk_in_task(find).await {
+            (self.expected.major, self.request.copy.programs) = (major, programs);
+        }
     }
 
     /// The archive's newest backup may be of data that were given up, or of another cluster. A standby cluster may know

@@ -23,11 +23,14 @@ impl LocalServer {
     }
 
     /// A copy from a node with another version chooses its programs first, and may then fail to begin.
-    pub fn use_programs_of_data(&mut self, local: &LocalMember) {
+    pub fn return_to_programs_of_data(&mut self, local: &LocalMember) {
         let has_versions = local.persisted().is_some_and(|it| !it.assignment.versions.is_default());
-        if !has_versions || local.state().rebuilding {
-            return;
+        if has_versions && !local.state().rebuilding {
+            self.use_programs_of_data(local);
         }
+    }
+
+    pub fn use_programs_of_data(&mut self, local: &LocalMember) {
         let major = disk(|| self.instance.data_dir.major());
         if let Some(major) =
             major.filter(|major| self.installed().is_none_or(|it| it.major != *major))

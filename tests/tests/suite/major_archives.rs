@@ -5,13 +5,13 @@ use crate::restores::{restore_to, rows_and_time};
 use crate::site_turns::{change, write};
 use crate::sites::have_rows;
 use anyhow::{Result, ensure};
-use shared::api::GroupStatus;
+use shared::api::{GroupStatus, NodeStatus};
 use tests::harness::pair::{
-    SharedArchive, SitePair, copy_key, fill_segment, following, monitor_of, set_lease,
+    SharedArchive, SitePair, copy_key, fill_segment, following, is_standby, monitor_of, set_lease,
 };
 use tests::harness::repository::{ArchiveDirectory, BackupRepository};
 use tests::harness::versions::{PATH_WITH_LATER_PGBACKREST, programs_of};
-use tests::harness::{NodeOptions, TestCluster};
+use tests::harness::{ClusterNode, NodeOptions, TestCluster};
 
 const MAJORS: [u32; 2] = [15, 16];
 
@@ -129,6 +129,7 @@ async fn one_site_after_the_other() -> Result<()> {
         status.site.iter().flat_map(|site| &site.warnings).any(|it| it.contains("--key FILE"))
     };
     tokyo.wait_until("a warning", warns).await?;
+    osaka.wait_until("a warning", warns).await?;
     let key = copy_key(tokyo.primary().await?, osaka)?;
     osaka.perform(&["upgrade", "--to", "16", "--key", &key]).await?;
     tokyo.wait_until("no warning", |status| !warns(status)).await?;
@@ -137,5 +138,33 @@ async fn one_site_after_the_other() -> Result<()> {
     have_rows(osaka, 20).await?;
     change(tokyo, osaka, 20).await?;
     ensure!(osaka.primary().await?.major().await? == 16);
+    sites.pass()
+}
+
+/// The standby site begins after the upgrade, with the old version first in `--bin-dir`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_site_that_is_replaced_upgrades_its_kept_node() -> Result<()> {
+    let archive = SharedArchive::Repository(BackupRepository::new()?);
+    let tokyo = with_backup(|number| upgradable(archive.options(number)?), 3).await?;
+    let osaka = monitor_of(TestCluster::builder(), |_| upgradable(archive.options(11)?), 1).await?;
+    let sites = SitePair { archive, tokyo, osaka };
+    let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
+    tokyo.perform(&["site", "init", "tokyo"]).await?;
+    tokyo.perform(&["upgrade", "--to", "16", "--keep", "node3"]).await?;
+    tokyo.backed_up().await?;
+    rows_and_time(tokyo, 1).await?;
+    tests::harness::pair::follow(osaka, tokyo.primary().await?, &["osaka"]).await?;
+    following(osaka).await?;
+    fails(tokyo, &["site", "demote"], "upgrade finish").await?;
+    fill_segment(tokyo.primary().await?).await?;
+    have_rows(osaka, 10).await?;
+    tokyo.nodes().iter().try_for_each(ClusterNode::kill_all)?;
+    osaka.perform(&["site", "promote", "--allow-data-loss", "--fenced"]).await?;
+    tokyo.nodes().iter().try_for_each(ClusterNode::start_keeper)?;
+    tokyo.wait_until("the end of its turn", is_standby).await?;
+    fails(tokyo, &["upgrade", "rollback", "--allow-data-loss"], "no node has an old version")
+        .await?;
+    let is_new = |it: &NodeStatus| it.pg_version.as_ref().is_some_and(|it| it.starts_with("16"));
+    tokyo.wait_for_node("node3", "has the new version", is_new).await?;
     sites.pass()
 }

@@ -93,6 +93,7 @@ impl SiteRecord {
 impl GroupRecord {
     /// The group has no primary any more, and replays the archive of the other site.
     pub(crate) fn follow_other_site(&mut self, of: String, leader: Option<NodeId>) {
+        self.end_upgrade_with_turn();
         self.ticket = self.ticket.next();
         self.primary = None;
         self.elected_at = None;

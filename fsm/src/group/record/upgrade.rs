@@ -50,6 +50,15 @@ impl GroupRecord {
         }
     }
 
+    /// A rollback would elect a primary outside the site's turn. Nodes with the old version restore a backup instead.
+    pub(super) fn end_upgrade_with_turn(&mut self) {
+        self.abandon_version_change();
+        if let Some(upgrade) = self.versions.upgrade.take() {
+            self.versions.of_backups = Some(upgrade.options.to);
+            self.set_kept_in_service(upgrade.kept, true);
+        }
+    }
+
     /// Whether a node has been elected with the new version of an upgrade, and so may have acknowledged commits.
     pub(crate) fn has_elected_since_upgrade(&self) -> bool {
         let upgrade = self.versions.upgrade.as_ref();

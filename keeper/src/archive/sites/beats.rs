@@ -137,7 +137,8 @@ impl SiteKeeper<'_> {
             // It stays missing until a segment arrives.
             let is_absent = condition.expired.is_some()
                 || !condition.fetched.fails && condition.fetched.no_at > Some(since);
-            let is_later = archived.lsn.0 >= own.lsn.0 + facts.segment_size;
+            // The beat may be of a timeline that was given up since.
+            let is_later = archived.timeline >= own.timeline && archived.lsn.0 >= own.lsn.0 + facts.segment_size;
             let text = (is_absent && is_later).then(|| {
                 format!(
                     "the archive no longer has {next}, which this node needs: `pgtandem reinit` copies its data again"
