@@ -324,6 +324,11 @@ impl Lineage {
             && other.is_some_and(|it| self.first_timeline_of(it) != self.first_timeline_of(epoch))
     }
 
+    /// Whether no known history of the version of `epoch` has this timeline.
+    pub fn is_unrelated(&self, timeline: TimelineId, epoch: Epoch) -> bool {
+        self.epoch_of(timeline).is_none() || self.is_of_other_version(timeline, epoch)
+    }
+
     /// Where the history of `newest` leaves the log of `epoch`; `None` if `epoch` is not part of that history.
     fn left_at(&self, epoch: Epoch, newest: Epoch) -> Option<Lsn> {
         let mut current = newest;

@@ -6,6 +6,9 @@ use crate::lsn::{LogPosition, Lsn};
 use crate::named::named;
 use serde::{Deserialize, Serialize};
 
+/// What a standby site does if the active one has changed its major version.
+pub const FOLLOW_ADVICE: &str = "after an upgrade or a rollback at the other site, run `pgtandem upgrade --to VERSION --key FILE` here, with its present version and key";
+
 /// What upgrades have changed in a group, and the one that is not finished.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

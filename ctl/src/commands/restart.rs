@@ -40,12 +40,13 @@ pub(super) async fn restart_in_turn(
     is_due: impl Fn(&NodeStatus) -> bool,
     wait: &WaitOptions,
 ) -> Result<CommandExit, CommandFailure> {
-    let Some(primary) = status.primary.clone() else {
+    if status.primary.is_none() && status.standby_cluster.is_none() {
         let message = "the group has no primary; see `pgtandem explain`";
         return Err(CommandFailure::new(CommandExit::Refused, "no_primary", message));
-    };
+    }
+    let is_primary = |node: &NodeStatus| status.primary.as_ref() == Some(&node.name);
     let standbys = status.nodes.iter().filter(|node| {
-        node.name != primary && node.health == "ok" && node.maintenance_cause.is_none()
+        !is_primary(node) && node.health == "ok" && node.maintenance_cause.is_none()
     });
     let standbys: Vec<_> = standbys.collect();
     let hand_over = (!standbys.is_empty()).then_some(OperatorAction::Switchover { to: None });
@@ -58,10 +59,15 @@ pub(super) async fn restart_in_turn(
         // If the wait fails, the monitor still refuses a step that is not safe.
         drop(timeout_at(deadline_after(wait.timeout), until_in_sync(context, &status.sync)).await);
     }
-    if !status.nodes.iter().any(|node| node.name == primary && is_due(node)) {
+    let Some(primary) = status.nodes.iter().find(|node| is_primary(node) && is_due(node)) else {
         return Ok(CommandExit::Done);
-    }
-    operation::perform_all(context, hand_over.into_iter().chain([restart(primary)]), wait).await
+    };
+    operation::perform_all(
+        context,
+        hand_over.into_iter().chain([restart(primary.name.clone())]),
+        wait,
+    )
+    .await
 }
 
 /// Waits until the sync set is as large as before. Commits are blocked while it changes, so a stop of the primary would

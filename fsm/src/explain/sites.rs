@@ -51,9 +51,10 @@ fn warnings(group: &GroupSnapshot<'_>, site: &SiteRecord) -> Vec<String> {
         warnings.extend(group.unfit_log());
         let archives = group.ids().filter_map(|id| group.report(id)?.archive.as_ref());
         if archives.flat_map(|it| &it.failing).any(|it| it.error.contains("ArchiveMismatchError")) {
-            warnings.push(
-                "the archive has another cluster, as after an upgrade or a rollback of the other site: run `pgtandem upgrade --to VERSION --key FILE` with its present version and key".to_owned(),
-            );
+            warnings.push(format!(
+                "the archive has another cluster: {}",
+                shared::upgrade::FOLLOW_ADVICE
+            ));
         }
         return warnings;
     }

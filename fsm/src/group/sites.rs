@@ -7,6 +7,7 @@ use crate::node::sites::is_silent;
 use shared::ids::NodeId;
 use shared::site::{LogEnd, SiteReport};
 use shared::state::NodeState;
+use shared::upgrade::FOLLOW_ADVICE;
 
 /// Why a site whose turn is declared does not elect a primary yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,14 +52,22 @@ impl<'a> GroupSnapshot<'a> {
     pub(crate) fn unfit_log(&self) -> Option<String> {
         let leader = self.record.standby_cluster()?.leader?;
         let has_left = |end| self.record.lineage.shared_part(end) != end;
-        let why = if self.site_report(leader)?.has_expired {
+        let (name, report) = (self.record.name_of(leader), self.site_report(leader)?);
+        let archived = report.other.as_ref().and_then(|other| other.beat.archived);
+        let is_unrelated =
+            |end: LogEnd| self.record.lineage.is_unrelated(end.timeline, self.record.epoch);
+        if report.has_expired && archived.is_some_and(is_unrelated) {
+            return Some(format!(
+                "the archive does not continue the log of {name}: {FOLLOW_ADVICE}; otherwise `pgtandem reinit {name}`"
+            ));
+        }
+        let why = if report.has_expired {
             "lacks archived commits, and the WAL before them has expired"
         } else if !self.replays_archive(leader) && self.expected_end(leader).is_some_and(has_left) {
             "has WAL that the other site has given up, and lacks its later commits"
         } else {
             return None;
         };
-        let name = self.record.name_of(leader);
         Some(format!("{name} {why}: first restore the newest backup with `pgtandem reinit {name}`"))
     }
 
@@ -67,14 +76,11 @@ impl<'a> GroupSnapshot<'a> {
         let (site, lineage) = (self.record.site.as_ref()?, &self.record.lineage);
         let seen = self.site_report(self.record.archiver()?)?.other.as_ref()?;
         let position = seen.beat.log.and_then(|end| lineage.position_on(end.timeline, end.lsn));
-        let why = if let Some(why) = &seen.beat.unable {
-            why
-        } else if seen
-            .beat
-            .log
-            .is_some_and(|end| lineage.is_of_other_version(end.timeline, self.record.epoch))
-        {
+        let is_other = |end: LogEnd| lineage.is_of_other_version(end.timeline, self.record.epoch);
+        let why = if seen.beat.log.is_some_and(is_other) {
             "it has another major version, so it protects no new commit until `pgtandem upgrade --to VERSION --key FILE` has run there"
+        } else if let Some(why) = &seen.beat.unable {
+            why
         } else if is_silent(site.terms.of(site.number)?, seen) {
             "its beats have ended"
         } else if position.is_some_and(|position| lineage.shared_part(position) != position) {

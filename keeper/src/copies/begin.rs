@@ -51,7 +51,13 @@ pub async fn begin_clone(
     claim_tablespaces(local, server, &tablespaces)?;
     server.stop_for_new_data().await?;
     claim_wal_dir(local, server)?;
-    let ways = copy_methods(local);
+    let mut ways = copy_methods(local);
+    // After a rollback, the next backup waits for commits, and those wait for this copy.
+    let major = major_version(server)?;
+    if disk(|| server.instance().data_dir.major()).is_some_and(|own| own != major) {
+        ways.retain(|way| *way != CopyMethod::Basebackup);
+        ways.insert(0, CopyMethod::Basebackup);
+    }
     // The local PostgreSQL has ended, so it has acknowledged nothing beyond this position (rule 11).
     let end = LogPosition { epoch: local.assignment()?.epoch, lsn: upstream.flush_lsn().await? };
     begin_rebuilding(local, server, Some(end))?;
@@ -68,8 +74,7 @@ pub async fn begin_clone(
     let primary = watch::Sender::new(primary);
     logs::keep(server.instance()).await;
     let request = copy_request(local, server, Some(source), options)?;
-    let expected =
-        check::ExpectedCopy::of(local.assignment()?, &upstream, major_version(server)?).await?;
+    let expected = check::ExpectedCopy::of(local.assignment()?, &upstream, major).await?;
     let plan = make::CopyTask {
         data_dir: server.instance().data_dir.clone(),
         request,

@@ -30,6 +30,11 @@ async fn with_backup(
     Ok(cluster)
 }
 
+/// Whether the sites are told to get the same version.
+fn warns(status: &GroupStatus) -> bool {
+    status.site.iter().flat_map(|site| &site.warnings).any(|it| it.contains("--key FILE"))
+}
+
 async fn restores_a_later_time(cluster: &TestCluster) -> Result<()> {
     cluster.backed_up().await?;
     let time = rows_and_time(cluster, 11).await?;
@@ -125,9 +130,6 @@ async fn one_site_after_the_other() -> Result<()> {
     tokyo.perform(&["upgrade", "--to", "16"]).await?;
     tokyo.backed_up().await?;
     write(tokyo, 11).await?;
-    let warns = |status: &GroupStatus| {
-        status.site.iter().flat_map(|site| &site.warnings).any(|it| it.contains("--key FILE"))
-    };
     tokyo.wait_until("a warning", warns).await?;
     osaka.wait_until("a warning", warns).await?;
     let key = copy_key(tokyo.primary().await?, osaka)?;
@@ -167,4 +169,27 @@ async fn a_site_that_is_replaced_upgrades_its_kept_node() -> Result<()> {
     let is_new = |it: &NodeStatus| it.pg_version.as_ref().is_some_and(|it| it.starts_with("16"));
     tokyo.wait_for_node("node3", "has the new version", is_new).await?;
     sites.pass()
+}
+
+/// The only method of a copy is a command that restores the newest backup, and the standby site misses the upgrade.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_of_the_other_version_hold_nothing_up() -> Result<()> {
+    let archive = ArchiveDirectory::of_version(&programs_of(16))?;
+    let options = || archive.options_with_backups()?.with_versions(&MAJORS);
+    let tokyo = monitor_of(TestCluster::builder(), |_| options(), 3).await?;
+    tokyo.start_nodes().await?;
+    tokyo.backed_up().await?;
+    tokyo.perform(&["site", "init", "tokyo"]).await?;
+    let osaka = monitor_of(TestCluster::builder(), |_| options(), 1).await?;
+    tests::harness::pair::follow(&osaka, tokyo.primary().await?, &["osaka"]).await?;
+    following(&osaka).await?;
+    let restarted = osaka.pgtandem(&["restart", "--all"]).await?;
+    ensure!(restarted.code == 0, "{restarted:?}");
+    tokyo.perform(&["upgrade", "--to", "16"]).await?;
+    tokyo.backed_up().await?;
+    osaka.wait_until("a warning", warns).await?;
+    tokyo.perform(&["upgrade", "rollback", "--allow-data-loss"]).await?;
+    tokyo.has_version(15).await?;
+    osaka.pass()?;
+    tokyo.checks().without_workload().await
 }

@@ -140,6 +140,10 @@ impl SiteKeeper<'_> {
             // The beat may be of a timeline that was given up since.
             let is_later = archived.timeline >= own.timeline && archived.lsn.0 >= own.lsn.0 + facts.segment_size;
             let text = (is_absent && is_later).then(|| {
+                let assignment = &facts.persisted.assignment;
+                if assignment.lineage.is_unrelated(archived.timeline, assignment.epoch) {
+                    return format!("the other site is on timeline {}, which does not continue the log of this node", archived.timeline);
+                }
                 format!(
                     "the archive no longer has {next}, which this node needs: `pgtandem reinit` copies its data again"
                 )
