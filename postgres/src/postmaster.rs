@@ -291,6 +291,17 @@ impl Postmaster {
 
     /// The status of this server in `postmaster.pid`; `None` if it has not written one yet.
     pub async fn status(&self) -> Result<Option<PidStatus>, PostmasterError> {
+        Ok(self.pid_file().await?.and_then(|file| file.status))
+    }
+
+    /// The same server with this port. It reads its configuration some time after its start, and that may have changed.
+    #[must_use]
+    pub fn with_port(&self, port: u16) -> Self {
+        Self { instance: ServerInstance { port, ..self.instance.clone() }, ..self.clone() }
+    }
+
+    /// Its `postmaster.pid`; `None` if it has not written one yet.
+    pub async fn pid_file(&self) -> Result<Option<PidFile>, PostmasterError> {
         let (instance, before) = (self.instance.clone(), self.before);
         let read = move || {
             // Compared after the read: if the file was replaced in between, the next call finds the new content.
@@ -298,7 +309,7 @@ impl Postmaster {
             Ok(if old { None } else { read_pid_file(&instance)? })
         };
         let file = blocking(read).await?;
-        Ok(file.filter(|file| file.pid == self.pid()).and_then(|file| file.status))
+        Ok(file.filter(|file| file.pid == self.pid()))
     }
 
     /// Waits until the server accepts connections, or has reached recovery without `hot_standby`. It continues to run

@@ -58,7 +58,7 @@ impl<'a> GroupSnapshot<'a> {
             |end: LogEnd| self.record.lineage.is_unrelated(end.timeline, self.record.epoch);
         if report.has_expired && archived.is_some_and(is_unrelated) {
             return Some(format!(
-                "the archive does not continue the log of {name}: {FOLLOW_ADVICE}; otherwise `pgtandem reinit {name}`"
+                "the archive does not continue the log of {name}. If WAL has expired, restore the newest backup with `pgtandem reinit {name}`; {FOLLOW_ADVICE}"
             ));
         }
         let why = if report.has_expired {

@@ -88,7 +88,7 @@ impl LocalServer {
             return (PostmasterState::Stopped, answers);
         };
         answers.postgres.pid = Some(postmaster.pid());
-        let process = super::process::status(&postmaster).await;
+        let process = self.read_state(&postmaster).await;
         // A starting server is not queried: each attempt would only add a line to its log.
         if process != PostmasterState::Running {
             return (process, answers);

@@ -52,6 +52,18 @@ impl LocalServer {
         }
     }
 
+    /// Reads the state of the postmaster, and the port that it has taken, from its lock file.
+    pub(super) async fn read_state(&self, postmaster: &Postmaster) -> PostmasterState {
+        let Ok(Some(file)) = postmaster.pid_file().await else { return PostmasterState::Starting };
+        if let Some(port) = file.port.filter(|port| *port != postmaster.instance().port) {
+            self.postmaster.send_replace(Some(postmaster.with_port(port)));
+        }
+        match file.status {
+            Some(PidStatus::Ready | PidStatus::Standby) => PostmasterState::Running,
+            Some(PidStatus::Starting | PidStatus::Stopping) | None => PostmasterState::Starting,
+        }
+    }
+
     /// The server accepts no session at present. For a primary that is neither starting nor stopping, that means that a
     /// child has crashed (`canAcceptConnections` in postmaster.c).
     pub(super) async fn record_refusal(&mut self, backoff: &mut Backoff) {
@@ -122,15 +134,6 @@ impl LocalServer {
         if starting {
             let outcome = self.instance.check_start().await;
             self.crashes.checked(outcome.map_err(|error| error.to_string()));
-        }
-    }
-}
-
-pub(super) async fn status(postmaster: &Postmaster) -> PostmasterState {
-    match postmaster.status().await {
-        Ok(Some(PidStatus::Ready | PidStatus::Standby)) => PostmasterState::Running,
-        Ok(Some(PidStatus::Starting | PidStatus::Stopping) | None) | Err(_) => {
-            PostmasterState::Starting
         }
     }
 }

@@ -3,10 +3,12 @@
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use shared::api::{GroupStatus, NodeStatus};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use tests::harness::cluster::node_of;
 use tests::harness::ports::TestPort;
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{ClusterNode, NodeOptions, TestCluster};
+use tests::harness::{ClusterNode, NodeOptions, TestCluster, binaries};
 
 /// Waits until the primary accepts writes and all others stream, whatever their names.
 async fn all_stream(
@@ -133,6 +135,37 @@ async fn exchanged() -> Result<()> {
     };
     all_stream(&cluster, "a group of nodes that have exchanged their addresses", exchanged).await?;
     cluster.all_processes_run()?;
+    cluster.pass()
+}
+
+/// As if the keeper had written another port between the start of the server and its reading of the file.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_is_found_at_the_port_that_it_has_taken() -> Result<()> {
+    let (dir, real, port) =
+        (tempfile::tempdir()?, binaries::postgres("postgres")?, TestPort::take()?);
+    fs::set_permissions(dir.path(), Permissions::from_mode(0o777))?;
+    for entry in fs::read_dir(real.with_file_name(""))?.flatten().filter(|it| it.path() != real) {
+        symlink(entry.path(), dir.path().join(entry.file_name()))?;
+    }
+    let (wrapper, once) = (dir.path().join("postgres"), dir.path().join("once"));
+    let (real, flag, port) = (real.display(), once.display(), port.number());
+    let other = format!("rm {flag} 2>/dev/null && exec {real} \"$@\" -c port={port}");
+    let script = format!(
+        "#!/bin/sh\ncase \" $* \" in *' -C '*) ;; *pgtandem.start.conf*) {other} ;; esac\nexec {real} \"$@\"\n"
+    );
+    fs::write(&wrapper, script)?;
+    fs::set_permissions(wrapper, Permissions::from_mode(0o755))?;
+    let options = NodeOptions { bin_dir: Some(dir.path().to_owned()), ..NodeOptions::default() };
+    let cluster = TestCluster::builder().nodes(1).node(options).untraced().start().await?;
+    fs::write(&once, "")?;
+    let standby = cluster.node("node2")?;
+    standby.kill_postmaster()?;
+    eventually("the standby at its own port", DEADLINE, async || {
+        let is_back = !once.exists() && standby.sql().await.is_ok();
+        Ok(is_back.then_some(()).ok_or("no connection".to_owned()))
+    })
+    .await?;
+    cluster.settled().await?;
     cluster.pass()
 }
 

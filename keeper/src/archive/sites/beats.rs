@@ -142,7 +142,7 @@ impl SiteKeeper<'_> {
             let text = (is_absent && is_later).then(|| {
                 let assignment = &facts.persisted.assignment;
                 if assignment.lineage.is_unrelated(archived.timeline, assignment.epoch) {
-                    return format!("the other site is on timeline {}, which does not continue the log of this node", archived.timeline);
+                    return format!("the other site is on timeline {}, which does not continue the log of this node: unless its major version has changed, `pgtandem reinit` copies the data again", archived.timeline);
                 }
                 format!(
                     "the archive no longer has {next}, which this node needs: `pgtandem reinit` copies its data again"
