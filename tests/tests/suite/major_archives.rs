@@ -135,7 +135,8 @@ async fn one_site_after_the_other() -> Result<()> {
     let key = copy_key(tokyo.primary().await?, osaka)?;
     osaka.perform(&["upgrade", "--to", "16", "--key", &key]).await?;
     tokyo.wait_until("no warning", |status| !warns(status)).await?;
-    set_lease(tokyo, osaka, 120).await?;
+    // A site follows a new timeline after a beat has named it, and the lease sets the interval of beats.
+    set_lease(tokyo, osaka, 20).await?;
     fill_segment(tokyo.primary().await?).await?;
     have_rows(osaka, 20).await?;
     change(tokyo, osaka, 20).await?;
