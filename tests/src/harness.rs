@@ -47,5 +47,5 @@ pub use node::{ClusterNode, NodeOptions};
 pub use place::ProcessPlace;
 pub use terminal::TestTerminal;
 pub use verdict::ClusterVerdict;
-pub use volume::{NodeStorage, TestVolume};
+pub use volume::{FileSystem, NodeDisk, NodeStorage, TestVolume, VolumeOptions};
 pub use workload::ClientWorkload;

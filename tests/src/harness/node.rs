@@ -10,7 +10,7 @@ use super::process::{TRACE, TestDaemon, command, is_alive, servers_in, signal, w
 use super::programs::prefer_quick_initdb;
 use super::sandbox::Sandbox;
 use super::sql::SqlSession;
-use super::volume::{NodeStorage, TestVolume};
+use super::volume::{NodeDisk, NodeStorage, NodeVolumes, TestVolume};
 use super::wait::{DEADLINE, eventually};
 use crate::network::NetworkHost;
 use anyhow::{Context as _, Result, bail};
@@ -57,7 +57,7 @@ pub struct ClusterNode {
     monitor: String,
     access: MonitorAccess,
     options: NodeOptions,
-    volume: Option<TestVolume>,
+    volumes: NodeVolumes,
     build: Mutex<ProgramBuild>,
     keeper: Mutex<Option<TestDaemon>>,
 }
@@ -71,10 +71,8 @@ impl ClusterNode {
         options: NodeOptions,
     ) -> Result<Self> {
         let dir = sandbox.dir(name)?;
-        let volume = options.storage.volume(&dir.join("volume"))?;
-        if let (Some(volume), Some(host)) = (&volume, options.place.host()) {
-            volume.show(host)?;
-        }
+        let host = options.place.host().map(Arc::as_ref);
+        let volumes = NodeVolumes::new(options.storage, sandbox, &dir, host)?;
         let clock = sandbox.clock(&dir)?;
         let node = Self {
             name: name.to_owned(),
@@ -88,7 +86,7 @@ impl ClusterNode {
             access: monitor.access().clone(),
             build: Mutex::new(options.build),
             options,
-            volume,
+            volumes,
             keeper: Mutex::new(None),
         };
         sandbox.dir(&format!("{name}/sock"))?;
@@ -141,17 +139,27 @@ impl ClusterNode {
 
     /// Its data directory.
     pub fn pgdata(&self) -> PathBuf {
-        match (&self.volume, self.options.storage) {
-            (Some(volume), NodeStorage::Data(_)) => volume.dir().join("data"),
-            (_, NodeStorage::Directory | NodeStorage::Data(_) | NodeStorage::Wal(_)) => {
-                self.dir.join("data")
-            }
-        }
+        self.volumes.place(NodeDisk::Data).unwrap_or_else(|| self.dir.join("data"))
     }
 
     /// The volume that its data or its WAL is on.
     pub fn volume(&self) -> Result<&TestVolume> {
-        self.volume.as_ref().with_context(|| format!("{} has no volume", self.name))
+        self.disk(NodeDisk::Data).or_else(|_| self.disk(NodeDisk::Wal))
+    }
+
+    /// One of its volumes.
+    pub fn disk(&self, disk: NodeDisk) -> Result<&TestVolume> {
+        self.volumes.get(disk).with_context(|| format!("{} has no volume {disk:?}", self.name))
+    }
+
+    /// Creates the tablespace `space` on the volume for it. Several nodes need separate hosts for that.
+    pub async fn create_tablespace(&self) -> Result<()> {
+        let place =
+            self.volumes.place(NodeDisk::Tablespace).context("no volume for a tablespace")?;
+        self.sql()
+            .await?
+            .run(&format!("create tablespace space location '{}'", place.display()))
+            .await
     }
 
     /// Where its unix socket is.
@@ -168,7 +176,7 @@ impl ClusterNode {
 
     /// The state directory of its keeper.
     pub fn state_dir(&self) -> PathBuf {
-        self.dir.join("state")
+        self.volumes.place(NodeDisk::State).unwrap_or_else(|| self.dir.join("state"))
     }
 
     /// What its keeper has logged.
@@ -191,8 +199,8 @@ impl ClusterNode {
         command.args(["--port", &port.to_string()]);
         command.arg("--rest-listen").arg(place.address(self.rest_port()).to_string());
         command.arg("--pgdata").arg(self.pgdata());
-        if let (Some(volume), NodeStorage::Wal(_)) = (&self.volume, self.options.storage) {
-            command.arg("--waldir").arg(volume.dir().join("wal"));
+        if let Some(dir) = self.volumes.place(NodeDisk::Wal) {
+            command.arg("--waldir").arg(dir);
         }
         command.arg("--state-dir").arg(self.state_dir());
         command.arg("--socket-dir").arg(self.socket_dir());
@@ -296,16 +304,25 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Powers its host off.
+    /// Powers its host off. Its volumes lose what was not flushed; other files lose nothing.
     pub fn power_off(&self) -> Result<()> {
         let host = self.host().with_context(|| format!("{} has no host", self.name))?;
+        if self.volumes.all().next().is_some() {
+            // No process may see an I/O error and report it. The second round finds those born during the first.
+            host.freeze()?;
+            host.freeze()?;
+            self.volumes.all().try_for_each(TestVolume::power_off)?;
+        }
         host.power_off()?;
         self.take_keeper()?.take_in()
     }
 
     /// Powers its host on, without starting anything.
     pub fn power_on(&self) -> Result<()> {
-        self.host().with_context(|| format!("{} has no host", self.name))?.power_on()
+        let host = self.host().with_context(|| format!("{} has no host", self.name))?;
+        self.volumes.all().try_for_each(TestVolume::power_on)?;
+        host.power_on()?;
+        self.volumes.mount_tablespace(host)
     }
 
     /// Stops the keeper with SIGTERM and waits for its end.
@@ -443,7 +460,9 @@ impl ClusterNode {
         // A reload takes a moment, and the keeper may be replacing the file for a new certificate.
         eventually("a client that is admitted", DEADLINE, async || {
             if !fs::read_to_string(&path)?.contains(&rule) {
-                fs::OpenOptions::new().append(true).open(&path)?.write_all(rule.as_bytes())?;
+                let mut file = fs::OpenOptions::new().append(true).open(&path)?;
+                file.write_all(rule.as_bytes())?;
+                file.sync_all()?;
             }
             local.run("select pg_reload_conf()").await?;
             Ok(self.sql().await.map(drop).map_err(|error| format!("{error:#}")))

@@ -48,6 +48,7 @@ impl ConfigTemplate {
         for (name, text) in &self.files {
             fs::write(&draft, text)?;
             give_to_postgres(&draft)?;
+            fs::File::open(&draft)?.sync_all()?;
             fs::rename(&draft, self.pgdata.join(name))?;
         }
         let pid: i32 = lock.lines().next().unwrap_or_default().parse()?;

@@ -1,4 +1,4 @@
-//! A small separate file system that can be full, frozen, or read-only.
+//! A small separate file system that can be full, frozen, read-only, slow, or without power.
 //!
 //! It is removed however the test ends. A helper process reads from the test and unmounts it when the test has ended.
 //! The image file is deleted once it is mounted, and the kernel releases the device after its last use.
@@ -7,15 +7,19 @@
 //! mounts when it is powered on; a host that was on before mounts the volume itself ([`TestVolume::show`]). Such
 //! additional mounts do not keep the volume alive: the kernel drops all mounts on a directory that is removed, so the
 //! volume ends with its directory.
-//!
-//! It cannot simulate a power failure: data that was written but not synced survives, since the machine keeps
-//! running.
+
+mod drive;
+mod node;
+
+pub use drive::{FileSystem, VolumeOptions};
+pub(super) use node::NodeVolumes;
+pub use node::{NodeDisk, NodeStorage};
 
 use super::marks::fault;
 use super::sandbox::give_to_postgres;
 use crate::network::NetworkHost;
 use anyhow::{Context as _, Result, bail, ensure};
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, statvfs};
 use rustix::io::Errno;
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
@@ -29,22 +33,32 @@ use std::time::{Duration, Instant};
 /// Creates a volume, and unmounts it when the test has ended. It keeps the device open, so that the device exists
 /// while the volume is unmounted for a repair. It ignores signals to the test's session.
 const HOLDER: &str = r#"set -e
-dir=$1 image=$1.image
+dir=$1 image=$1.image drive=$1.drive switches=$1.switches
 end() {
   exec >/dev/null 2>&1
-  if mountpoint -q "$dir"; then
-    fsfreeze --unfreeze "$dir"
-    umount --lazy "$dir"
-  fi
-  rmdir "$dir"
+  rm -rf "$switches"
+  mountpoint -q "$dir" && fsfreeze --unfreeze "$dir"
+  umount --lazy "$dir" "$drive"
+  rmdir "$dir" "$drive"
   rm -f "$image"
 }
 trap '' HUP INT PIPE TERM
 mkdir "$dir"
 trap 'set +e; end' EXIT
 truncate --size "$2M" "$image"
-mkfs.ext4 -q -F -m 0 "$image"
-mount -t ext4 -o loop,discard "$image" "$dir"
+case $3 in
+ext4) mkfs.ext4 -q -F -m 0 -e remount-ro "$image" ;;
+xfs) mkfs.xfs -q "$image" ;;
+esac
+if [ -n "$4" ]; then
+  mkdir "$drive" "$switches"
+  /usr/bin/python3 -c "$4" "$image" "$drive" "$switches" </dev/null >/dev/null
+  mount -t "$3" -o loop "$drive/image" "$dir"
+  umount --lazy "$drive"
+  rmdir "$drive"
+else
+  mount -t "$3" -o loop,discard "$image" "$dir"
+fi
 device=$(findmnt --noheadings --output SOURCE --mountpoint "$dir")
 exec 3<"$device"
 rm "$image"
@@ -78,35 +92,12 @@ const BALLAST: &str = "ballast";
 const LARGEST_PIECE: u64 = 16 << 20;
 const BLOCK: u64 = 1024;
 
-/// Which part of a node is on a separate volume.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum NodeStorage {
-    /// None: everything is in the node's directory.
-    #[default]
-    Directory,
-    /// The data directory and the copies beside it, on a volume of this size in megabytes.
-    Data(u32),
-    /// Only the WAL, on a volume of this size in megabytes.
-    Wal(u32),
-}
-
-impl NodeStorage {
-    /// Creates the volume, if one is configured.
-    pub(super) fn volume(self, dir: &Path) -> Result<Option<TestVolume>> {
-        match self {
-            Self::Directory => Ok(None),
-            Self::Data(megabytes) | Self::Wal(megabytes) => {
-                TestVolume::new(dir, megabytes).map(Some)
-            }
-        }
-    }
-}
-
 /// A separate file system.
 #[derive(Debug)]
 pub struct TestVolume {
     dir: PathBuf,
     device: PathBuf,
+    options: VolumeOptions,
     holder: Option<VolumeHolder>,
     /// The helper process while the volume is frozen.
     freezer: Mutex<Option<VolumeHolder>>,
@@ -115,12 +106,20 @@ pub struct TestVolume {
 impl TestVolume {
     /// Creates a volume and mounts it on a new directory that PostgreSQL can write to.
     pub fn new(dir: &Path, megabytes: u32) -> Result<Self> {
-        let size = megabytes.to_string();
-        let (holder, device) = VolumeHolder::start(HOLDER, &[dir.as_os_str(), size.as_ref()])
+        Self::with(dir, VolumeOptions::of(megabytes))
+    }
+
+    /// The same with other options.
+    pub fn with(dir: &Path, options: VolumeOptions) -> Result<Self> {
+        let (size, kind) = (options.megabytes.to_string(), options.file_system.name());
+        let drive = if options.has_faulty_drive { drive::SERVER } else { "" };
+        let arguments = [dir.as_os_str(), size.as_ref(), kind.as_ref(), drive.as_ref()];
+        let (holder, device) = VolumeHolder::start(HOLDER, &arguments)
             .with_context(|| format!("cannot make the volume {}", dir.display()))?;
         let (dir, device) = (dir.to_owned(), PathBuf::from(device));
-        let volume = Self { dir, device, holder: Some(holder), freezer: Mutex::new(None) };
+        let volume = Self { dir, device, options, holder: Some(holder), freezer: Mutex::new(None) };
         give_to_postgres(&volume.dir)?;
+        volume.sync()?;
         Ok(volume)
     }
 
@@ -216,12 +215,34 @@ impl TestVolume {
     /// may check it meanwhile. Running hosts need [`TestVolume::show`] again.
     pub fn read_write(&self) -> Result<()> {
         ensure!(!self.is_frozen(), "{} is frozen", self.dir.display());
-        run(Command::new("umount").arg(&self.dir))?;
+        self.heal()?;
+        self.unmount(&[])?;
+        if self.options.file_system == FileSystem::Ext4 {
+            run(Command::new("sh").args(["-c", REPAIR, "sh"]).arg(&self.device))?;
+        }
+        self.mount()
+    }
+
+    fn unmount(&self, options: &[&str]) -> Result<()> {
+        run(Command::new("umount").args(options).arg(&self.dir))?;
         // This also removes its other mounts; see the module's documentation.
         fs::remove_dir(&self.dir)?;
         fs::create_dir(&self.dir)?;
-        run(Command::new("sh").args(["-c", REPAIR, "sh"]).arg(&self.device))?;
-        run(Command::new("mount").args(["-t", "ext4"]).arg(&self.device).arg(&self.dir))
+        // The page cache lives as long as any mount, such as one of a host that is just ending.
+        let began = Instant::now();
+        while let Err(error) =
+            rustix::fs::open(&self.device, OFlags::EXCL | OFlags::CLOEXEC, Mode::empty())
+        {
+            ensure!(began.elapsed() < LIMIT, "{} stays in use: {error}", self.dir.display());
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
+    }
+
+    fn mount(&self) -> Result<()> {
+        let discard = if self.options.has_faulty_drive { "nodiscard" } else { "discard" };
+        let options = ["-t", self.options.file_system.name(), "-o", discard];
+        run(Command::new("mount").args(options).arg(&self.device).arg(&self.dir))
     }
 
     fn freezer(&self) -> MutexGuard<'_, Option<VolumeHolder>> {

@@ -130,7 +130,7 @@ impl NetworkHost {
 
     /// Mounts a file system that was created after the host was powered on.
     pub fn mount(&self, device: &Path, dir: &Path) -> Result<()> {
-        self.mount_by(&["-t", "ext4", &device.display().to_string(), &dir.display().to_string()])
+        self.mount_by(&[&device.display().to_string(), &dir.display().to_string()])
     }
 
     /// Makes this file its `/etc/hosts`.

@@ -7,7 +7,7 @@ use crate::harness::monitor::ClusterMonitor;
 use crate::harness::node::{ClusterNode, NodeOptions};
 use crate::harness::place::ProcessPlace;
 use crate::harness::sandbox::Sandbox;
-use crate::harness::volume::NodeStorage;
+use crate::harness::volume::{NodeStorage, VolumeOptions};
 use crate::network::NetworkHost;
 use anyhow::Result;
 use std::sync::Arc;
@@ -88,6 +88,12 @@ impl ClusterBuilder {
     #[must_use]
     pub fn wal_on_volume(self, megabytes: u32) -> Self {
         self.storing(NodeStorage::Wal(megabytes))
+    }
+
+    /// Gives the last node four volumes: for data, WAL, the keeper's state and a tablespace.
+    #[must_use]
+    pub fn on_disks(self, options: VolumeOptions) -> Self {
+        self.storing(NodeStorage::Disks(options))
     }
 
     fn storing(mut self, storage: NodeStorage) -> Self {

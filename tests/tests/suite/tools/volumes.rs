@@ -1,4 +1,4 @@
-//! Volumes: full, frozen, read-only, and gone.
+//! Volumes: full, frozen, read-only, slow, without power, and gone.
 
 use anyhow::{Context as _, Result, ensure};
 use std::fs::{self, File, OpenOptions};
@@ -7,8 +7,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{TestCluster, TestVolume};
+use tests::harness::{FileSystem, TestCluster, TestVolume, VolumeOptions};
 use tests::network::TestNetwork;
 
 /// One mebibyte.
@@ -102,6 +103,53 @@ fn a_read_only_volume_takes_nothing_until_it_is_repaired() -> Result<()> {
     Ok(())
 }
 
+fn write_and_sync(path: &Path, text: &str) -> std::io::Result<()> {
+    fs::write(path, text)?;
+    File::open(path)?.sync_all()
+}
+
+#[test]
+fn a_power_cut_loses_what_was_not_flushed() -> Result<()> {
+    let ext4 = VolumeOptions::of(320);
+    for options in [ext4, ext4.faulty(), ext4.formatted(FileSystem::Xfs)] {
+        let dir = tempfile::tempdir()?;
+        let volume = TestVolume::with(&dir.path().join("v"), options)?;
+        let (old, new) = (volume.dir().join("old"), volume.dir().join("new"));
+        write_and_sync(&old, "flushed")?;
+        OpenOptions::new().write(true).open(&old)?.write_all(b"changed")?;
+        fs::write(&new, "new")?;
+        volume.power_off()?;
+        volume.power_on()?;
+        ensure!(fs::read_to_string(&old)? == "flushed", "{options:?}");
+        ensure!(fs::read(&new).unwrap_or_default().is_empty(), "{options:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_drive_is_slow_or_rejects_writes_until_it_is_healed() -> Result<()> {
+    for file_system in [FileSystem::Ext4, FileSystem::Xfs] {
+        let dir = tempfile::tempdir()?;
+        let path = dir.path().join("v");
+        let volume =
+            TestVolume::with(&path, VolumeOptions::of(320).formatted(file_system).faulty())?;
+        let (file, flush, began) = (path.join("file"), Duration::from_millis(200), Instant::now());
+        volume.slow_flushes(flush)?;
+        write_and_sync(&file, "slow")?;
+        ensure!(began.elapsed() >= flush);
+        volume.heal()?;
+        volume.reject_writes()?;
+        ensure!(write_and_sync(&path.join("other"), "rejected").is_err());
+        volume.power_off()?;
+        volume.power_on()?;
+        ensure!(fs::read_to_string(&file)? == "slow");
+        write_and_sync(&file, "healed")?;
+        drop(volume);
+        ends(&path).await?;
+    }
+    Ok(())
+}
+
 /// The traces that a volume has left.
 fn traces_of(dir: &Path) -> Result<Vec<String>> {
     let name = dir.display().to_string();
@@ -164,8 +212,12 @@ async fn nothing_is_left_of_a_volume_whose_test_is_killed() -> Result<()> {
     ensure!(traces_of(&path)?.len() == 3, "{:?}", traces_of(&path)?);
     victim.kill()?;
     victim.wait()?;
+    ends(&path).await
+}
+
+async fn ends(path: &Path) -> Result<()> {
     eventually("the end of the volume", DEADLINE, async || {
-        let left = traces_of(&path)?;
+        let left = traces_of(path)?;
         Ok(if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) })
     })
     .await
