@@ -44,6 +44,10 @@ pub struct HaproxyCommand {
     /// [default: 100ms]
     #[arg(long, value_name = "DURATION", value_parser = duration, allow_negative_numbers = true)]
     connect_timeout: Option<u64>,
+    /// For how long sessions continue after a reload of HAProxy, which no longer checks their servers; 0: no limit
+    /// [default: twice the node timeout]
+    #[arg(long, value_name = "DURATION", value_parser = reload_grace, allow_negative_numbers = true)]
+    reload_grace: Option<u64>,
 }
 
 const CONNECT_MS: u64 = 100;
@@ -57,6 +61,10 @@ fn duration(text: &str) -> Result<u64, String> {
         Ok(ms) => Ok(ms),
         Err(error) => Err(error.to_string()),
     }
+}
+
+fn reload_grace(text: &str) -> Result<u64, String> {
+    if text == "0" || matches!(parse_duration(text), Ok(0)) { Ok(0) } else { duration(text) }
 }
 
 impl HaproxyCommand {
@@ -73,6 +81,7 @@ impl HaproxyCommand {
             stats: self.stats,
             run_as: self.run_as.or_else(packaged_user),
             connect_ms: self.connect_timeout.unwrap_or(CONNECT_MS),
+            reload_grace_ms: self.reload_grace,
         };
         let plan = HaproxyPlan::new(&status, &settings.timers, choices)?;
         for node in plan.only_asked_locally() {
@@ -128,6 +137,7 @@ pub(super) fn of_new_nodes(
         stats: None,
         run_as: packaged_user(),
         connect_ms: CONNECT_MS,
+        reload_grace_ms: None,
     };
     config::render(&HaproxyPlan::of(
         formation,

@@ -49,17 +49,38 @@ fn head(plan: &HaproxyPlan) -> String {
         .run_as
         .as_ref()
         .map(|RunAs { user, group }| format!("    user {user}\n    group {group}\n"));
+    let (hard_stop, keepalives) = after_reload(plan);
     format!(
         "# Formation {}: made by `pgtandem haproxy`; run it again after nodes were added, dropped or moved.\n\
-         global\n    log stdout format raw daemon notice\n    max-spread-checks 1\n{}\n\
+         global\n    log stdout format raw daemon notice\n    max-spread-checks 1\n{hard_stop}{}\n\
          defaults\n    mode tcp\n    log global\n    timeout connect {check}ms\n    timeout check {check}ms\n    \
          # HAProxy does not close idle sessions; keepalives detect dead peers.\n    \
          timeout client 24h\n    timeout server 24h\n    timeout client-fin 30s\n    timeout server-fin 30s\n    \
-         option clitcpka\n    option srvtcpka\n",
+         option clitcpka\n    option srvtcpka\n{keepalives}",
         plan.formation,
         run_as.unwrap_or_default(),
         check = plan.check.timeout_ms
     )
+}
+
+/// The lines of `global` and `defaults` for sessions that stay with the former process, which runs no checks. If they may
+/// stay long, the kernel detects a lost host. That is no default, since `tcp-ut` also ends a `COPY` that has to wait.
+fn after_reload(plan: &HaproxyPlan) -> (String, String) {
+    let usual_ms = 2 * plan.check.grace_ms;
+    let hard_stop = |ms| {
+        format!(
+            "    # After a reload, no check would close the older sessions of a failed server.\n    hard-stop-after {ms}ms\n"
+        )
+    };
+    let keepalives = format!(
+        "    srvtcpka-idle {}s\n    srvtcpka-intvl 1s\n    default-server tcp-ut {usual_ms}ms\n",
+        plan.check.grace_ms.div_ceil(1000)
+    );
+    match plan.choices.reload_grace_ms.unwrap_or(usual_ms) {
+        0 => (String::new(), keepalives),
+        ms if ms > usual_ms => (hard_stop(ms), keepalives),
+        ms => (hard_stop(ms), String::new()),
+    }
 }
 
 /// HAProxy pauses for `timeout connect` between two attempts, at most for a second.
@@ -173,6 +194,7 @@ mod tests {
             stats: None,
             run_as: None,
             connect_ms: 100,
+            reload_grace_ms: None,
         }
     }
 
@@ -225,6 +247,20 @@ mod tests {
             let run_as = Some("haproxy".parse().unwrap());
             let choices = HaproxyChoices { listen_rw, listen_ro, stats, run_as, ..choices() };
             is_accepted(&[render(&HaproxyPlan::new(&status, &timers, choices).unwrap())]);
+        }
+    }
+
+    #[test]
+    fn sessions_that_outlast_a_reload_have_keepalives() {
+        for (grace, has_end, has_keepalives) in
+            [(None, true, false), (Some(60_000), true, true), (Some(0), false, true)]
+        {
+            let text = render(&plan(HaproxyChoices { reload_grace_ms: grace, ..choices() }));
+            assert_eq!(
+                (text.contains("hard-stop-after"), text.contains("tcp-ut")),
+                (has_end, has_keepalives)
+            );
+            is_accepted(&[text]);
         }
     }
 

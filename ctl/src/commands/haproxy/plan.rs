@@ -30,6 +30,8 @@ pub(super) struct HaproxyChoices {
     pub(super) run_as: Option<RunAs>,
     /// The time limit for connecting to a server, and the pause between two attempts.
     pub(super) connect_ms: u64,
+    /// For how long sessions outlast a reload; 0: without a limit.
+    pub(super) reload_grace_ms: Option<u64>,
 }
 
 impl HaproxyChoices {

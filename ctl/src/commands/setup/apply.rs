@@ -77,7 +77,8 @@ impl ApplyOptions {
             done.services.dedup();
             // Monitors and keepers wait for the other hosts.
             systemctl(&[&["enable", "--now", "--no-block"], done.services.as_slice()].concat())?;
-            if done.services.contains(&"haproxy") {
+            // A reload ends the sessions.
+            if changes.iter().any(|(file, ..)| file.program == "haproxy") {
                 systemctl(&["reload-or-restart", "haproxy"])?;
             }
         }

@@ -25,7 +25,7 @@ pub(super) fn render(
         ClientLibrary::Jdbc => format!(
             "jdbc:postgresql://{}/{database}{}",
             hosts.join(","),
-            query(&jdbc(login, parameters))
+            query(&jdbc(&hosts, login, parameters))
         ),
         ClientLibrary::Npgsql => npgsql(&hosts, login, parameters),
         ClientLibrary::Sqlalchemy => {
@@ -49,7 +49,7 @@ fn query(parameters: &[UriParameter]) -> String {
     if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) }
 }
 
-fn jdbc(login: &ClientLogin, parameters: &[UriParameter]) -> Vec<UriParameter> {
+fn jdbc(hosts: &[String], login: &ClientLogin, parameters: &[UriParameter]) -> Vec<UriParameter> {
     let given = [("user", &login.user), ("password", &login.password)];
     let mut all: Vec<_> =
         given.into_iter().filter_map(|(key, value)| Some((key, value.clone()?))).collect();
@@ -66,6 +66,15 @@ fn jdbc(login: &ClientLogin, parameters: &[UriParameter]) -> Vec<UriParameter> {
             other => other,
         };
         all.push((key, value.to_owned()));
+    }
+    if hosts.len() > 1 {
+        // All hosts share `connectTimeout`, so a silent one leaves no time for those after it. A random order gets past
+        // it, and each new check of it costs an attempt.
+        all.retain(|(key, _)| *key != "loadBalanceHosts");
+        all.extend([
+            ("loadBalanceHosts", "true".to_owned()),
+            ("hostRecheckSeconds", "60".to_owned()),
+        ]);
     }
     all.push(("tcpKeepAlive", "true".to_owned()));
     all
