@@ -33,6 +33,10 @@ pub fn parse_monitor_urls(text: &str) -> Result<Vec<MonitorUrl>, InvalidMonitorU
 }
 
 impl MonitorUrl {
+    pub(crate) fn host(&self) -> &str {
+        self.url.host_str().unwrap_or_default()
+    }
+
     /// The URL of a request to this monitor.
     pub(crate) fn request(&self, path: &[&str], query: &[(&'static str, String)]) -> Url {
         let mut url = self.url.clone();

@@ -7,6 +7,7 @@ use crate::answer::RawAnswer;
 use crate::credentials::ClientCredentials;
 use crate::error::ClientError;
 use crate::monitor_url::MonitorUrl;
+use program::names;
 use reqwest::{Method, RequestBuilder, Response, header, redirect};
 use serde::Serialize;
 use shared::api::ApiError;
@@ -20,6 +21,9 @@ const MAX_BODY_BYTES: usize = 64 << 20;
 
 /// How long a client that has fallen back to plain HTTP stays with it.
 const HTTPS_PAUSE: Duration = Duration::from_secs(10);
+
+/// The limit for the first lookup of a name. The C library gives each of two dead name servers 5 s.
+const LOOKUP_LIMIT: Duration = Duration::from_secs(12);
 
 /// Time limits of the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -235,7 +239,11 @@ impl ClientTransport {
         let mut no_use = None;
         for monitor in self.in_order() {
             let timeout = match limit {
-                CallLimit::Each(timeout) => timeout,
+                CallLimit::Each(timeout) => {
+                    self.await_address(&monitor, LOOKUP_LIMIT.saturating_sub(started.elapsed()))
+                        .await;
+                    timeout
+                }
                 CallLimit::Overall(timeout) => timeout.saturating_sub(started.elapsed()),
             };
             if timeout.is_zero() {
@@ -264,6 +272,20 @@ impl ClientTransport {
         }
         let unreachable = ClientError::Unreachable { tried, why: why.join("; "), maybe_delivered };
         no_use.ok_or(unreachable)
+    }
+
+    /// A slow resolver must not use up the limit for connecting. The attempt reports an error.
+    async fn await_address(&self, monitor: &MonitorUrl, limit: Duration) {
+        let host = monitor.host();
+        if self.credentials.socket.is_none()
+            && names::is_name(host)
+            && names::known(host).is_empty()
+        {
+            for other in self.monitors() {
+                names::refresh(other.host(), LOOKUP_LIMIT);
+            }
+            drop(tokio::time::timeout(limit, names::lookup(host, 0)).await);
+        }
     }
 
     pub(crate) async fn attempt(

@@ -156,6 +156,7 @@ impl LocalMember {
                 authorities: certificate.authorities_file(),
             }),
             host: member.host.clone(),
+            addresses: program::names::known(&member.host),
             port: member.port,
             user: REPLICATOR.to_owned(),
             passfile: Some(self.passfile()),

@@ -1,5 +1,6 @@
 //! The configuration of the local PostgreSQL: the managed file, the access rules, the operator's settings, and TLS.
 
+mod addresses;
 pub mod archiving;
 pub(crate) mod encryption;
 pub mod files;
@@ -19,6 +20,7 @@ use fsm::node::{LocalData, ManagedFile, PostmasterState};
 use given::GivenSettings;
 use managed::FileSources;
 use postgres::config::ManagedConfig;
+use postgres::session::overview::ServerRole;
 use shared::report::ServerFeatures;
 
 #[derive(Debug)]
@@ -98,6 +100,12 @@ impl ServerConfiguration {
         if managed.is_some() {
             self.ensure_own_settings(server);
         }
+        let lacks_stream = match found.answers.overview.as_ref().map(|overview| &overview.role) {
+            Some(ServerRole::Standby(standby)) => standby.receiver.is_none(),
+            Some(ServerRole::Primary { .. }) => false,
+            None => true,
+        };
+        addresses::refresh(local, managed, lacks_stream);
         self.file_in(local, server, managed)
     }
 

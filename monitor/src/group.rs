@@ -239,6 +239,9 @@ impl GroupTask {
     }
 
     fn handle_report(&mut self, node: NodeId, report: NodeReport, now: Millis) {
+        if let Some(node) = self.record.nodes.get(&node) {
+            program::names::refresh(&node.host, crate::peers::ADDRESS_AGE);
+        }
         self.context.metrics.reports.inc();
         let has_catalogue = report.catalogue.is_some();
         if !self.view.handle_report(&self.record, node, report, now) {

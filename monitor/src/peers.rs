@@ -12,9 +12,13 @@ use serde::{Deserialize, Serialize};
 use shared::api::{ApiError, MonitorState};
 use shared::ids::FormationId;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The version of the messages between monitors.
 pub(crate) const PEER_PROTOCOL: u32 = 1;
+
+/// How often the names of nodes and monitors are looked up in advance, so that a probe or an election needs no resolver.
+pub(crate) const ADDRESS_AGE: Duration = Duration::from_mins(1);
 
 /// This monitor as one of several.
 #[async_trait]
@@ -75,6 +79,9 @@ pub(crate) struct MonitorFacts {
     pub authority: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
+    /// It gets the leader's heartbeats, but its large requests to the leader fail.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cannot_call_leader: bool,
 }
 
 /// All monitors, as this one has observed them.

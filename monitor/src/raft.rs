@@ -9,6 +9,7 @@ mod election;
 mod engine;
 mod handover;
 mod heartbeats;
+mod leader_check;
 mod log;
 mod machine;
 mod members;
@@ -161,6 +162,7 @@ impl RaftMonitor {
             error = self.watch_disk(&engine) => Err(error.into()),
             never = self.run_election_loop(&engine) => match never {},
             never = self.run_heartbeat_loop(&engine) => match never {},
+            never = self.run_leader_check_loop() => match never {},
             never = self.run_proposal_loop(&engine) => match never {},
             never = self.run_members_loop(&engine) => match never {},
         }

@@ -10,6 +10,7 @@ pub mod fingerprint;
 pub mod monitor;
 pub mod node;
 pub mod nodes;
+mod resolver;
 pub mod secrets;
 pub mod server;
 pub mod token;

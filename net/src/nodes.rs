@@ -3,7 +3,7 @@
 
 use crate::TlsError;
 use crate::trust::{ServerKind, TrustedAuthorities};
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::dns::{Name, Resolve, Resolving};
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -69,9 +69,6 @@ impl Resolve for HostsOfNodes {
     fn resolve(&self, name: Name) -> Resolving {
         let hosts = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let host = hosts.get(name.as_str()).map_or_else(|| name.as_str().to_owned(), Clone::clone);
-        Box::pin(async move {
-            let found: Vec<_> = tokio::net::lookup_host((host, 0)).await?.collect();
-            Ok::<Addrs, _>(Box::new(found.into_iter()))
-        })
+        crate::resolver::resolve(host)
     }
 }

@@ -8,6 +8,7 @@
 //! authority that the client's host trusts.
 
 use crate::fingerprint::{Fingerprint, fingerprints};
+use crate::resolver::KnownNames;
 use crate::{TlsError, provider};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -106,6 +107,7 @@ impl TrustedAuthorities {
     /// An HTTP client for monitors that trusts these authorities.
     pub fn web_client(&self) -> Result<reqwest::ClientBuilder, TlsError> {
         Ok(reqwest::Client::builder()
+            .dns_resolver(Arc::new(KnownNames))
             .tls_backend_preconfigured(self.client_config(ServerKind::Monitor)?))
     }
 }
@@ -242,5 +244,7 @@ pub fn foreign_client(authorities: &str) -> Result<reqwest::ClientBuilder, TlsEr
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();
-    Ok(reqwest::Client::builder().tls_backend_preconfigured(config))
+    Ok(reqwest::Client::builder()
+        .dns_resolver(Arc::new(KnownNames))
+        .tls_backend_preconfigured(config))
 }

@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 pub struct CopySource {
     /// A host name, an address, or the directory of a Unix socket.
     pub host: String,
+    /// The addresses of a host name, with which libpq needs no resolver.
+    pub addresses: Vec<IpAddr>,
     /// The port.
     pub port: u16,
     /// The role.
@@ -66,6 +68,12 @@ impl CopySource {
             }
             pairs.push(("sslmode", "verify-full"));
             pairs.push(("sslrootcert", authorities));
+        }
+        let addresses: Vec<_> = self.addresses.iter().map(ToString::to_string).collect();
+        let hosts = vec![self.host.as_str(); addresses.len()].join(",");
+        let addresses = addresses.join(",");
+        if !addresses.is_empty() {
+            pairs.extend([("host", hosts.as_str()), ("hostaddr", addresses.as_str())]);
         }
         pairs.extend_from_slice(more);
         conninfo(&pairs)

@@ -8,6 +8,7 @@
 //! The statements are in `session/`, with one file each for standbys, primaries, slots and settings.
 
 use crate::instance::ServerInstance;
+use program::names;
 use rustls::ClientConfig;
 use shared::span::format_duration;
 use std::collections::HashMap;
@@ -232,7 +233,7 @@ impl SessionTarget {
         }
     }
 
-    fn config(&self, password: usize, limit: Duration) -> Config {
+    async fn config(&self, password: usize, limit: Duration) -> Config {
         let mut config = Config::new();
         config.user(&self.user).dbname(&self.dbname).port(self.port);
         config.application_name(APPLICATION_NAME).connect_timeout(limit);
@@ -240,8 +241,8 @@ impl SessionTarget {
         match &self.host {
             SessionHost::Socket(dir) => config.host_path(dir),
             // Detects a dead peer both on an idle connection and during a transfer.
-            SessionHost::Tcp(host) => config
-                .host(host)
+            SessionHost::Tcp(host) => with_host(&mut config, host)
+                .await
                 .tcp_user_timeout(limit.max(Duration::from_secs(1)))
                 .keepalives_idle(Duration::from_secs(5))
                 .keepalives_interval(Duration::from_secs(2))
@@ -255,6 +256,17 @@ impl SessionTarget {
         }
         config
     }
+}
+
+/// Sets the host and its known addresses. Without any, the library looks it up and reports the error.
+async fn with_host<'a>(config: &'a mut Config, host: &str) -> &'a mut Config {
+    if names::is_name(host) {
+        drop(Box::pin(names::lookup(host, 0)).await);
+    }
+    for address in names::known(host) {
+        config.host(host).hostaddr(address);
+    }
+    if config.get_hosts().is_empty() { config.host(host) } else { config }
 }
 
 impl std::fmt::Debug for SessionTarget {
@@ -330,11 +342,11 @@ impl PostgresSession {
         limit: Duration,
     ) -> Result<Self, SessionError> {
         let to = target.name();
-        let config = target.config(password, limit);
         let notices = Arc::new(Mutex::new(Vec::new()));
         let kept = Arc::clone(&notices);
         let verified = target.verified.clone();
         let work = async {
+            let config = target.config(password, limit).await;
             let client = if let Some(verified) = verified.clone() {
                 let (client, connection) = config.connect(verified).await?;
                 tokio::spawn(receive(connection, kept));

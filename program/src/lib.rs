@@ -1,6 +1,6 @@
 //! What the three programs share: systemd units, notifications to the service manager, manual pages and completions,
-//! errors in arguments and option files, error messages with causes, logging, gauges, and the duties of the first process in
-//! a container.
+//! errors in arguments and option files, error messages with causes, logging, gauges, host names, and the duties of the
+//! first process in a container.
 //!
 //! This crate has nothing about PostgreSQL, monitors and keepers, and no program's options; the callers pass them in.
 
@@ -11,6 +11,7 @@ pub mod gauges;
 pub mod input;
 pub mod logging;
 pub mod manual;
+pub mod names;
 pub mod notify;
 pub mod pid1;
 pub mod thread;

@@ -6,14 +6,17 @@
 //! and other hosts could not connect. In this case it listens on all addresses.
 
 use super::config::KeeperConfig;
+use crate::disk::disk;
 use crate::options;
 use crate::state::{self, AnnouncedNode, KeeperState};
+use postgres::config::ManagedConfig;
 use postgres::datadir::DataDir;
 use postgres::instance::ServerInstance;
 use postgres::layout;
+use program::names;
 use shared::goal::GroupMember;
 use std::fs;
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 
 /// The value of `listen_addresses` for all addresses.
@@ -58,13 +61,50 @@ pub(crate) fn take(instance: &mut ServerInstance, config: &KeeperConfig, own: &G
     instance.port = own.port;
     if config.listen_addresses == options::listen(&config.host) {
         instance.listen_addresses = listen(&own.host);
+        if names::is_name(&own.host) && instance.listen_addresses != ALL {
+            let present = disk(|| in_use(&instance.data_dir));
+            instance.listen_addresses =
+                listen_by_name(&own.host, &own_addresses(&own.host), present);
+        }
     }
+}
+
+/// The value in the managed file, unless the server was shut down. Blocks on the disk.
+fn in_use(dir: &DataDir) -> Option<String> {
+    if !dir.join("postmaster.pid").exists() {
+        return None;
+    }
+    let managed = ManagedConfig::read(dir).ok()??;
+    let (_, value) = managed.settings().find(|(name, _)| *name == "listen_addresses")?;
+    Some(value.to_owned())
+}
+
+/// The addresses of the name that this host has. A wrong entry in the DNS must not move a server that works.
+fn own_addresses(host: &str) -> Vec<String> {
+    let own = names::known(host).into_iter().filter(|it| UdpSocket::bind((*it, 0)).is_ok());
+    own.map(|address| address.to_string()).collect()
+}
+
+/// With addresses in place of the name, PostgreSQL starts without a resolver. The `present` value stays until the name
+/// has none of its addresses.
+fn listen_by_name(host: &str, own: &[String], present: Option<String>) -> String {
+    match present {
+        Some(present) if own.is_empty() || covers(&present, host, own) => present,
+        None if own.is_empty() => options::listen(host),
+        Some(_) | None => options::listen(&own.join(",")),
+    }
+}
+
+fn covers(addresses: &str, host: &str, own: &[String]) -> bool {
+    let is_of_host = |address| address == host || own.iter().any(|own| own == address);
+    addresses == ALL || addresses.split(',').any(is_of_host)
 }
 
 /// The default of `listen_addresses`: the host's address, unless other hosts cannot reach it.
 fn listen(host: &str) -> String {
-    let is_name = host != "localhost" && host.parse::<IpAddr>().is_err();
-    if is_name && is_loopback_by(&fs::read_to_string("/etc/hosts").unwrap_or_default(), host) {
+    if names::is_name(host)
+        && is_loopback_by(&fs::read_to_string("/etc/hosts").unwrap_or_default(), host)
+    {
         return ALL.to_owned();
     }
     options::listen(host)
@@ -81,10 +121,9 @@ fn is_loopback_by(hosts: &str, name: &str) -> bool {
     addresses.peek().is_some() && addresses.all(|address| address.is_loopback())
 }
 
-/// Whether a server with these listen addresses was started for this host. Later changes of `/etc/hosts` count only
-/// at its next start.
+/// Whether a server with these listen addresses was started for this host.
 pub fn listens_for(addresses: &str, host: &str) -> bool {
-    addresses == ALL || addresses.split(',').any(|address| address == host)
+    covers(addresses, host, &own_addresses(host))
 }
 
 #[cfg(test)]
@@ -100,6 +139,22 @@ mod tests {
         let mended = format!("{debian}10.0.0.11 node1\n");
         assert!(!is_loopback_by(&mended, "node1"));
         assert_eq!(listen("10.0.0.11"), "10.0.0.11,localhost");
+    }
+
+    #[test]
+    fn a_server_follows_its_name() {
+        let (old, new) = ("10.0.0.1,localhost", "10.0.0.2,localhost");
+        for (own, present, expected) in [
+            (&[][..], None, "db,localhost"),
+            (&[], Some(old), old),
+            (&["10.0.0.2"], None, new),
+            (&["10.0.0.2"], Some(old), new),
+            (&["10.0.0.2", "10.0.0.1"], Some(old), old),
+            (&["10.0.0.2"], Some("db,localhost"), "db,localhost"),
+        ] {
+            let own: Vec<_> = own.iter().map(ToString::to_string).collect();
+            assert_eq!(listen_by_name("db", &own, present.map(ToOwned::to_owned)), expected);
+        }
     }
 
     #[test]

@@ -20,7 +20,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// The limit for the first byte of an answer.
@@ -130,7 +129,7 @@ async fn ask(
     question: &[u8],
     verified: Option<&VerifiedKeeper>,
 ) -> io::Result<(u8, Box<dyn AnswerStream>)> {
-    let stream = TcpStream::connect(address).await?;
+    let stream = program::names::connect(address).await?;
     let mut stream: Box<dyn AnswerStream> = match verified.cloned() {
         Some((client, name)) => Box::new(net::node::connect(stream, client, name).await?),
         None => Box::new(stream),

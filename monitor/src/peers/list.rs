@@ -54,6 +54,14 @@ impl PeersView {
                 vec![format!("no monitor leads, so there is no failover: {}", failing.join("; "))];
         }
         warnings.extend(failing);
+        for member in &self.members {
+            if member.facts.as_ref().is_some_and(|facts| facts.cannot_call_leader) {
+                warnings.push(format!(
+                    "monitor {} gets the leader's heartbeats, but no answer to a large request: check the MTU and the firewalls between them",
+                    member.address.name
+                ));
+            }
+        }
         if list.voters == 1 && list.monitors.len() == 2 {
             let warning =
                 "with two monitors, the loss of the leader still stops failover: add a third";

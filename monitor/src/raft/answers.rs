@@ -2,7 +2,7 @@
 
 use super::RaftMonitor;
 use super::machine::snapshot_of;
-use super::messages::{PeerAnswer, PeerMessage, PeerRequest};
+use super::messages::{PeerMessage, PeerRequest};
 use super::types::RaftEngine;
 use crate::error::{store_unavailable, unavailable};
 use crate::peers::ExcludedMonitor;
@@ -20,7 +20,7 @@ impl RaftMonitor {
         {
             tracing::warn!("a monitor from before the rescue runs: telling it to end");
             let excluded = Some(ExcludedMonitor::Removed);
-            return Ok(json!(PeerAnswer { agrees: false, excluded, report: self.own_report() }));
+            return Ok(json!(self.own_answer(false, excluded)));
         }
         self.check_sender(&request)?;
         match request.message {

@@ -17,6 +17,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+/// A message of this size fills the largest packet of usual networks.
+const JUMBO_FRAME_BYTES: usize = 9000;
+
 impl RaftMonitor {
     pub(super) async fn run_election_loop(self: &Arc<Self>, engine: &RaftEngine) -> Infallible {
         self.detect_original().await;
@@ -66,8 +69,21 @@ impl RaftMonitor {
             && state.excluded.is_none()
     }
 
+    /// A leader that sends heartbeats is replaced only by monitors between which large messages pass.
     fn pre_vote(&self) -> PeerMessage {
+        if self.with_state(|state| state.cannot_call_leader(self.peer_timeout())) {
+            return self.large_pre_vote();
+        }
+        self.pre_vote_with(String::new())
+    }
+
+    pub(super) fn large_pre_vote(&self) -> PeerMessage {
+        self.pre_vote_with(" ".repeat(JUMBO_FRAME_BYTES))
+    }
+
+    fn pre_vote_with(&self, padding: String) -> PeerMessage {
         PeerMessage::PreVote(PreVote {
+            padding,
             last: self.with_state(|state| state.last),
             process: self.process,
             uptime: self.started.elapsed(),
@@ -121,7 +137,7 @@ impl RaftMonitor {
         if excluded.is_none() && self.with_state(|state| state.is_down(from)) {
             self.update(|state| state.peers.entry(from).or_default().urls = asked.urls);
         }
-        PeerAnswer { agrees, excluded, report: self.own_report() }
+        PeerAnswer { padding: asked.padding, ..self.own_answer(agrees, excluded) }
     }
 
     fn why_excluded(

@@ -84,10 +84,13 @@ impl RaftMonitor {
                 if let Some(last) = state.known_leader.as_ref().filter(|last| last.term == term) {
                     state.gaps.note(last.at.elapsed(), self.peer_timeout());
                 }
-                state.quiet_since = Instant::now();
-                state.known_leader = Some(KnownLeader { term, url, at: state.quiet_since });
+                let at = Instant::now();
+                if state.unusable_leader != Some(term) {
+                    state.quiet_since = at;
+                }
+                state.known_leader = Some(KnownLeader { term, url, at });
             }
         });
-        Ok(PeerAnswer { agrees, excluded: None, report: self.own_report() })
+        Ok(self.own_answer(agrees, None))
     }
 }

@@ -79,6 +79,9 @@ pub(super) struct PreVote {
     pub uptime: Duration,
     /// The leader may be calling a former address.
     pub urls: Vec<String>,
+    /// Makes the request and its answer large.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub padding: String,
 }
 
 /// The answer to a heartbeat or a pre-vote.
@@ -88,6 +91,9 @@ pub(super) struct PeerAnswer {
     /// The sender of the request must end.
     pub excluded: Option<ExcludedMonitor>,
     pub report: PeerReport,
+    /// That of the pre-vote.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub padding: String,
 }
 
 /// What a monitor reports about itself.
@@ -101,6 +107,10 @@ pub(super) struct PeerReport {
 }
 
 impl RaftMonitor {
+    pub(super) fn own_answer(&self, agrees: bool, excluded: Option<ExcludedMonitor>) -> PeerAnswer {
+        PeerAnswer { agrees, excluded, report: self.own_report(), padding: String::new() }
+    }
+
     pub(super) fn own_report(&self) -> PeerReport {
         let facts = self.context.local.facts();
         self.with_state(|state| PeerReport {
@@ -108,7 +118,10 @@ impl RaftMonitor {
             urls: self.context.urls.clone(),
             state: state.own_state(self.peer_timeout()),
             applied: state.applied.map(|applied| applied.index),
-            facts,
+            facts: MonitorFacts {
+                cannot_call_leader: state.cannot_call_leader(self.peer_timeout()),
+                ..facts
+            },
         })
     }
 

@@ -48,6 +48,8 @@ pub(super) struct ReplicaState {
     pub known_leader: Option<KnownLeader>,
     /// The last heartbeat or vote. The time until an election counts from it.
     pub quiet_since: Instant,
+    /// The leader that has not answered the last large request.
+    pub unusable_leader: Option<LeaderTerm>,
     pub gaps: HeartbeatGaps,
     /// The vote has been read, so heartbeats can be acknowledged.
     pub is_loaded: bool,
@@ -103,6 +105,7 @@ impl ReplicaState {
             applying_since: None,
             known_leader: None,
             quiet_since: Instant::now(),
+            unusable_leader: None,
             gaps: HeartbeatGaps::default(),
             is_loaded: false,
             went_back: false,
@@ -205,10 +208,15 @@ impl ReplicaState {
     }
 
     pub(super) fn has_heard_after(&self, time: Instant) -> bool {
-        self.known_leader.as_ref().is_some_and(|known_leader| known_leader.at > time)
+        self.quiet_since > time
+            && self.known_leader.as_ref().is_some_and(|known_leader| known_leader.at > time)
     }
 
-    fn followed(&self, timeout: Duration) -> Option<&KnownLeader> {
+    pub(super) fn cannot_call_leader(&self, timeout: Duration) -> bool {
+        self.followed(timeout).is_some_and(|leader| self.unusable_leader == Some(leader.term))
+    }
+
+    pub(super) fn followed(&self, timeout: Duration) -> Option<&KnownLeader> {
         self.known_leader
             .as_ref()
             .filter(|it| it.term >= self.vote && it.at.elapsed() < timeout * LOST_TIMEOUTS)

@@ -93,6 +93,7 @@ impl MonitorService {
         }
         let hooks: BTreeSet<_> = self.identity.hooks.iter().map(HookAudience::key).collect();
         self.several.facts.send_replace(MonitorFacts {
+            cannot_call_leader: false,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             is_store_away: !self.store_up.load(Ordering::Relaxed),
             keepers: loads.iter().map(|load| load.keepers).sum(),

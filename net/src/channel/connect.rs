@@ -13,7 +13,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
@@ -98,7 +98,7 @@ impl ChannelTarget {
 
 /// Tries all addresses of the host, and again beside the attempts that still wait.
 async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
-    let addresses: Vec<_> = lookup_host((host, port)).await?.collect();
+    let addresses = program::names::lookup(host, port).await?;
     if addresses.is_empty() {
         return Err(io::Error::other(format!("{host} has no address")));
     }

@@ -145,6 +145,7 @@ pub async fn connect(instance: &ServerInstance) -> PostgresSession {
 
 pub fn source(instance: &ServerInstance) -> CopySource {
     CopySource {
+        addresses: Vec::new(),
         verified: None,
         host: instance.socket_dir.display().to_string(),
         port: instance.port,

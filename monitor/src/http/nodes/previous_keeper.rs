@@ -64,7 +64,7 @@ fn reached<T>(answer: io::Result<T>) -> Option<OccupantAnswer<T>> {
 }
 
 async fn ask_keeper(rest: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(rest).await?;
+    let mut stream = program::names::connect(rest).await?;
     stream.write_all(b"GET /liveness HTTP/1.0\r\n\r\n").await?;
     let mut answer = Vec::new();
     stream.take(LONGEST_HEAD).read_to_end(&mut answer).await?;
@@ -75,7 +75,7 @@ async fn ask_keeper(rest: &str) -> io::Result<String> {
 }
 
 async fn ask_postgres(host: &str, port: u16) -> io::Result<()> {
-    let mut stream = TcpStream::connect((host, port)).await?;
+    let mut stream = TcpStream::connect(&*program::names::lookup(host, port).await?).await?;
     stream.write_all(&SSL_REQUEST).await?;
     stream.read_u8().await.map(drop)
 }

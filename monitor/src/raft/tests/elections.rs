@@ -414,3 +414,23 @@ async fn a_majority_from_snapshots_stays_apart_from_the_monitor_that_went_on() {
     assert!(table(&cluster, &ids[0]).starts_with(&restored));
     assert_eq!(table(&cluster, &ids[2]), later);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_without_large_packets_is_replaced_if_others_have_them() {
+    let mut cluster = MemoryCluster::start(1, 3).await;
+    let leadership = Arc::clone(&cluster.leader().await.context.leadership);
+    let period = leadership.period();
+    for narrow in [&cluster.ids[2..], &cluster.ids[..]] {
+        cluster.world.lock().narrow = narrow.iter().copied().collect();
+        sleep(Duration::from_mins(1)).await;
+        assert_eq!(leadership.period(), period);
+    }
+    cluster.world.lock().narrow = [cluster.ids[0]].into();
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(cluster.leaders(), 2);
+    sleep(Duration::from_mins(1)).await;
+    let warnings = cluster.leader().await.view().list().warnings;
+    assert!(warnings.iter().any(|it| it.contains("mon1") && it.contains("MTU")), "{warnings:?}");
+    cluster.world.lock().narrow.clear();
+    assert_eq!(cluster.verdict().await, 2);
+}

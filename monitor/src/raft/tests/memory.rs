@@ -28,6 +28,8 @@ pub(super) struct WorldState {
     pub cut: BTreeSet<(MonitorId, MonitorId)>,
     /// Messages to these take 100 ms longer.
     pub far: BTreeSet<MonitorId>,
+    /// Messages to and from these are lost if they fill a packet.
+    pub narrow: BTreeSet<MonitorId>,
     /// The share of messages that are lost, and of those that arrive much later.
     pub problem: f64,
 }
@@ -37,9 +39,17 @@ pub(super) struct MemoryWorld(Arc<Mutex<WorldState>>);
 
 impl MemoryWorld {
     pub(super) fn new(seed: u64) -> Self {
-        let (monitors, disks, cut, far) = Default::default();
+        let (monitors, disks, cut, far, narrow) = Default::default();
         let random = StdRng::seed_from_u64(seed);
-        Self(Arc::new(Mutex::new(WorldState { random, monitors, disks, cut, far, problem: 0.0 })))
+        Self(Arc::new(Mutex::new(WorldState {
+            random,
+            monitors,
+            disks,
+            cut,
+            far,
+            narrow,
+            problem: 0.0,
+        })))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, WorldState> {
@@ -70,6 +80,10 @@ impl PeerNetwork for MemoryWorld {
     /// A request also arrives after its sender has given up.
     async fn send(&self, _: &str, request: PeerRequest) -> Result<serde_json::Value, ApiError> {
         let (world, from, to) = (self.clone(), request.from, request.to);
+        let is_narrow = [from, to].iter().any(|id| self.lock().narrow.contains(id));
+        if is_narrow && serde_json::to_vec(&request).unwrap().len() > 1400 {
+            return std::future::pending().await;
+        }
         let call = tokio::spawn(async move {
             world.travel(from, to).await?;
             let monitor = world.lock().monitors.get(&to).cloned();
