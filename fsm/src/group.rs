@@ -3,6 +3,7 @@
 
 pub(crate) mod accepted_timeline;
 mod backups;
+mod balancers;
 pub(crate) mod cascading;
 pub mod detector;
 mod dispensable;

@@ -2,6 +2,7 @@
 
 use crate::group::{healthy, name, primary, standbys};
 use fsm::group::foreign_slots::shared_slots;
+use fsm::node::balancers::BalancerLog;
 use fsm::{rules, whatif};
 use shared::api::{PredictedOutcome, Prediction};
 use shared::ids::NodeId;
@@ -145,5 +146,32 @@ fn a_timeline_number_is_left_out_unless_wal_is_streamed() {
             sim::walk::round(&mut world);
         }
         assert_eq!(world.monitor.record.highest_timeline.0, expected);
+    }
+}
+
+#[test]
+fn a_node_that_no_balancer_checks_is_elected_last() {
+    let mut world = healthy(3);
+    let (a, b, c) = (primary(&world), standbys(&world)[0], standbys(&world)[1]);
+    world.monitor.record.change().nodes.get_mut(&b).unwrap().preferences.candidate_priority = 90;
+    let (agent, health): (fn(&mut _, _), fn(&mut _, _)) =
+        (BalancerLog::record_agent, BalancerLog::record_health);
+    for (what, record, checked, seconds, elected) in [
+        ("no balancer", agent, vec![], 0..=60, b),
+        ("all nodes", agent, vec![a, b, c], 0..=60, b),
+        ("HAProxy lacks it", agent, vec![a, c], 50..=60, c),
+        ("HAProxy starts", agent, vec![a, c], 59..=60, b),
+        ("HAProxy has ended", agent, vec![a, c], 0..=50, b),
+        ("another balancer lacks it", health, vec![a, c], 0..=60, c),
+        ("monitoring of the primary", health, vec![a], 0..=60, b),
+    ] {
+        for id in [a, b, c] {
+            let mut log = BalancerLog::default();
+            if checked.contains(&id) {
+                seconds.clone().for_each(|second| record(&mut log, fsm::Millis(second * 1000)));
+            }
+            reported(&mut world, id).balancers = Some(log.report(fsm::Millis(60_000)));
+        }
+        assert_eq!(without_primary(&world).primary, Some(name(&world, elected)), "{what}");
     }
 }

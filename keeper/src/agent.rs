@@ -24,6 +24,7 @@ use crate::trace::KeeperTrace;
 use crate::{clock, hooks};
 use describe::disk_space;
 use fsm::Millis;
+use fsm::node::balancers::BalancerLog;
 use fsm::node::delay::MonitorContact;
 use fsm::node::view::PostmasterState;
 use fsm::node::{LocalView, NextAction, NodePlan};
@@ -95,7 +96,7 @@ pub struct AgentChannels {
     /// The result of the assigned application.
     pub application: watch::Receiver<Option<ApplicationReport>>,
     /// When HAProxy last asked whether this node takes new connections.
-    pub balancer_asked_at: watch::Sender<Option<Millis>>,
+    pub balancers: watch::Sender<BalancerLog>,
 }
 
 #[derive(Debug)]

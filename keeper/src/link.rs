@@ -18,6 +18,7 @@ use crate::state::attachment::MonitorAttachment;
 use client::{ClientError, MonitorClient, MonitorUrl, parse_monitor_urls};
 use copies::{CallTimes, ReportCopies};
 use fsm::Millis;
+use fsm::node::balancers::BalancerLog;
 use fsm::node::lease::is_refused;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -53,6 +54,7 @@ pub struct MonitorLink {
     pub outgoing: watch::Receiver<Option<NodeReport>>,
     /// Whether PostgreSQL answers. The agent may be blocked and unable to report it.
     pub health: watch::Receiver<HealthFindings>,
+    pub balancers: watch::Receiver<BalancerLog>,
     pub link_state: watch::Sender<LinkState>,
     pub lease: LeaseGuard,
 }
@@ -240,6 +242,9 @@ impl MonitorLink {
         report.failed = report.failed.or(health.failure);
         report.silent_ms = health.silent_since.map_or(0, |at| clock::now().since(at));
         report.drain_stalled_ms = health.drained_at.map(|at| clock::now().since(at));
+        if let Some(readiness) = &mut report.readiness {
+            readiness.balancers = Some(self.balancers.borrow().report(clock::now()));
+        }
         report.keeper.clone_from(&self.keeper);
         report.nonce = rand::random();
         report.monitor_rank = self.join.monitor_rank;

@@ -30,6 +30,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, get};
 use axum::{Json, Router};
 use fsm::Millis;
+use fsm::node::balancers::BalancerLog;
 use fsm::node::delay::ANNOUNCED_STOPS;
 use net::server::{ConnectionLimits, ServerCertificate, WebServer};
 use postgres::postmaster::Postmaster;
@@ -68,7 +69,7 @@ pub struct RestInterface {
     pub certificate: watch::Receiver<Option<Arc<NodeCertificate>>>,
     /// The monitor in the keeper's options, and the one that an operator had set in its place.
     pub given: (Vec<String>, Option<AttachedMonitor>),
-    pub balancer_asked_at: watch::Sender<Option<Millis>>,
+    pub balancers: watch::Sender<BalancerLog>,
 }
 
 impl RestInterface {
@@ -88,7 +89,7 @@ impl RestInterface {
             is_about_to_stop: step
                 .as_ref()
                 .is_some_and(|step| ANNOUNCED_STOPS.iter().any(|stop| stop.name() == step.name)),
-            balancer_asked_at: self.balancer_asked_at.clone(),
+            balancers: self.balancers.clone(),
             observed_at: latest(&self.observed_at),
             now: clock::now(),
             granted: self.lease.is_granted() || self.lease.is_suspended(),
@@ -204,6 +205,9 @@ fn in_role(snapshot: &NodeSnapshot, role: RequestedRole, query: &QueryParameters
             agent::answer(snapshot, role.holds(snapshot, &wanted))
         }
         Ok(wanted) => {
+            if matches!(role, RequestedRole::Primary | RequestedRole::Leader) {
+                snapshot.balancers.send_modify(|log| log.record_health(snapshot.now));
+            }
             (status(role.holds(snapshot, &wanted)), Json(show::role(snapshot))).into_response()
         }
         // A load balancer treats this as a failed check, and the body explains the error.

@@ -15,8 +15,8 @@ pub use damage::DataDamage;
 pub use gauges::ReportGauge;
 pub use rank::MonitorRank;
 pub use readiness::{
-    FailedCondition, FailedLogin, ForeignSlot, HeldPasswords, NodeReadiness, NodeRepair,
-    ReadyCondition, RuleDigest, ServerFeatures, SlotKind,
+    BalancerChecks, CheckSeries, FailedCondition, FailedLogin, ForeignSlot, HeldPasswords,
+    NodeReadiness, NodeRepair, ReadyCondition, RuleDigest, ServerFeatures, SlotKind,
 };
 
 use crate::Timestamp;

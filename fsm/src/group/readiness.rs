@@ -31,6 +31,7 @@ impl<'a> GroupSnapshot<'a> {
                 node.port
             )));
         }
+        failed.extend(self.balancer_condition(id));
         if let Some((primary, theirs, own)) = self.features_beside_primary(id) {
             failed.extend(lacking_settings(&primary, theirs, own));
             failed.extend(lacking_rule(&primary, &theirs.rules, &own.rules));

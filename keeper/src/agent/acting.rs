@@ -263,7 +263,7 @@ impl KeeperAgent {
             planned_ms: now.since(self.action.since),
             backlog: self.node.server().replay().backlog,
             is_failed: self.failed(observed).is_some(),
-            balancer_asked_at: *self.channels.balancer_asked_at.borrow(),
+            balancer_asked_at: self.channels.balancers.borrow().agent_asked_at(),
         };
         self.action.delay.postpones(step, &situation, now)
     }

@@ -36,6 +36,7 @@ impl ScriptedLink {
         let (link_state, state) = watch::channel(LinkState::default());
         let (health, lease) = (watch::Sender::default(), LeaseGuard::default());
         let link = MonitorLink {
+            balancers: watch::Sender::default().subscribe(),
             client,
             identity,
             join: join.into(),

@@ -8,7 +8,7 @@ use hyper::ext::ReasonPhrase;
 
 /// `drain` keeps the sessions, and `down` closes them.
 pub(super) fn answer(snapshot: &NodeSnapshot, has_role: bool) -> Response {
-    snapshot.balancer_asked_at.send_replace(Some(snapshot.now));
+    snapshot.balancers.send_modify(|log| log.record_agent(snapshot.now));
     let words = if snapshot.is_unhealthy {
         "down"
     } else if has_role && !snapshot.is_about_to_stop {

@@ -10,6 +10,7 @@ use crate::link::state::LinkState;
 use crate::roles::KnownPasswords;
 use crate::state::attachment::MonitorAttachment;
 use fsm::Millis;
+use fsm::node::balancers::BalancerLog;
 use shared::goal::{Assignment, NodeGoal};
 use shared::ids::{Epoch, NodeId};
 use shared::lsn::Lsn;
@@ -56,7 +57,7 @@ pub(super) struct NodeSnapshot {
     pub(super) observed_at: Millis,
     pub(super) now: Millis,
     pub(super) is_about_to_stop: bool,
-    pub(super) balancer_asked_at: tokio::sync::watch::Sender<Option<Millis>>,
+    pub(super) balancers: tokio::sync::watch::Sender<BalancerLog>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -65,7 +65,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
     let link_state = LinkState { answer: Some(answer), at: Some(NOW), ..LinkState::default() };
     let report = NodeReport { state: goal_state, postgres, ..NodeReport::of_new_node("") };
     Ok(NodeSnapshot {
-        balancer_asked_at: tokio::sync::watch::Sender::default(),
+        balancers: tokio::sync::watch::Sender::default(),
         is_about_to_stop: false,
         certificate: None,
         id: OWN,
@@ -237,7 +237,7 @@ fn haproxy_is_notified_before_a_stop() -> Result<()> {
         let phrase = answer.extensions().get::<hyper::ext::ReasonPhrase>().context("no phrase")?;
         ensure!(
             phrase.as_bytes() == words.as_bytes()
-                && *snapshot.balancer_asked_at.borrow() == Some(NOW)
+                && snapshot.balancers.borrow().agent_asked_at() == Some(NOW)
         );
     }
     Ok(())

@@ -22,6 +22,7 @@ use crate::state::attachment::{self, MonitorAttachment};
 use crate::state::{KeeperState, StateDirectory};
 use crate::{clock, destroy, identity};
 use client::MonitorClient;
+use fsm::node::balancers::BalancerLog;
 use postgres::instance::ServerInstance;
 use postgres::storage::{FreeSpace, are_on_one_disk};
 use program::thread::OwnThread;
@@ -107,6 +108,7 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
         keeper: identity::process().to_owned(),
         outgoing: channels.outgoing.subscribe(),
         health: channels.health.clone(),
+        balancers: channels.balancers.subscribe(),
         link_state: tasks.link,
         lease: lease.clone(),
     };
@@ -175,7 +177,7 @@ fn connect(attachment: MonitorAttachment) -> (AgentChannels, TaskChannels) {
         ending: tasks.ending.subscribe(),
         reload: tasks.reload.subscribe(),
         application: tasks.application.subscribe(),
-        balancer_asked_at: watch::Sender::default(),
+        balancers: watch::Sender::new(BalancerLog::new(clock::now())),
     };
     (agent, tasks)
 }
@@ -196,7 +198,7 @@ fn rest_interface(
         report: channels.outgoing.subscribe(),
         observed_at: channels.observed_at.subscribe(),
         step: channels.step.subscribe(),
-        balancer_asked_at: channels.balancer_asked_at.clone(),
+        balancers: channels.balancers.clone(),
         postmaster: server.watch_postmaster(),
         health: channels.health.clone(),
         link_state: channels.link.clone(),

@@ -29,6 +29,8 @@ named! {
         AccessRules => "access-rules",
         /// It can read and write the archive.
         Archive => "archive",
+        /// A load balancer that checks other nodes also checks this one.
+        Balancer => "balancer",
     }
 }
 
@@ -81,7 +83,26 @@ pub struct NodeReadiness {
     /// The result of the application in its assignment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub application: Option<ApplicationReport>,
+    /// The checks of load balancers at its keeper. Older keepers omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub balancers: Option<BalancerChecks>,
 }
+
+/// When load balancers have checked a node, counted from the sending of the report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct BalancerChecks {
+    /// The agent checks of HAProxy.
+    pub agent: CheckSeries,
+    /// Other requests for the primary.
+    pub health: CheckSeries,
+}
+
+/// The milliseconds since the last check, or else since the keeper's start; and for how many milliseconds the checks had
+/// been regular then, or 0 if they have ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct CheckSeries(pub u64, pub u64);
 
 /// The newest passwords that a keeper has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
