@@ -11,6 +11,7 @@
 
 pub mod chaos;
 pub mod clients;
+pub mod faults;
 pub mod first_hour;
 pub mod fleet;
 pub mod harness;

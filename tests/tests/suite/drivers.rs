@@ -2,9 +2,15 @@
 
 use anyhow::{Result, ensure};
 use std::fs::{self, File};
+use tests::harness::ClusterBuilder;
 use tests::harness::TestCluster;
+use tests::harness::site::{NetworkSite, host_of};
 use tests::harness::wait::{DEADLINE, eventually};
+use tests::network::{PacketMatch, TestNetwork, WireQuality};
 use tokio::process::Command;
+
+/// `.ci/setup drivers` unpacks it.
+const CURRENT_PGJDBC: &str = "/opt/pgtandem-test/pgjdbc/postgresql.jar";
 
 /// Each program inserts the numbers from 1 on, and prints those that were acknowledged with the server's port.
 const PROGRAMS: [(&str, &str); 3] = [
@@ -66,4 +72,46 @@ async fn write_to_each_primary() -> Result<()> {
         );
     }
     cluster.verdict(workload).await.map(drop)
+}
+
+/// After a silent host, it has a millisecond for each further one, which is enough on loopback.
+#[test]
+#[ignore = "needs Java: make test-drivers"]
+fn a_current_pgjdbc_gets_past_a_silent_host() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let site =
+            NetworkSite::start(&network, TestCluster::builder(), 3, ClusterBuilder::on).await?;
+        let (cluster, workload) = (site.cluster(), site.workload().await?);
+        let dir = cluster.sandbox().dir("drivers")?;
+        let root = format!("--save-root={}/root.crt", dir.display());
+        let created =
+            cluster.pgtandem(&["app", "create", "jdbc", "--client", "jdbc", &root]).await?;
+        ensure!(created.code == 0, "{created:?}");
+        let old = cluster.primary().await?;
+        network.drop_packets(&[PacketMatch {
+            to: Some(host_of(old)?.address()),
+            ..PacketMatch::default()
+        }])?;
+        old.kill_all()?;
+        cluster.settled().await?;
+        let distance = WireQuality { delay_ms: 20, rate_kbit: None };
+        let wire = network.slow_link(host_of(cluster.primary().await?)?, distance)?;
+        let mut java = Command::new("java");
+        java.args(["-cp", CURRENT_PGJDBC, "JdbcRows.java", created.text("uri")]);
+        java.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/clients"));
+        let running = java.stdout(File::create(dir.join("rows"))?).kill_on_drop(true).spawn()?;
+        eventually("a row", DEADLINE, async || {
+            Ok(if fs::metadata(dir.join("rows"))?.len() > 0 {
+                Ok(())
+            } else {
+                Err("none".to_owned())
+            })
+        })
+        .await?;
+        drop((running, wire));
+        network.drop_packets(&[])?;
+        old.start_keeper()?;
+        cluster.verdict(workload).await.map(drop)
+    })
 }

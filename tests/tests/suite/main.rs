@@ -38,6 +38,7 @@ mod https;
 mod identity;
 mod in_force;
 mod kills;
+mod lasting_faults;
 mod logical_slots;
 mod lost_monitor;
 mod maintenance;

@@ -1,0 +1,87 @@
+//! Faults that stay, one at a time, on the README's cluster: `make faults`.
+//!
+//! A cell is a row of `table` at one place. It is judged by the application's clients while the fault lasts. Cells share
+//! a cluster until one fails, or leaves a fault that cannot be undone.
+
+mod cell;
+mod clients;
+mod host;
+mod inject;
+mod lab;
+pub mod page;
+mod table;
+
+pub use cell::{CellResult, FaultCell};
+
+use crate::network::TestNetwork;
+use anyhow::{Context as _, Result, anyhow, ensure};
+use lab::FaultLab;
+use std::collections::VecDeque;
+
+/// Each change of the primary leaves WAL on the small volumes.
+const CELLS_OF_A_CLUSTER: usize = 16;
+
+/// The cells whose name, such as `keeper-dead/primary`, contains one of these texts; without any, all.
+pub fn cells(only: &[String]) -> Vec<FaultCell> {
+    let all = table::ROWS
+        .iter()
+        .flat_map(|row| row.places.iter().map(move |place| FaultCell { row, place: *place }));
+    all.filter(|cell| only.is_empty() || only.iter().any(|text| cell.to_string().contains(text)))
+        .collect()
+}
+
+/// Runs the cells and prints each result. A failed cell keeps the directory of its cluster.
+pub fn run(cells: Vec<FaultCell>) -> Result<Vec<CellResult>> {
+    let (mut open, mut results) = (VecDeque::from(cells), Vec::new());
+    while !open.is_empty() {
+        // A thread stays in the network that it has entered.
+        let ended = std::thread::scope(|scope| {
+            scope.spawn(|| on_one_cluster(&mut open, &mut results)).join()
+        });
+        if let Err(error) = ended.map_err(|_| anyhow!("a panic"))? {
+            let result = CellResult::failed(open.pop_front().context("no cell")?, &error);
+            eprintln!("{result}");
+            results.push(result);
+        }
+    }
+    Ok(results)
+}
+
+/// Runs these cells as a test: each must pass, and `status` must name its cause.
+pub fn check(names: &[&str]) -> Result<()> {
+    let all = cells(&[]);
+    let named = |name: &&str| all.iter().find(|cell| cell.to_string() == *name).copied();
+    for result in run(names.iter().map(named).collect::<Option<_>>().context("an unknown cell")?)? {
+        ensure!(result.failure.is_none(), "{result}");
+        ensure!(result.cause.is_some() || result.cell.row.causes.is_empty(), "{result}");
+    }
+    Ok(())
+}
+
+/// An error is that of the first open cell.
+fn on_one_cluster(open: &mut VecDeque<FaultCell>, results: &mut Vec<CellResult>) -> Result<()> {
+    let network = TestNetwork::new()?;
+    let has_slow_drives = open.front().is_some_and(|cell| cell.row.needs_slow_drives());
+    network.block_on(Box::pin(async {
+        let mut lab = FaultLab::start(&network, has_slow_drives).await?;
+        for _ in 0..CELLS_OF_A_CLUSTER {
+            let Some(cell) =
+                open.pop_front_if(|cell| cell.row.needs_slow_drives() == has_slow_drives)
+            else {
+                break;
+            };
+            let result = cell.run(&mut lab).await;
+            eprintln!("{result}");
+            let has_failed = result.failure.is_some();
+            results.push(result);
+            if has_failed {
+                return Ok(());
+            }
+            if !cell.row.can_end() {
+                break;
+            }
+        }
+        lab.has_passed = true;
+        Ok(())
+    }))
+}

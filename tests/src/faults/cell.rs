@@ -1,0 +1,193 @@
+//! One fault at one place, and its verdict.
+
+use super::clients::{KEYS, LedgerClient};
+use super::lab::{FaultLab, until_ok};
+use super::table::{FaultPlace, FaultRow};
+use crate::harness::sql::SqlSession;
+use crate::harness::wait::eventually_every;
+use anyhow::{Context as _, Result, ensure};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+/// Three times the default `node-timeout`. Each fault stays at least so long.
+pub(super) const PROMISE: Duration = Duration::from_secs(9);
+/// After this time, a cluster without writes counts as needing a person.
+const LIMIT: Duration = Duration::from_secs(30);
+const STATUS_PAUSE: Duration = Duration::from_millis(500);
+const MOST_CHANGES: u64 = 2;
+
+/// A fault at a place.
+#[derive(Clone, Copy, Debug)]
+pub struct FaultCell {
+    pub(super) row: &'static FaultRow,
+    pub(super) place: FaultPlace,
+}
+
+/// What was observed in a cell.
+#[derive(Clone, Debug)]
+pub struct CellResult {
+    pub(super) cell: FaultCell,
+    /// The longest time without a commit, behind HAProxy and with all hosts.
+    pub(super) outages: [Duration; 2],
+    /// Of the primary, while the fault lasted.
+    pub(super) changes: u64,
+    /// The first line of `status` that named the cause.
+    pub(super) cause: Option<String>,
+    /// Why it has failed.
+    pub failure: Option<String>,
+}
+
+/// The hosts of a cell, by their index.
+struct CellHosts {
+    faulty: Vec<usize>,
+    leader: usize,
+    /// Where the operator is.
+    observer: usize,
+}
+
+impl FaultCell {
+    pub(super) async fn run(self, lab: &mut FaultLab<'_>) -> CellResult {
+        let mut result = CellResult::new(self);
+        result.failure =
+            self.measure(lab, &mut result).await.err().map(|error| format!("{error:#}"));
+        result
+    }
+
+    fn hosts(self, primary: usize) -> CellHosts {
+        let (standby, observer) = ((primary + 1) % 3, (primary + 2) % 3);
+        let (faulty, leader) = match self.place {
+            FaultPlace::Primary => (vec![primary], observer),
+            FaultPlace::Standby => (vec![standby], observer),
+            FaultPlace::Leader => (vec![standby], standby),
+            FaultPlace::Both => (vec![primary], primary),
+            FaultPlace::Everywhere => (vec![primary, standby, observer], observer),
+        };
+        CellHosts { faulty, leader, observer }
+    }
+
+    async fn measure(self, lab: &mut FaultLab<'_>, result: &mut CellResult) -> Result<()> {
+        let before = lab.settled().await?;
+        let primary = lab.primary_in(&before)?;
+        let CellHosts { faulty, leader, observer } = self.hosts(primary);
+        lab.lead_from(leader).await?;
+        let clients = LedgerClient::start_both(lab, primary);
+        let started = Instant::now();
+        until_ok("a healthy start", async || {
+            // A warning of the previous cell must not count for this one.
+            let stale = self.cause_in(&lab.host(observer)?.pgtandem(&["status"]).await?);
+            ensure!(stale.is_none(), "{stale:?}");
+            both_commit(&clients, started)
+        })
+        .await?;
+        let began = Instant::now();
+        for fault in self.row.faults {
+            lab.inject(*fault, &faulty).await?;
+        }
+        let watched = self.watch(lab, observer, (&clients, began + PROMISE), result);
+        let (watched, decided) = tokio::join!(watched, self.monitors_decide(lab, observer));
+        result.outages = clients.each_ref().map(|client| client.outage_since(began));
+        watched.and(decided)?;
+        result.changes = until_ok("a status", async || lab.status(observer).await).await?.epoch.0
+            - before.epoch.0;
+        ensure!(result.changes <= MOST_CHANGES, "the primary changed {} times", result.changes);
+        if self.row.can_end() {
+            lab.repair().await?;
+            lab.settled().await.context("after the end of the fault")?;
+        }
+        no_commit_is_lost(lab, observer, &clients).await
+    }
+
+    /// Reads `status` until it and both clients show writes after the given time.
+    async fn watch(
+        self,
+        lab: &FaultLab<'_>,
+        observer: usize,
+        (clients, since): (&[LedgerClient; 2], Instant),
+        result: &mut CellResult,
+    ) -> Result<()> {
+        let log = lab.sandbox.root().join(format!("{}.status", self.to_string().replace('/', ".")));
+        eventually_every(STATUS_PAUSE, "writes", LIMIT, async || {
+            let status = lab.host(observer)?.pgtandem(&["status"]).await;
+            result.cause = result.cause.take().or_else(|| self.cause_in(status.as_ref().ok()?));
+            let status = status.unwrap_or_else(|error| format!("{error:#}"));
+            std::fs::write(&log, &status)?;
+            Ok(match both_commit(clients, since) {
+                Ok(()) if status.contains("takes writes") => Ok(()),
+                Ok(()) => Err(format!("the clients commit, but status says otherwise\n{status}")),
+                Err(error) => Err(format!("{error}\n{status}")),
+            })
+        })
+        .await
+    }
+
+    /// Clients do not notice monitors that cannot decide, so a change has to be stored.
+    async fn monitors_decide(self, lab: &FaultLab<'_>, observer: usize) -> Result<()> {
+        if self.place != FaultPlace::Leader {
+            return Ok(());
+        }
+        let host = lab.host(observer)?;
+        for priority in ["51", "50"] {
+            let change = ["set", "node", &host.node_name(), "candidate-priority", priority];
+            until_ok("a decision of the monitors", async || host.pgtandem(&change).await).await?;
+        }
+        Ok(())
+    }
+
+    fn cause_in(self, status: &str) -> Option<String> {
+        let names_it = |line: &&str| self.row.causes.iter().any(|cause| line.contains(cause));
+        status.lines().find(names_it).map(ToOwned::to_owned)
+    }
+}
+
+fn both_commit(clients: &[LedgerClient; 2], since: Instant) -> Result<()> {
+    for (client, route) in clients.iter().zip(["behind HAProxy", "with all hosts"]) {
+        ensure!(client.has_committed_since(since), "no commit of the client {route}");
+    }
+    Ok(())
+}
+
+async fn no_commit_is_lost(
+    lab: &FaultLab<'_>,
+    observer: usize,
+    clients: &[LedgerClient; 2],
+) -> Result<()> {
+    let acknowledged: Vec<_> = clients.iter().flat_map(LedgerClient::keys).collect();
+    let stored = until_ok("the rows of the primary", async || {
+        let primary = lab.host(lab.primary_in(&lab.status(observer).await?)?)?;
+        let address = lab.names.get(&primary.dns_name()).context("no address")?;
+        SqlSession::connect((address, 5432).into()).await?.column::<i64>(KEYS).await
+    });
+    let stored = BTreeSet::from_iter(stored.await?);
+    let lost = acknowledged.iter().filter(|key| !stored.contains(key)).count();
+    ensure!(lost == 0, "{lost} acknowledged commits are lost");
+    Ok(())
+}
+
+impl CellResult {
+    fn new(cell: FaultCell) -> Self {
+        Self { cell, outages: Default::default(), changes: 0, cause: None, failure: None }
+    }
+
+    pub(super) fn failed(cell: FaultCell, error: &anyhow::Error) -> Self {
+        Self { failure: Some(format!("{error:#}")), ..Self::new(cell) }
+    }
+}
+
+impl fmt::Display for FaultCell {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.row.name, self.place.name())
+    }
+}
+
+impl fmt::Display for CellResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self { cell, changes, .. }, [held, direct]) =
+            (self, self.outages.map(|it| it.as_secs_f64()));
+        write!(f, "{cell}: HAProxy {held:.1} s, all hosts {direct:.1} s, changes {changes}; ")?;
+        match &self.failure {
+            Some(failure) => write!(f, "FAILED: {failure}"),
+            None => f.write_str(self.cause.as_deref().unwrap_or("status names no cause")),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The README's cluster, with host names and default timers, and HAProxy on a fourth host.
+
+use super::host::{LabHost, pgtandem, use_name_servers};
+use super::inject::ActiveFaults;
+use crate::harness::process::{TestDaemon, command};
+use crate::harness::sandbox::Sandbox;
+use crate::harness::verdict::states;
+use crate::harness::wait::{DEADLINE, eventually_every};
+use crate::network::{NameServers, NetworkHost, TestNetwork};
+use anyhow::{Context as _, Result, ensure};
+use shared::api::{GroupStatus, MonitorList};
+use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Each attempt starts a program.
+const POLL: Duration = Duration::from_millis(250);
+
+#[derive(Debug)]
+pub(super) struct FaultLab<'a> {
+    pub network: &'a TestNetwork,
+    pub sandbox: Sandbox,
+    pub names: NameServers,
+    pub hosts: Vec<LabHost>,
+    pub balancer: Arc<NetworkHost>,
+    pub haproxy: Option<TestDaemon>,
+    pub active: ActiveFaults,
+    /// Its directory is not needed any more.
+    pub has_passed: bool,
+}
+
+impl<'a> FaultLab<'a> {
+    pub(super) async fn start(network: &'a TestNetwork, has_slow_drives: bool) -> Result<Self> {
+        let (sandbox, names) = (Sandbox::new()?, NameServers::start(network).await?);
+        fs::write(sandbox.root().join("resolv.conf"), NameServers::resolv_conf())?;
+        let hosts = (1..=3).map(|number| LabHost::new(network, &sandbox, number, has_slow_drives));
+        let (hosts, balancer) = (hosts.collect::<Result<_>>()?, network.host("balancer")?);
+        let active = ActiveFaults::default();
+        let mut lab = Self {
+            network,
+            sandbox,
+            names,
+            hosts,
+            balancer,
+            haproxy: None,
+            active,
+            has_passed: false,
+        };
+        lab.start_hosts().await?;
+        lab.admit_application().await?;
+        Ok(lab)
+    }
+
+    pub(super) fn host(&self, index: usize) -> Result<&LabHost> {
+        self.hosts.get(index).context("no such host")
+    }
+
+    /// The status as one host has it.
+    pub(super) async fn status(&self, at: usize) -> Result<GroupStatus> {
+        Ok(serde_json::from_str(&self.host(at)?.pgtandem(&["status", "--json"]).await?)?)
+    }
+
+    pub(super) fn primary_in(&self, status: &GroupStatus) -> Result<usize> {
+        let name = status.primary.as_ref().context("no primary")?;
+        self.hosts
+            .iter()
+            .position(|host| host.node_name() == name.as_str())
+            .context("an unknown primary")
+    }
+
+    /// Waits until all nodes and monitors work.
+    pub(super) async fn settled(&self) -> Result<GroupStatus> {
+        let nodes: Vec<_> = self.hosts.iter().map(LabHost::node_name).collect();
+        until_ok("a settled cluster", async || {
+            let status = self.status(0).await?;
+            let unsettled = states::unsettled(&status, &nodes);
+            ensure!(unsettled.is_empty(), "{}", unsettled.join("; "));
+            let list: MonitorList =
+                serde_json::from_str(&self.host(0)?.pgtandem(&["monitors", "--json"]).await?)?;
+            let has_keepers = list.monitors.iter().all(|it| it.keepers == Some(nodes.len()));
+            ensure!(list.tolerates > 0 && has_keepers && list.warnings.is_empty(), "{list:?}");
+            Ok(status)
+        })
+        .await
+    }
+
+    pub(super) async fn lead_from(&self, index: usize) -> Result<()> {
+        let host = self.host(index)?;
+        let name = format!("mon{}", host.number);
+        until_ok("a transfer", async || {
+            host.pgtandem(&["monitors", "transfer", "--to", &name]).await.map(drop)
+        })
+        .await
+    }
+
+    async fn start_hosts(&mut self) -> Result<()> {
+        let file = format!("{}/cluster.toml", self.sandbox.root().display());
+        let names: Vec<_> = self.hosts.iter().map(LabHost::dns_name).collect();
+        pgtandem(&["setup", "new", &file, "--hosts", &names.join(","), "--balancer", "db.test"])
+            .await?;
+        for host in &self.hosts {
+            self.names.set(&host.dns_name(), host.machine.address());
+            host.configure(&file).await?;
+            host.mount(&self.sandbox).await?;
+        }
+        self.hosts.iter_mut().try_for_each(|host| host.start(&self.sandbox))
+    }
+
+    async fn admit_application(&mut self) -> Result<()> {
+        let primary = self.host(self.primary_in(&self.settled().await?)?)?;
+        primary.pgtandem(&["hba", "add", "host all all 10.0.0.0/24 trust"]).await?;
+        let (sql, root) =
+            (until_ok("a session", async || primary.sql().await).await?, self.sandbox.root());
+        sql.run(&format!("create tablespace space location '{}/space/own'", root.display()))
+            .await?;
+        sql.run(super::clients::TABLES).await?;
+        fs::write(root.join("haproxy.cfg"), primary.pgtandem(&["haproxy"]).await?)?;
+        use_name_servers(&self.balancer, &self.sandbox).await?;
+        let mut haproxy = command("/usr/sbin/haproxy".as_ref());
+        haproxy.args(["-W", "-db", "-f"]).arg(root.join("haproxy.cfg"));
+        self.haproxy =
+            Some(self.balancer.start("haproxy", &haproxy, &self.sandbox.log("haproxy"))?);
+        Ok(())
+    }
+}
+
+impl Drop for FaultLab<'_> {
+    fn drop(&mut self) {
+        // Processes that wait for a disk cannot be killed.
+        drop(self.release_disks());
+        self.active = ActiveFaults::default();
+        self.sandbox.end_processes();
+        for host in &mut self.hosts {
+            // It may be off already.
+            drop(host.machine.power_off());
+            host.programs.values_mut().for_each(|daemon| drop(daemon.take_in()));
+            host.save_log(&self.sandbox.log(&format!("postgres{}", host.number)));
+        }
+        drop(self.balancer.power_off());
+        drop(self.haproxy.as_mut().map(TestDaemon::take_in));
+        self.hosts.clear();
+        if self.has_passed && std::env::var_os("KEEP_TEST_DIRS").is_none() {
+            self.sandbox.remove();
+        } else {
+            eprintln!("left for a look: {}", self.sandbox.root().display());
+        }
+    }
+}
+
+/// Repeats an attempt until it succeeds.
+pub(super) async fn until_ok<T>(
+    what: &str,
+    mut attempt: impl AsyncFnMut() -> Result<T>,
+) -> Result<T> {
+    eventually_every(POLL, what, DEADLINE, async || {
+        Ok(attempt().await.map_err(|error| format!("{error:#}")))
+    })
+    .await
+}

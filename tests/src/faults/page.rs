@@ -1,0 +1,59 @@
+//! The page of the manual.
+
+use super::CellResult;
+use super::cell::PROMISE;
+
+/// Where it is.
+pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/faults.md");
+
+const HEAD: &str = "# Lasting faults
+
+`make faults` writes this page. It causes one fault at a time, and measures while the fault stays.
+`make faults ONLY=keeper-dead/primary,port` runs the cells with these texts in their names, and writes no page.
+
+The cluster is that of the README: three hosts with a keeper and a monitor each, HTTPS, host names and default timers.
+One client writes through HAProxy, which runs on a fourth host, and one has all hosts in its connection string. Each
+commits 20 times a second, keeps its session like a pool, and has no time limit for statements.
+
+| column | meaning |
+|---|---|
+| at | the host of the `primary`, of a `standby`, of the `leader` of the monitors and a standby, of `both` primary and leader, or `all` hosts |
+| HAProxy, all hosts | the longest time without a commit of that client; bold if it is above three times `node-timeout` |
+| changes | how often the primary changed |
+| cause | whether `pgtandem status` named what had failed; a dash if there is nothing to repair |
+
+Each fault stays for at least 9 s. A cell fails if a commit is lost, writes are not back after 30 s, the primary changes
+more than twice, or the monitors store no decision. It also fails if the cluster does not recover after a fault that
+can be undone.
+";
+
+/// The whole page.
+pub fn render(results: &[CellResult]) -> String {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let failed = results.iter().filter(|result| result.failure.is_some()).count();
+    format!(
+        "{HEAD}\n## Results\n\n{} cells, of which {failed} failed. Debug builds, with all hosts on one machine with {cores} cores.\n\n\
+         | name | fault | at | HAProxy | all hosts | changes | cause |\n|---|---|---|--:|--:|--:|---|\n{}",
+        results.len(),
+        results.iter().map(line).collect::<String>()
+    )
+}
+
+fn line(result: &CellResult) -> String {
+    let (row, place) = (result.cell.row, result.cell.place.name());
+    let [held, direct] = result.outages.map(|outage| {
+        let mark = if outage > PROMISE { "**" } else { "" };
+        format!("{mark}{:.1} s{mark}", outage.as_secs_f64())
+    });
+    let changes =
+        if result.failure.is_some() { "**failed**".to_owned() } else { result.changes.to_string() };
+    let cause = match result.cause {
+        Some(_) => "yes",
+        None if row.causes.is_empty() => "-",
+        None => "no",
+    };
+    format!(
+        "| `{}` | {} | {place} | {held} | {direct} | {changes} | {cause} |\n",
+        row.name, row.text
+    )
+}

@@ -1,0 +1,134 @@
+//! The faults, and where each one is tried.
+
+use super::host::HostDisk::{Data, State, Store, Tablespace, Wal};
+use super::host::HostProgram::{Keeper, Monitor};
+use super::inject::LastingFault::{
+    self, Drop, Freeze, FreezeServer, Full, Hang, Kill, KillServer, NewAddress, NoFiles, Port,
+    PowerOff, ReadOnly, Reload, Resolvers, SlowDisks, SwitchAway, Unchecked, Wire,
+};
+use super::inject::PacketWay::{In, Out};
+use crate::network::WireQuality;
+use FaultPlace::{Both, Everywhere, Leader, Primary, Standby};
+use std::time::Duration;
+
+/// The host that has the fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FaultPlace {
+    /// That of the primary, whose monitor follows.
+    Primary,
+    /// That of a standby, whose monitor follows.
+    Standby,
+    /// That of the leading monitor, and of a standby.
+    Leader,
+    /// That of the primary and the leading monitor.
+    Both,
+    Everywhere,
+}
+
+impl FaultPlace {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Primary => "primary",
+            Standby => "standby",
+            Leader => "leader",
+            Both => "both",
+            Everywhere => "all",
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct FaultRow {
+    pub name: &'static str,
+    pub text: &'static str,
+    pub places: &'static [FaultPlace],
+    pub faults: &'static [LastingFault],
+    /// `status` names the cause with one of these texts. Empty: there is nothing to repair.
+    pub causes: &'static [&'static str],
+}
+
+impl FaultRow {
+    pub(super) fn needs_slow_drives(&self) -> bool {
+        self.faults.iter().any(|fault| matches!(fault, SlowDisks(_)))
+    }
+
+    /// Whether the cluster can be used again.
+    pub(super) fn can_end(&self) -> bool {
+        !self.faults.iter().any(|fault| matches!(fault, ReadOnly(_) | NewAddress))
+    }
+}
+
+const ALL: &[FaultPlace] = &[Primary, Standby, Leader, Both];
+const NODES: &[FaultPlace] = &[Primary, Standby];
+/// The leader's host also shows the effect on a standby.
+const DECIDING: &[FaultPlace] = &[Primary, Leader];
+const PRIMARY: &[FaultPlace] = &[Primary];
+const LEADER: &[FaultPlace] = &[Leader];
+const EVERYWHERE: &[FaultPlace] = &[Everywhere];
+
+const GONE: &[&str] = &["is down", "not report"];
+const MTU: &[&str] = &["MTU"];
+const STREAM: &[&str] = &["cannot log in", "no answer from", "firewall", "cannot reach"];
+const MONITOR: &[&str] = &["monitor mon"];
+const RESOLVER: &[&str] = &["name servers"];
+const SERVER: &[&str] = &["PostgreSQL", "postgres"];
+const FULL: &[&str] = &["full", "No space", " free"];
+const DISK: &[&str] = &["disk", "storage", "Read-only", "cannot write"];
+
+const fn row(
+    name: &'static str,
+    text: &'static str,
+    places: &'static [FaultPlace],
+    faults: &'static [LastingFault],
+    causes: &'static [&'static str],
+) -> FaultRow {
+    FaultRow { name, text, places, faults, causes }
+}
+
+#[rustfmt::skip]
+pub(super) const ROWS: &[FaultRow] = &[
+    row("host-off", "the host loses power", ALL, &[PowerOff], GONE),
+    row("host-off-after-reload", "the same, just after a reload of HAProxy", PRIMARY, &[Reload, PowerOff], GONE),
+    row("cut-off", "no packets to and from the other hosts", ALL, &[Drop(In, 0), Drop(Out, 0)], GONE),
+    row("deaf", "no packets from the other hosts", DECIDING, &[Drop(In, 0)], GONE),
+    row("mute", "no packets to the other hosts", DECIDING, &[Drop(Out, 0)], GONE),
+    row("large-packets", "no packets above 1,400 bytes to and from the other hosts", ALL, &[Drop(In, 1400), Drop(Out, 1400)], MTU),
+    row("large-packets-in", "the same, only from them", DECIDING, &[Drop(In, 1400)], MTU),
+    row("large-packets-out", "the same, only to them", DECIDING, &[Drop(Out, 1400)], MTU),
+    row("port-5432", "port 5432 is blocked for the other hosts", NODES, &[Port(In, 5432)], STREAM),
+    row("port-5432-out", "port 5432 of the other hosts is blocked", &[Standby], &[Port(Out, 5432)], STREAM),
+    row("port-7432", "port 7432 is blocked for the other hosts", DECIDING, &[Port(In, 7432)], MONITOR),
+    row("port-7432-out", "port 7432 of the other hosts is blocked", DECIDING, &[Port(Out, 7432)], MONITOR),
+    row("port-8008", "port 8008 is blocked, also for HAProxy", NODES, &[Port(In, 8008), Unchecked], &["load balancer", "HAProxy"]),
+    row("delay", "round trips take 80 ms", DECIDING, &[Wire(WireQuality { delay_ms: 40, rate_kbit: None })], &[]),
+    row("thin-link", "the link has 2 Mbit/s", DECIDING, &[Wire(WireQuality { delay_ms: 0, rate_kbit: Some(2000) })], &[]),
+    row("network-away", "the switch is away for 2.5 s", EVERYWHERE, &[SwitchAway(Duration::from_millis(2500))], &[]),
+    row("first-resolver", "the first name server is dead, and the host loses power", &[Primary, Both], &[Resolvers(1), PowerOff], RESOLVER),
+    row("all-resolvers", "both name servers are dead, and the host loses power", &[Both], &[Resolvers(2), PowerOff], RESOLVER),
+    row("keeper-dead", "the keeper is dead", NODES, &[Kill(Keeper)], GONE),
+    row("keeper-frozen", "the keeper is frozen", NODES, &[Freeze(Keeper)], GONE),
+    row("keeper-without-files", "the keeper can open no file or socket", PRIMARY, &[NoFiles(Keeper)], &["open files"]),
+    row("postgres-dead", "PostgreSQL is dead, and cannot start", NODES, &[KillServer(Keeper)], SERVER),
+    row("postgres-frozen", "PostgreSQL is frozen", NODES, &[FreezeServer(Keeper)], SERVER),
+    row("monitor-dead", "the monitor is dead", LEADER, &[Kill(Monitor)], MONITOR),
+    row("monitor-frozen", "the monitor is frozen", LEADER, &[Freeze(Monitor)], MONITOR),
+    row("monitor-without-files", "the monitor can open no file or socket", LEADER, &[NoFiles(Monitor)], MONITOR),
+    row("store-dead", "the monitor's database is dead, and cannot start", LEADER, &[KillServer(Monitor)], MONITOR),
+    row("store-frozen", "the monitor's database is frozen", LEADER, &[FreezeServer(Monitor)], MONITOR),
+    row("store-hangs", "the monitor's disk hangs", LEADER, &[Hang(Store)], MONITOR),
+    row("store-full", "the monitor's disk is full", LEADER, &[Full(Store)], MONITOR),
+    row("data-full", "the disk of the data is full", NODES, &[Full(Data)], FULL),
+    row("wal-full", "the disk of the WAL is full", PRIMARY, &[Full(Wal)], FULL),
+    row("state-full", "the disk of the keeper's state is full", NODES, &[Full(State)], FULL),
+    row("tablespace-full", "the disk of a tablespace is full", PRIMARY, &[Full(Tablespace)], FULL),
+    row("data-hangs", "the disk of the data hangs", PRIMARY, &[Hang(Data)], DISK),
+    row("wal-hangs", "the disk of the WAL hangs", NODES, &[Hang(Wal)], DISK),
+    row("state-hangs", "the disk of the keeper's state hangs", PRIMARY, &[Hang(State)], DISK),
+    row("tablespace-hangs", "the disk of a tablespace hangs", PRIMARY, &[Hang(Tablespace)], DISK),
+    row("data-read-only", "the disk of the data is read-only", PRIMARY, &[ReadOnly(Data)], DISK),
+    row("wal-read-only", "the disk of the WAL is read-only", PRIMARY, &[ReadOnly(Wal)], DISK),
+    row("tablespace-read-only", "the disk of a tablespace is read-only", PRIMARY, &[ReadOnly(Tablespace)], DISK),
+    row("store-read-only", "the monitor's disk is read-only", LEADER, &[ReadOnly(Store)], MONITOR),
+    row("new-address", "the name gets another address", NODES, &[NewAddress], &["address", "load balancer"]),
+    row("disks-slow", "each flush takes 1.2 s", &[Primary, Everywhere], &[SlowDisks(Duration::from_millis(1200))], DISK),
+];

@@ -1,0 +1,69 @@
+//! Single cells of `make faults`: the application writes again while the fault stays, and `status` names the cause.
+
+use anyhow::Result;
+use tests::faults::check;
+
+#[test]
+fn the_port_of_the_primary_is_blocked() -> Result<()> {
+    check(&["port-5432/primary"])
+}
+
+#[test]
+fn the_keeper_of_the_primary_stays_dead() -> Result<()> {
+    check(&["keeper-dead/primary"])
+}
+
+#[test]
+fn the_name_of_the_primary_gets_another_address() -> Result<()> {
+    check(&["new-address/primary"])
+}
+
+#[test]
+fn a_tablespace_turns_read_only() -> Result<()> {
+    check(&["tablespace-read-only/primary"])
+}
+
+#[test]
+fn the_state_directory_is_full() -> Result<()> {
+    check(&["state-full/standby", "state-full/primary"])
+}
+
+#[test]
+fn all_disks_are_slow() -> Result<()> {
+    check(&["disks-slow/all"])
+}
+
+#[test]
+fn the_network_is_away_for_some_seconds() -> Result<()> {
+    check(&["network-away/all"])
+}
+
+#[test]
+fn a_failover_needs_no_first_resolver() -> Result<()> {
+    check(&["first-resolver/primary"])
+}
+
+#[test]
+fn a_failover_needs_no_resolver() -> Result<()> {
+    check(&["all-resolvers/both"])
+}
+
+#[test]
+fn the_leading_monitor_loses_large_packets() -> Result<()> {
+    check(&["large-packets/leader"])
+}
+
+#[test]
+fn haproxy_does_not_check_a_standby() -> Result<()> {
+    check(&["port-8008/standby"])
+}
+
+#[test]
+fn haproxy_does_not_check_the_primary() -> Result<()> {
+    check(&["port-8008/primary"])
+}
+
+#[test]
+fn a_host_is_lost_after_a_reload_of_haproxy() -> Result<()> {
+    check(&["host-off-after-reload/primary"])
+}
