@@ -47,7 +47,17 @@ impl TestNetwork {
     pub fn new() -> Result<Self> {
         let space = HostSpace::new().context("cannot make a network: this needs root")?;
         space.run(&["ip", "link", "set", "lo", "up"])?;
-        space.run(&["ip", "link", "add", "br0", "type", "bridge"])?;
+        // Otherwise it has the Ethernet address of one of its ports, and loses it with that host.
+        space.run(&[
+            "ip",
+            "link",
+            "add",
+            "br0",
+            "address",
+            "02:00:00:00:00:01",
+            "type",
+            "bridge",
+        ])?;
         space.run(&["ip", "addr", "add", &format!("{}/24", address(SWITCH)), "dev", "br0"])?;
         space.run(&["ip", "link", "set", "br0", "up"])?;
         let filters = Arc::new(Mutex::new(LinkFilters::default()));
