@@ -6,8 +6,10 @@
 //!
 //! The monitor's modules are in layers, and each uses only the earlier ones: [`group`] (the state of a group and what
 //! follows from it), [`recovery`] (rebuilding a lost record), [`rules`] (the state machine), [`explain`]
-//! (explanations for operators), [`requests`] (operators' requests), [`whatif`] (predictions).
+//! (explanations for operators), [`requests`] (operators' requests), [`advice`] (both, as operators read them),
+//! [`whatif`] (predictions).
 
+pub mod advice;
 pub mod backups;
 pub mod explain;
 pub mod group;

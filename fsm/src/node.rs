@@ -1,6 +1,7 @@
 //! The keeper's decisions: the next step on its node, and whether a primary can continue to serve.
 
 pub mod archive;
+pub mod balancer;
 pub mod consent;
 pub mod continuity;
 pub mod crashes;

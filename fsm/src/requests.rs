@@ -304,7 +304,8 @@ impl RequestContext<'_> {
         }
         self.free()?;
         let can_drain = |id: NodeId| !self.group.is_dead(id) && self.is_whole(id);
-        let drain = record.primary.is_some_and(can_drain);
+        let without_primary = self.skips_drain(kind);
+        let drain = record.primary.is_some_and(can_drain) && !without_primary;
         if !drain {
             self.could_elect(target)?;
         } else if let Some((id, node)) = target {
@@ -317,11 +318,22 @@ impl RequestContext<'_> {
             begin_draining(record, kind.name(), target)
         } else {
             let election = ElectionState::because(kind.name());
-            begin(record, ElectionState { preferred: target, ..election })
+            begin(record, ElectionState { preferred: target, without_primary, ..election })
         };
         let to = target.map(|id| format!(" to {}", next.name_of(id))).unwrap_or_default();
         let note = self.phase_note(&next, format!("the operator asked for a {}{to}", noun(kind)));
         Ok(self.accepted(next, kind, target, note))
+    }
+
+    /// Whether the others elect at once. A failover stops the primary in order only if that is sure to be quick.
+    fn skips_drain(&self, kind: OperationKind) -> bool {
+        let group = &self.group;
+        let is_urgent = if kind == OperationKind::Failover {
+            group.is_primary_in_doubt() || !self.can_hand_over()
+        } else {
+            group.service_fault().is_some()
+        };
+        is_urgent && group.prompt_successors().is_some()
     }
 
     /// Whether the primary has all of its data.

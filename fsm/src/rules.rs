@@ -29,7 +29,7 @@ use RulePhases::{Always, Any, In, Quarantine};
 use serde::Serialize;
 use shared::event::EventKind;
 use shared::ids::NodeId;
-use shared::report::NodeReport;
+use shared::report::{NodePort, NodeReport};
 use std::cell::OnceCell;
 
 /// One rule of the group state machine.
@@ -134,8 +134,8 @@ impl<'a> RuleContext<'a> {
         let choice = self.choice.get_or_init(|| {
             let record = self.group.record;
             let mut election = record.phase.election().filter(|it| !it.drains())?.clone();
-            if let GroupPhase::Forwarding { candidate, .. } = &record.phase
-                && self.group.report(*candidate).is_some_and(|report| report.failed.is_some())
+            if let GroupPhase::Forwarding { candidate, source, .. } = &record.phase
+                && self.cannot_fetch(*candidate, *source)
             {
                 election.cannot_fetch.insert(*candidate);
             }
@@ -143,6 +143,13 @@ impl<'a> RuleContext<'a> {
             Some((election, choice))
         });
         choice.as_ref()
+    }
+
+    fn cannot_fetch(&self, candidate: NodeId, source: NodeId) -> bool {
+        let group = &self.group;
+        let is_cut = group.connects(candidate, source, NodePort::Postgres) == Some(false)
+            && self.phase_ms() >= group.timers.node_timeout_ms;
+        is_cut || group.report(candidate).is_some_and(|report| report.failed.is_some())
     }
 
     /// How long the group has been in its phase, as far as this monitor has observed it.
@@ -364,6 +371,14 @@ pub const RULES: &[GroupRule] = &[
         fire: serving::primary_cannot_run,
     },
     GroupRule {
+        name: "primary-cannot-serve",
+        phase: In(&[Serving]),
+        effect: Decides,
+        conditions: "clients cannot reach the primary, or it gets no commit acknowledged; and the others would do better",
+        next: "electing, without the old primary if possible",
+        fire: serving::primary_cannot_serve,
+    },
+    GroupRule {
         name: "primary-hands-over",
         phase: In(&[Serving]),
         effect: Decides,
@@ -431,7 +446,7 @@ pub const RULES: &[GroupRule] = &[
         name: "drain-given-up",
         phase: In(&[Electing]),
         effect: Decides,
-        conditions: "the draining primary is dead, or the drain timeout is over",
+        conditions: "the draining primary is dead, or its keeper is silent and the others could elect, or the drain timeout is over",
         next: "electing, sealing the standbys",
         fire: primary_change::drain_given_up,
     },

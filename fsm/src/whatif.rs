@@ -19,7 +19,7 @@ use crate::group::GroupSnapshot;
 use crate::group::eligibility::NodeJob;
 use crate::group::ranking::{chance_for, rank};
 use crate::group::record::{ElectionState, GroupPhase};
-use crate::requests::{self, RequestReply};
+use crate::requests::RequestReply;
 use shared::api::{
     ApiError, OperationOutcome, OperationResult, OperatorAction, PredictedOutcome, Prediction,
 };
@@ -53,7 +53,7 @@ pub fn wal_at_risk(group: &GroupSnapshot<'_>) -> Option<u64> {
 
 /// Predicts the result of a request: the same refusal as for the request itself, or what would happen.
 pub fn ask(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Result<Prediction, ApiError> {
-    let (decision, result) = match requests::apply(group, action)? {
+    let (decision, result) = match crate::advice::apply(group, action)? {
         RequestReply::Already(result) => return Ok(unchanged(group, result.reason)),
         RequestReply::Decided(decision, result) => (decision, result),
     };

@@ -1,16 +1,17 @@
-//! Every command that an explanation or a refusal names can be used in that state.
+//! Every command that `status`, `check`, `explain` or a refusal names can be used in that state.
 
-use crate::decisions::walks;
 use crate::group::{ask, done, healthy, name, primary, standbys};
 use crate::writes_go_on::{kill, pass};
 use fsm::Millis;
-use fsm::explain::explain;
+use fsm::advice::{apply, explain, readiness, status};
 use fsm::group::GroupPhase;
 use fsm::group::GroupSnapshot;
 use fsm::group::view::ProbeResult;
 use shared::api::{ApiError, OperationOutcome, OperatorAction};
 use shared::ids::{NodeName, TimelineId};
-use sim::{SimWorld, at};
+use shared::state::NodeState;
+use sim::disturb::{LASTING, OTHER_DATA, UPGRADES};
+use sim::{SimWorld, WalkPlan, at, walk};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The walks are checked once in this many steps.
@@ -28,10 +29,22 @@ fn action(command: &str) -> Option<OperatorAction> {
     let node = |name: &str| name.parse::<NodeName>().unwrap();
     let fenced = words.contains(&"--fenced");
     Some(match *words.as_slice() {
-        // `timelines` shows which timeline can be accepted.
-        ["explain" | "timelines" | "status" | "events", ..] | ["accept", "timeline"] => {
+        ["explain" | "timelines" | "status" | "events", ..] | ["drop", "node", "NAME", ..] => {
             return None;
         }
+        ["drop", "node", name, "--force"] => {
+            OperatorAction::Drop { node: node(name), force: true, destroy: false, fenced }
+        }
+        ["set", "formation", key, value] => OperatorAction::SetFormation {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            force: false,
+        },
+        ["failover"] => OperatorAction::Failover { allow_data_loss: false, fenced },
+        ["upgrade", "finish"] => OperatorAction::FinishUpgrade,
+        ["upgrade", "rollback", ..] => OperatorAction::RollBackUpgrade {
+            allow_data_loss: words.contains(&"--allow-data-loss"),
+        },
         ["promote", name] => OperatorAction::Promote { node: node(name) },
         ["switchover"] => OperatorAction::Switchover { to: None },
         ["restart", name] => OperatorAction::Restart { node: node(name) },
@@ -77,55 +90,79 @@ fn first_tries(world: &SimWorld) -> Vec<OperatorAction> {
     plain.into_iter().chain(nodes).collect()
 }
 
-/// Whether the monitor is about to make a decision, so that it is too early for a request.
-fn is_moving(refusal: &ApiError) -> bool {
-    refusal.reason == "busy" && refusal.message.contains("wait until it")
+/// Walks with all faults and requests, and with more of one kind each.
+fn walks(every: usize, mut look: impl FnMut(&SimWorld, &GroupSnapshot<'_>)) {
+    for (seed, mix) in
+        (0..walk::in_this_tier(240)).zip([LASTING, OTHER_DATA, UPGRADES].into_iter().cycle())
+    {
+        let mut world = WalkPlan::new(3).world(seed);
+        walk::converge(&mut world).unwrap();
+        if seed % 2 == 0 {
+            world.cascade();
+            walk::converge(&mut world).unwrap();
+        }
+        (world.faulty, world.hooks) = (true, true);
+        for step in 0..3000 {
+            walk::act(&mut world, 60);
+            if step % 150 == 0 {
+                world.disturb(mix);
+            }
+            if step % every == 0 {
+                look(&world, &world.monitor.snapshot(world.monitor_now()));
+            }
+        }
+    }
+}
+
+fn texts(world: &SimWorld, group: &GroupSnapshot<'_>) -> Vec<String> {
+    let (explained, status, check) = (explain(group, None), status(group), readiness(group, None));
+    let mut texts = [explained.sentences, status.warnings, check.warnings].concat();
+    texts.extend(explained.blocked_by.into_iter().map(|it| it.text));
+    texts.extend(explained.wanting.into_iter().chain(check.failed).map(|it| it.text));
+    texts.extend(status.summary.map(|it| it.text));
+    texts.extend(status.nodes.into_iter().flat_map(|it| it.warnings));
+    texts.extend(group.ids().flat_map(|id| explain(group, Some(id)).sentences));
+    texts.extend(first_tries(world).iter().filter_map(|it| Some(apply(group, it).err()?.message)));
+    texts
 }
 
 #[test]
 fn named_commands_are_not_refused() {
-    let mut refused = BTreeMap::new();
-    let mut tried: BTreeMap<String, usize> = BTreeMap::new();
-    let mut looks = 0;
-    walks(3, |world, _| {
-        looks += 1;
-        if looks % EVERY != 0 {
-            return;
-        }
-        let record = &world.monitor.record;
-        let explained = explain(
-            &GroupSnapshot::new(record, &world.monitor.view, at(world.monitor_now())),
-            None,
-        );
-        let blocked = explained.blocked_by.into_iter().map(|blocker| blocker.text);
-        let wanting = explained.wanting.into_iter().map(|wanting| wanting.text);
-        let refusals =
-            first_tries(world).into_iter().filter_map(|action| ask(world, &action).err());
-        let texts = blocked.chain(wanting).chain(explained.sentences);
-        for text in texts.chain(refusals.map(|refusal| refusal.message)) {
+    let (mut refused, mut tried) = (BTreeMap::new(), BTreeSet::new());
+    walks(EVERY, |world, group| {
+        for text in texts(world, group) {
             for command in commands(&text) {
                 let Some(action) = action(&command) else { continue };
-                let name = command.split(' ').take(2).collect::<Vec<_>>().join(" ");
-                if let Err(refusal) = ask(world, &action)
-                    && !is_moving(&refusal)
-                {
-                    let key = (
-                        name.clone(),
-                        refusal.reason,
-                        text.chars().filter(|it| !it.is_ascii_digit()).take(60).collect::<String>(),
-                    );
-                    let about = format!(
-                        "`{command}` is named by \"{text}\" and refused: {}",
-                        refusal.message
-                    );
-                    refused.entry(key).or_insert(about);
+                let kind = command.replace(|it: char| it.is_ascii_digit(), "");
+                if let Err(ApiError { reason, message, .. }) = apply(group, &action) {
+                    let about =
+                        format!("`{command}` is named by \"{text}\" and refused: {message}");
+                    refused.entry((kind.clone(), reason)).or_insert(about);
                 }
-                *tried.entry(name).or_default() += 1;
+                tried.insert(kind);
             }
         }
     });
     assert!(refused.is_empty(), "{:#?}", refused.values());
-    assert!(tried.len() >= 5, "{tried:?}");
+    assert!(tried.len() >= 8, "{tried:?}");
+}
+
+/// A script waits for that state, and then switches over.
+#[test]
+fn a_healthy_secondary_is_not_refused_for_lack_of_a_stream() {
+    let mut asked = 0;
+    walks(5, |_, group| {
+        let nodes = status(group).nodes.into_iter();
+        for node in
+            nodes.filter(|it| it.health == "ok" && it.reported_state == NodeState::Secondary)
+        {
+            asked += 1;
+            if let Err(refusal) = apply(group, &OperatorAction::Promote { node: node.name }) {
+                assert!(!refusal.message.contains("is not streaming"), "{refusal:?}");
+            }
+        }
+    });
+    assert!(asked > 100);
 }
 
 /// The primary is dead. The other node has every commit, but is not promoted automatically.
@@ -197,14 +234,16 @@ fn a_primary_with_a_changed_address_is_reported() {
         }
     }
     view.nodes.get_mut(&id).and_then(|it| it.report.as_mut()).unwrap().replicas.clear();
-    for (host, way) in [("10.0.0.1", "set node"), ("db1.example.net", "restart")] {
+    for (host, way) in
+        [("10.0.0.1", "`pgtandem set node"), ("db1.example.net", "the address of that name")]
+    {
         let record = world.monitor.record.change();
         host.clone_into(&mut record.nodes.get_mut(&id).unwrap().host);
         let explained =
             explain(&GroupSnapshot::new(&world.monitor.record, &world.monitor.view, now), None);
         let text = &explained.blocked_by.first().unwrap().text;
         let named = commands(text);
-        assert!(named.len() == 1 && named.iter().all(|it| it.starts_with(way)), "{text}");
+        assert!(text.contains(way), "{text}");
         for command in named {
             ask(&world, &action(&command).unwrap()).unwrap_or_else(|refusal| panic!("{refusal:?}"));
         }

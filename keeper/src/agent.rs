@@ -24,6 +24,7 @@ use crate::trace::KeeperTrace;
 use crate::{clock, hooks};
 use describe::disk_space;
 use fsm::Millis;
+use fsm::node::balancer::BalancerChecks;
 use fsm::node::delay::MonitorContact;
 use fsm::node::view::PostmasterState;
 use fsm::node::{LocalView, NextAction, NodePlan};
@@ -94,8 +95,8 @@ pub struct AgentChannels {
     pub reload: watch::Receiver<()>,
     /// The result of the assigned application.
     pub application: watch::Receiver<Option<ApplicationReport>>,
-    /// When HAProxy last asked whether this node takes new connections.
-    pub balancer_asked_at: watch::Sender<Option<Millis>>,
+    /// When load balancers last asked for the role of this node.
+    pub balancer_checks: watch::Sender<BalancerChecks>,
 }
 
 #[derive(Debug)]

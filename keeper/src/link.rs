@@ -5,8 +5,10 @@
 
 mod copies;
 pub mod health;
+pub mod ports;
 pub(crate) mod scripted;
 pub mod state;
+pub mod state_disk;
 mod urgent_changes;
 pub(crate) mod urls;
 
@@ -235,11 +237,8 @@ impl MonitorLink {
     /// The report to send, if there is one yet.
     fn newest(&mut self, seq: u64) -> Option<NodeReport> {
         let mut report = self.outgoing.borrow_and_update().clone()?;
-        let health = self.health.borrow_and_update().clone();
+        self.health.borrow_and_update().clone().add_to(&mut report, clock::now());
         report.seq = seq;
-        report.failed = report.failed.or(health.failure);
-        report.silent_ms = health.silent_since.map_or(0, |at| clock::now().since(at));
-        report.drain_stalled_ms = health.drained_at.map(|at| clock::now().since(at));
         report.keeper.clone_from(&self.keeper);
         report.nonce = rand::random();
         report.monitor_rank = self.join.monitor_rank;

@@ -30,6 +30,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, get};
 use axum::{Json, Router};
 use fsm::Millis;
+use fsm::node::balancer::BalancerChecks;
 use fsm::node::delay::ANNOUNCED_STOPS;
 use net::server::{ConnectionLimits, ServerCertificate, WebServer};
 use postgres::postmaster::Postmaster;
@@ -68,7 +69,7 @@ pub struct RestInterface {
     pub certificate: watch::Receiver<Option<Arc<NodeCertificate>>>,
     /// The monitor in the keeper's options, and the one that an operator had set in its place.
     pub given: (Vec<String>, Option<AttachedMonitor>),
-    pub balancer_asked_at: watch::Sender<Option<Millis>>,
+    pub balancer_checks: watch::Sender<BalancerChecks>,
 }
 
 impl RestInterface {
@@ -79,6 +80,7 @@ impl RestInterface {
             name: self.name.clone(),
             has_server: latest(&self.postmaster).as_ref().is_some_and(Postmaster::is_alive),
             is_unhealthy: latest(&self.health).failure.is_some(),
+            hangs: latest(&self.health).hangs,
             report: latest(&self.report),
             link_state: latest(&self.link_state),
             attachment: latest(&self.attachment).beside(&self.given.0, self.given.1.as_ref()),
@@ -88,7 +90,7 @@ impl RestInterface {
             is_about_to_stop: step
                 .as_ref()
                 .is_some_and(|step| ANNOUNCED_STOPS.iter().any(|stop| stop.name() == step.name)),
-            balancer_asked_at: self.balancer_asked_at.clone(),
+            balancer_checks: self.balancer_checks.clone(),
             observed_at: latest(&self.observed_at),
             now: clock::now(),
             granted: self.lease.is_granted() || self.lease.is_suspended(),
@@ -194,6 +196,9 @@ fn all(
 }
 
 fn in_role(snapshot: &NodeSnapshot, role: RequestedRole, query: &QueryParameters) -> Response {
+    if matches!(role, RequestedRole::Primary | RequestedRole::Leader) {
+        snapshot.balancer_checks.send_modify(|checks| checks.primary_at = Some(snapshot.now));
+    }
     let wanted = if role.takes_conditions() {
         StandbyConditions::read(query)
     } else {

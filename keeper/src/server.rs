@@ -83,6 +83,8 @@ struct ServerRun {
     rejection: Option<String>,
     /// A promotion was requested, and has not been seen to end.
     promoting: bool,
+    /// The name of its host has another address than at its start.
+    has_moved: bool,
     /// Cached until a process may have changed it.
     control: Option<ControlData>,
     /// The `server_version` parameter.
@@ -199,6 +201,16 @@ impl LocalServer {
         }
     }
 
+    /// This postmaster does not listen at the present address of its host's name.
+    pub fn record_move(&mut self, pid: i32) {
+        if self.running().is_some_and(|server| server.pid() == pid) && !self.run.has_moved {
+            self.run.has_moved = true;
+            self.notices.repaired(
+                "the keeper restarts PostgreSQL: the name of its host has another address",
+            );
+        }
+    }
+
     /// Whether the running PostgreSQL has to be restarted to listen on the configured address and port.
     pub fn listens_elsewhere(&self, local: &LocalMember) -> bool {
         self.running().is_some_and(|server| {
@@ -206,7 +218,7 @@ impl LocalServer {
             let host = address::known(local.state()).map_or(&local.config().host, |own| &own.host);
             let listens = present.listen_addresses == wanted.listen_addresses
                 || address::listens_for(&present.listen_addresses, host);
-            present.port != wanted.port || !listens
+            present.port != wanted.port || !listens || self.run.has_moved
         })
     }
 }

@@ -6,6 +6,7 @@
 
 pub mod attachment;
 pub mod file;
+pub mod reserve;
 
 use attachment::{AttachedMonitor, MonitorAttachment};
 use file::{StateError, load_json, save_json};
@@ -234,7 +235,8 @@ impl StateDirectory {
     /// Writes the state and syncs it. Blocks on the disk.
     pub fn save(&self, state: &KeeperState) -> Result<(), StateError> {
         self.await_background();
-        save_json(&self.dir.join(FILE), state, &self.owner)
+        let save = || save_json(&self.dir.join(FILE), state, &self.owner);
+        save().or_else(|error| if reserve::release(&self.dir) { save() } else { Err(error) })
     }
 
     /// Whether the last write in the background has ended, and is long enough ago.

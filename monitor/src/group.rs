@@ -161,6 +161,7 @@ impl GroupTask {
         }
         let now = clock::now();
         self.view.track_replicas(&self.record, now.mono);
+        self.view.track_service(&self.record, now);
         self.view.detect_isolation(&self.timers(), now.mono);
         self.view.follow_failover(&self.record, now.mono);
         self.publish_load(now.mono);

@@ -7,6 +7,7 @@
 
 mod cause;
 mod stop;
+mod suspend;
 
 pub use cause::CrashCause;
 

@@ -25,6 +25,7 @@ use verified::VerifiedServer;
 pub mod application;
 pub mod conditions;
 pub mod files;
+pub mod former_primary;
 pub mod identify;
 pub mod overview;
 pub mod primary;

@@ -4,7 +4,7 @@
 use crate::datadir::DataDir;
 use crate::durable::{self, DurableError};
 use crate::owner::SystemUser;
-use rustix::fs::{AtFlags, StatxAttributes, StatxFlags};
+use rustix::fs::{AtFlags, Mode, OFlags, StatxAttributes, StatxFlags};
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 const PROBE: &str = "pgsql_tmp.pgtandem-probe";
 /// One page, which is overwritten in place, so that a full disk causes no error.
 const PAGE: [u8; 8192] = [0; 8192];
+/// Not 0, since files that are replaced free one now and then.
+const FEWEST_INODES: u64 = 4;
 
 /// The free space of a file system.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,10 +26,12 @@ pub struct FreeSpace {
     pub free: u64,
     /// Its size, in bytes.
     pub total: u64,
+    /// Hardly another file can be created.
+    pub lacks_inodes: bool,
 }
 
-/// Writes a page to each file system of a cluster and syncs it. Before the cluster is created, nothing is written,
-/// since its creation needs an empty directory. A full disk is no error.
+/// Writes a page to the data and WAL directories and syncs it, and tries each tablespace. Before the cluster is created,
+/// nothing is written, since its creation needs an empty directory. A full disk is no error.
 pub fn probe(data_dir: &DataDir, owner: &SystemUser) -> io::Result<()> {
     if !data_dir.join("PG_VERSION").try_exists()? {
         return Ok(());
@@ -35,7 +39,25 @@ pub fn probe(data_dir: &DataDir, owner: &SystemUser) -> io::Result<()> {
     directories(data_dir).iter().try_for_each(|dir| match write(dir, owner) {
         Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
         outcome => outcome,
+    })?;
+    tablespaces(data_dir).iter().try_for_each(|dir| match probe_new_file(dir) {
+        // A missing tablespace has its own report.
+        Err(error) if is_device_gone(&error) => {
+            Err(io::Error::other(format!("tablespace {}: {error}", dir.display())))
+        }
+        Ok(()) | Err(_) => Ok(()),
     })
+}
+
+/// Creates a file without a name, which is in the way of no copy and of no `DROP TABLESPACE`. It is not flushed: no
+/// commit waits for a flush of a tablespace, and its file system turns read-only if the disk fails.
+pub fn probe_new_file(dir: &Path) -> io::Result<()> {
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    match rustix::fs::open(dir, flags, Mode::RUSR) {
+        // Linux finds a file system read-only or frozen before it finds that it lacks such files.
+        Ok(_) | Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
 }
 
 /// Whether an error of [`probe`] is that of a disk which was taken from this host. File systems become read-only then.
@@ -77,7 +99,9 @@ pub fn free_space_in(path: PathBuf) -> io::Result<FreeSpace> {
     let existing = path.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("/"));
     let stat = rustix::fs::statvfs(existing)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-    Ok(FreeSpace { path, free: bytes(stat.f_bavail), total: bytes(stat.f_blocks) })
+    // File systems without a limit report no inodes at all, or derive their number from the free space.
+    let lacks_inodes = stat.f_files > 0 && stat.f_ffree < FEWEST_INODES && stat.f_bavail > 0;
+    Ok(FreeSpace { path, free: bytes(stat.f_bavail), total: bytes(stat.f_blocks), lacks_inodes })
 }
 
 /// The data directory, and the WAL directory if it is a symbolic link.

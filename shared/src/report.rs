@@ -7,6 +7,7 @@ mod damage;
 mod gauges;
 mod rank;
 mod readiness;
+mod service;
 
 pub use answer::ReportAnswer;
 pub use backlog::ReplayBacklog;
@@ -18,6 +19,7 @@ pub use readiness::{
     FailedCondition, FailedLogin, ForeignSlot, HeldPasswords, NodeReadiness, NodeRepair,
     ReadyCondition, RuleDigest, ServerFeatures, SlotKind,
 };
+pub use service::{BalancerKind, NodePort, PortCheck, ServiceReport};
 
 use crate::Timestamp;
 use crate::backup::BackupReport;
@@ -156,6 +158,9 @@ pub struct NodeReport {
     /// Its programs, and its part in an upgrade. Older keepers omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Box<UpgradeReport>>,
+    /// The way of a commit. Older keepers omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<ServiceReport>,
 }
 
 /// The certificate with which the servers of a node answer.
@@ -263,6 +268,11 @@ impl NodeReport {
         self.backlog.filter(ReplayBacklog::is_notable).map_or(0, |backlog| backlog.ms)
     }
 
+    /// How long a flush takes on its node; 0 if that is not notable.
+    pub fn flush_ms(&self) -> u64 {
+        self.service.as_ref().and_then(|service| service.flush_ms).unwrap_or(0)
+    }
+
     /// The report of a new keeper process that has no assignment, and whose data directory is empty.
     pub fn of_new_node(keeper: &str) -> Self {
         Self {
@@ -311,6 +321,7 @@ impl NodeReport {
             readiness: None,
             monitor_rank: None,
             upgrade: None,
+            service: None,
         }
     }
 }
@@ -431,21 +442,32 @@ pub struct DiskSpace {
     pub free: u64,
     /// Its size, in bytes.
     pub total: u64,
+    /// No further file can be created in it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_inodes: bool,
 }
 
 /// Below this, four WAL segments of the default size, a node is not promoted if another one can be.
 const SPACE_TO_SERVE: u64 = 64 << 20;
+/// File systems reject writes shortly before their last block.
+const SPACE_TO_WRITE: u64 = 1 << 20;
 
 impl DiskSpace {
     /// Whether there is enough space to accept writes for a while.
     pub fn suffices(&self) -> bool {
-        self.free >= SPACE_TO_SERVE
+        self.free >= SPACE_TO_SERVE && !self.lacks_inodes
+    }
+
+    /// Whether writes fail now.
+    pub fn is_exhausted(&self) -> bool {
+        self.free < SPACE_TO_WRITE || self.lacks_inodes
     }
 }
 
 impl std::fmt::Display for DiskSpace {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} MB of {} MB free", self.free >> 20, self.total >> 20)
+        let inodes = if self.lacks_inodes { ", but no inode" } else { "" };
+        write!(f, "{} MB of {} MB free{inodes}", self.free >> 20, self.total >> 20)
     }
 }
 

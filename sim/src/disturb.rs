@@ -3,7 +3,7 @@
 mod mixes;
 
 pub use mixes::{
-    CASCADES, CHANGES, DisturbanceMix, EVERYTHING, LOSSES, LOST_RECORDS, MIXES, MONITORS,
+    CASCADES, CHANGES, DisturbanceMix, EVERYTHING, LASTING, LOSSES, LOST_RECORDS, MIXES, MONITORS,
     OTHER_DATA, PROMOTIONS, REPLACEMENTS, SLOW_STORE, SYNC_CHANGES, UPGRADES,
 };
 
@@ -38,6 +38,8 @@ pub enum Disturbance {
     Mend,
     /// The replay on a standby is blocked.
     HoldReplay,
+    /// A port, a link or a disk works only in part, behind a load balancer.
+    Impair,
     /// A disk is lost, at most once.
     LoseDisk,
     /// All faults end for a while.
@@ -154,6 +156,7 @@ impl SimWorld {
             Disturbance::Cut => self.cut_something(),
             Disturbance::Mend => self.mend_something(),
             Disturbance::HoldReplay => self.hold_up_replay(id),
+            Disturbance::Impair => self.impair_somehow(id),
             Disturbance::LoseDisk => self.lose_disk(id),
             Disturbance::Recover => self.recover(),
             Disturbance::FillDisk => self.fill_disk(id),
@@ -264,6 +267,7 @@ impl SimWorld {
             | Disturbance::Cut
             | Disturbance::Mend
             | Disturbance::HoldReplay
+            | Disturbance::Impair
             | Disturbance::LoseDisk
             | Disturbance::Recover
             | Disturbance::FillDisk

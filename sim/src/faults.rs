@@ -17,6 +17,7 @@ impl SimWorld {
     /// Ends all faults for a while.
     pub(crate) fn recover(&mut self) {
         self.cut.clear();
+        self.partial.clear();
         self.mend_store();
         self.mend_followers();
         self.start_monitor();
@@ -31,7 +32,7 @@ impl SimWorld {
     }
 
     /// PostgreSQL stops, and cannot be started for a while.
-    pub(crate) fn fill_disk(&mut self, id: NodeId) {
+    pub fn fill_disk(&mut self, id: NodeId) {
         self.crash_postgres(id);
         if let Some(machine) = self.machines.get_mut(id) {
             machine.cannot_start = true;
@@ -70,7 +71,7 @@ impl SimWorld {
     }
 
     /// A keeper process ends, and its connections are closed.
-    pub(crate) fn end_keeper(&mut self, id: NodeId) {
+    pub fn end_keeper(&mut self, id: NodeId) {
         let forgets = self.mutation == Mutation::ForgetSeal;
         let Some(machine) = self.machines.get_mut(id) else { return };
         machine.keeper = None;
@@ -203,7 +204,7 @@ impl SimWorld {
     }
 
     /// Pauses a keeper, or a whole host.
-    pub(crate) fn freeze(&mut self, id: NodeId, what: FrozenProcess) {
+    pub fn freeze(&mut self, id: NodeId, what: FrozenProcess) {
         let now = self.now;
         let Some(machine) =
             self.machines.get_mut(id).filter(|m| m.up && m.frozen == FrozenProcess::No)

@@ -15,6 +15,7 @@ pub mod machine;
 pub mod monitor;
 pub mod node;
 pub mod orders;
+pub mod partial;
 pub mod random;
 pub mod search;
 mod shared_part;

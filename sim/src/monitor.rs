@@ -179,6 +179,9 @@ impl SimMonitor {
         }
         let timers = self.record.settings.timers();
         self.view_mut().detect_isolation(&timers, Millis(now));
+        if self.blind.mutation != Mutation::JudgesProcesses {
+            self.view_mut().track_service(&record, at(now));
+        }
         let mut reasons = Vec::new();
         for _ in 0..ROUNDS {
             if self.proposals.is_awaited {

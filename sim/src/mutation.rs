@@ -153,11 +153,17 @@ pub enum Mutation {
     ContinuesOldEpoch,
     /// A rollback does not ask whether commits may be given up.
     RollsBackUnasked,
+    /// A primary stays as long as one of its processes answers.
+    JudgesProcesses,
+    /// A former primary without a keeper is left running.
+    LeavesFormerPrimary,
+    /// A node with slow storage has failed, whatever the storage of the others does.
+    SlowIsFailed,
 }
 
 impl Mutation {
     /// All mutations, and `None`.
-    pub const ALL: [Self; 72] = [
+    pub const ALL: [Self; 75] = [
         Self::None,
         Self::IgnoreCovers,
         Self::DropInherited,
@@ -230,6 +236,9 @@ impl Mutation {
         Self::GivesUpUnsealed,
         Self::ContinuesOldEpoch,
         Self::RollsBackUnasked,
+        Self::JudgesProcesses,
+        Self::LeavesFormerPrimary,
+        Self::SlowIsFailed,
     ];
 }
 

@@ -96,7 +96,7 @@ impl SimWorld {
     fn connect(&mut self, id: NodeId, wanted: SimReceiver) {
         let from = wanted.from;
         let now = self.now;
-        let reached = self.reaches(id, from);
+        let reached = self.connects(id, from);
         let Some((own, replied)) = self.machines.get(id).map(|m| (m.log.end(), m.wall(now))) else {
             return;
         };
@@ -118,7 +118,9 @@ impl SimWorld {
     fn stream(&mut self, id: NodeId, receiver: &SimReceiver) {
         let from = receiver.from;
         let now = self.now;
-        if self.machines.get(from).is_some_and(|source| source.up && !source.runs()) {
+        if self.machines.get(from).is_some_and(|source| source.up && !source.runs())
+            || !self.sends_wal(from)
+        {
             // The standby receives no WAL and no error.
             return;
         }
@@ -172,7 +174,7 @@ impl SimWorld {
         machine.refresh();
         let log = machine.log.clone();
         for peer in self.ids() {
-            let reached = self.reaches(id, peer);
+            let reached = self.reaches(id, peer) && self.sends_wal(id);
             let Some(standby) = self.machines.get_mut(peer).filter(|m| reached && m.runs()) else {
                 continue;
             };

@@ -7,6 +7,7 @@ use crate::log::{DiskLog, RecordId};
 use crate::machine::{FrozenProcess, HostClock, SimMachine, SimMachines};
 use crate::monitor::SimMonitor;
 use crate::node::SYSTEM;
+use crate::partial::PartialFault;
 use crate::random::RandomSource;
 use crate::tamper::DiskSnapshot;
 use fsm::Millis;
@@ -69,6 +70,10 @@ pub struct SimWorld {
     pub late: Vec<WorldMessage>,
     /// Pairs of hosts without a connection.
     pub cut: BTreeSet<(NodeId, NodeId)>,
+    /// The parts of hosts that do not work, and since when.
+    pub partial: BTreeMap<(NodeId, PartialFault), u64>,
+    /// A load balancer checks the keepers.
+    pub has_balancer: bool,
     /// The acknowledged commits and the promotions.
     pub ledger: CommitLedger,
     /// The rule that is switched off.
@@ -127,6 +132,8 @@ impl SimWorld {
             messages: Vec::new(),
             late: Vec::new(),
             cut: BTreeSet::new(),
+            partial: BTreeMap::new(),
+            has_balancer: false,
             ledger: CommitLedger::default(),
             mutation,
             faulty: false,
@@ -242,7 +249,8 @@ impl SimWorld {
         self.ledger.violation.clone().or_else(|| self.monitor.violation.clone())
     }
 
-    /// Time advances. A primary whose lease has ended is stopped at once (rule 12).
+    /// Time advances. A primary whose lease has ended is stopped (rule 12). One that the guard would only suspend
+    /// keeps running here: no commit may depend on the suspension.
     pub fn pass(&mut self, ms: u64) {
         self.now += ms;
         if self.mutation == Mutation::NoLease {
@@ -251,7 +259,11 @@ impl SimWorld {
         let alone = self.mutation == Mutation::StartsAlone;
         let over = |machine: &SimMachine| {
             let heard = machine.keeper.as_ref().is_some_and(|keeper| keeper.heard.is_some());
-            machine.is_guarded() && machine.is_fenced(machine.time(self.now)) && (heard || !alone)
+            let now = machine.time(self.now);
+            machine.is_guarded()
+                && machine.is_fenced(now)
+                && !machine.may_be_suspended(now)
+                && (heard || !alone)
         };
         let fenced: Vec<_> =
             self.machines.iter().filter(|(_, m)| over(m)).map(|(id, _)| id).collect();
@@ -462,6 +474,7 @@ impl SimWorld {
             evidence.keeper = keeper;
             evidence.postgres = postgres;
             evidence.peers = peers;
+            self.stop_former_primary(id);
         }
         self.try_replacements();
         self.decide();

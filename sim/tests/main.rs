@@ -10,6 +10,7 @@
 mod counterexamples;
 mod elections;
 mod histories;
+mod lasting;
 mod monitors;
 mod mutations;
 mod patience;

@@ -4,7 +4,7 @@
 use shared::settings::{FormationKey, GroupSettings};
 use sim::WalkPlan;
 use sim::disturb::{
-    CASCADES, LOST_RECORDS, MONITORS, PROMOTIONS, REPLACEMENTS, SLOW_STORE, UPGRADES,
+    CASCADES, LASTING, LOST_RECORDS, MONITORS, PROMOTIONS, REPLACEMENTS, SLOW_STORE, UPGRADES,
 };
 
 /// The range of seeds, with the default number of walks.
@@ -107,6 +107,14 @@ fn machines_are_replaced_and_forgotten() {
         let mut plan = WalkPlan { mix: REPLACEMENTS, ..short(nodes) };
         plan.settings.set_text(key, value).unwrap();
         walk(&plan, 400);
+    }
+}
+
+/// Rule 27.
+#[test]
+fn with_faults_that_leave_the_primary_alive() {
+    for nodes in [3, 4] {
+        walk(&WalkPlan { mix: LASTING, calm: 200, ..WalkPlan::new(nodes) }, 400);
     }
 }
 

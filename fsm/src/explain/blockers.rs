@@ -6,11 +6,14 @@ use crate::group::GroupSnapshot;
 use crate::group::election::{ElectionChoice, ElectionWait, choose, missing, witnesses};
 use crate::group::eligibility::{Ineligible, NodeJob, disk_full, has_data};
 use crate::group::record::{GroupPhase, GroupRecord};
+use crate::group::service::ServiceFault;
 use crate::recovery::rebuild;
 use shared::api::Blocker;
 use shared::ids::{Epoch, NodeId};
 use shared::lsn::{LogPosition, Lsn};
 use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) const PAUSED: &str = "there is no automatic failover until `pgtandem resume`";
 
 /// Lists why no primary takes writes, or why the current operation does not complete.
 pub fn blockers(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
@@ -218,6 +221,32 @@ fn blocked_serving(group: &GroupSnapshot<'_>) -> Option<Blocker> {
         let is_replaced = group.could_replace_primary();
         return (!is_replaced).then(|| why_not_replaced(group, primary));
     }
+    let own = BTreeSet::from([primary]);
+    if let Some(why) = group.slowness(primary) {
+        let text = format!("{why}; no other node is much faster, so it stays the primary");
+        return Some(blocker(record, "slow_storage", &own, text));
+    }
+    let fault = group
+        .service_fault()
+        .map(|it| blocker(record, "cannot_serve", &own, explain_fault(group, it)));
+    if group.coming_replacement().is_some() && fault.is_some() {
+        return fault;
+    }
+    lacking_standbys(group, primary).or(fault)
+}
+
+/// A fault of the primary, and what follows from it.
+pub(super) fn explain_fault(group: &GroupSnapshot<'_>, fault: ServiceFault) -> String {
+    let next = match group.coming_replacement() {
+        None => "no other node would do better".to_owned(),
+        Some(_) if group.record.paused.is_some() => PAUSED.to_owned(),
+        Some((_, ms)) => format!("failover in {} s", ms.div_ceil(1000).max(1)),
+    };
+    format!("{}; {next}", group.describe_fault(fault))
+}
+
+fn lacking_standbys(group: &GroupSnapshot<'_>, primary: NodeId) -> Option<Blocker> {
+    let record = group.record;
     let spec = record.newest_spec()?;
     let absent: BTreeSet<_> =
         spec.standbys.iter().copied().filter(|id| !group.confirms(*id)).collect();

@@ -1,6 +1,7 @@
 //! The health checks of a group and of its nodes, in the order in which an operator would look for a cause. Only the
 //! first failed check is reported.
 
+use super::blockers::explain_fault;
 use super::damage::{damaged_pages, missing_files};
 use super::{explain_failure, replay};
 use crate::group::GroupSnapshot;
@@ -33,6 +34,7 @@ const GROUP: &[GroupCheck] = &[
     ("has-primary", no_primary),
     ("site-can-take-over", |group| group.unfit_log()),
     ("primary-lives", dead_primary),
+    ("primary-serves", cannot_serve),
     ("sync-set-confirmed", unsettled),
     ("enough-standbys", too_few_standbys),
     ("commits-are-elsewhere", asynchronous),
@@ -121,6 +123,13 @@ fn dead_primary(group: &GroupSnapshot<'_>) -> Option<String> {
     }
 }
 
+fn cannot_serve(group: &GroupSnapshot<'_>) -> Option<String> {
+    let id = group.record.primary?;
+    let fault = group.service_fault().map(|fault| explain_fault(group, fault));
+    let why = group.slowness(id).map(str::to_owned).or(fault)?;
+    Some(format!("the primary {} cannot serve: {why}", group.record.name_of(id)))
+}
+
 fn unsettled(group: &GroupSnapshot<'_>) -> Option<String> {
     if group.record.is_sync_settled() {
         return None;
@@ -132,7 +141,7 @@ fn unsettled(group: &GroupSnapshot<'_>) -> Option<String> {
 
 fn too_few_standbys(group: &GroupSnapshot<'_>) -> Option<String> {
     let spec = group.record.newest_spec()?;
-    let streaming = spec.standbys.iter().filter(|id| group.replica(**id).is_some()).count();
+    let streaming = spec.standbys.iter().filter(|id| group.confirms(**id)).count();
     let text = format!(
         "commits wait for {} of {}, of which {streaming} are streaming",
         spec.required,

@@ -35,7 +35,7 @@ pub(super) fn lacking(group: &GroupSnapshot<'_>) -> Option<Blocker> {
     let set_back = group.ids().filter(has_ended).filter_map(|id| Some((id, set_back(group, id)?)));
     let (nodes, texts): (BTreeSet<_>, Vec<_>) = set_back.unzip();
     let text = format!(
-        "{}; start a node that has it, or continue without it: `pgtandem failover --allow-data-loss`",
+        "{}; start a node that has it, or continue without it by `pgtandem failover --allow-data-loss`",
         texts.join("; ")
     );
     (!nodes.is_empty()).then(|| blocker(group.record, "set_back", &nodes, text))

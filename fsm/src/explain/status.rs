@@ -6,7 +6,7 @@ use super::replay::long_replay;
 use crate::Now;
 use crate::group::GroupSnapshot;
 use crate::group::detector::NodeHealth;
-use crate::group::eligibility::has_data;
+use crate::group::eligibility::{has_data, not_streaming};
 use crate::group::goals::goal_of;
 use crate::group::record::{GroupPhase, GroupRecord, NodeRecord};
 use crate::group::view::NodeEvidence;
@@ -20,6 +20,7 @@ use shared::ids::NodeId;
 use shared::lsn::Lsn;
 use shared::report::{Lease, NodeReport};
 use shared::spec::SyncSpec;
+use shared::state::NodeState;
 use shared::{Span, Timestamp};
 
 /// The status of a group.
@@ -118,7 +119,7 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
         port: node.port,
         rest: node.rest.clone(),
         zone: node.preferences.zone.clone(),
-        reported_state: node.reported_state,
+        reported_state: shown_state(group, id, node),
         goal_state,
         role: role(postgres.in_recovery).to_owned(),
         upstream: upstream_of(&goal).filter(|upstream| *upstream != id).and_then(name_of),
@@ -156,6 +157,20 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
         disk_free_bytes: report.and_then(|report| report.room.iter().map(|room| room.free).min()),
         warnings: node_warnings(group, id, &health),
     }
+}
+
+/// Scripts wait for `secondary` before a switchover, so it is not shown while that would be refused for lack of a stream.
+fn shown_state(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> NodeState {
+    let would_drain = |primary| {
+        group.is_serving_primary(primary)
+            && !group.is_dead(primary)
+            && group.report(primary).is_some_and(has_data)
+    };
+    let is_early = node.reported_state == NodeState::Secondary
+        && group.is_reporting(id)
+        && group.record.primary.is_some_and(would_drain)
+        && not_streaming(group, id).is_some();
+    if is_early { NodeState::Catchingup } else { node.reported_state }
 }
 
 /// As reported by the primary. A cascaded standby has no row there.
@@ -296,6 +311,7 @@ fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> 
     let is_new = |text: &&String| !report.damage.missing.iter().any(|m| text.contains(m.as_str()));
     let reported = report.warnings.iter().chain(&report.failed).filter(is_new);
     let mut warnings: Vec<_> = reported.cloned().collect();
+    warnings.extend(group.slowness(id).map(str::to_owned));
     for room in report.room.iter().filter(|room| !room.suffices()) {
         warnings.push(format!("{} is full: {room}", room.path));
     }

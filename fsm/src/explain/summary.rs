@@ -1,5 +1,6 @@
 //! The first sentence of `status` and of the dashboard: what happens, and what comes next.
 
+use super::blockers::{PAUSED, explain_fault};
 use super::{blockers, explain_phase};
 use crate::group::GroupSnapshot;
 use crate::group::detector::{NodeHealth, time_left};
@@ -10,8 +11,6 @@ use shared::ids::NodeId;
 use shared::report::{DataState, NodeReport};
 use shared::span::format_ms;
 use shared::state::NodeState;
-
-const PAUSED: &str = "there is no automatic failover until `pgtandem resume`";
 
 pub(super) fn summary(group: &GroupSnapshot<'_>, nodes: &[NodeStatus]) -> GroupSummary {
     let record = group.record;
@@ -57,6 +56,9 @@ fn serving(
             format!("the monitor has just started, and waits for a report of the primary {name}"),
         ),
         NodeHealth::Suspect => (Bad, silent(group, primary)),
+        NodeHealth::Good if group.slowness(primary).is_some() => {
+            (Bad, format!("commits on the primary {name} are slow or wait{}", cause(group)))
+        }
         NodeHealth::Good
             if group
                 .report(primary)
@@ -94,14 +96,16 @@ fn silent(group: &GroupSnapshot<'_>, primary: NodeId) -> String {
     let reported = group.view.nodes.get(&primary).filter(|it| it.report.is_some());
     let silence =
         group.now.mono.since(reported.map_or(group.view.watching_since, |it| it.reported_at));
-    let next = if record.paused.is_some() {
+    let next = if let Some((fault, _)) = group.coming_replacement() {
+        explain_fault(group, fault)
+    } else if record.paused.is_some() {
         PAUSED.to_owned()
     } else if !group.could_replace_primary() {
         format!("there can be no failover: {}", super::why_not_replaced(group, primary).text)
     } else if let Some(ms) = time_left(group.view, primary, &group.timers, group.now.mono) {
         format!("failover in {} s", ms.div_ceil(1000))
     } else {
-        "its host still answers, so there is no automatic failover: check its keeper, or run `pgtandem failover`".to_owned()
+        "its host still answers, so it is replaced only if applications cannot commit: check its keeper, or run `pgtandem failover`".to_owned()
     };
     format!(
         "the primary {} has not reported for {}; {next}",
@@ -119,11 +123,14 @@ fn cause(group: &GroupSnapshot<'_>) -> String {
         !group.is_dead(*id) && group.report(*id).is_some_and(copies)
     };
     let remedy = if blocker.code != "waiting_for_standbys" || needed <= available.len() {
-        ""
+        String::new()
     } else if needed <= available.len() + group.ids().filter(is_coming).count() {
-        "; writes continue when the copy of a standby is complete"
+        "; writes continue when the copy of a standby is complete".to_owned()
     } else {
-        "; start a standby, or accept fewer copies with `pgtandem set formation number-sync-standbys`"
+        format!(
+            "; start a standby, or accept fewer copies with `pgtandem set formation number-sync-standbys {}`",
+            available.len()
+        )
     };
     format!(": {}{remedy}", blocker.text)
 }

@@ -5,7 +5,7 @@ use super::accepted_timeline;
 use super::eligibility::{NodeJob, disk_full, has_data};
 use super::positions::is_set_back;
 use super::ranking::{CandidateRank, candidacy, rank};
-use super::record::{ElectionKind, ElectionState, GroupRecord};
+use super::record::{ElectionKind, ElectionState, GroupPhase, GroupRecord};
 use super::snapshot::GroupSnapshot;
 use super::upgrade;
 use super::view::{GroupView, ProbeResult};
@@ -188,8 +188,46 @@ pub fn choose(
     if let Some(choice) = upgrade::choose(group, election, &witnesses) {
         return choice;
     }
-    let best = best(group, election, &witnesses, tie_break);
     let unanswered = unanswered(group, &witnesses);
+    choose_without_primary(group, election, &witnesses, &unanswered, tie_break)
+        .unwrap_or_else(|| choose_among(group, election, &witnesses, unanswered, tie_break))
+}
+
+/// A primary that could not serve has the longest log, so it would win again, or be asked for WAL that it cannot send.
+/// It is left out like a dead one; `None` if the others need it after all.
+fn choose_without_primary(
+    group: &GroupSnapshot<'_>,
+    election: &ElectionState,
+    witnesses: &BTreeMap<NodeId, LogPosition>,
+    unanswered: &BTreeSet<NodeId>,
+    tie_break: u64,
+) -> Option<ElectionChoice> {
+    if !election.without_primary || election.loss().is_some() {
+        return None;
+    }
+    let old = group.record.primary.filter(|old| election.preferred != Some(*old))?;
+    let (mut witnesses, mut unanswered) = (witnesses.clone(), unanswered.clone());
+    witnesses.remove(&old);
+    unanswered.remove(&old);
+    let choice = choose_among(group, election, &witnesses, unanswered.clone(), tie_break);
+    if !matches!(choice, ElectionChoice::Wait(_)) {
+        return Some(choice);
+    }
+    // A candidate has no position while it fetches WAL, however long that takes.
+    let may_wait = matches!(group.record.phase, GroupPhase::Forwarding { .. })
+        || group.now.mono.since(group.view.phase_since) < group.timers.node_timeout_ms;
+    (may_wait && !unanswered.is_empty())
+        .then_some(ElectionChoice::Wait(ElectionWait::Answers(unanswered)))
+}
+
+fn choose_among(
+    group: &GroupSnapshot<'_>,
+    election: &ElectionState,
+    witnesses: &BTreeMap<NodeId, LogPosition>,
+    unanswered: BTreeSet<NodeId>,
+    tie_break: u64,
+) -> ElectionChoice {
+    let best = best(group, election, witnesses, tie_break);
     let grace_ms = grace_ms(group, election, &best, &unanswered);
     if !unanswered.is_empty() && group.now.mono.since(group.view.phase_since) < grace_ms {
         return ElectionChoice::Wait(ElectionWait::Answers(unanswered));

@@ -6,7 +6,7 @@
 use super::detector::NodeHealth;
 use super::snapshot::GroupSnapshot;
 use shared::ids::{NodeId, NodeName};
-use shared::report::{DataState, NodeReport};
+use shared::report::{DataState, NodeReport, ReadyCondition};
 
 /// The largest lag of a standby that is close to its primary: one WAL segment of the default size. Commits and
 /// switchovers that need a standby with a larger lag would wait for long while it catches up.
@@ -64,6 +64,8 @@ pub(crate) enum Ineligible {
     NeedsPrimary,
     Priority,
     DiskFull,
+    /// Its keeper could accept no assignment, for this reason.
+    CannotStore(String),
     /// It replicates from another standby.
     Cascaded,
     NotStreaming,
@@ -121,6 +123,7 @@ const FACTS: &[(Fact, &[NodeJob])] = {
         (priority, &[Candidate, Successor]),
         // An election accepts a node with a full disk if there is no other.
         (disk_full, &[SwitchoverTarget]),
+        (cannot_store, &[Successor, SwitchoverTarget]),
         (cascaded, &[SwitchoverTarget]),
         (not_streaming, &[Successor, SwitchoverTarget]),
         (far_behind, &[SwitchoverTarget]),
@@ -164,7 +167,7 @@ impl Ineligible {
             Self::CannotRun(why) => format!("{name} cannot run PostgreSQL: {why}"),
             Self::NoData => format!("{name} has no complete copy of the data"),
             Self::Diverged => format!(
-                "{name} was promoted by hand; `pgtandem accept timeline` makes its data the group's"
+                "{name} was promoted by hand; `pgtandem timelines` shows how to make its data the group's"
             ),
             Self::Stopping => format!("the keeper of {name} was asked to stop"),
             Self::Vetoed(why) => {
@@ -178,6 +181,7 @@ impl Ineligible {
                 format!("{name} is promoted only on request: its candidate priority is 0")
             }
             Self::DiskFull => format!("a disk of {name} is full"),
+            Self::CannotStore(why) => format!("{name}: {why}"),
             Self::Cascaded => format!(
                 "{name} replicates from another standby; `pgtandem set node {name} replicate-from none` brings it to the primary"
             ),
@@ -284,12 +288,18 @@ fn cascaded(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
 }
 
 /// Needs both the primary's report and the standby's: the primary may list a standby that is already gone.
-fn not_streaming(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
+pub(crate) fn not_streaming(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
     let is_cascaded = group.node(id)?.cascade.upstream.is_some();
     let is_answering =
-        || group.replica(id).is_some_and(|row| row.stalled_ms < group.timers.stall_timeout_ms);
+        || group.replica(id).is_some_and(|row| row.stalled_ms < group.longest_stall_ms());
     let streams = group.report(id)?.streaming && (is_cascaded || is_answering());
     (!streams).then_some(Ineligible::NotStreaming)
+}
+
+fn cannot_store(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
+    let mut failed = group.readiness(id)?.failed.iter();
+    let failed = failed.find(|it| it.condition == ReadyCondition::State.as_str())?;
+    Some(Ineligible::CannotStore(failed.text.clone()))
 }
 
 fn long_replay(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {

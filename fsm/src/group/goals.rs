@@ -6,7 +6,7 @@ use super::snapshot::GroupSnapshot;
 use shared::backup::{ArchiveAssignment, digest};
 use shared::goal::{Assignment, GroupMember, MonitorBackup, NodeGoal, NodePolicy, StandbyUpstream};
 use shared::history::Lineage;
-use shared::ids::NodeId;
+use shared::ids::{NodeId, TimelineId};
 use shared::pgsettings::NodeSettings;
 use shared::report::Lease;
 use shared::site::SiteAssignment;
@@ -27,6 +27,23 @@ impl GroupSnapshot<'_> {
     /// and on reports, not on the time.
     pub fn assignment(&self, id: NodeId) -> Option<Assignment> {
         self.observed_terms(id).assignment(self.record, id)
+    }
+
+    /// The newest timeline on which this node must not be a primary any more, if it has no keeper to see to that.
+    /// Such a server acknowledges nothing, but clients with several hosts would choose it and wait for ever.
+    pub fn timeline_to_stop(&self, id: NodeId) -> Option<TimelineId> {
+        let record = self.record;
+        let is_unkept = !self.is_reporting(id) && self.lacks_keeper(id);
+        if !is_unkept || record.quarantined || !record.may_decide() || self.node(id)?.maintenance {
+            return None;
+        }
+        let present = record.present_timeline()?.timeline;
+        if record.phase.election().is_some_and(|election| !election.drains()) {
+            return Some(present);
+        }
+        let is_replaced =
+            record.primary.is_some_and(|primary| primary != id) && !record.is_first_epoch();
+        is_replaced.then(|| TimelineId(present.0.saturating_sub(1)))
     }
 
     /// Far cheaper than the assignment.

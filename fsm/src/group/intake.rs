@@ -36,6 +36,7 @@ impl GroupView {
         now: Millis,
     ) -> bool {
         let last_end = self.report(id).and_then(|last| last.end);
+        let is_only_slow = self.is_only_slow(id, &report, &record.settings.timers(), now);
         let evidence = self.nodes.entry(id).or_default();
         let last = evidence.report.as_ref();
         if last.is_some_and(|last| last.keeper == report.keeper && last.seq >= report.seq) {
@@ -44,6 +45,7 @@ impl GroupView {
         evidence.reported_at = now;
         evidence.closed = false;
         evidence.saved = report.saved.take();
+        evidence.slowness = if is_only_slow { report.failed.take() } else { None };
         let catalogue = report.catalogue.take();
         evidence.report = Some(report);
         evidence.record_stream(now);

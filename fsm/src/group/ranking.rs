@@ -7,6 +7,7 @@ use super::record::{ElectionState, GroupPhase};
 use super::snapshot::GroupSnapshot;
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
+use shared::report::NodePort;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -194,7 +195,9 @@ pub(crate) fn rank(
             replaces: !is_replaced,
             is_sound: group.report(*id).is_none_or(|report| report.damage.is_sound()),
             has_space: disk_full(group, *id).is_none(),
-            is_usable: group.blocking_condition(*id).is_none() && node.failed_logins.is_empty(),
+            is_usable: group.blocking_condition(*id).is_none()
+                && node.failed_logins.is_empty()
+                && (record.primary == Some(*id) || !group.is_closed(*id, NodePort::Postgres)),
             is_reachable: !group.is_name_unproven(*id),
             is_in_zone: record.is_in_primary_zone(*id),
             is_ready: group.failed_conditions(*id).is_empty(),

@@ -1,15 +1,39 @@
-//! Detects a node that reports but that no other node can reach: its host probably has another address than the
-//! recorded one, or than its name leads to. The result is shown to operators, and lowers the rank of a candidate.
+//! Detects a node that reports but that no other node can reach: a firewall blocks a port, or its host has another
+//! address than the recorded one, or than its name leads to.
 
 use super::snapshot::GroupSnapshot;
 use super::view::ProbeResult;
 use shared::ids::NodeId;
+use shared::report::NodePort;
 use std::net::IpAddr;
 
 /// Longer than caches usually keep the address of a name.
 const NAME_CACHE_MS: u64 = 300_000;
 
 impl GroupSnapshot<'_> {
+    /// Whether new connections from one node reach a port of another; `None` if it has reported nothing about that.
+    pub(crate) fn connects(&self, from: NodeId, to: NodeId, port: NodePort) -> Option<bool> {
+        let mut checks = self.report(from)?.service.as_ref()?.ports.iter();
+        let check = checks.find(|check| check.node == to && check.port == port)?;
+        self.is_reporting(from).then_some(check.is_open)
+    }
+
+    /// Whether another node has reached this port.
+    pub(crate) fn is_open(&self, id: NodeId, port: NodePort) -> bool {
+        self.ids().any(|from| self.connects(from, id, port) == Some(true))
+    }
+
+    /// Whether all nodes that would stream from this one fail to reach the port. A single one may itself be the cause.
+    pub(crate) fn is_closed(&self, id: NodeId, port: NodePort) -> bool {
+        let fails = |from: &NodeId| self.connects(*from, id, port) == Some(false);
+        let mut direct = self.record.nodes.iter().filter(|(from, node)| {
+            let is_direct = node.is_in_service() && node.cascade.upstream.is_none();
+            is_direct && ![Some(id), self.record.primary].contains(&Some(**from))
+        });
+        self.ids().filter(fails).count() >= 2
+            && direct.all(|(from, _)| fails(from) || !self.is_reporting(*from))
+    }
+
     /// Whether to probe the address of a reporting node.
     pub fn is_address_in_doubt(&self, id: NodeId) -> bool {
         self.has_no_follower(id) || self.is_name_unproven(id)
@@ -55,12 +79,14 @@ impl GroupSnapshot<'_> {
         }
         let (name, host, port) = (&node.name, &node.host, node.port);
         let remedy = if host.parse::<IpAddr>().is_ok() {
-            format!("change it with `pgtandem set node {name} host ADDRESS`")
+            format!(
+                "; if its host has another address, change it with `pgtandem set node {name} host ADDRESS`"
+            )
         } else {
-            format!("`pgtandem restart {name}` makes it listen at the address of that name")
+            ", and the address of that name".to_owned()
         };
         Some(format!(
-            "{name} reports, but its PostgreSQL is not reachable at {host}:{port}; if its host has another address, {remedy}"
+            "{name} reports, but its PostgreSQL is not reachable at {host}:{port}; check the firewall{remedy}"
         ))
     }
 }

@@ -40,7 +40,12 @@ impl<'a> GroupSnapshot<'a> {
 
     /// The first failed condition with which a node can be neither promoted nor attached to another primary.
     pub(crate) fn blocking_condition(&self, id: NodeId) -> Option<&'a FailedCondition> {
-        let blocking = [ReadyCondition::Reload, ReadyCondition::Roles, ReadyCondition::Programs];
+        let blocking = [
+            ReadyCondition::Reload,
+            ReadyCondition::Roles,
+            ReadyCondition::State,
+            ReadyCondition::Programs,
+        ];
         let blocks = |it: &&FailedCondition| blocking.iter().any(|c| c.as_str() == it.condition);
         self.readiness(id)?.failed.iter().find(blocks)
     }

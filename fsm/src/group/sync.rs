@@ -14,8 +14,8 @@ use shared::state::NodeState;
 use std::collections::BTreeSet;
 
 impl<'a> GroupSnapshot<'a> {
-    /// Whether commits are being acknowledged: the primary is alive, its newest spec is in force, and enough standbys are
-    /// available for it.
+    /// Whether commits are being acknowledged: clients reach the primary, its newest spec is in force, and enough
+    /// standbys confirm its WAL.
     pub fn is_writable(&self) -> bool {
         let record = self.record;
         let Some(primary) = record.primary else { return false };
@@ -34,6 +34,8 @@ impl<'a> GroupSnapshot<'a> {
             && self.is_reporting(primary)
             && is_running
             && streaming >= spec.required
+            && self.slowness(primary).is_none()
+            && self.service_fault().is_none()
     }
 
     /// The spec that the current primary should have now, with the next generation.
@@ -67,9 +69,9 @@ impl<'a> GroupSnapshot<'a> {
         let spec = self.record.newest_spec();
         let is_member = spec.is_some_and(|spec| spec.standbys.contains(&id));
         match self.replica(id) {
-            Some(replica) if is_member => replica.stalled_ms < self.timers.stall_timeout_ms,
+            Some(replica) if is_member => replica.stalled_ms < self.longest_stall_ms(),
             Some(_) => self.is_close(id),
-            None => is_member && self.absent_for(id) < self.timers.stall_timeout_ms,
+            None => is_member && self.absent_for(id) < self.longest_stall_ms(),
         }
     }
 
@@ -95,9 +97,10 @@ impl<'a> GroupSnapshot<'a> {
         Some(end.bytes_since(replica.flushed?))
     }
 
-    /// Whether a standby confirms commits. Its row outlives a lost host for some seconds.
+    /// Whether a standby confirms commits. Its row outlives a lost host or link for some seconds.
     pub(crate) fn confirms(&self, id: NodeId) -> bool {
-        self.replica(id).is_some() && !self.is_dead(id)
+        self.replica(id).is_some_and(|row| row.stalled_ms < self.longest_stall_ms())
+            && !self.is_dead(id)
     }
 
     /// The primary's `pg_stat_replication` row for a standby that streams through its admission slot.

@@ -2,6 +2,7 @@
 //! being kept. `intake` updates it.
 
 use super::record::OtherMonitor;
+use super::service::ServiceFault;
 use super::timings::FailoverProgress;
 use crate::{Millis, with_drift};
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,9 @@ pub struct GroupView {
     /// That result lacks the reports of standbys, so the primary must not start yet.
     #[serde(default)]
     pub awaits_standbys: bool,
+    /// Since when each fault of a living primary has been observed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub faults: BTreeMap<ServiceFault, Millis>,
 }
 
 /// The observations of one node.
@@ -84,6 +88,9 @@ pub struct NodeEvidence {
     /// When its keeper last joined again, perhaps from another address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejoined_at: Option<Millis>,
+    /// The failure that was taken out of its report, since the other nodes are as slow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slowness: Option<String>,
 }
 
 /// The result of a probe.

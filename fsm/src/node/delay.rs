@@ -4,7 +4,7 @@
 use super::step::PlanStep;
 use super::view::{LocalView, PersistedState};
 use crate::Millis;
-use shared::report::ReplayBacklog;
+use shared::report::{BalancerKind, ReplayBacklog};
 use shared::state::NodeState;
 
 /// Longer than the usual waits in a change of the primary.
@@ -18,8 +18,6 @@ const LONGEST_RECOVERY_DELAY_MS: u64 = 5000;
 pub const ANNOUNCED_STOPS: [PlanStep; 2] = [PlanStep::StopFast, PlanStep::Restart];
 /// The time for its next question, and for the logins that have begun until then.
 const ANNOUNCEMENT_MS: u64 = shared::balancer::AGENT_INTERVAL_MS + 130;
-/// A load balancer that has not asked for this long is gone.
-const BALANCER_SILENCE_MS: u64 = 2000;
 
 /// The state of the calls to the monitor.
 #[derive(Clone, Copy, Debug)]
@@ -57,8 +55,8 @@ pub struct StepSituation<'a> {
     pub backlog: Option<ReplayBacklog>,
     /// The node has reported that its PostgreSQL cannot run.
     pub is_failed: bool,
-    /// When a load balancer last asked whether the node takes new connections.
-    pub balancer_asked_at: Option<Millis>,
+    /// The load balancer that is asking the keeper.
+    pub balancer: Option<BalancerKind>,
 }
 
 /// Decides on delays.
@@ -93,8 +91,7 @@ impl StepDelay {
             return contact.has_new_assignment || was_silent && planned_ms <= timers.lease_ms;
         }
         if ANNOUNCED_STOPS.contains(step) {
-            let has_balancer =
-                situation.balancer_asked_at.is_some_and(|at| now.since(at) < BALANCER_SILENCE_MS);
+            let has_balancer = situation.balancer == Some(BalancerKind::Haproxy);
             let has_clients =
                 view.is_primary() || view.stopping || assignment.goal_state == NodeState::Secondary;
             return has_balancer && has_clients && planned_ms < ANNOUNCEMENT_MS;

@@ -7,6 +7,9 @@ use crate::Millis;
 use shared::settings::GroupTimers;
 use shared::span::format_ms;
 
+/// A shorter flush is usual on a busy disk.
+const NOTABLE_FLUSH_MS: u64 = 100;
+
 /// The checks of one component.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HealthCheck {
@@ -32,6 +35,11 @@ impl HealthCheck {
         self.error = Some(error);
     }
 
+    /// For how long the check has had neither a result nor an error.
+    fn wait_ms(&self, now: Millis) -> u64 {
+        if self.error.is_some() { 0 } else { self.began.map_or(0, |began| now.since(began)) }
+    }
+
     fn silence(&self, now: Millis, timeout_ms: u64) -> Option<u64> {
         let silence = now.since(self.began?);
         (silence >= timeout_ms).then_some(silence)
@@ -47,6 +55,8 @@ pub struct LocalHealth {
     pub storage: HealthCheck,
     /// The last write has failed like one to a device that is gone.
     pub is_device_gone: bool,
+    /// When the slowest recent write has ended, and how long it took.
+    slowest_write: (Millis, u64),
 }
 
 impl LocalHealth {
@@ -55,6 +65,38 @@ impl LocalHealth {
         for check in [&mut self.postgres, &mut self.storage] {
             check.began = check.began.map(|_| now);
         }
+    }
+
+    /// A write has reached the disk.
+    pub fn record_write(&mut self, now: Millis, timers: &GroupTimers) {
+        let took_ms = self.storage.wait_ms(now);
+        if took_ms >= self.slowest_write_ms(now, timers) {
+            self.slowest_write = (now, took_ms);
+        }
+        self.is_device_gone = false;
+        self.storage.succeed();
+    }
+
+    fn slowest_write_ms(&self, now: Millis, timers: &GroupTimers) -> u64 {
+        let (ended, took_ms) = self.slowest_write;
+        if now.since(ended) < timers.node_timeout_ms { took_ms } else { 0 }
+    }
+
+    /// How long a flush takes at present, if that is notable.
+    pub fn flush_ms(&self, now: Millis, timers: &GroupTimers) -> Option<u64> {
+        let ms = self.storage.wait_ms(now).max(self.slowest_write_ms(now, timers));
+        (ms >= NOTABLE_FLUSH_MS).then_some(ms)
+    }
+
+    /// Whether slow storage explains every check that has no good result.
+    pub fn is_slow(&self, now: Millis, timers: &GroupTimers) -> bool {
+        let has_error = self.storage.error.is_some() || self.postgres.error.is_some();
+        !has_error && self.flush_ms(now, timers) >= Some(timers.fresh_report_ms())
+    }
+
+    /// Whether PostgreSQL accepts no session, and not because of slow storage.
+    pub fn hangs(&self, now: Millis, timers: &GroupTimers) -> bool {
+        self.postgres.silence(now, timers.node_timeout_ms).is_some() && !self.is_slow(now, timers)
     }
 
     /// When the oldest check began that has no good result yet.

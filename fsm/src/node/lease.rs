@@ -6,6 +6,7 @@ use crate::Millis;
 use shared::goal::AssignmentVersion;
 use shared::ids::NodeId;
 use shared::report::{Lease, ReportAnswer};
+use shared::settings::GroupTimers;
 use shared::spec::SyncSpec;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -216,6 +217,21 @@ impl PrimaryLease {
             in_time.max(moment.unwrap_or(in_time))
         });
         earlier(by_group, self.turn.fence_at())
+    }
+
+    /// Until when a primary whose lease has ended may be suspended instead of stopped, so that a short interruption costs
+    /// no crash recovery. Its clients wait meanwhile, also if another node has taken over. `None`: it has to be stopped,
+    /// since it could acknowledge commits alone if another program let it continue.
+    pub fn suspend_until(
+        &self,
+        in_force: Option<&SyncSpec>,
+        timers: &GroupTimers,
+    ) -> Option<Millis> {
+        if in_force.is_none_or(SyncSpec::is_asynchronous) {
+            return None;
+        }
+        let until = self.group_until(in_force, timers.lease_ms)?;
+        earlier(Some(until.plus(timers.node_timeout_ms)), self.turn.fence_at())
     }
 
     /// Whether the standbys prove now that no other node can have been elected.

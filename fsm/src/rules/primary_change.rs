@@ -70,6 +70,13 @@ pub(super) fn drain_given_up(context: &RuleContext<'_>) -> Option<RuleChange> {
     let timeout_ms = group.timers.drain_timeout_ms;
     let why = match group.health(primary) {
         NodeHealth::Dead(why) => format!("{name} died while it was stopping: {why}"),
+        NodeHealth::Suspect
+            if group.silence(primary).is_some()
+                && !election.ends_turn()
+                && group.prompt_successors().is_some() =>
+        {
+            format!("{name} was to stop, and its keeper does not report")
+        }
         NodeHealth::Good | NodeHealth::Unknown | NodeHealth::Suspect => {
             if context.phase_ms().min(drain_stalled_ms(group, primary)) < timeout_ms {
                 return None;

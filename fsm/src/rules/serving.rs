@@ -125,6 +125,13 @@ pub(super) fn primary_cannot_run(context: &RuleContext<'_>) -> Option<RuleChange
     replace(context, primary, why)
 }
 
+pub(super) fn primary_cannot_serve(context: &RuleContext<'_>) -> Option<RuleChange> {
+    let primary = serving_primary(context)?;
+    let (fault, 0) = context.group.coming_replacement()? else { return None };
+    let election = ElectionState { without_primary: true, ..ElectionState::because(context.rule) };
+    replace_by(context, primary, election, &context.group.describe_fault(fault))
+}
+
 pub(super) fn primary_hands_over(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;
     let primary = serving_primary(context)?;
@@ -144,11 +151,20 @@ fn serving_primary(context: &RuleContext<'_>) -> Option<NodeId> {
 }
 
 fn replace(context: &RuleContext<'_>, primary: NodeId, why: &str) -> Option<RuleChange> {
+    replace_by(context, primary, ElectionState::because(context.rule), why)
+}
+
+fn replace_by(
+    context: &RuleContext<'_>,
+    primary: NodeId,
+    election: ElectionState,
+    why: &str,
+) -> Option<RuleChange> {
     let record = context.group.record;
     if !context.group.could_replace_primary() {
         return None;
     }
-    let next = begin(record, ElectionState::because(context.rule));
+    let next = begin(record, election);
     let name = record.name_of(primary);
     let reason = format!("primary {name} failed, starting an election: {why}");
     let evidence = json!({ "primary": name, "why": why });
@@ -238,6 +254,11 @@ pub(super) fn sync_change(context: &RuleContext<'_>) -> Option<RuleChange> {
     let wanted = context.group.desired_spec()?;
     let newest = record.newest_spec()?;
     if wanted.same_terms(newest) {
+        return None;
+    }
+    // Without standbys in its spec, the primary could no longer be replaced.
+    let is_replaced = record.paused.is_none() && context.group.coming_replacement().is_some();
+    if wanted.is_asynchronous() && is_replaced {
         return None;
     }
     let description = record.describe_spec(&wanted);

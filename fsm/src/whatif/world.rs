@@ -144,6 +144,7 @@ impl PredictedWorld {
         }
         self.view.track_replicas(&self.record, now);
         self.view.detect_isolation(&self.timers(), now);
+        self.view.track_service(&self.record, self.now);
         if self.snapshot().is_writable() {
             self.writable_since.get_or_insert(now);
         } else {

@@ -4,6 +4,7 @@ use super::assignments::{assignment, goals, spec};
 use super::bodies::bodies;
 use super::{NEW, UPSTREAM, memories};
 use fsm::Millis;
+use fsm::node::balancer::BalancerChecks;
 use fsm::node::delay::{MonitorContact, StepDelay, StepSituation};
 use fsm::node::primary::cannot_serve;
 use fsm::node::view::PersistedState;
@@ -151,7 +152,7 @@ fn a_silent_monitor_delays_a_step_for_one_lease_at_most() {
             has_new_assignment: false,
         };
         let situation = StepSituation {
-            balancer_asked_at: None,
+            balancer: None,
             view,
             persisted,
             contact,
@@ -178,7 +179,8 @@ fn a_standby_announces_its_stop_to_a_balancer() {
         let contact =
             MonitorContact { first_call_ms: None, answer_age_ms: None, has_new_assignment: false };
         let situation = StepSituation {
-            balancer_asked_at,
+            balancer: BalancerChecks { agent_at: balancer_asked_at, primary_at: None }
+                .kind(Millis(planned_ms)),
             view,
             persisted,
             contact,

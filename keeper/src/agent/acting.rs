@@ -116,6 +116,9 @@ impl KeeperAgent {
         if let Some((pid, why)) = broken {
             self.node.record_broken_sessions(pid, &why);
         }
+        if let Some(pid) = self.channels.health.borrow().moved {
+            self.node.server_mut().record_move(pid);
+        }
     }
 
     async fn maintain_settings(&mut self, observed: &NodeObservation) {
@@ -263,7 +266,7 @@ impl KeeperAgent {
             planned_ms: now.since(self.action.since),
             backlog: self.node.server().replay().backlog,
             is_failed: self.failed(observed).is_some(),
-            balancer_asked_at: *self.channels.balancer_asked_at.borrow(),
+            balancer: self.channels.balancer_checks.borrow().kind(now),
         };
         self.action.delay.postpones(step, &situation, now)
     }

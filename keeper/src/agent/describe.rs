@@ -9,7 +9,7 @@ use crate::server::facts::NodeObservation;
 use fsm::node::crashes::CrashedServer;
 use fsm::node::{NextAction, NodePlan, report};
 use postgres::storage::FreeSpace;
-use shared::report::{NodeReport, SavedState};
+use shared::report::{NodeReport, SavedState, ServiceReport};
 use shared::site::SiteReport;
 use shared::span::format_ms;
 
@@ -30,6 +30,10 @@ impl KeeperAgent {
             leaving: self.leaving_since.is_some(),
             room: self.channels.disks.borrow().iter().map(disk_space).collect(),
             vetoes: self.hooks.vetoes(),
+            service: Some(ServiceReport {
+                balancer: self.channels.balancer_checks.borrow().kind(clock::now()),
+                ..ServiceReport::default()
+            }),
             step: if plan.next == NextAction::Reached {
                 None
             } else {
@@ -95,7 +99,8 @@ impl KeeperAgent {
         let budget = persisted.assignment.timers.restart_budget_ms;
         let (crashes, replay) = (self.node.server().crashes(), self.node.server().replay());
         let now = clock::now();
-        let (since, times) = (crashes.down_since(), crashes.times());
+        let since = crashes.down_since().or(crashes.is_fenced().then_some(now));
+        let times = crashes.times();
         let down = CrashedServer {
             down_since: since,
             crashes: &times,
@@ -107,6 +112,11 @@ impl KeeperAgent {
         }
         let recovery = (down.replay_ms > budget)
             .then(|| format!(", needs about {} for its crash recovery", format_ms(down.replay_ms)));
+        if let Some(recovery) = &recovery
+            && crashes.is_fenced()
+        {
+            return Some(format!("PostgreSQL was stopped at the end of its lease{recovery}"));
+        }
         let down = since.map_or(0, |since| now.since(since));
         let problem = self.action.last_error().map(|(_, error)| error.as_str());
         let data = self.node.local().notices().warning("data directory");
@@ -123,5 +133,10 @@ impl KeeperAgent {
 
 pub(super) fn disk_space(found: &FreeSpace) -> shared::report::DiskSpace {
     let path = found.path.display().to_string();
-    shared::report::DiskSpace { path, free: found.free, total: found.total }
+    shared::report::DiskSpace {
+        path,
+        free: found.free,
+        total: found.total,
+        lacks_inodes: found.lacks_inodes,
+    }
 }

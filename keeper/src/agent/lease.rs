@@ -16,7 +16,7 @@ use fsm::node::view::PersistedState;
 use fsm::node::{PostmasterState, StopCheckpoint};
 use postgres::session::primary::WalsenderRow;
 use shared::goal::NodeGoal;
-use shared::ids::Epoch;
+use shared::ids::{Epoch, NodeId};
 use shared::spec::SyncSpec;
 
 impl KeeperAgent {
@@ -163,8 +163,18 @@ impl KeeperAgent {
 
     pub(super) fn record_replies(&self, walsenders: &[WalsenderRow]) {
         let now = clock::now();
-        let stamps = streaming(walsenders).filter_map(|(id, it)| Some((id, it.reply_time?)));
+        let stamps = streaming(walsenders)
+            .filter(|(id, _)| !self.is_stalled(*id))
+            .filter_map(|(id, it)| Some((id, it.reply_time?)));
         self.lease.update(|lease| stamps.for_each(|(id, at)| lease.saw_reply(id, at, now)));
+    }
+
+    /// Small replies may pass a link that loses all WAL. They must not keep a primary running that commits nothing.
+    fn is_stalled(&self, standby: NodeId) -> bool {
+        let limit_ms = self.node.persisted().map(|it| it.assignment.timers.fresh_report_ms());
+        let report = self.channels.outgoing.borrow();
+        let mut rows = report.iter().flat_map(|report| &report.replicas);
+        rows.any(|row| row.node == standby && Some(row.stalled_ms) > limit_ms)
     }
 
     pub(super) fn needs_proof(&self) -> bool {

@@ -22,6 +22,7 @@ const RETRY_MS: u64 = 2000;
 
 const LOGIN: &str = "login";
 const REPAIR: &str = "roles";
+const FUNCTION: &str = "stop function";
 
 #[derive(Debug)]
 pub(super) struct RoleWatch {
@@ -60,6 +61,7 @@ impl RoleWatch {
         let is_primary = matches!(goal, Some(NodeGoal::Primary { .. }));
         let passwords = if is_primary { local.state().passwords.clone() } else { None };
         let Some(passwords) = passwords else {
+            local.notices().clear(FUNCTION);
             return local.notices().set_failed(REPAIR, None);
         };
         let now = clock::now();
@@ -76,7 +78,10 @@ impl RoleWatch {
             return;
         }
         match self.restore_roles(local, server, &passwords).await {
-            Ok(()) => local.notices().set_failed(REPAIR, None),
+            Ok(()) => {
+                local.notices().set_failed(REPAIR, None);
+                ensure_stop_function(local, server).await;
+            }
             Err(error) if error.code().is_some() => {
                 self.begin_repair(local, server, error.to_string(), &passwords);
             }
@@ -174,6 +179,16 @@ impl RoleWatch {
                 local.notices().set_failed(REPAIR, [ReadyCondition::Roles.fails(text)]);
             }
         }
+    }
+}
+
+async fn ensure_stop_function(local: &LocalMember, server: &mut LocalServer) {
+    match async { server.session().await?.ensure_stop_function().await }.await {
+        Ok(()) => local.notices().clear(FUNCTION),
+        Err(error) if error.code().is_some() => local.notices().warn(FUNCTION, format!(
+            "cannot create pgtandem_stop_former_primary(), so a primary without its keeper would keep its clients after a failover: {error}"
+        )),
+        Err(error) => tracing::debug!("{error}"),
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! It is a separate task that never waits for the disk, for PostgreSQL or for the monitor, so it works whatever the
 //! agent is doing. It uses an immediate shutdown, does not wait for sessions, and kills processes that do not end.
+//! A synchronous primary is first only suspended, and continues if the monitor renews its lease soon.
 
 use crate::clock;
 use fsm::Millis;
@@ -20,6 +21,17 @@ const TICKS: u64 = 8;
 
 /// How long an immediate shutdown may take before the processes are killed.
 const TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How often the lease of a suspended primary is checked. A renewal sends no event.
+const SUSPENDED_POLL: Duration = Duration::from_millis(10);
+
+/// What the guard does first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FenceMethod {
+    Suspend,
+    /// A watchdog or a hook relies on the stop at the end of the lease.
+    Stop,
+}
 
 /// The status of the running PostgreSQL, passed from the agent to the guard.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -131,6 +143,12 @@ impl LeaseGuard {
         self.lock().fence_at(status.in_force.as_ref(), status.lease_ms, woke)
     }
 
+    fn may_stay_suspended(&self) -> bool {
+        let PrimaryStatus { in_force, timers, .. } = self.status().unwrap_or_default();
+        let until = timers.and_then(|it| self.lock().suspend_until(in_force.as_ref(), &it));
+        until.is_some_and(|until| clock::now() < until)
+    }
+
     /// Whether the lease is valid.
     pub fn holds(&self) -> bool {
         self.until().is_none_or(|until| clock::now() < until)
@@ -200,7 +218,11 @@ impl LeaseGuard {
 }
 
 /// Runs until the keeper ends.
-pub async fn run(lease: LeaseGuard, postmaster: watch::Receiver<Option<Postmaster>>) {
+pub async fn run(
+    lease: LeaseGuard,
+    postmaster: watch::Receiver<Option<Postmaster>>,
+    method: FenceMethod,
+) {
     let mut sleep = ProcessSleep::default();
     loop {
         let changed = lease.changed.notified();
@@ -210,6 +232,9 @@ pub async fn run(lease: LeaseGuard, postmaster: watch::Receiver<Option<Postmaste
             Some(at) if lease.writable() && now >= at => {
                 let running = postmaster.borrow().clone();
                 if let Some(running) = running.filter(Postmaster::is_alive) {
+                    if method == FenceMethod::Suspend && outlasts(&lease, &running).await {
+                        continue;
+                    }
                     lease.fenced.send_replace(Some(running.pid()));
                     fence(&running, lease.why_over()).await;
                     lease.fences.send_modify(|count| *count += 1);
@@ -262,8 +287,29 @@ impl ProcessSleep {
     }
 }
 
+/// Suspends the primary for as long as that is allowed; returns whether it serves again with a new lease.
+async fn outlasts(lease: &LeaseGuard, postmaster: &Postmaster) -> bool {
+    if !lease.may_stay_suspended() || postmaster.suspend().is_err() {
+        return false;
+    }
+    tracing::warn!(pid = postmaster.pid(), "{}: suspending PostgreSQL", lease.why_over());
+    while lease.may_stay_suspended() && !lease.lasts() {
+        tokio::time::sleep(SUSPENDED_POLL).await;
+    }
+    let continues = lease.lasts() && postmaster.resume().is_ok();
+    if continues {
+        tracing::info!(pid = postmaster.pid(), "the lease was renewed: PostgreSQL continues");
+    }
+    continues
+}
+
 async fn fence(postmaster: &Postmaster, why: &str) {
     tracing::error!(pid = postmaster.pid(), "{why}: stopping PostgreSQL immediately");
+    if postmaster.is_suspended()
+        && let Err(error) = postmaster.quit_suspended()
+    {
+        tracing::warn!("cannot signal the suspended PostgreSQL: {error}");
+    }
     let stages =
         [(ServerSignal::ImmediateStop, TIMEOUT), (ServerSignal::Kill, Duration::from_secs(5))];
     if let Err(error) = postmaster.stop(&stages).await {

@@ -22,7 +22,8 @@ use postgres::postmaster::Postmaster;
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
 use postgres::storage::{self, FreeSpace};
 use shared::goal::NodeGoal;
-use shared::settings::{GroupSettings, GroupTimers};
+use shared::report::{FailedCondition, NodeReport, PortCheck};
+use shared::settings::GroupTimers;
 use std::io::{self, Read as _};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -47,6 +48,33 @@ pub struct HealthFindings {
     pub broken: Option<(i32, String)>,
     /// The disk with both the data and the state is gone.
     pub has_lost_disk: bool,
+    /// See [`LocalHealth::hangs`].
+    pub hangs: bool,
+    /// See [`LocalHealth::is_slow`].
+    pub is_slow: bool,
+    /// See [`LocalHealth::flush_ms`].
+    pub flush_ms: Option<u64>,
+    /// The findings of [`super::ports`].
+    pub ports: Vec<PortCheck>,
+    /// A postmaster that does not listen at the present address of its host's name.
+    pub moved: Option<i32>,
+    /// Why the keeper could not store an assignment.
+    pub state_fault: Option<FailedCondition>,
+}
+
+impl HealthFindings {
+    /// Completes a report of the agent, which may be blocked.
+    pub(super) fn add_to(self, report: &mut NodeReport, now: Millis) {
+        let service = report.service.get_or_insert_default();
+        service.is_slow = self.is_slow && self.failure.is_some() && report.failed.is_none();
+        (service.flush_ms, service.ports) = (self.flush_ms, self.ports);
+        report.failed = report.failed.take().or(self.failure);
+        report.silent_ms = self.silent_since.map_or(0, |at| now.since(at));
+        report.drain_stalled_ms = self.drained_at.map(|at| now.since(at));
+        if let Some(readiness) = &mut report.readiness {
+            readiness.failed.extend(self.state_fault);
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -169,9 +197,7 @@ impl HealthWatch {
     }
 
     fn timers(&self) -> GroupTimers {
-        let link_state = self.link_state.borrow();
-        let timers = link_state.answer.as_ref().map(|answer| answer.assignment.timers);
-        timers.unwrap_or_else(|| GroupSettings::default().timers())
+        self.link_state.borrow().timers()
     }
 
     /// Milliseconds until the next scheduled check.
@@ -228,10 +254,7 @@ impl HealthWatch {
                 }
             },
             written = finished(write) => match written {
-                Some(Ok(())) => {
-                    local.is_device_gone = false;
-                    local.storage.succeed();
-                }
+                Some(Ok(())) => local.record_write(clock::now(), &self.timers()),
                 Some(Err(error)) => {
                     local.is_device_gone = storage::is_device_gone(&error);
                     local.storage.fail(error.to_string());
@@ -246,7 +269,8 @@ impl HealthWatch {
     }
 
     fn publish(&self, local: &LocalHealth, fault: Option<(i32, String)>, now: Millis) {
-        let timeout_ms = self.timers().node_timeout_ms;
+        let timers = self.timers();
+        let timeout_ms = timers.node_timeout_ms;
         let failure = local.failure(now, timeout_ms);
         let broken = if local.failure(now, timeout_ms * 2).is_some() { fault } else { None };
         self.health.send_if_modified(|health| {
@@ -258,7 +282,10 @@ impl HealthWatch {
             }
             let is_new = was != failure.is_some();
             health.broken = broken;
-            health.has_lost_disk = self.has_one_disk && local.has_lost_disk(now, &self.timers());
+            health.hangs = local.hangs(now, &timers);
+            health.is_slow = local.is_slow(now, &timers);
+            health.flush_ms = local.flush_ms(now, &timers);
+            health.has_lost_disk = self.has_one_disk && local.has_lost_disk(now, &timers);
             (health.failure, health.silent_since) = (failure, local.silent_since());
             is_new
         });

@@ -5,6 +5,7 @@ use fsm::Millis;
 use shared::ids::NodeId;
 use shared::lsn::Lsn;
 use shared::report::ReportAnswer;
+use shared::settings::{GroupSettings, GroupTimers};
 use std::sync::Arc;
 
 /// The state of the link for the agent.
@@ -32,6 +33,12 @@ pub struct LinkState {
 }
 
 impl LinkState {
+    /// Those of the last answer, or the defaults.
+    pub fn timers(&self) -> GroupTimers {
+        let timers = self.answer.as_ref().map(|answer| answer.assignment.timers);
+        timers.unwrap_or_else(|| GroupSettings::default().timers())
+    }
+
     pub fn slot_positions(&self) -> SlotPositions {
         let Some(answer) = &self.answer else { return SlotPositions::default() };
         SlotPositions { flushed: answer.flushed.clone(), shared: answer.slots.clone() }

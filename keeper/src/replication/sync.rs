@@ -204,12 +204,16 @@ impl SyncChange {
         let pid = session.backend_pid();
         let task = tokio::spawn(probe(session));
         let probe = ProbeTask { pid, task };
-        let deadline = Instant::now() + SIGNS_LIMIT;
+        let mut deadline = Instant::now() + SIGNS_LIMIT;
         loop {
             let waits = server.session().await?.backend_wait_event(pid).await?;
             if waits.as_deref() == Some(SYNC_WAIT) {
                 self.probe = Some(probe);
                 return Ok(());
+            }
+            // On slow storage, the flush of another probe would take as long again.
+            if waits.is_some_and(|event| event.to_ascii_lowercase().starts_with("wal")) {
+                deadline = Instant::now() + SIGNS_LIMIT;
             }
             if probe.task.is_finished() || Instant::now() > deadline {
                 server.session().await?.terminate(pid).await?;

@@ -8,8 +8,8 @@ use hyper::ext::ReasonPhrase;
 
 /// `drain` keeps the sessions, and `down` closes them.
 pub(super) fn answer(snapshot: &NodeSnapshot, has_role: bool) -> Response {
-    snapshot.balancer_asked_at.send_replace(Some(snapshot.now));
-    let words = if snapshot.is_unhealthy {
+    snapshot.balancer_checks.send_modify(|checks| checks.agent_at = Some(snapshot.now));
+    let words = if snapshot.hangs || snapshot.is_unhealthy && !has_role {
         "down"
     } else if has_role && !snapshot.is_about_to_stop {
         "up ready"

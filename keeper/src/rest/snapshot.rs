@@ -10,6 +10,7 @@ use crate::link::state::LinkState;
 use crate::roles::KnownPasswords;
 use crate::state::attachment::MonitorAttachment;
 use fsm::Millis;
+use fsm::node::balancer::BalancerChecks;
 use shared::goal::{Assignment, NodeGoal};
 use shared::ids::{Epoch, NodeId};
 use shared::lsn::Lsn;
@@ -45,6 +46,9 @@ pub(super) struct NodeSnapshot {
     pub(super) has_server: bool,
     /// PostgreSQL or its storage has not answered for longer than the node timeout.
     pub(super) is_unhealthy: bool,
+    /// The cause is not the storage. With faulty storage a primary keeps its clients until another node takes over,
+    /// since there may be no better one.
+    pub(super) hangs: bool,
     pub(super) report: Option<NodeReport>,
     pub(super) link_state: LinkState,
     pub(super) attachment: MonitorAttachment,
@@ -56,7 +60,7 @@ pub(super) struct NodeSnapshot {
     pub(super) observed_at: Millis,
     pub(super) now: Millis,
     pub(super) is_about_to_stop: bool,
-    pub(super) balancer_asked_at: tokio::sync::watch::Sender<Option<Millis>>,
+    pub(super) balancer_checks: tokio::sync::watch::Sender<BalancerChecks>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -120,11 +124,7 @@ impl NodeSnapshot {
             (is_primary(&assigned.goal) || drains) && self.primary_epoch == Some(assigned.epoch)
         });
         let is_proved = self.granted || self.look_age_ms() <= PROOF_MS;
-        self.primary_epoch.is_some()
-            && is_proved
-            && self.has_server
-            && !self.is_unhealthy
-            && is_wanted
+        self.primary_epoch.is_some() && is_proved && self.has_server && !self.hangs && is_wanted
     }
 
     /// Whether this is a complete standby that streams and continues to do so: not sealed, in maintenance, changing

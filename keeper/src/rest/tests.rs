@@ -65,7 +65,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
     let link_state = LinkState { answer: Some(answer), at: Some(NOW), ..LinkState::default() };
     let report = NodeReport { state: goal_state, postgres, ..NodeReport::of_new_node("") };
     Ok(NodeSnapshot {
-        balancer_asked_at: tokio::sync::watch::Sender::default(),
+        balancer_checks: tokio::sync::watch::Sender::default(),
         is_about_to_stop: false,
         certificate: None,
         id: OWN,
@@ -76,6 +76,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         lease_end: None,
         in_force: None,
         is_unhealthy: false,
+        hangs: false,
         report: Some(report),
         link_state,
         attachment: MonitorAttachment::default(),
@@ -231,13 +232,14 @@ fn haproxy_is_notified_before_a_stop() -> Result<()> {
     for (snapshot, words) in [
         (primary()?, "up ready"),
         (with(primary()?, |it| it.is_about_to_stop = true), "up drain"),
-        (with(primary()?, |it| it.is_unhealthy = true), "down"),
+        (with(primary()?, |it| it.is_unhealthy = true), "up ready"),
+        (with(primary()?, |it| (it.is_unhealthy, it.hangs) = (true, true)), "down"),
     ] {
         let answer = super::agent::answer(&snapshot, true);
         let phrase = answer.extensions().get::<hyper::ext::ReasonPhrase>().context("no phrase")?;
         ensure!(
             phrase.as_bytes() == words.as_bytes()
-                && *snapshot.balancer_asked_at.borrow() == Some(NOW)
+                && snapshot.balancer_checks.borrow().agent_at == Some(NOW)
         );
     }
     Ok(())
@@ -256,8 +258,12 @@ async fn paths_of_a_primary() -> Result<()> {
     .await?;
     let ended = with(primary()?, |m| m.has_server = false);
     answers("its server has ended, or is being stopped", Ok(ended), &[]).await?;
-    answers("its server stands still", primary().map(|m| with(m, |m| m.is_unhealthy = true)), &[])
-        .await?;
+    answers(
+        "its server stands still",
+        primary().map(|m| with(m, |m| (m.is_unhealthy, m.hangs) = (true, true))),
+        &[],
+    )
+    .await?;
     let drains = |m: &mut NodeSnapshot| {
         change_answer(m, |a| {
             Arc::make_mut(&mut a.assignment).goal = NodeGoal::Seal { drain: true }

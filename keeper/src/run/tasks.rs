@@ -8,14 +8,16 @@ use crate::archive::OpenGate;
 use crate::certificate::CertificateHolder;
 use crate::disk::disk;
 use crate::failure::KeeperFailure;
-use crate::fencing::guard::{self, LeaseGuard};
+use crate::fencing::guard::{self, FenceMethod, LeaseGuard};
 use crate::fencing::watchdog::{HostWatchdog, WatchedServer};
-use crate::link::MonitorLink;
 use crate::link::health::{HealthFindings, HealthWatch};
+use crate::link::ports::PortWatch;
 use crate::link::state::LinkState;
+use crate::link::{MonitorLink, state_disk};
 use crate::member::LocalMember;
 use crate::node::LocalNode;
 use crate::options::config::KeeperConfig;
+use crate::options::hook_events::{ON_FENCE, ON_ROLE_CHANGE};
 use crate::rest::{self, RestInterface};
 use crate::server::LocalServer;
 use crate::state::attachment::{self, MonitorAttachment};
@@ -74,12 +76,17 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     // The link and the health checks must continue while a disk hangs, and the guard must wait for no other task.
     let (reporting, guarding) = (own_thread("reporting")?, own_thread("guard")?);
     let (lease, stop_advanced) = (LeaseGuard::default(), watch::Sender::new(None));
-    guarding.spawn(guard::run(lease.clone(), server.watch_postmaster()));
+    guarding.spawn(guard::run(
+        lease.clone(),
+        server.watch_postmaster(),
+        fence_method(local.config()),
+    ));
     if let Some(watchdog) = &watchdog {
         let (postmaster, stop_advanced) = (server.watch_postmaster(), stop_advanced.subscribe());
         watchdog.attach(lease.clone(), WatchedServer { postmaster, stop_advanced });
     }
     let (channels, tasks) = connect(joined.attachment);
+    watch_surroundings(&reporting, &local, &server, &channels, &tasks.health);
     let health = HealthWatch {
         instance: server.instance().clone(),
         has_one_disk: disk(|| are_on_one_disk(&local.config().pgdata, &local.config().state_dir)),
@@ -121,6 +128,32 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let node = LocalNode::new(local, server, stop_advanced);
     let agent = KeeperAgent::new(node, channels, lease, watchdog, gate);
     Box::pin(run_agent(agent, &tasks.ending)).await
+}
+
+/// A hook may have to take an address from this host before another node gets it.
+fn fence_method(config: &KeeperConfig) -> FenceMethod {
+    let has_hook =
+        config.hooks.iter().any(|hook| [ON_FENCE, ON_ROLE_CHANGE].contains(&&*hook.event));
+    if has_hook || config.watchdog.is_some() { FenceMethod::Stop } else { FenceMethod::Suspend }
+}
+
+fn watch_surroundings(
+    thread: &OwnThread,
+    local: &LocalMember,
+    server: &LocalServer,
+    channels: &AgentChannels,
+    health: &watch::Sender<HealthFindings>,
+) {
+    let ports = PortWatch {
+        own: local.id(),
+        link_state: channels.link.clone(),
+        postmaster: server.watch_postmaster(),
+        balancer_checks: channels.balancer_checks.subscribe(),
+        health: health.clone(),
+    };
+    thread.spawn(ports.run());
+    let (dir, owner) = (local.config().state_dir.clone(), server.instance().owner.clone());
+    thread.spawn(state_disk::watch(dir, owner, health.clone()));
 }
 
 async fn run_agent(
@@ -175,7 +208,7 @@ fn connect(attachment: MonitorAttachment) -> (AgentChannels, TaskChannels) {
         ending: tasks.ending.subscribe(),
         reload: tasks.reload.subscribe(),
         application: tasks.application.subscribe(),
-        balancer_asked_at: watch::Sender::default(),
+        balancer_checks: watch::Sender::default(),
     };
     (agent, tasks)
 }
@@ -196,7 +229,7 @@ fn rest_interface(
         report: channels.outgoing.subscribe(),
         observed_at: channels.observed_at.subscribe(),
         step: channels.step.subscribe(),
-        balancer_asked_at: channels.balancer_asked_at.clone(),
+        balancer_checks: channels.balancer_checks.clone(),
         postmaster: server.watch_postmaster(),
         health: channels.health.clone(),
         link_state: channels.link.clone(),

@@ -1,6 +1,7 @@
 //! Starts, reloads, promotes and stops the postmaster. A stage of a stop is given up only if it makes no progress.
 
 use super::LocalServer;
+use crate::clock;
 use crate::error::StepError;
 use crate::limits::{FAST_TIMEOUT, IMMEDIATE_TIMEOUT, KILL_TIMEOUT};
 use crate::member::LocalMember;
@@ -20,7 +21,7 @@ impl LocalServer {
         let log = std::mem::take(&mut self.run.log);
         self.forget_server();
         (self.run.log, self.written) = (log, None);
-        self.crashes.record_start();
+        self.crashes.record_start(clock::now());
     }
 
     pub async fn spawn(&mut self, settings: Vec<String>) -> Result<(), StepError> {

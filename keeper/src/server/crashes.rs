@@ -15,6 +15,8 @@ pub struct CrashHistory {
     down_since: Option<Millis>,
     /// It has accepted connections since its last start.
     ready: bool,
+    /// The guard has stopped it, and it has not been started since.
+    is_fenced: bool,
     /// When the server was last stopped outside pgtandem.
     stopped: Option<Millis>,
     /// Its last message before it ended.
@@ -64,7 +66,19 @@ impl CrashHistory {
         self.unfit = outcome.err();
     }
 
-    pub fn record_start(&mut self) {
+    /// The guard has stopped the server. Its recovery has the restart budget, but the wait for a lease does not count.
+    pub fn record_fence(&mut self) {
+        self.is_fenced = true;
+    }
+
+    pub fn is_fenced(&self) -> bool {
+        self.is_fenced
+    }
+
+    pub fn record_start(&mut self, now: Millis) {
+        if std::mem::take(&mut self.is_fenced) {
+            self.down_since.get_or_insert(now);
+        }
         (self.ready, self.lacks_wal) = (false, false);
     }
 

@@ -12,7 +12,7 @@ use postgres::postmaster::Postmaster;
 
 impl LocalServer {
     /// Finds the postmaster, and records a crash if it has ended by itself. It is no crash if the guard stopped it
-    /// because its lease ended: a short cut must cause no failover.
+    /// because its lease ended.
     pub async fn find_postmaster(
         &mut self,
         backoff: &mut Backoff,
@@ -25,7 +25,9 @@ impl LocalServer {
         if let Some(ended) = ended {
             self.postmaster.send_replace(None);
             self.forget_server();
-            if fenced != Some(ended.pid()) {
+            if fenced == Some(ended.pid()) {
+                self.crashes.record_fence();
+            } else {
                 self.record_end(backoff, &ended).await;
             }
         }
@@ -36,6 +38,12 @@ impl LocalServer {
         match Postmaster::adopt(&self.instance).await {
             Ok(Some(found)) => {
                 tracing::info!(pid = found.pid(), "found the running postmaster {}", found.pid());
+                // The guard of the last keeper may have left it so. That of this one decides again.
+                if found.is_suspended()
+                    && let Err(error) = found.resume()
+                {
+                    tracing::warn!("cannot resume PostgreSQL: {error}");
+                }
                 self.forget_server();
                 self.written = None;
                 self.postmaster.send_replace(Some(found.clone()));

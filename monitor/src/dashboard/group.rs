@@ -3,8 +3,7 @@
 use super::picture::GroupPicture;
 use super::{GroupCondition, GroupHistory, badge, connect, fact, monitors, warnings};
 use crate::lags::GroupLags;
-use fsm::explain::status::status;
-use fsm::explain::{explain, readiness};
+use fsm::advice::{explain, readiness, status};
 use fsm::group::GroupSnapshot;
 use fsm::whatif;
 use maud::{Markup, html};

@@ -1,7 +1,7 @@
 //! All formations, those with problems first.
 
 use super::{GroupCondition, fact, monitors, warnings};
-use fsm::explain::status::status;
+use fsm::advice::status;
 use fsm::group::GroupSnapshot;
 use maud::{Markup, html};
 use shared::api::{MonitorList, ReplayStatus};

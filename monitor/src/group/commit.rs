@@ -191,7 +191,7 @@ impl GroupTask {
                     drop(reply.send(Ok(result)));
                     return;
                 }
-                match requests::apply(&self.snapshot(now), &action) {
+                match fsm::advice::apply(&self.snapshot(now), &action) {
                     Err(error) => drop(reply.send(Err(error))),
                     Ok(RequestReply::Already(result)) => drop(reply.send(Ok(result))),
                     Ok(RequestReply::Decided(mut decision, result)) => {

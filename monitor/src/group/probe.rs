@@ -1,6 +1,7 @@
 //! Probes: what the monitor itself, and the peers of a node, can reach of it. They run only while the node is suspect
 //! (`fsm::group::detector::wants_probe`). They report facts; the detector decides. Servers that have a certificate are
-//! verified, so no other host can answer in place of a node or of its peers.
+//! verified, so no other host can answer in place of a node or of its peers. A round also stops a former primary that
+//! has no keeper.
 
 mod answers;
 mod sharing;
@@ -18,9 +19,9 @@ use net::node::node_name;
 use net::nodes::{KeeperAddress, KeeperClient};
 use postgres::hedged_request::hedge;
 use postgres::session::identify::is_node_at;
-use postgres::session::{SessionError, SessionTarget};
+use postgres::session::{PostgresSession, SessionError, SessionTarget};
 use shared::api::KeeperProcess;
-use shared::ids::{FormationId, NodeId, SystemIdentifier};
+use shared::ids::{FormationId, NodeId, SystemIdentifier, TimelineId};
 use sharing::RoundTiming;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -60,6 +61,8 @@ struct ProbedNode {
     is_late: bool,
     /// The maximum age of a monitor's answer that still shows which monitor the node follows.
     recent: Duration,
+    /// See [`GroupSnapshot::timeline_to_stop`].
+    to_stop: Option<TimelineId>,
 }
 
 impl std::fmt::Debug for GroupProber {
@@ -122,6 +125,7 @@ impl GroupProber {
             limit,
             is_late,
             recent: timers.node_timeout(),
+            to_stop: group.timeline_to_stop(id),
         };
         self.rounds.insert(id, ProbeRound { began: now, under_way: true });
         drop(tokio::spawn(round(clients.keepers, suspect, self.commands.clone())));
@@ -173,7 +177,9 @@ async fn round(client: KeeperClient, target: ProbedNode, commands: mpsc::Sender<
             tell(view.and_then(PeerView::monitor)).await;
         }
     });
-    let others = async { tokio::join!(keeper, futures::future::join_all(peers)) };
+    let others = async {
+        tokio::join!(keeper, futures::future::join_all(peers), stop_former_primary(&target))
+    };
     let postgres =
         async { ProbeFinding::Postgres { node, probe: probe_postgres(&target).await.at(began) } };
     if target.is_late {
@@ -235,6 +241,21 @@ async fn probe_postgres(suspect: &ProbedNode) -> ProbeAnswer {
     reached.await.unwrap_or(ProbeAnswer::Silent)
 }
 
+/// The next round repeats it.
+async fn stop_former_primary(suspect: &ProbedNode) {
+    let Some(timeline) = suspect.to_stop else { return };
+    let stopped = async {
+        let session = PostgresSession::connect(&suspect.postgres, suspect.limit).await?;
+        if session.is_of(suspect.node, suspect.system).await? {
+            session.stop_former_primary(timeline).await?;
+        }
+        Ok::<_, SessionError>(())
+    };
+    if let Err(error) = stopped.await {
+        tracing::debug!(node.id = suspect.node.0, "{error}");
+    }
+}
+
 fn is_refused(error: &reqwest::Error) -> bool {
     let mut cause = std::error::Error::source(error);
     while let Some(error) = cause {
@@ -271,6 +292,7 @@ mod tests {
             limit,
             is_late,
             recent: limit,
+            to_stop: None,
         };
         let (commands, mut findings) = mpsc::channel(8);
         tokio::spawn(round(

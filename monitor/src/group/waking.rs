@@ -63,7 +63,9 @@ impl GroupTask {
     /// In a healthy group the reports wake the task often enough. Returns the time until one of them is missed.
     fn steady_ms(&self, now: Millis) -> Option<u64> {
         let (record, timers) = (&self.record, self.timers());
-        let is_settled = record.phase == GroupPhase::Serving && record.operation.is_none();
+        let is_settled = record.phase == GroupPhase::Serving
+            && record.operation.is_none()
+            && self.view.faults.is_empty();
         if self.work.is_unavailable() || !(is_settled || record.nodes.is_empty()) {
             return None;
         }

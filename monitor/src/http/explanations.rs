@@ -9,7 +9,7 @@ use crate::outages::{self, Outage};
 use axum::Json;
 use fsm::group::{GroupRecord, GroupSnapshot};
 use fsm::requests::unknown_node;
-use fsm::{explain as why, whatif};
+use fsm::{advice, explain as why, whatif};
 use serde::Deserialize;
 use shared::api::{
     ApiError, BackupList, Blocker, ErrorReason, FailedCheck, GroupExplanation, GroupReadiness,
@@ -44,7 +44,7 @@ pub(super) async fn explain(
         let node = parameters.node.as_ref().map(|name| id_of(record, name)).transpose()?;
         let gone = parameters.if_dies.as_deref().map(|list| failure_of(record, list, &monitors));
         let gone = gone.transpose()?;
-        let mut explanation = why::explain(group, node);
+        let mut explanation = advice::explain(group, node);
         if node.is_none() {
             explanation.succession = whatif::succession(group, &past);
         }
@@ -82,7 +82,7 @@ pub(super) async fn checks(
     let group = service.group(&path.parse("formation")?)?;
     let monitors = service.monitor_list();
     let found = on_a_copy(&group, move |group| {
-        let mut found = why::readiness(group, check);
+        let mut found = advice::readiness(group, check);
         found.warnings.extend(outages::crowded_zone(group.record, &monitors));
         Ok(found)
     });

@@ -6,7 +6,7 @@ use crate::group::GroupHandle;
 use crate::service::summary;
 use axum::Json;
 use axum::http::StatusCode;
-use fsm::explain::status;
+use fsm::advice;
 use fsm::group::goals;
 use serde::Deserialize;
 use shared::api::{
@@ -62,7 +62,7 @@ pub(super) async fn status(
         let wait_ms = parameters.wait_ms.unwrap_or(LONGEST_WAIT_MS).min(LONGEST_WAIT_MS);
         wait_for_revision(&service, &group, Revision(known), wait_ms).await;
     }
-    let (mut status, timers) = group.inspect(|it| (status::status(it), it.timers)).await?;
+    let (mut status, timers) = group.inspect(|it| (advice::status(it), it.timers)).await?;
     service.complete_status(&group, &mut status, &timers);
     Ok(Json(status))
 }

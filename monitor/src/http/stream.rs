@@ -12,7 +12,7 @@ use crate::store::RecordStore;
 use axum::response::sse::{Event as SseEvent, KeepAlive};
 use axum::response::{IntoResponse, Sse};
 use fsm::Millis;
-use fsm::explain::status::status;
+use fsm::advice::status;
 use fsm::group::GroupSnapshot;
 use serde::Deserialize;
 use shared::api::GroupStatus;

@@ -31,7 +31,7 @@ pub async fn is_node_at(
 impl PostgresSession {
     /// Whether this server has the data of this cluster and belongs to the node. A server whose configuration names
     /// no node yet counts as any.
-    async fn is_of(
+    pub async fn is_of(
         &self,
         node: NodeId,
         system: Option<SystemIdentifier>,

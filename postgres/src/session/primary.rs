@@ -15,6 +15,9 @@ pub const SYNC_WAIT: &str = "SyncRep";
 /// estimates for a copy, which can do without them.
 const SIZE_LIMIT: Duration = Duration::from_secs(10);
 
+/// On slow storage a commit takes seconds, and a second attempt would take as long.
+const FLUSH_LIMIT: Duration = Duration::from_secs(30);
+
 /// A row of `pg_stat_replication`. Do not use `sync_state` for decisions: it combines the walsender's priority with
 /// the settings of the querying session (docs/internals/postgres-facts.md, section 1).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -193,7 +196,7 @@ impl PostgresSession {
     pub async fn write_record(&self) -> Result<(), SessionError> {
         let sql = "SET synchronous_commit = local; \
                    SELECT pg_logical_emit_message(true, 'pgtandem', '')";
-        self.execute_as("write a record", sql, self.limit).await
+        self.execute_as("write a record", sql, self.limit.max(FLUSH_LIMIT)).await
     }
 
     /// Commits the smallest transaction that waits for synchronous standbys, and waits for it up to `limit`. It needs

@@ -17,6 +17,8 @@ named! {
         Roles => "roles",
         /// The other nodes can log in at its registered address.
         Logins => "logins",
+        /// The keeper can store its state.
+        State => "state",
         /// The programs of PostgreSQL are installed.
         Programs => "programs",
         /// The libraries and extensions that the databases use are installed.

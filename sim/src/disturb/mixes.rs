@@ -270,8 +270,22 @@ pub const UPGRADES: DisturbanceMix = &[
     (1, Disturbance::SetNumber),
 ];
 
+/// Faults that leave the primary alive, and seldom end.
+pub const LASTING: DisturbanceMix = &[
+    (6, Disturbance::Impair),
+    (2, Disturbance::CrashKeeper),
+    (1, Disturbance::FreezeKeeper),
+    (1, Disturbance::CrashHost),
+    (2, Disturbance::Cut),
+    (1, Disturbance::Failover),
+    (1, Disturbance::SwitchoverTo),
+    (1, Disturbance::SetNumber),
+    (4, Disturbance::Recover),
+];
+
 /// The names of the mixes.
-pub const MIXES: [(&str, DisturbanceMix); 12] = [
+pub const MIXES: [(&str, DisturbanceMix); 13] = [
+    ("lasting", LASTING),
     ("upgrades", UPGRADES),
     ("replacements", REPLACEMENTS),
     ("promotions", PROMOTIONS),

@@ -93,7 +93,7 @@ impl SimWorld {
     pub(crate) fn confirm_upstream(&self, id: NodeId, from: NodeId) -> Option<&SimMachine> {
         let assignment = &self.machines.get(id)?.persisted.as_ref()?.assignment;
         let timeline = assignment.lineage.entry(assignment.epoch)?.timeline;
-        if !self.reaches(id, from) {
+        if !self.connects(id, from) {
             return None;
         }
         let upstream = self.machines.get(from)?;
@@ -109,7 +109,7 @@ impl SimWorld {
         let assignment = &self.machines.get(id)?.persisted.as_ref()?.assignment;
         let timeline = assignment.lineage.entry(assignment.epoch)?.timeline;
         let admission = assignment.member(from)?.admission;
-        if !self.reaches(id, from) {
+        if !self.connects(id, from) {
             return None;
         }
         let upstream = self.machines.get(from)?;
@@ -130,7 +130,7 @@ impl SimWorld {
             ConfiguredUpstream::Member { node, admission } => (*node, Some((id, *admission))),
             ConfiguredUpstream::Fetch { node } => (*node, None),
         };
-        let source = self.machines.get(from).filter(|m| m.is_ready() && self.reaches(id, from))?;
+        let source = self.machines.get(from).filter(|m| m.is_ready() && self.connects(id, from))?;
         if machine.log.records().len() < source.wal_from {
             return Some(UpstreamMissing::Wal);
         }

@@ -77,6 +77,15 @@ impl SimMachine {
         self.is_writable() && ours && self.keeper.as_ref().is_some_and(over)
     }
 
+    /// Whether the guard may still wait for a new lease.
+    pub(crate) fn may_be_suspended(&self, now: u64) -> bool {
+        let both = self.keeper.as_ref().zip(self.persisted.as_ref());
+        both.is_some_and(|(keeper, persisted)| {
+            let timers = &persisted.assignment.timers;
+            keeper.lease.suspend_until(self.spec_in_force().as_ref(), timers) > Some(Millis(now))
+        })
+    }
+
     /// Notes a keeper that was paused when its lease ended (`slept`: until now), as long as it has no new lease.
     pub fn note_wake(&mut self, slept: bool, now: u64) {
         let over = self.right_until().is_some_and(|until| until <= now);

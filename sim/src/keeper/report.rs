@@ -57,6 +57,7 @@ impl SimWorld {
         keeper.seq += 1;
         keeper.calls.push((keeper.seq, now));
         report.seq = keeper.seq;
+        self.observe_service(id, &mut report);
         self.messages.push(WorldMessage::Report(id, Box::new(report)));
     }
 

@@ -199,6 +199,7 @@ impl ScriptedNode {
 fn first_report() -> NodeReport {
     let mut report = NodeReport::of_new_node("scripted");
     report.room = vec![DiskSpace {
+        lacks_inodes: false,
         path: "/var/lib/postgresql/15/main".to_owned(),
         free: 1 << 36,
         total: 1 << 38,

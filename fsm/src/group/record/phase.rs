@@ -100,6 +100,8 @@ pub struct ElectionState {
     pub preferred: Option<NodeId>,
     /// It was begun to replace a serving primary, which wins only if no other node can.
     pub planned: bool,
+    /// The old primary may run, but does not serve. It is neither candidate nor source if the others can elect.
+    pub without_primary: bool,
     /// Candidates that have reported that they cannot fetch the WAL that they lack.
     pub cannot_fetch: BTreeSet<NodeId>,
     /// Which commits the winner needs.
@@ -137,6 +139,7 @@ impl ElectionState {
             cause: cause.to_owned(),
             preferred: None,
             planned: false,
+            without_primary: false,
             cannot_fetch: BTreeSet::new(),
             kind: ElectionKind::Lossless,
             stage: ElectionStage::Sealing,

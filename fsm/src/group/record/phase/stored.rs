@@ -29,11 +29,14 @@ pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<GroupPh
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "a stored format")]
 pub struct StoredElection {
     cause: String,
     preferred: Option<NodeId>,
     #[serde(default)]
     planned: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    without_primary: bool,
     #[serde(default)]
     cannot_fetch: BTreeSet<NodeId>,
     drain: bool,
@@ -54,6 +57,7 @@ impl From<ElectionState> for StoredElection {
             cause: election.cause,
             preferred: election.preferred,
             planned: election.planned,
+            without_primary: election.without_primary,
             cannot_fetch: election.cannot_fetch,
         }
     }
@@ -71,8 +75,9 @@ impl From<StoredElection> for ElectionState {
             (true, false) => ElectionStage::Draining,
             (true, true) => ElectionStage::EndingTurn,
         };
-        let StoredElection { cause, preferred, planned, cannot_fetch, .. } = stored;
-        Self { cause, preferred, planned, cannot_fetch, kind, stage }
+        let StoredElection { cause, preferred, planned, without_primary, cannot_fetch, .. } =
+            stored;
+        Self { cause, preferred, planned, without_primary, cannot_fetch, kind, stage }
     }
 }
 

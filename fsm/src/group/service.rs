@@ -1,0 +1,246 @@
+//! Judges a primary that is alive by what it is for: can clients reach it, and can it get a commit acknowledged? If
+//! not, and the other nodes would do better, they take over (P8 of docs/internals/safety.md).
+//!
+//! No safety depends on this. A wrong answer begins an election, which proves its result like any other.
+
+use super::election::covers;
+use super::eligibility::{NodeJob, disk_full, has_data};
+use super::record::GroupRecord;
+use super::snapshot::GroupSnapshot;
+use super::view::{GroupView, ProbeResult};
+use crate::Now;
+use serde::{Deserialize, Serialize};
+use shared::ids::NodeId;
+use shared::report::{BalancerKind, DiskSpace, NodePort};
+use shared::settings::GroupTimers;
+
+/// Why applications cannot commit on a primary that is not dead. The more specific causes come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum ServiceFault {
+    /// Its keeper is gone, and a load balancer or a change of the sync set needs it.
+    NoKeeper,
+    /// It does not report, and no standby streams from it.
+    Isolated,
+    /// Its PostgreSQL gets no new connections.
+    Unreachable,
+    /// The checks of load balancers reach the standbys, but not this node.
+    Unchecked,
+    /// One of its file systems has no space.
+    DiskFull,
+    /// Healthy standbys confirm none of its WAL, for no known reason.
+    Unconfirmed,
+}
+
+impl ServiceFault {
+    const ALL: [Self; 6] = [
+        Self::NoKeeper,
+        Self::Isolated,
+        Self::Unreachable,
+        Self::Unchecked,
+        Self::DiskFull,
+        Self::Unconfirmed,
+    ];
+
+    /// For how long it has to be observed without a break.
+    fn patience_ms(self, timers: &GroupTimers) -> u64 {
+        match self {
+            // These begin after a silence of `node-timeout`.
+            Self::NoKeeper | Self::Isolated => timers.fresh_report_ms(),
+            Self::Unreachable | Self::Unchecked | Self::DiskFull => timers.node_timeout_ms,
+            // TCP may take twice as long as an interruption to continue, and a new connection may help.
+            Self::Unconfirmed => timers.node_timeout_ms.saturating_mul(2),
+        }
+    }
+}
+
+impl GroupView {
+    /// Updates since when each fault of the primary has been observed. To be called before each evaluation.
+    pub fn track_service(&mut self, record: &GroupRecord, now: Now) {
+        let group = GroupSnapshot::new(record, self, now);
+        let present = ServiceFault::ALL.into_iter().filter(|fault| group.has_fault(*fault));
+        let since = |fault| (fault, self.faults.get(&fault).copied().unwrap_or(now.mono));
+        self.faults = present.map(since).collect();
+    }
+}
+
+impl GroupSnapshot<'_> {
+    /// The fault to show. A shorter one may only be the order in which reports have arrived.
+    pub(crate) fn service_fault(&self) -> Option<ServiceFault> {
+        let mut lasting = self.faults().filter(|(_, ms)| *ms >= self.timers.fresh_report_ms());
+        lasting.next().map(|(fault, _)| fault)
+    }
+
+    /// The fault for which the primary will be replaced first if it lasts, and the time until then.
+    pub(crate) fn coming_replacement(&self) -> Option<(ServiceFault, u64)> {
+        let curable = self.faults().filter(|(fault, _)| self.would_others_do_better(*fault));
+        curable
+            .map(|(fault, ms)| (fault, fault.patience_ms(&self.timers).saturating_sub(ms)))
+            .min_by_key(|(_, left_ms)| *left_ms)
+    }
+
+    /// Whether anything suggests that the primary could not complete a planned stop.
+    pub(crate) fn is_primary_in_doubt(&self) -> bool {
+        let is_sound = |id| self.is_reporting(id) && self.blocking_condition(id).is_none();
+        !self.record.primary.is_some_and(is_sound) || self.faults().next().is_some()
+    }
+
+    /// The nodes that could be sealed at once, if they are enough to elect without the primary.
+    pub(crate) fn prompt_successors(&self) -> Option<Vec<NodeId>> {
+        let mut successors = self.successors();
+        successors.retain(|id, _| {
+            self.is_reporting(*id)
+                && self.flushes_promptly(*id)
+                && self.blocking_condition(*id).is_none()
+        });
+        covers(&self.record.specs, &successors).then(|| successors.into_keys().collect())
+    }
+
+    /// A clause about the primary.
+    pub(crate) fn describe_fault(&self, fault: ServiceFault) -> String {
+        let Some(node) = self.record.primary.and_then(|id| self.node(id)) else {
+            return String::new();
+        };
+        match fault {
+            ServiceFault::NoKeeper if self.has_balancer() => {
+                "its keeper does not answer, so load balancers send it no clients".to_owned()
+            }
+            ServiceFault::NoKeeper => {
+                "its keeper does not answer, and has not completed a change of the sync set"
+                    .to_owned()
+            }
+            ServiceFault::Isolated => {
+                "it does not report, and no standby streams from it".to_owned()
+            }
+            ServiceFault::Unreachable => {
+                format!("its PostgreSQL is not reachable at {}:{}", node.host, node.port)
+            }
+            ServiceFault::Unchecked => {
+                format!("load balancers check the standbys, but not its keeper at {}", node.rest)
+            }
+            ServiceFault::DiskFull => self
+                .exhausted_disk()
+                .map(|disk| format!("{} is full: {disk}", disk.path))
+                .unwrap_or_default(),
+            ServiceFault::Unconfirmed => {
+                "its standbys are healthy, but none confirms its WAL".to_owned()
+            }
+        }
+    }
+
+    /// The present faults, each with its duration.
+    fn faults(&self) -> impl Iterator<Item = (ServiceFault, u64)> {
+        let observed_since = self.view.watching_since.max(self.view.phase_since);
+        let present = self.view.faults.iter().filter(|(fault, _)| self.has_fault(**fault));
+        present.map(move |(fault, since)| (*fault, self.now.mono.since(observed_since.max(*since))))
+    }
+
+    fn has_fault(&self, fault: ServiceFault) -> bool {
+        let Some(primary) = self.record.primary.filter(|id| self.is_serving_primary(*id)) else {
+            return false;
+        };
+        let is_silent = || self.silence(primary).is_some() && !self.is_dead(primary);
+        match fault {
+            ServiceFault::NoKeeper => {
+                is_silent()
+                    && self.lacks_keeper(primary)
+                    && (self.has_balancer() || !self.record.is_sync_settled())
+            }
+            ServiceFault::Isolated => is_silent() && self.has_lost_streams(),
+            ServiceFault::Unreachable => {
+                self.runs(primary) && self.is_closed(primary, NodePort::Postgres)
+            }
+            ServiceFault::Unchecked => self.runs(primary) && self.is_unchecked(primary),
+            ServiceFault::DiskFull => self.runs(primary) && self.exhausted_disk().is_some(),
+            ServiceFault::Unconfirmed => self.runs(primary) && self.is_unconfirmed(),
+        }
+    }
+
+    fn would_others_do_better(&self, fault: ServiceFault) -> bool {
+        let Some(successors) = self.prompt_successors() else { return false };
+        let are_enough = successors.len() > self.record.number_sync_standbys();
+        let is_better = |id: NodeId| match fault {
+            // The former primary cannot become a standby.
+            ServiceFault::NoKeeper => are_enough,
+            ServiceFault::DiskFull => are_enough && disk_full(self, id).is_none(),
+            ServiceFault::Isolated => true,
+            ServiceFault::Unreachable => self.is_open(id, NodePort::Postgres),
+            ServiceFault::Unchecked => self.balancer(id).is_some(),
+            // Nothing shows where the cause is. If one change has not helped, a second one will not.
+            ServiceFault::Unconfirmed => {
+                let is_known = self.has_fault(ServiceFault::Unreachable);
+                !is_known && self.record.has_taken_writes()
+            }
+        };
+        self.could_replace_primary()
+            && successors
+                .iter()
+                .any(|id| self.is_eligible(*id, NodeJob::Candidate) && is_better(*id))
+    }
+
+    fn runs(&self, id: NodeId) -> bool {
+        self.is_reporting(id)
+            && self.report(id).is_some_and(|it| it.postgres.running && has_data(it))
+    }
+
+    fn running_standbys(&self) -> impl Iterator<Item = NodeId> {
+        let in_service = self.record.nodes.iter().filter(|(_, node)| node.is_in_service());
+        in_service
+            .map(|(id, _)| *id)
+            .filter(|id| self.record.primary != Some(*id) && self.runs(*id))
+    }
+
+    fn direct_standbys(&self) -> impl Iterator<Item = NodeId> {
+        let is_direct =
+            |id: &NodeId| self.node(*id).is_some_and(|it| it.cascade.upstream.is_none());
+        self.running_standbys().filter(is_direct)
+    }
+
+    /// The monitor reaches the host, so the silence is not that of the link between them.
+    pub(super) fn lacks_keeper(&self, id: NodeId) -> bool {
+        self.view.nodes.get(&id).is_some_and(|evidence| {
+            let postgres = evidence.postgres.newer_than(evidence.reported_at);
+            match evidence.keeper.newer_than(evidence.reported_at) {
+                ProbeResult::Refused(_) => true,
+                ProbeResult::Silent(_) => matches!(postgres, ProbeResult::Answered(_)),
+                ProbeResult::Unknown | ProbeResult::Answered(_) => false,
+            }
+        })
+    }
+
+    fn has_lost_streams(&self) -> bool {
+        let streams = |id| self.report(id).is_some_and(|report| report.streaming);
+        self.direct_standbys().next().is_some() && !self.direct_standbys().any(streams)
+    }
+
+    fn balancer(&self, id: NodeId) -> Option<BalancerKind> {
+        self.report(id)?.service.as_ref()?.balancer
+    }
+
+    fn has_balancer(&self) -> bool {
+        self.running_standbys().any(|id| self.balancer(id).is_some())
+    }
+
+    /// A balancer on the primary's own host may still reach it, so the standbys try its port too.
+    fn is_unchecked(&self, primary: NodeId) -> bool {
+        let has_haproxy = |id| self.balancer(id) == Some(BalancerKind::Haproxy);
+        let is_left_out = self.report(primary).is_some_and(|report| report.service.is_some())
+            && !has_haproxy(primary)
+            && self.running_standbys().any(has_haproxy);
+        is_left_out
+            || self.is_closed(primary, NodePort::Keeper)
+                && self.running_standbys().any(|id| self.is_open(id, NodePort::Keeper))
+    }
+
+    fn exhausted_disk(&self) -> Option<&DiskSpace> {
+        self.primary_report()?.room.iter().find(|disk| disk.is_exhausted())
+    }
+
+    /// A standby that advances at all is slow, which is no fault. A single one may itself be the cause.
+    fn is_unconfirmed(&self) -> bool {
+        let rows = self.primary_report().map(|it| it.replicas.as_slice()).unwrap_or_default();
+        let is_healthy = |id: &NodeId| self.flushes_promptly(*id) && self.replay_ms(*id) == 0;
+        rows.iter().all(|row| row.stalled_ms >= self.timers.fresh_report_ms())
+            && self.record.newest_spec().is_some_and(|spec| !spec.is_asynchronous())
+            && self.direct_standbys().filter(is_healthy).count() >= 2
+    }
+}

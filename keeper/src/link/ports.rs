@@ -1,0 +1,182 @@
+//! Checks that new connections reach the upstream, and that the own server listens where its name leads. A stream
+//! shows neither: firewalls let established connections pass. `fsm::group::service` evaluates the results.
+//!
+//! A check only opens a TCP connection. A name that cannot be resolved says nothing about a port.
+
+use super::health::HealthFindings;
+use super::state::LinkState;
+use crate::clock;
+use fsm::node::balancer::BalancerChecks;
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use postgres::hedged_request::hedge;
+use postgres::pidfile::PidStatus;
+use postgres::postmaster::Postmaster;
+use shared::goal::{Assignment, GroupMember, NodeGoal};
+use shared::ids::NodeId;
+use shared::report::{NodePort, PortCheck};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::sync::watch;
+
+#[derive(Debug)]
+pub struct PortWatch {
+    pub own: NodeId,
+    pub link_state: watch::Receiver<LinkState>,
+    pub postmaster: watch::Receiver<Option<Postmaster>>,
+    pub balancer_checks: watch::Receiver<BalancerChecks>,
+    /// Receives `ports` and `moved`.
+    pub health: watch::Sender<HealthFindings>,
+}
+
+impl PortWatch {
+    /// Runs until the keeper ends.
+    pub async fn run(self) {
+        tokio::join!(
+            self.watch(NodePort::Postgres),
+            self.watch(NodePort::Keeper),
+            self.watch_name()
+        );
+    }
+
+    async fn watch(&self, port: NodePort) {
+        let mut upstream = None;
+        loop {
+            let mut checks = Vec::new();
+            if let Some(assignment) = self.assignment() {
+                upstream = upstream_of(&assignment.goal, upstream);
+                checks = self.check_all(&assignment, upstream, port).await.unwrap_or_default();
+            }
+            let is_open = checks.is_empty();
+            self.health.send_if_modified(|health| {
+                let was_open = health.ports.iter().all(|check| check.port != port);
+                health.ports.retain(|check| check.port != port);
+                health.ports.extend(checks);
+                is_open != was_open
+            });
+            // The check of a closed port has taken its whole limit.
+            if is_open {
+                self.pause().await;
+            }
+        }
+    }
+
+    /// The port of each other member; `None` unless that of the upstream is closed.
+    async fn check_all(
+        &self,
+        assignment: &Assignment,
+        upstream: Option<NodeId>,
+        port: NodePort,
+    ) -> Option<Vec<PortCheck>> {
+        if port == NodePort::Keeper && self.balancer_checks.borrow().kind(clock::now()).is_none() {
+            return None;
+        }
+        let limit = Duration::from_millis(assignment.timers.fresh_report_ms());
+        let closed =
+            check(assignment.member(upstream?)?, port, limit).await.filter(|it| !it.is_open)?;
+        let others =
+            assignment.members.iter().filter(|it| ![self.own, closed.node].contains(&it.id));
+        let others = join_all(others.map(|member| check(member, port, limit / 2))).await;
+        Some(others.into_iter().flatten().chain([closed]).collect())
+    }
+
+    async fn watch_name(&self) {
+        loop {
+            self.pause().await;
+            let moved = self.moved_server().await;
+            self.health.send_if_modified(|health| {
+                health.moved = moved;
+                false
+            });
+        }
+    }
+
+    /// PostgreSQL resolves `listen_addresses` only when it starts.
+    async fn moved_server(&self) -> Option<i32> {
+        let (assignment, server) = (self.assignment()?, self.postmaster.borrow().clone()?);
+        let (host, instance) = (&assignment.member(self.own)?.host, server.instance());
+        if host.parse::<IpAddr>().is_ok()
+            || !instance.listen_addresses.split(',').any(|it| it == host)
+        {
+            return None;
+        }
+        let (PidStatus::Ready | PidStatus::Standby) = server.status().await.ok()?? else {
+            return None;
+        };
+        let addresses = lookup_host((host.as_str(), instance.port)).await.ok()?;
+        are_unused(addresses).then(|| server.pid())
+    }
+
+    fn assignment(&self) -> Option<Arc<Assignment>> {
+        self.link_state.borrow().answer.as_ref().map(|answer| Arc::clone(&answer.assignment))
+    }
+
+    /// A connection costs PostgreSQL a process, so the checks are as rare as the promised time allows.
+    async fn pause(&self) {
+        let timeout = self.link_state.borrow().timers().node_timeout();
+        tokio::time::sleep(timeout).await;
+    }
+}
+
+/// The checks continue in an election, whose ranking uses them.
+fn upstream_of(goal: &NodeGoal, last: Option<NodeId>) -> Option<NodeId> {
+    match goal {
+        NodeGoal::Follow { upstream } => Some(upstream.node()),
+        NodeGoal::FastForward { source, .. } => Some(*source),
+        NodeGoal::Seal { .. } => last,
+        NodeGoal::Wait
+        | NodeGoal::Primary { .. }
+        | NodeGoal::FollowArchive { .. }
+        | NodeGoal::Maintenance
+        | NodeGoal::Dropped => None,
+    }
+}
+
+async fn check(member: &GroupMember, port: NodePort, limit: Duration) -> Option<PortCheck> {
+    let addresses: Vec<_> = match port {
+        NodePort::Postgres => {
+            lookup_host((member.host.as_str(), member.port)).await.ok()?.collect()
+        }
+        NodePort::Keeper => lookup_host(&member.rest).await.ok()?.collect(),
+    };
+    let connect = || async {
+        let mut attempts: FuturesUnordered<_> = addresses.iter().map(TcpStream::connect).collect();
+        while let Some(attempt) = attempts.next().await {
+            if attempt.is_ok() {
+                return Some(());
+            }
+        }
+        // A refusal is repeated no sooner than a lost packet.
+        std::future::pending().await
+    };
+    Some(PortCheck { node: member.id, port, is_open: hedge(limit, connect).await.is_some() })
+}
+
+/// Whether one of these addresses belongs to this host, and no program listens at any of them.
+fn are_unused(addresses: impl Iterator<Item = SocketAddr>) -> bool {
+    let bind = |address: SocketAddr| {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        // With this, only a listener is in the way, and this socket is in the way of none.
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)
+    };
+    let results: Vec<_> = addresses.map(|address| bind(address).map_err(|it| it.kind())).collect();
+    results.contains(&Ok(())) && !results.contains(&Err(io::ErrorKind::AddrInUse))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_has_moved_only_if_it_listens_at_no_address_of_its_name() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let old = listener.local_addr().unwrap();
+        let new = SocketAddr::from(([127, 0, 0, 2], old.port()));
+        assert!(are_unused([new].into_iter()));
+        assert!(!are_unused([old].into_iter()) && !are_unused([new, old].into_iter()));
+    }
+}

@@ -1,0 +1,49 @@
+//! Suspends all processes of a server. Nothing here waits for the disk or for the server.
+//!
+//! What must hold: while any of them is suspended, so is the postmaster. A later keeper can see that, and resume them.
+
+use super::Postmaster;
+use crate::process::{self, ProcessHandle};
+use rustix::process::Signal;
+use std::{fs, io};
+
+impl Postmaster {
+    /// No client gets an answer until [`Self::resume`].
+    pub fn suspend(&self) -> io::Result<()> {
+        self.process.signal(Signal::STOP)?;
+        // The first pass may miss a child whose fork was under way.
+        self.signal_children(Signal::STOP)?;
+        self.signal_children(Signal::STOP)
+    }
+
+    /// The sessions continue.
+    pub fn resume(&self) -> io::Result<()> {
+        self.signal_children(Signal::CONT)?;
+        self.process.signal(Signal::CONT)
+    }
+
+    /// Begins the immediate shutdown of a suspended server. Each process has the signal before it runs again.
+    pub fn quit_suspended(&self) -> io::Result<()> {
+        self.signal_children(Signal::QUIT)?;
+        self.process.signal(Signal::QUIT)?;
+        self.resume()
+    }
+
+    /// Whether a signal has suspended the postmaster.
+    pub fn is_suspended(&self) -> bool {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid()));
+        status.is_ok_and(|status| status.lines().any(|line| line.starts_with("State:\tT")))
+    }
+
+    fn signal_children(&self, signal: Signal) -> io::Result<()> {
+        for pid in process::children_of(self.pid()) {
+            // Checked with the pidfd open, since the process ID may have been reused.
+            if let Some(child) = ProcessHandle::open(pid)?
+                && process::parent(pid) == Some(self.pid())
+            {
+                child.signal(signal)?;
+            }
+        }
+        Ok(())
+    }
+}

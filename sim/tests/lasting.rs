@@ -1,0 +1,233 @@
+//! P8: one fault that never ends, with the default timers. The judge is the application.
+
+use crate::takeovers::formed;
+use shared::api::OperatorAction;
+use shared::ids::NodeId;
+use shared::settings::GroupSettings;
+use sim::machine::FrozenProcess;
+use sim::partial::PartialFault;
+use sim::world::MONITOR;
+use sim::{Mutation, SimWorld, walk};
+
+const NODE_TIMEOUT_MS: u64 = 3000;
+const PROMISED_MS: u64 = 3 * NODE_TIMEOUT_MS;
+/// Long enough for a second and a third change of the primary.
+const WATCHED_MS: u64 = 3 * PROMISED_MS;
+/// The rounds between two commits of the application.
+const PACE: usize = 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LastingFault {
+    HostOff,
+    KeeperDead,
+    CannotStart,
+    Frozen(FrozenProcess),
+    /// From so many other nodes, and perhaps from the monitor.
+    Cut {
+        peers: usize,
+        monitor: bool,
+    },
+    Partial(PartialFault),
+}
+
+impl LastingFault {
+    fn all() -> Vec<Self> {
+        let mut all = vec![Self::HostOff, Self::KeeperDead, Self::CannotStart];
+        all.extend(
+            [FrozenProcess::Host, FrozenProcess::Keeper, FrozenProcess::Postgres].map(Self::Frozen),
+        );
+        let cuts = [(0, true), (1, false), (1, true), (2, false), (2, true)];
+        all.extend(cuts.map(|(peers, monitor)| Self::Cut { peers, monitor }));
+        all.extend(PartialFault::ALL.map(Self::Partial));
+        all
+    }
+
+    fn begin(self, world: &mut SimWorld, id: NodeId) {
+        match self {
+            Self::HostOff => world.crash_host(id),
+            Self::KeeperDead => world.end_keeper(id),
+            Self::CannotStart => world.fill_disk(id),
+            Self::Frozen(what) => world.freeze(id, what),
+            Self::Cut { peers, monitor } => {
+                let others = world.ids().into_iter().filter(|other| *other != id).take(peers);
+                for other in others.chain(monitor.then_some(MONITOR)) {
+                    world.set_cut(id, other, true);
+                }
+            }
+            Self::Partial(fault) => world.impair(id, fault),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct ServiceSeen {
+    outage_ms: u64,
+    changes: u64,
+}
+
+fn behind_balancer(mutation: Mutation) -> (SimWorld, NodeId, Vec<NodeId>) {
+    let (mut world, primary, standbys) = formed(3, GroupSettings::default(), mutation);
+    world.has_balancer = true;
+    watch(&mut world, 1000);
+    (world, primary, standbys)
+}
+
+/// A client with several hosts may choose any writable node, so each of them has to acknowledge.
+fn watch(world: &mut SimWorld, ms: u64) -> ServiceSeen {
+    let (began, epoch) = (world.now, world.monitor.record.epoch);
+    let (mut served_at, mut outage_ms) = (began, 0);
+    while world.now < began + ms {
+        let chosen: Vec<_> = world.ids().into_iter().filter(|id| world.takes_writes(*id)).collect();
+        let is_reached = chosen.iter().any(|id| !world.has_balancer || world.is_balanced_to(*id));
+        let mut commits = Vec::new();
+        for id in chosen {
+            world.write(id);
+            commits.extend(world.machines.get(id).unwrap().log.records().last().copied());
+        }
+        (0..PACE).for_each(|_| walk::turns(world));
+        outage_ms = outage_ms.max(world.now - served_at);
+        if is_reached && commits.iter().all(|commit| world.ledger.is_acknowledged(*commit)) {
+            served_at = world.now;
+        }
+    }
+    assert_eq!(world.violation(), None, "{}", world.trace().join("\n"));
+    ServiceSeen { outage_ms, changes: world.monitor.record.epoch.0 - epoch.0 }
+}
+
+fn at_the_primary(fault: LastingFault, mutation: Mutation) -> ServiceSeen {
+    let (mut world, primary, _) = behind_balancer(mutation);
+    fault.begin(&mut world, primary);
+    watch(&mut world, WATCHED_MS)
+}
+
+#[test]
+fn the_application_commits_again_after_each_fault_of_the_primary() {
+    for (has_balancer, number_sync_standbys) in [(true, None), (false, None), (true, Some(0))] {
+        for fault in LastingFault::all() {
+            let settings = GroupSettings { number_sync_standbys, ..GroupSettings::default() };
+            let (mut world, primary, _) = formed(3, settings, Mutation::None);
+            world.has_balancer = has_balancer;
+            watch(&mut world, 1000);
+            fault.begin(&mut world, primary);
+            let seen = watch(&mut world, WATCHED_MS);
+            assert!(
+                seen.outage_ms <= PROMISED_MS && seen.changes <= 1,
+                "{fault:?}, {has_balancer}, {number_sync_standbys:?}: {seen:?}"
+            );
+            world.mend();
+            walk::converge(&mut world).unwrap();
+        }
+    }
+}
+
+#[test]
+fn no_fault_of_a_standby_is_noticed() {
+    for fault in LastingFault::all() {
+        let (mut world, _, standbys) = behind_balancer(Mutation::None);
+        fault.begin(&mut world, standbys[0]);
+        let seen = watch(&mut world, WATCHED_MS);
+        assert!(seen.outage_ms < 1000 && seen.changes == 0, "{fault:?}: {seen:?}");
+    }
+}
+
+#[test]
+fn without_the_rule_the_group_stands_still() {
+    let partial = PartialFault::ALL.into_iter().filter(|it| *it != PartialFault::SlowDisk);
+    let others = [LastingFault::KeeperDead, LastingFault::Cut { peers: 2, monitor: false }];
+    for fault in partial.map(LastingFault::Partial).chain(others) {
+        assert_eq!(
+            at_the_primary(fault, Mutation::JudgesProcesses).outage_ms,
+            WATCHED_MS,
+            "{fault:?}"
+        );
+    }
+}
+
+#[test]
+fn a_former_primary_without_a_keeper_keeps_no_clients() {
+    let outage = |mutation| at_the_primary(LastingFault::KeeperDead, mutation).outage_ms;
+    assert!(outage(Mutation::None) <= PROMISED_MS);
+    assert_eq!(outage(Mutation::LeavesFormerPrimary), WATCHED_MS);
+}
+
+#[test]
+fn a_primary_that_serves_without_its_keeper_stays() {
+    let (mut world, primary, _) = formed(3, GroupSettings::default(), Mutation::None);
+    watch(&mut world, 1000);
+    world.end_keeper(primary);
+    assert_eq!(watch(&mut world, WATCHED_MS).changes, 0);
+}
+
+/// The primary has the load, so it is the first to be slow.
+#[test]
+fn storage_that_is_slow_for_all_causes_no_failover() {
+    let changes = |mutation| {
+        let (mut world, primary, standbys) = behind_balancer(mutation);
+        world.impair(primary, PartialFault::SlowDisk);
+        watch(&mut world, 1000);
+        for id in standbys {
+            world.impair(id, PartialFault::SlowDisk);
+        }
+        watch(&mut world, WATCHED_MS).changes
+    };
+    assert_eq!(changes(Mutation::None), 0);
+    assert!(changes(Mutation::SlowIsFailed) > 0);
+}
+
+/// Only lost WAL gives no sign of its place, and is worth one attempt.
+#[test]
+fn the_primary_stays_if_all_nodes_have_the_fault() {
+    for fault in PartialFault::ALL {
+        let (mut world, ..) = behind_balancer(Mutation::None);
+        for id in world.ids() {
+            world.impair(id, fault);
+        }
+        let most = u64::from(fault == PartialFault::LargePacketsLost);
+        assert!(watch(&mut world, WATCHED_MS).changes <= most, "{fault:?}");
+    }
+}
+
+#[test]
+fn a_fault_shorter_than_the_timeout_causes_no_failover() {
+    for fault in PartialFault::ALL {
+        let (mut world, primary, _) = behind_balancer(Mutation::None);
+        for _ in 0..3 {
+            world.impair(primary, fault);
+            let during = watch(&mut world, NODE_TIMEOUT_MS - 200);
+            world.partial.clear();
+            assert_eq!(during.changes + watch(&mut world, 1000).changes, 0, "{fault:?}");
+        }
+    }
+}
+
+#[test]
+fn a_switchover_to_a_node_with_a_hidden_fault_is_undone() {
+    for fault in
+        [PartialFault::PortBlocked, PartialFault::NotInBalancer, PartialFault::LargePacketsLost]
+    {
+        let (mut world, _, standbys) = behind_balancer(Mutation::None);
+        world.impair(standbys[0], fault);
+        let node = world.monitor.record.nodes[&standbys[0]].name.clone();
+        world.ask(&OperatorAction::Promote { node });
+        let seen = watch(&mut world, WATCHED_MS);
+        assert!(seen.outage_ms <= PROMISED_MS && seen.changes == 2, "{fault:?}: {seen:?}");
+    }
+}
+
+#[test]
+fn status_shows_the_outage_and_a_failover_is_obeyed_at_once() {
+    for fault in LastingFault::all() {
+        let (mut world, primary, _) = behind_balancer(Mutation::None);
+        world.ask(&OperatorAction::Pause);
+        fault.begin(&mut world, primary);
+        let paused = watch(&mut world, PROMISED_MS);
+        let is_writable = world.monitor.snapshot(world.monitor_now()).is_writable();
+        assert!(
+            paused.changes == 0 && (paused.outage_ms < 1000 || !is_writable),
+            "{fault:?}: {paused:?}"
+        );
+        world.ask(&OperatorAction::Failover { allow_data_loss: false, fenced: false });
+        assert_eq!(watch(&mut world, 1000).changes, 1, "{fault:?}");
+        assert_ne!(world.monitor.record.primary, Some(primary), "{fault:?}");
+    }
+}
