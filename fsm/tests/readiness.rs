@@ -2,7 +2,7 @@
 
 use crate::group::{healthy, name, primary, standbys};
 use fsm::group::foreign_slots::shared_slots;
-use fsm::node::balancers::BalancerLog;
+use fsm::node::balancer::BalancerChecks;
 use fsm::{rules, whatif};
 use shared::api::{PredictedOutcome, Prediction};
 use shared::ids::NodeId;
@@ -155,7 +155,7 @@ fn a_node_that_no_balancer_checks_is_elected_last() {
     let (a, b, c) = (primary(&world), standbys(&world)[0], standbys(&world)[1]);
     world.monitor.record.change().nodes.get_mut(&b).unwrap().preferences.candidate_priority = 90;
     let (agent, health): (fn(&mut _, _), fn(&mut _, _)) =
-        (BalancerLog::record_agent, BalancerLog::record_health);
+        (BalancerChecks::record_agent, BalancerChecks::record_health);
     for (what, record, checked, seconds, elected) in [
         ("no balancer", agent, vec![], 0..=60, b),
         ("all nodes", agent, vec![a, b, c], 0..=60, b),
@@ -166,7 +166,7 @@ fn a_node_that_no_balancer_checks_is_elected_last() {
         ("monitoring of the primary", health, vec![a], 0..=60, b),
     ] {
         for id in [a, b, c] {
-            let mut log = BalancerLog::default();
+            let mut log = BalancerChecks::default();
             if checked.contains(&id) {
                 seconds.clone().for_each(|second| record(&mut log, fsm::Millis(second * 1000)));
             }

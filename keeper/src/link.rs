@@ -5,8 +5,10 @@
 
 mod copies;
 pub mod health;
+pub mod ports;
 pub(crate) mod scripted;
 pub mod state;
+pub mod state_disk;
 mod urgent_changes;
 pub(crate) mod urls;
 
@@ -18,7 +20,7 @@ use crate::state::attachment::MonitorAttachment;
 use client::{ClientError, MonitorClient, MonitorUrl, parse_monitor_urls};
 use copies::{CallTimes, ReportCopies};
 use fsm::Millis;
-use fsm::node::balancers::BalancerLog;
+use fsm::node::balancer::BalancerChecks;
 use fsm::node::lease::is_refused;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -54,7 +56,7 @@ pub struct MonitorLink {
     pub outgoing: watch::Receiver<Option<NodeReport>>,
     /// Whether PostgreSQL answers. The agent may be blocked and unable to report it.
     pub health: watch::Receiver<HealthFindings>,
-    pub balancers: watch::Receiver<BalancerLog>,
+    pub balancer_checks: watch::Receiver<BalancerChecks>,
     pub link_state: watch::Sender<LinkState>,
     pub lease: LeaseGuard,
 }
@@ -237,13 +239,10 @@ impl MonitorLink {
     /// The report to send, if there is one yet.
     fn newest(&mut self, seq: u64) -> Option<NodeReport> {
         let mut report = self.outgoing.borrow_and_update().clone()?;
-        let health = self.health.borrow_and_update().clone();
+        self.health.borrow_and_update().clone().add_to(&mut report, clock::now());
         report.seq = seq;
-        report.failed = report.failed.or(health.failure);
-        report.silent_ms = health.silent_since.map_or(0, |at| clock::now().since(at));
-        report.drain_stalled_ms = health.drained_at.map(|at| clock::now().since(at));
         if let Some(readiness) = &mut report.readiness {
-            readiness.balancers = Some(self.balancers.borrow().report(clock::now()));
+            readiness.balancers = Some(self.balancer_checks.borrow().report(clock::now()));
         }
         report.keeper.clone_from(&self.keeper);
         report.nonce = rand::random();

@@ -49,11 +49,16 @@ pub async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     Ok(addresses)
 }
 
-/// Connects to `host:port`.
-pub async fn connect(address: &str) -> io::Result<TcpStream> {
+/// The same for `host:port`.
+pub async fn lookup_with_port(address: &str) -> io::Result<Vec<SocketAddr>> {
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = parts.ok_or_else(|| io::Error::other(format!("{address} has no port")))?;
-    TcpStream::connect(&*lookup(host, port).await?).await
+    lookup(host, port).await
+}
+
+/// Connects to `host:port`.
+pub async fn connect(address: &str) -> io::Result<TcpStream> {
+    TcpStream::connect(&*lookup_with_port(address).await?).await
 }
 
 /// Looks a name up in the background, unless that was done within `max_age`.

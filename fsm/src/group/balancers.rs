@@ -4,13 +4,13 @@
 //! starts, stops or does not exist counts against no node.
 
 use super::snapshot::GroupSnapshot;
-use crate::node::balancers::{AGENT_PAUSE_MS, HEALTH_PAUSE_MS};
+use crate::node::balancer::{AGENT_PAUSE_MS, HEALTH_PAUSE_MS};
 use shared::ids::NodeId;
-use shared::report::{BalancerChecks, CheckSeries, FailedCondition, ReadyCondition};
+use shared::report::{BalancerSeries, CheckSeries, FailedCondition, ReadyCondition};
 
 impl GroupSnapshot<'_> {
     /// Whether `HAProxy` has checked another node and not this one for `node-timeout`.
-    pub fn is_missed_by_haproxy(&self, id: NodeId) -> bool {
+    fn is_missed_by_haproxy(&self, id: NodeId) -> bool {
         let limit_ms = self.timers.node_timeout_ms.max(2 * AGENT_PAUSE_MS);
         self.ids().any(|other| self.missed_ms(id, other, |checks| checks.agent) > Some(limit_ms))
     }
@@ -38,7 +38,7 @@ impl GroupSnapshot<'_> {
         &self,
         id: NodeId,
         other: NodeId,
-        kind: fn(BalancerChecks) -> CheckSeries,
+        kind: fn(BalancerSeries) -> CheckSeries,
     ) -> Option<u64> {
         let reported = |id| {
             Some((kind(self.readiness(id)?.balancers?), self.view.nodes.get(&id)?.reported_at))

@@ -17,6 +17,8 @@ named! {
         Roles => "roles",
         /// The other nodes can log in at its registered address.
         Logins => "logins",
+        /// The keeper can store its state.
+        State => "state",
         /// The programs of PostgreSQL are installed.
         Programs => "programs",
         /// The libraries and extensions that the databases use are installed.
@@ -85,16 +87,16 @@ pub struct NodeReadiness {
     pub application: Option<ApplicationReport>,
     /// The checks of load balancers at its keeper. Older keepers omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub balancers: Option<BalancerChecks>,
+    pub balancers: Option<BalancerSeries>,
 }
 
 /// When load balancers have checked a node, counted from the sending of the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct BalancerChecks {
+pub struct BalancerSeries {
     /// The agent checks of HAProxy.
     pub agent: CheckSeries,
-    /// Other requests for the primary.
+    /// All requests for the primary.
     pub health: CheckSeries,
 }
 

@@ -1,8 +1,12 @@
-//! The checks of load balancers at one keeper. The monitor compares those of all nodes.
+//! Whether a load balancer depends on this keeper, and since when. The monitor compares that between the nodes.
 
 use crate::Millis;
-use shared::report::{BalancerChecks, CheckSeries};
+use shared::report::{BalancerKind, BalancerSeries, CheckSeries};
 
+/// A load balancer without an agent check for this long is gone.
+const HAPROXY_SILENCE_MS: u64 = 2000;
+/// The same for other load balancers, which usually ask at least every 30 s.
+const OTHER_SILENCE_MS: u64 = 65_000;
 /// The longest pause in a series of agent checks, of which `HAProxy` sends dozens each second.
 pub(crate) const AGENT_PAUSE_MS: u64 = 1000;
 /// The same for health checks. Most load balancers send one every 1 to 10 s.
@@ -10,7 +14,7 @@ pub(crate) const HEALTH_PAUSE_MS: u64 = 12_000;
 
 /// The newest series of each kind of check.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct BalancerLog {
+pub struct BalancerChecks {
     started: Millis,
     agent: Option<SeriesTimes>,
     health: Option<SeriesTimes>,
@@ -22,7 +26,7 @@ struct SeriesTimes {
     last: Millis,
 }
 
-impl BalancerLog {
+impl BalancerChecks {
     /// For a keeper that answers from now on.
     pub fn new(now: Millis) -> Self {
         Self { started: now, agent: None, health: None }
@@ -33,23 +37,28 @@ impl BalancerLog {
         self.agent = Some(extended(self.agent, AGENT_PAUSE_MS, now));
     }
 
-    /// Records another request for the primary.
+    /// Records any request for the primary.
     pub fn record_health(&mut self, now: Millis) {
         self.health = Some(extended(self.health, HEALTH_PAUSE_MS, now));
     }
 
-    /// The time of the last agent check.
-    pub fn agent_asked_at(&self) -> Option<Millis> {
-        self.agent.map(|series| series.last)
+    /// What is asking at present.
+    pub fn kind(&self, now: Millis) -> Option<BalancerKind> {
+        let is_within =
+            |series: Option<SeriesTimes>, ms| series.is_some_and(|it| now.since(it.last) < ms);
+        if is_within(self.agent, HAPROXY_SILENCE_MS) {
+            return Some(BalancerKind::Haproxy);
+        }
+        is_within(self.health, OTHER_SILENCE_MS).then_some(BalancerKind::Other)
     }
 
     /// Its part of a report that is sent now.
-    pub fn report(&self, now: Millis) -> BalancerChecks {
+    pub fn report(&self, now: Millis) -> BalancerSeries {
         let series = |times: Option<SeriesTimes>, pause_ms| {
             let regular_ms = ongoing(times, pause_ms, now).map_or(0, |it| it.last.since(it.first));
             CheckSeries(now.since(times.map_or(self.started, |it| it.last)), regular_ms)
         };
-        BalancerChecks {
+        BalancerSeries {
             agent: series(self.agent, AGENT_PAUSE_MS),
             health: series(self.health, HEALTH_PAUSE_MS),
         }
