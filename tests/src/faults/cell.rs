@@ -15,6 +15,8 @@ pub(super) const PROMISE: Duration = Duration::from_secs(9);
 /// After this time, a cluster without writes counts as needing a person.
 const LIMIT: Duration = Duration::from_secs(30);
 const STATUS_PAUSE: Duration = Duration::from_millis(500);
+/// How much longer a fault stays while `status` shows no writes or no cause.
+const STATUS_GRACE: Duration = Duration::from_secs(4);
 const MOST_CHANGES: u64 = 2;
 
 /// A fault at a place.
@@ -98,7 +100,7 @@ impl FaultCell {
         no_commit_is_lost(lab, observer, &clients).await
     }
 
-    /// Reads `status` until it and both clients show writes after the given time.
+    /// Reads `status` until both clients have committed after the given time.
     async fn watch(
         self,
         lab: &FaultLab<'_>,
@@ -113,8 +115,9 @@ impl FaultCell {
             let status = status.unwrap_or_else(|error| format!("{error:#}"));
             std::fs::write(&log, &status)?;
             Ok(match both_commit(clients, since) {
-                Ok(()) if status.contains("takes writes") => Ok(()),
-                Ok(()) => Err(format!("the clients commit, but status says otherwise\n{status}")),
+                Ok(()) if status.contains("takes writes") && result.is_explained() => Ok(()),
+                Ok(()) if both_commit(clients, since + STATUS_GRACE).is_ok() => Ok(()),
+                Ok(()) => Err(format!("the commits have ended again\n{status}")),
                 Err(error) => Err(format!("{error}\n{status}")),
             })
         })
@@ -167,6 +170,10 @@ async fn no_commit_is_lost(
 impl CellResult {
     fn new(cell: FaultCell) -> Self {
         Self { cell, outages: Default::default(), changes: 0, cause: None, failure: None }
+    }
+
+    pub(super) fn is_explained(&self) -> bool {
+        self.cause.is_some() || self.cell.row.causes.is_empty()
     }
 
     pub(super) fn failed(cell: FaultCell, error: &anyhow::Error) -> Self {

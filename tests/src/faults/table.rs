@@ -68,7 +68,7 @@ const EVERYWHERE: &[FaultPlace] = &[Everywhere];
 
 const GONE: &[&str] = &["is down", "not report"];
 const MTU: &[&str] = &["MTU"];
-const STREAM: &[&str] = &["cannot log in", "no answer from", "firewall", "cannot reach"];
+const STREAM: &[&str] = &["cannot log in", "no answer from", "firewall", "not reachable"];
 const MONITOR: &[&str] = &["monitor mon"];
 const RESOLVER: &[&str] = &["name servers"];
 const SERVER: &[&str] = &["PostgreSQL", "postgres"];
