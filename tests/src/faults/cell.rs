@@ -36,6 +36,8 @@ pub struct CellResult {
     pub(super) changes: u64,
     /// The first line of `status` that named the cause.
     pub(super) cause: Option<String>,
+    /// Before the fault. A warning that an earlier cell has left names no cause.
+    earlier_status: String,
     /// Why it has failed.
     pub failure: Option<String>,
 }
@@ -75,11 +77,9 @@ impl FaultCell {
         lab.lead_from(leader).await?;
         let clients = LedgerClient::start_both(lab, primary);
         let started = Instant::now();
-        until_ok("a healthy start", async || {
-            // A warning of the previous cell must not count for this one.
-            let stale = self.cause_in(&lab.host(observer)?.pgtandem(&["status"]).await?);
-            ensure!(stale.is_none(), "{stale:?}");
-            both_commit(&clients, started)
+        result.earlier_status = until_ok("the first commits", async || {
+            both_commit(&clients, started)?;
+            lab.host(observer)?.pgtandem(&["status"]).await
         })
         .await?;
         let began = Instant::now();
@@ -111,7 +111,10 @@ impl FaultCell {
         let log = lab.sandbox.root().join(format!("{}.status", self.to_string().replace('/', ".")));
         eventually_every(STATUS_PAUSE, "writes", LIMIT, async || {
             let status = lab.host(observer)?.pgtandem(&["status"]).await;
-            result.cause = result.cause.take().or_else(|| self.cause_in(status.as_ref().ok()?));
+            result.cause = result
+                .cause
+                .take()
+                .or_else(|| self.cause_in(status.as_ref().ok()?, &result.earlier_status));
             let status = status.unwrap_or_else(|error| format!("{error:#}"));
             std::fs::write(&log, &status)?;
             Ok(match both_commit(clients, since) {
@@ -137,9 +140,9 @@ impl FaultCell {
         Ok(())
     }
 
-    fn cause_in(self, status: &str) -> Option<String> {
+    fn cause_in(self, status: &str, earlier: &str) -> Option<String> {
         let names_it = |line: &&str| self.row.causes.iter().any(|cause| line.contains(cause));
-        status.lines().find(names_it).map(ToOwned::to_owned)
+        status.lines().filter(|line| !earlier.contains(line)).find(names_it).map(ToOwned::to_owned)
     }
 }
 
@@ -169,7 +172,14 @@ async fn no_commit_is_lost(
 
 impl CellResult {
     fn new(cell: FaultCell) -> Self {
-        Self { cell, outages: Default::default(), changes: 0, cause: None, failure: None }
+        Self {
+            cell,
+            outages: Default::default(),
+            changes: 0,
+            cause: None,
+            earlier_status: String::new(),
+            failure: None,
+        }
     }
 
     pub(super) fn is_explained(&self) -> bool {
