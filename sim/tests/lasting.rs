@@ -174,7 +174,7 @@ fn storage_that_is_slow_for_all_causes_no_failover() {
     assert!(changes(Mutation::SlowIsFailed) > 0);
 }
 
-/// Only lost WAL gives no sign of its place, and is worth one attempt.
+/// Only lost WAL gives no sign of its place, and is worth two attempts.
 #[test]
 fn the_primary_stays_if_all_nodes_have_the_fault() {
     for fault in PartialFault::ALL {
@@ -182,7 +182,7 @@ fn the_primary_stays_if_all_nodes_have_the_fault() {
         for id in world.ids() {
             world.impair(id, fault);
         }
-        let most = u64::from(fault == PartialFault::LargePacketsLost);
+        let most = 2 * u64::from(fault == PartialFault::LargePacketsLost);
         assert!(watch(&mut world, WATCHED_MS).changes <= most, "{fault:?}");
     }
 }

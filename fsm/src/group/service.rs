@@ -165,16 +165,23 @@ impl GroupSnapshot<'_> {
             ServiceFault::Isolated => true,
             ServiceFault::Unreachable => self.is_open(id, NodePort::Postgres),
             ServiceFault::Unchecked => self.balancer(id).is_some(),
-            // Nothing shows where the cause is. If one change has not helped, a second one will not.
             ServiceFault::Unconfirmed => {
-                let is_known = self.has_fault(ServiceFault::Unreachable);
-                !is_known && self.record.has_taken_writes()
+                !self.has_fault(ServiceFault::Unreachable) && self.is_worth_an_attempt()
             }
         };
         self.could_replace_primary()
             && successors
                 .iter()
                 .any(|id| self.is_eligible(*id, NodeJob::Candidate) && is_better(*id))
+    }
+
+    /// Nothing shows where the cause is, so the attempts end when two primaries in a row have committed nothing. The
+    /// standbys of a new primary may need long before they connect.
+    fn is_worth_an_attempt(&self) -> bool {
+        let record = self.record;
+        let is_first =
+            record.confirmed_spec().is_some_and(|spec| spec.epoch.next() == record.epoch);
+        record.has_taken_writes() || is_first && self.ids().any(|id| self.replica(id).is_some())
     }
 
     fn runs(&self, id: NodeId) -> bool {
