@@ -103,6 +103,27 @@ pub struct LogLandmark {
     pub at: Lsn,
     /// A hash of these bytes.
     pub hash: String,
+    /// Their number; `None` for the header of a checkpoint record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub length: Option<u64>,
+}
+
+impl LogLandmark {
+    /// Enough to contain commit records, which have their time.
+    const LONGEST: u64 = 64 << 10;
+
+    /// The start and the length of the next landmark, once a primary has flushed WAL of a later segment.
+    pub fn next(known: Option<&Self>, flushed: Lsn, segment_size: u64) -> Option<(Lsn, u64)> {
+        let start = Lsn(flushed.0.checked_sub(1)?.checked_div(segment_size)? * segment_size);
+        let length = flushed.bytes_since(start).min(Self::LONGEST);
+        known.is_none_or(|known| known.at < start).then_some((start, length))
+    }
+
+    /// The highest position at which a replication slot keeps its segment.
+    pub fn kept_until(&self, segment_size: u64) -> Lsn {
+        // The size is a power of two.
+        Lsn(self.at.0 | segment_size.saturating_sub(1))
+    }
 }
 
 #[cfg(test)]
@@ -162,5 +183,14 @@ mod tests {
     fn a_state_without_a_last_server_accepts_any() {
         let first = LastServer::default();
         assert_eq!(first.compare(&at_rest("a", None), false), LogContinuity::Next(stopped("a")));
+    }
+
+    #[test]
+    fn the_landmark_moves_once_for_each_segment() {
+        let known = LogLandmark { at: Lsn(0x1028), hash: String::new(), length: None };
+        let next = |flushed| LogLandmark::next(Some(&known), Lsn(flushed), 0x1000);
+        assert_eq!((next(0x1800), next(0x2000)), (None, None));
+        assert_eq!(next(0x2060), Some((Lsn(0x2000), 0x60)));
+        assert_eq!(known.kept_until(0x1000), Lsn(0x1FFF));
     }
 }

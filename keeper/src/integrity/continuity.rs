@@ -92,6 +92,28 @@ impl ContinuityWatch {
         }
     }
 
+    /// A newer landmark for a primary whose server has been checked. PostgreSQL will recycle the segment of the old one.
+    pub fn next_landmark(
+        &self,
+        local: &LocalMember,
+        server: &LocalServer,
+        view: &LocalView,
+    ) -> Option<LogLandmark> {
+        let LastServer::Running { server: checked } = local.state().last_server else {
+            return None;
+        };
+        if self.followed != FollowedServer::Server(checked)
+            || server.running()?.pid() != checked.pid
+        {
+            return None;
+        }
+        let primary = view.server.as_ref().filter(|state| !state.in_recovery)?;
+        let size = server.control()?.wal_segment_size;
+        let (at, length) = LogLandmark::next(local.state().landmark.as_ref(), primary.end?, size)?;
+        let hash = disk(|| log_hash(server, &primary.history, at, Some(length)))?;
+        Some(LogLandmark { at, hash, length: Some(length) })
+    }
+
     /// Whether this process observed the server until it ended or was replaced. Always false in maintenance, where an
     /// operator may change anything.
     fn has_watched(&self, local: &LocalMember) -> bool {
@@ -150,7 +172,8 @@ fn continues_own_log(local: &LocalMember, server: &LocalServer, history: &Server
     let is_primary = local.persisted().is_some_and(|persisted| persisted.promoted.is_some());
     let known = if is_primary { local.state().landmark.as_ref() } else { None };
     known.is_some_and(|known| {
-        disk(|| log_hash(server, history, known.at)).is_some_and(|hash| hash == known.hash)
+        disk(|| log_hash(server, history, known.at, known.length))
+            .is_some_and(|hash| hash == known.hash)
     })
 }
 
@@ -158,11 +181,16 @@ fn continues_own_log(local: &LocalMember, server: &LocalServer, history: &Server
 fn newest_landmark(server: &LocalServer, history: &ServerHistory) -> Option<LogLandmark> {
     disk(|| {
         let at = ControlFile::read(&server.instance().data_dir).ok()?.checkpoint;
-        Some(LogLandmark { at, hash: log_hash(server, history, at)? })
+        Some(LogLandmark { at, hash: log_hash(server, history, at, None)?, length: None })
     })
 }
 
-fn log_hash(server: &LocalServer, history: &ServerHistory, at: Lsn) -> Option<String> {
+fn log_hash(
+    server: &LocalServer,
+    history: &ServerHistory,
+    at: Lsn,
+    length: Option<u64>,
+) -> Option<String> {
     let size = server.control()?.wal_segment_size;
     let timelines = history.ancestors.iter().map(|it| it.timeline).chain([history.timeline]);
     let dir = server.instance().data_dir.wal_dir();
@@ -170,7 +198,7 @@ fn log_hash(server: &LocalServer, history: &ServerHistory, at: Lsn) -> Option<St
         let mut file = File::open(dir.join(postgres::segment::name(timeline, at, size))).ok()?;
         file.seek(SeekFrom::Start(at.0.checked_rem(size)?)).ok()?;
         let mut bytes = Vec::new();
-        file.take(LANDMARK_BYTES).read_to_end(&mut bytes).ok()?;
+        file.take(length.unwrap_or(LANDMARK_BYTES)).read_to_end(&mut bytes).ok()?;
         Some(short_hash(&bytes))
     })
 }

@@ -4,19 +4,30 @@
 use super::LocalMember;
 use crate::error::StepError;
 use fsm::node::LocalView;
+use fsm::node::continuity::LogLandmark;
 use fsm::node::view::LogProof;
 use shared::lsn::LogPosition;
 
 const WARNING: &str = "history";
 
 impl LocalMember {
-    /// `group` is the acknowledged position in the monitor's last answer.
-    pub fn record_acknowledged(&mut self, view: &LocalView, group: Option<LogPosition>) {
-        if self.store.may_save_in_background()
-            && let Some(persisted) = &mut self.state.persisted
-            && let Some(own) = group.and_then(|group| persisted.newly_acknowledged(view, group))
-        {
-            persisted.acknowledged = Some(own);
+    /// Stores how far the log has come, from time to time. `group` is the acknowledged position in the monitor's last
+    /// answer.
+    pub fn record_progress(
+        &mut self,
+        view: &LocalView,
+        group: Option<LogPosition>,
+        next_landmark: impl FnOnce(&Self) -> Option<LogLandmark>,
+    ) {
+        if !self.store.may_save_in_background() {
+            return;
+        }
+        let landmark = next_landmark(self);
+        let Some(persisted) = &mut self.state.persisted else { return };
+        let acknowledged = group.and_then(|group| persisted.newly_acknowledged(view, group));
+        if acknowledged.is_some() || landmark.is_some() {
+            persisted.acknowledged = acknowledged.or(persisted.acknowledged);
+            self.state.landmark = landmark.or(self.state.landmark.take());
             self.store.save_in_background(self.state.clone());
         }
     }

@@ -118,7 +118,9 @@ impl LocalNode {
             self.local.mark_copy_method_ok();
         }
         self.continuity.check(&mut self.local, &self.server, view);
-        self.local.record_acknowledged(view, acknowledged);
+        let landmark =
+            |local: &LocalMember| self.continuity.next_landmark(local, &self.server, view);
+        self.local.record_progress(view, acknowledged, landmark);
         self.local.report_other_history();
     }
 

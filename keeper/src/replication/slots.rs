@@ -89,6 +89,7 @@ impl SlotKeeper {
         if let Some(end) = end {
             self.bound_slots(local, server, &mut slots, end).await?;
         }
+        let limit = retention_limit(local, server).unwrap_or(Lsn(u64::MAX));
         let session = server.session().await?;
         for slot in slots.extract_if(.., |slot| {
             // A slot with a newer ticket belongs to a member that received its assignment first. An
@@ -112,7 +113,7 @@ impl SlotKeeper {
             let behind = slots.iter().find(|slot| slot.name == name && slot.active_pid.is_none());
             let at = behind.and_then(|slot| slot.restart_lsn);
             // The end of a log is compared before it continues, so its last byte is kept too.
-            let last = Lsn(lsn.0.saturating_sub(1));
+            let last = Lsn(lsn.0.saturating_sub(1)).min(limit);
             if at.is_some_and(|at| at < last) {
                 session.advance_slot(&name, last).await?;
             }
@@ -162,6 +163,12 @@ pub async fn retain_first_wal(local: &LocalMember, server: &LocalServer) {
             tracing::warn!("cannot retain WAL for {}: {error}", member.name);
         }
     }
+}
+
+/// The slots of a primary also keep its landmark, however much it writes while no keeper runs (rule 19).
+fn retention_limit(local: &LocalMember, server: &LocalServer) -> Option<Lsn> {
+    let NodeGoal::Primary { .. } = local.goal()? else { return None };
+    Some(local.state().landmark.as_ref()?.kept_until(server.control()?.wal_segment_size))
 }
 
 fn is_ours(slot: &str) -> bool {

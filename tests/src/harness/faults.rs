@@ -66,6 +66,22 @@ impl ClusterNode {
         Ok(!is_rejected)
     }
 
+    /// Makes a primary as old as one that has run for days: it no longer has its present WAL segment.
+    pub async fn recycle_wal(&self) -> Result<()> {
+        let sql = self.sql().await?;
+        let first: String = sql.value("select pg_walfile_name(pg_current_wal_lsn())", &[]).await?;
+        let kept = "select setting::int / 16 from pg_settings where name = 'wal_keep_size'";
+        for _ in 0..=sql.value::<i32>(kept, &[]).await? {
+            sql.run("select pg_logical_emit_message(false, '', ''), pg_switch_wal()").await?;
+        }
+        eventually("the removal of WAL", DEADLINE, async || {
+            sql.run("checkpoint").await?;
+            let is_kept = self.pgdata().join("pg_wal").join(&first).exists();
+            Ok(if is_kept { Err(first.clone()) } else { Ok(()) })
+        })
+        .await
+    }
+
     /// Removes the WAL files of a stopped server whose names are lower than this one.
     pub fn remove_wal_before(&self, name: &str) -> Result<()> {
         for entry in fs::read_dir(self.pgdata().join("pg_wal"))? {

@@ -143,6 +143,24 @@ async fn a_busy_standby_that_stops_without_its_keeper_is_not_copied() -> Result<
     cluster.checks().without_workload().await
 }
 
+/// The primary has recycled the WAL from its start, and writes more while no keeper runs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_cluster_is_stopped_without_its_keepers() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    cluster.perform(&["config", "set", "wal_keep_size=0"]).await?;
+    let primary = cluster.primary().await?;
+    primary.recycle_wal().await?;
+    cluster.nodes().iter().try_for_each(ClusterNode::kill_keeper)?;
+    let sql = primary.sql().await?;
+    sql.run("create table t (x text); select pg_switch_wal()").await?;
+    sql.run("insert into t values ('acknowledged'); select pg_switch_wal()").await?;
+    cluster.nodes().iter().try_for_each(ClusterNode::stop_by_hand)?;
+    cluster.nodes().iter().try_for_each(ClusterNode::start_keeper)?;
+    cluster.settled().await?;
+    all_have_the_row(&cluster).await?;
+    cluster.checks().without_workload().await
+}
+
 /// The data directory and the keeper's state from a disk.
 struct NodeCopy {
     of: PathBuf,
