@@ -8,6 +8,9 @@
 
 mod pages;
 mod records;
+mod torn;
+
+pub use torn::TornRecord;
 
 use crate::control::ControlData;
 use crate::control_file::ControlFile;

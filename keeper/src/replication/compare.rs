@@ -167,7 +167,7 @@ fn contradict(local: &mut LocalMember, found: String) -> Result<(), StepError> {
     Err(StepError::NotYet("an operator"))
 }
 
-async fn history_of(
+pub(super) async fn history_of(
     local: &LocalMember,
     upstream: &PostgresSession,
 ) -> Result<ServerHistory, StepError> {
