@@ -16,6 +16,7 @@ use fsm::node::lease::TurnRight;
 use fsm::node::sites::{BeatWatch, INTERVAL_MS};
 use heartbeat::HeartbeatWork;
 use postgres::postmaster::ServerSignal;
+use shared::ids::TimelineId;
 use shared::site::{SiteAssignment, SiteReport};
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +45,8 @@ pub struct SiteKnowledge {
     /// When the last successful reading began.
     read_at: Option<Millis>,
     other: Option<BeatWatch>,
+    /// The timeline of the site that has replaced this one, if history files before it have expired.
+    unreachable_timeline: Option<TimelineId>,
     /// When this node last wrote a beat.
     beat_at: Option<Millis>,
     /// The file that this beat should have replaced.

@@ -174,3 +174,24 @@ async fn a_node_is_restored_again_with_its_tablespace_and_its_settings() -> Resu
     ensure!(leader.sql().await?.value::<String>("show work_mem", &[]).await? == "7MB");
     sites.pass()
 }
+
+/// A power failure has also hit the archive. The lost site returns after a history file has expired.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_site_leaves_an_empty_beat_and_returns_late() -> Result<()> {
+    let (sites, workload) =
+        two_sites_with_a_lease(SharedArchive::Directory(ArchiveDirectory::new()?), 1).await?;
+    let (tokyo, osaka, archive) = (&sites.tokyo, &sites.osaka, sites.archive.directory()?);
+    let old = tokyo.primary().await?;
+    old.kill_all()?;
+    std::fs::write(archive.path().join("pgtandem.beat.0"), "")?;
+    tests::harness::pair::has_taken_over(osaka).await?;
+    write(osaka, 11).await?;
+    fill(osaka.primary().await?, 1).await?;
+    osaka.backed_up().await?;
+    archive.expire("00000002.history")?;
+    old.start_keeper()?;
+    warns(tokyo.monitor(), "`pgtandem reinit node1`").await?;
+    tokyo.perform(&["reinit", "node1"]).await?;
+    have_rows(tokyo, 20).await?;
+    sites.checks(osaka, &workload).await?.accepting_loss().of(workload).await.map(drop)
+}

@@ -88,6 +88,25 @@ impl SiteKeeper<'_> {
         let text = direct::fetch(self.gate, &file).await?;
         let beat = text.map(|text| serde_json::from_slice::<SiteBeat>(&text)).transpose();
         let beat = beat.map_err(|error| ArchiveError::Damaged(file, error))?;
+        Ok(self.record_beat(other, beat).await)
+    }
+
+    /// The same, but a file that a power failure has left incomplete counts as no new beat: its site may never replace it.
+    /// The result says nothing about new declarations, so it must renew no lease.
+    pub(super) async fn watch_beat(
+        &self,
+        other: SiteNumber,
+    ) -> Result<Option<SiteBeat>, ArchiveError> {
+        match self.read_beat(other).await {
+            Err(ArchiveError::Damaged(_, error)) if !error.is_data() => {
+                let last = self.known.borrow().other.as_ref().map(|it| it.beat.clone());
+                Ok(self.record_beat(other, last).await)
+            }
+            read => read,
+        }
+    }
+
+    async fn record_beat(&self, other: SiteNumber, beat: Option<SiteBeat>) -> Option<SiteBeat> {
         if let Some(end) = beat.as_ref().and_then(|beat| beat.archived) {
             self.gate.record_archived(end).await;
         }
@@ -100,7 +119,7 @@ impl SiteKeeper<'_> {
                 beat.clone().map(|it| BeatWatch::after(before, it, lease_ms, clock::now()));
             false
         });
-        Ok(beat)
+        beat
     }
 
     async fn record_declared(&self, other: SiteNumber, beat: Option<&SiteBeat>) {
@@ -123,13 +142,23 @@ impl SiteKeeper<'_> {
 
     /// If the archive was asked for the next segment after the other site had reported a later one, the segment has
     /// expired, and the node can only wait in vain.
-    fn record_expired_wal(&self) {
+    pub(super) fn record_expired_wal(&self) {
         let facts = self.gate.facts.borrow();
-        let Some(facts) = facts.as_ref().filter(|facts| facts.replayed.is_some()) else {
-            self.gate.condition.send_if_modified(|condition| condition.expired.take().is_some());
+        let (Some(facts), known) = (facts.as_ref(), self.known.borrow()) else { return };
+        let member = facts.persisted.own.and_then(|own| facts.persisted.assignment.member(own));
+        let reinit = member.map_or_else(
+            || "`pgtandem reinit`".to_owned(),
+            |own| format!("`pgtandem reinit {}`", own.name),
+        );
+        if facts.replayed.is_none() {
+            let text = known.unreachable_timeline.map(|timeline| {
+                format!("the archive no longer has the history up to timeline {timeline} of the other site: {reinit} copies the data again, and gives up commits that only this site has")
+            });
+            self.gate
+                .condition
+                .send_if_modified(|it| std::mem::replace(&mut it.expired, text) != it.expired);
             return;
-        };
-        let known = self.known.borrow();
+        }
         let reported = known.other.as_ref().and_then(|it| Some((it.beat.archived?, it.since)));
         let Some(((archived, since), own)) = reported.zip(facts.position) else { return };
         let next = segment::name(own.timeline, own.lsn, facts.segment_size);
@@ -142,10 +171,10 @@ impl SiteKeeper<'_> {
             let text = (is_absent && is_later).then(|| {
                 let assignment = &facts.persisted.assignment;
                 if assignment.lineage.is_unrelated(archived.timeline, assignment.epoch) {
-                    return format!("the other site is on timeline {}, which does not continue the log of this node: unless its major version has changed, `pgtandem reinit` copies the data again", archived.timeline);
+                    return format!("the other site is on timeline {}, which does not continue the log of this node: unless its major version has changed, {reinit} copies the data again", archived.timeline);
                 }
                 format!(
-                    "the archive no longer has {next}, which this node needs: `pgtandem reinit` copies its data again"
+                    "the archive no longer has {next}, which this node needs: {reinit} copies its data again"
                 )
             });
             let is_new = condition.expired != text;

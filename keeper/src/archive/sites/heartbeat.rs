@@ -8,7 +8,7 @@ use crate::engine::error::ArchiveError;
 use fsm::node::archive::is_confirmed_primary;
 use fsm::node::sites::{DeclaredTimeline, may_follow_beat};
 use shared::goal::{Assignment, NodeGoal};
-use shared::history::ServerHistory;
+use shared::history::{Lineage, ServerHistory};
 use shared::ids::TimelineId;
 use shared::site::{SiteAssignment, SiteNumber};
 use std::time::Duration;
@@ -62,6 +62,8 @@ impl HeartbeatWork {
     async fn exchange(&self, keeper: &SiteKeeper<'_>) -> Result<(), ArchiveError> {
         if self.follows {
             keeper.read_timelines(self).await?;
+        } else {
+            keeper.record_unreachable(None);
         }
         // Only now, so that the monitor has the newest timeline before it elects.
         keeper.known.send_modify(|known| {
@@ -73,7 +75,7 @@ impl HeartbeatWork {
         }
         if self.speaks {
             keeper.write_beat(self.lease_ms).await?;
-            keeper.read_beat(self.number.other()).await?;
+            keeper.watch_beat(self.number.other()).await?;
         }
         Ok(())
     }
@@ -105,7 +107,7 @@ impl SiteKeeper<'_> {
         if found.is_empty() {
             return Ok(None);
         }
-        let beat = self.read_beat(other).await?;
+        let beat = self.watch_beat(other).await?;
         let Some(declared) = self.gate.timeline_limit() else { return Ok(found.pop()) };
         let open = self.terms().open_turn(other).map(|turn| turn.term);
         let (true, Some(term)) = (work.takes_over, open) else {
@@ -134,6 +136,32 @@ impl SiteKeeper<'_> {
         }
     }
 
+    /// A site archives all history files before the first segment of its timeline. So one that is missing after a beat
+    /// with such a segment has expired.
+    async fn unreachable_timeline(
+        &self,
+        own: &Lineage,
+        other: SiteNumber,
+    ) -> Result<Option<TimelineId>, ArchiveError> {
+        let archived = self.watch_beat(other).await?.and_then(|beat| Some(beat.archived?.timeline));
+        let Some(theirs) = archived.filter(|it| own.epoch_of(*it).is_none()) else {
+            return Ok(None);
+        };
+        let before = own.0.iter().map(|entry| entry.timeline).filter(|it| *it < theirs).max();
+        let Some(before) = before else { return Ok(None) };
+        let found = self.timelines_after(before).await?;
+        Ok(found.iter().all(|history| history.timeline != theirs).then_some(theirs))
+    }
+
+    fn record_unreachable(&self, timeline: Option<TimelineId>) {
+        if self.known.send_if_modified(|it| {
+            std::mem::replace(&mut it.unreachable_timeline, timeline) != timeline
+        }) {
+            self.gate.condition.send_modify(|it| it.expired = None);
+            self.record_expired_wal();
+        }
+    }
+
     async fn read_timelines(&self, work: &HeartbeatWork) -> Result<(), ArchiveError> {
         let Some(facts) = self.gate.facts.borrow().clone() else { return Ok(()) };
         let Assignment { lineage, epoch, .. } = &facts.persisted.assignment;
@@ -151,6 +179,12 @@ impl SiteKeeper<'_> {
                 break;
             }
         }
+        let waits = present.is_none() && found.is_none() && !facts.restores;
+        self.record_unreachable(if waits {
+            self.unreachable_timeline(lineage, work.number.other()).await?
+        } else {
+            None
+        });
         self.known.send_if_modified(|known| {
             let is_new = known.report.history != found;
             known.report.history = found;
