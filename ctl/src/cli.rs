@@ -57,7 +57,7 @@ fn run(args: impl Iterator<Item = OsString>) -> CommandExit {
         _ if cli.version => version::print(as_json).map(|()| CommandExit::Done),
         Some(command) => CommandContext::new(cli.common).and_then(|context| {
             as_json = context.json;
-            run_command(command, &context)
+            run_command(command, &context).map_err(|failure| context.with_remedy(failure))
         }),
         None => Err(no_command()),
     };

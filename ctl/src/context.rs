@@ -4,9 +4,9 @@ use crate::config::{CommandFile, CommonArgs, StoredNode};
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::login::{StoredLogin, StoredLogins};
-use client::{ClientCredentials, ClientOptions, MonitorClient, MonitorUrl};
+use client::{ClientCredentials, ClientError, ClientOptions, MonitorClient, MonitorUrl};
 use program::logging::LogFormat;
-use shared::api::{MonitorList, NodeIdentity};
+use shared::api::{ErrorReason, MonitorList, NodeIdentity};
 use shared::ids::FormationId;
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -32,6 +32,8 @@ pub struct CommandContext {
     pub node: Option<StoredNode>,
     /// The error of a file of this host that may name the monitor.
     unusable_file: Option<String>,
+    /// The error of the file of logins. `login` and `logout` work without it, and replace it.
+    unusable_logins: Option<String>,
     /// The first client that the command has used.
     used: OnceLock<MonitorClient>,
 }
@@ -43,7 +45,9 @@ impl CommandContext {
             |why| CommandFailure::new(CommandExit::Configuration, "configuration", why);
         let given = args.config.as_deref().map(CommandFile::read).transpose();
         let given = given.map_err(configuration)?;
-        let logins = StoredLogins::load().map_err(configuration)?;
+        let logins = StoredLogins::load();
+        let (unusable_logins, logins) =
+            (logins.as_ref().err().cloned(), logins.unwrap_or_default());
         let mut monitors = args.monitor;
         let uses_host = given.is_none() && monitors.is_empty();
         let own = if uses_host {
@@ -97,12 +101,16 @@ impl CommandContext {
             socket,
             node,
             unusable_file,
+            unusable_logins,
             used: OnceLock::new(),
         })
     }
 
     /// A client of the monitor.
     pub fn client(&self) -> Result<MonitorClient, CommandFailure> {
+        if let Some(why) = &self.unusable_logins {
+            return Err(CommandFailure::new(CommandExit::Configuration, "configuration", why));
+        }
         let mut monitors = self.monitors.clone();
         // The socket needs no encryption, whatever URL the monitor has for others.
         if self.socket.is_some() {
@@ -153,6 +161,29 @@ impl CommandContext {
                 tracing::debug!("cannot store the URLs of the monitors: {error}");
             }
         }
+    }
+
+    /// Adds the way out to an error that the stored login may have caused. A login hides the monitor of this host.
+    pub fn with_remedy(&self, failure: CommandFailure) -> CommandFailure {
+        if self.login.is_none()
+            || self.used.get().is_none()
+            || set_variable("PGTANDEM_TOKEN").is_some()
+        {
+            return failure;
+        }
+        let mut error = failure.to_api_error();
+        let is_rejected = error.is(ErrorReason::ExpiredToken) || error.is(ErrorReason::BadToken);
+        let is_unreachable =
+            matches!(failure, CommandFailure::Client(ClientError::Unreachable { .. }));
+        let has_socket = || CommandFile::of_host().is_ok_and(|file| file.socket().is_some());
+        error.message += if (is_rejected || is_unreachable) && has_socket() {
+            "; this command has used your stored login: after `pgtandem logout` it uses the monitor of this host, which needs no token"
+        } else if is_rejected {
+            "; it is your stored login: replace it with `pgtandem login URL`, or remove it with `pgtandem logout`"
+        } else {
+            return failure;
+        };
+        CommandFailure::Here(error)
     }
 
     /// Why the command's output may be out of date.

@@ -16,4 +16,5 @@ mod other_tools;
 mod output;
 mod prediction;
 mod text;
+mod user_file;
 mod version;

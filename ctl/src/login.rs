@@ -1,10 +1,11 @@
 //! The monitors that a user has logged in to: URLs and tokens, in a file that only the user can read.
 
 use client::MonitorUrl;
+use postgres::durable;
+use postgres::owner::SystemUser;
 use serde::{Deserialize, Serialize};
 use shared::api::MonitorList;
-use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 /// Below the user's directory for configurations.
@@ -74,6 +75,7 @@ impl StoredLogins {
             format!("cannot use {}: {why}; log in again with 'pgtandem login URL'", path.display())
         };
         match program::input::read(path) {
+            Ok(text) if text.is_empty() => Ok(Self::default()),
             Ok(text) => serde_json::from_slice(&text).map_err(|error| unusable(&error)),
             // After `sudo -u` or setpriv, HOME may be that of another user, whose logins are not for this one.
             Err(error)
@@ -128,14 +130,9 @@ impl StoredLogins {
 
     fn write(&self, path: &Path) -> io::Result<()> {
         let directory = path.parent().unwrap_or(path);
-        std::fs::create_dir_all(directory)?;
-        let new = path.with_extension(format!("new{}", std::process::id()));
-        let mut options = std::fs::OpenOptions::new();
-        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        // The mode above is only for a new file.
-        file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
-        file.write_all(&serde_json::to_vec_pretty(self)?)?;
-        std::fs::rename(&new, path)
+        durable::create_dir(directory, 0o700, &SystemUser::current())
+            .map_err(|error| io::Error::other(program::causes::in_full(&error)))?;
+        crate::user_file::replace(path, &serde_json::to_vec_pretty(self)?, 0o600)
     }
 }
 
@@ -149,6 +146,7 @@ fn path() -> io::Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt as _;
 
     fn login(url: &str, token: &str) -> StoredLogin {
         StoredLogin { monitor: vec![url.to_owned()], token: token.to_owned(), listed: Vec::new() }

@@ -173,7 +173,7 @@ impl NewApplication {
 fn save(root: &str, path: &Path) -> Result<String, CommandFailure> {
     let saved = match program::input::read(path) {
         Ok(before) if String::from_utf8_lossy(&before).contains(root.trim()) => Ok(()),
-        _ => std::fs::File::create_new(path).and_then(|_| std::fs::write(path, root)),
+        _ => crate::user_file::create(path, root.as_bytes(), 0o644),
     };
     let saved = saved.and_then(|()| std::path::absolute(path));
     saved.map(|path| path.display().to_string()).map_err(|error| {

@@ -133,6 +133,10 @@ async fn an_operator_logs_in() -> Result<()> {
     }
     let (code, said) = pgtandem(&["pause"]).await?;
     ensure!(code == Some(3) && said.contains("needs operator"), "{said}");
+    let revoked = cluster.pgtandem(&["token", "revoke", created.text("id")]).await?;
+    ensure!(revoked.code == 0, "{revoked:?}");
+    let (code, said) = pgtandem(&["status"]).await?;
+    ensure!(code == Some(3) && said.contains("`pgtandem logout`"), "{said}");
     let (code, said) = pgtandem(&["logout"]).await?;
     ensure!(code == Some(0), "{said}");
     let (code, said) = pgtandem(&["--monitor", &url, "status"]).await?;

@@ -9,7 +9,6 @@ use serde_json::json;
 use shared::balancer::BalancerAddress;
 use shared::host::HostAddress;
 use std::collections::BTreeSet;
-use std::io::Write as _;
 use std::path::Path;
 
 /// The first hosts also run a monitor.
@@ -84,12 +83,7 @@ impl ClusterOptions {
             join_token = new.join_token,
             monitor_secrets = json!(new.monitors),
         );
-        let written =
-            tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path)).and_then(|mut file| {
-                file.write_all(text.as_bytes())?;
-                file.persist_noclobber(path)?.sync_all()
-            });
-        written
+        crate::user_file::create(path, text.as_bytes(), 0o600)
             .map_err(|error| unusable(format!("cannot write {}: {}", path.display(), error.kind())))
     }
 
