@@ -37,6 +37,7 @@ tests:
       - {series: 'pgtandem_group_site_lag_bytes{formation="a"}', values: 0x70 2000000000x70}
       - {series: 'pgtandem_group_site_silent_seconds{formation="a"}', values: 0x70 900x70}
       - {series: 'pgtandem_node_certificate_end_timestamp_seconds{formation="a",node="n"}', values: 10000000x70 100000x70}
+      - {series: 'pgtandem_authority_end_timestamp_seconds', values: 10000000x70 5000000x70}
       - {series: 'pgtandem_report_delay_seconds_bucket{le="0.1"}', values: 0+1x70 70x70}
       - {series: 'pgtandem_report_delay_seconds_bucket{le="1"}', values: 0+1x70 71+1x70}
       - {series: 'pgtandem_report_delay_seconds_bucket{le="+Inf"}', values: 0+1x70 71+1x70}
@@ -44,4 +45,4 @@ tests:
       - {expr: ALERTS, eval_time: 70m, exp_samples: []}
       - expr: count(count by (alertname) (ALERTS{alertstate="firing"}) == 1)
         eval_time: 140m
-        exp_samples: [{labels: '{}', value: 22}]
+        exp_samples: [{labels: '{}', value: 23}]

@@ -132,3 +132,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ or $labels.node $labels.instance }} ends within a week: see its log."
+      - alert: PgtandemAuthorityEnding
+        expr: pgtandem_authority_end_timestamp_seconds - time() < 90 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate authority of {{ $labels.instance }} ends within 90 days: run pgtandem tls rotate-authority."

@@ -104,9 +104,14 @@ impl MonitorCertificate {
         })
     }
 
+    /// When the authority ends.
+    pub fn authority_ends_at(&self) -> Option<Timestamp> {
+        Some(self.present()?.ends_at)
+    }
+
     /// A warning for `status` if the authority ends soon.
     pub fn authority_warning(&self) -> Option<String> {
-        let ends_at = self.present()?.ends_at;
+        let ends_at = self.authority_ends_at()?;
         let day = ends_at.format("%Y-%m-%d");
         (ends_at - clock::wall() < AUTHORITY_SOON).then(|| {
             format!("the certificate authority ends on {day}, and then all verified connections fail: run 'pgtandem tls rotate-authority'")
