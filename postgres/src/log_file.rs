@@ -1,6 +1,5 @@
 //! The server's log on its standard error. The server keeps the file open, so it can be truncated but not replaced.
 
-use crate::datadir::DataDir;
 use crate::owner::SystemUser;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -17,15 +16,6 @@ pub(crate) fn open(path: &Path, owner: &SystemUser) -> io::Result<(File, u64)> {
     owner.chown(path).map_err(io::Error::other)?;
     let length = file.metadata()?.len();
     Ok((file, length))
-}
-
-/// The file in which `logging_collector` continues the log of a server that has written `own`. Blocks on the disk.
-pub(crate) fn collected(dir: &DataDir, own: &str) -> Option<PathBuf> {
-    if !own.contains("redirecting log output") {
-        return None;
-    }
-    let current = fs::read_to_string(dir.join("current_logfiles")).ok()?;
-    current.lines().find_map(|line| line.strip_prefix("stderr ")).map(|name| dir.join(name))
 }
 
 /// Moves the content to `NAME.old` beside the log if the log is too large. Blocks on the disk.

@@ -6,6 +6,7 @@
 //! server. Not here: whether the server should run.
 
 mod cause;
+mod collected;
 mod stop;
 
 pub use cause::CrashCause;
@@ -31,7 +32,7 @@ use tokio::time::Instant;
 const POLL: Duration = Duration::from_millis(10);
 
 /// How much of the log is searched for an error message.
-const LOG_TAIL_BYTES: u64 = 8192;
+const LOG_TAIL_BYTES: u64 = 32 << 10;
 
 /// A new child of a dead postmaster looks like a postmaster until it has set its process title, which it does
 /// immediately.
@@ -389,8 +390,11 @@ impl Postmaster {
         let (instance, start) = (self.instance.clone(), self.log_start);
         let tail = blocking(move || {
             let own = read_tail(&instance.log_path, start).unwrap_or_default();
-            let collected = log_file::collected(&instance.data_dir, &own);
-            Ok(own + &collected.and_then(|path| read_tail(&path, 0).ok()).unwrap_or_default())
+            // After a start that has failed early, the files of the collector are those of an earlier server.
+            if was_starting && !own.contains("redirecting log output") {
+                return Ok(own);
+            }
+            Ok(own + &collected::tail(&instance.data_dir).unwrap_or_default())
         });
         let status = if self.is_alive() { None } else { self.exited().await };
         CrashCause::find(&tail.await.unwrap_or_default(), status, was_starting)
@@ -463,8 +467,12 @@ fn remove_torn_lock(instance: &ServerInstance, dir: &Path) -> Result<(), Postmas
 /// The lock file of a socket has the same format. It may be that of a server with another data directory.
 fn clear_socket_lock(dir: &Path, port: u16, data_dir: &Path) -> Result<(), PostmasterError> {
     let lock = dir.join(format!(".s.PGSQL.{port}.lock"));
-    let text = fs::read_to_string(&lock).unwrap_or_default();
-    let Some(file) = PidFile::parse(&text) else { return Ok(()) };
+    let Ok(text) = fs::read_to_string(&lock) else { return Ok(()) };
+    let Some(file) = PidFile::parse(&text) else {
+        // A power failure can leave it empty, and PostgreSQL never starts then.
+        let answers = std::os::unix::net::UnixStream::connect(lock.with_extension("")).is_ok();
+        return if answers { Ok(()) } else { remove_lock(lock) };
+    };
     let is_own = fs::canonicalize(&file.data_dir).is_ok_and(|named| named == data_dir);
     let is_reused = is_own && !process::is_postgres_of(file.pid, data_dir);
     if is_reused || process::is_dead_postgres(file.pid) { remove_lock(lock) } else { Ok(()) }
@@ -538,6 +546,15 @@ mod tests {
         clear_socket_lock(&dir, 5432, Path::new("/another")).unwrap();
         assert!(lock.exists(), "it belongs to another cluster");
         clear_socket_lock(&dir, 5432, &dir).unwrap();
+        assert!(!lock.exists());
+    }
+
+    #[test]
+    fn an_empty_socket_lock_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = dir.path().join(".s.PGSQL.5432.lock");
+        fs::write(&lock, "").unwrap();
+        clear_socket_lock(dir.path(), 5432, dir.path()).unwrap();
         assert!(!lock.exists());
     }
 }

@@ -33,6 +33,9 @@ impl CrashCause {
         let causes: Vec<_> = lines.into_iter().filter(is_cause).collect();
         let words = match causes.get(causes.len().saturating_sub(3)..) {
             Some(last) if !last.is_empty() => last.join("; "),
+            Some(_) | None if log.contains("log destination \"syslog") => {
+                format!("it exited with {}; the cause is in syslog", status?)
+            }
             Some(_) | None => format!("it exited with {}", status?),
         };
         Some(Self { words, suspects_data: was_starting })
