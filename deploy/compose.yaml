@@ -72,6 +72,7 @@ services:
         test -e keeper.toml && exit
         token=$$(pgtandem token create)
         echo "join-token = $$token" > new
+        sync new
         mv new keeper.toml
     depends_on:
       monitor:

@@ -201,10 +201,13 @@ impl KeeperCli {
             Some(KeeperCommand::Rules) => Ok(shown(&status::rules(self.json))),
             Some(KeeperCommand::Systemd(unit)) => {
                 // Without a node, the unit is for the one that the host's file describes when it starts.
-                if unit.options.pgdata.is_some() || unit.options.config.is_some() {
-                    unit.options.validate(protocol)?;
-                }
-                Ok(shown(&service::unit(definition(), unit.user)?))
+                let has_node = unit.options.pgdata.is_some() || unit.options.config.is_some();
+                let directories = if has_node {
+                    unit.options.validate(protocol)?.directories()
+                } else {
+                    Vec::new()
+                };
+                Ok(shown(&service::unit(definition(), unit.user, directories)?))
             }
             Some(KeeperCommand::Completions(wanted)) => {
                 Ok(shown(&manual::completions(definition(), wanted.shell)))

@@ -7,6 +7,7 @@
 
 use crate::state::KeeperState;
 use postgres::datadir::{DataDir, DirectoryContents};
+use postgres::durable::remove_tree;
 use postgres::owner::SystemUser;
 use postgres::upgrade::UpgradeDirs;
 use shared::goal::NodeGoal;
@@ -80,7 +81,7 @@ pub(crate) fn everything(
     let copies = ["new", "old"].map(|what| data_dir.beside(what));
     data(data_dir, state)?;
     for copy in copies {
-        gone(&copy, |path| std::fs::remove_dir_all(path))?;
+        gone(&copy, remove_tree)?;
     }
     for file in STATE_FILES {
         gone(&state_dir.join(file), |path| std::fs::remove_file(path))?;
@@ -115,7 +116,7 @@ fn data(data_dir: &DataDir, state: &KeeperState) -> Result<(), DestroyError> {
     if let (Ok(major), Ok((_, catalogues))) = (version, control(data_dir)) {
         let own = format!("PG_{}_{catalogues}", major.trim());
         for space in postgres::storage::tablespaces(data_dir) {
-            gone(&space.join(&own), |path| std::fs::remove_dir_all(path))?;
+            gone(&space.join(&own), remove_tree)?;
         }
     }
     let read = |source| DestroyError::Remove { path: path.to_owned(), source };
@@ -129,10 +130,10 @@ fn data(data_dir: &DataDir, state: &KeeperState) -> Result<(), DestroyError> {
         }
     }
     // The control file is in this directory.
-    gone(&data_dir.join("global"), |path| std::fs::remove_dir_all(path))?;
+    gone(&data_dir.join("global"), remove_tree)?;
     // The disk check may have written a file again. The directory itself may stay, since it may be a mount point.
     for _ in 0..TRIES {
-        if std::fs::remove_dir_all(path).is_ok() {
+        if remove_tree(path).is_ok() {
             break;
         }
     }

@@ -148,6 +148,11 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
 
 /// An interrupted switch to another version leaves no data directory that could be read.
 async fn open(config: &KeeperConfig) -> Result<(ServerInstance, StateDirectory), ApiError> {
+    for dir in config.directories() {
+        postgres::storage::mounts::check(&dir).map_err(|why| {
+            KeeperFailure::Directory.error(format!("cannot use {}: {why}", dir.display()))
+        })?;
+    }
     let found = instance(config)?;
     let store = StateDirectory::open(&config.state_dir, found.owner.clone())
         .map_err(|error| state_failure(&error))?;
@@ -329,7 +334,7 @@ fn usable(config: &KeeperConfig, instance: &ServerInstance) -> Result<(), ApiErr
     instance.data_dir.create(&instance.owner).map_err(|error| unwritable(&error))?;
     let probe = config.pgdata.join(".pgtandem-write-probe");
     let written = std::fs::write(&probe, [0; 8192]);
-    let removed = std::fs::remove_file(&probe);
+    let removed = postgres::durable::remove(&probe).map_err(std::io::Error::other);
     written.and(removed).map_err(|error| unwritable(&error))?;
     let empty = matches!(contents, DirectoryContents::Missing | DirectoryContents::Empty);
     match instance.data_dir.free_bytes() {

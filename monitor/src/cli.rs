@@ -211,10 +211,11 @@ fn start(cli: MonitorCli, protocol: u32) -> Result<ExitCode, MonitorFailure> {
         }
         MonitorCommand::Systemd(unit) => {
             // Without a directory, the unit runs the monitor that the host's file configures at that time.
+            let mut directories = Vec::new();
             if unit.given.options.data_dir.is_some() || unit.given.config.is_some() {
-                unit.given.config(cli.log_format, protocol)?;
+                directories.push(unit.given.config(cli.log_format, protocol)?.data_dir);
             }
-            Ok(print(&service::unit(unit.user)?)?)
+            Ok(print(&service::unit(unit.user, directories)?)?)
         }
         MonitorCommand::Completions(wanted) => {
             Ok(print(&manual::completions(definition(), wanted.shell))?)

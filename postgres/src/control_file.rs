@@ -14,6 +14,8 @@ const SHUT_DOWN: [u8; 4] = 1_u32.to_ne_bytes();
 /// The offset of `checkPoint`, which is followed by `redo` in the copy of the checkpoint.
 const CHECKPOINT: usize = 32;
 const REDO: usize = 40;
+/// The offset of `time` in that copy.
+const CHECKPOINT_TIME: usize = 104;
 
 /// The fields that are read directly.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +27,8 @@ pub struct ControlFile {
     pub checkpoint: Lsn,
     /// The position where recovery would start.
     pub redo: Lsn,
+    /// When the log was at that position, in seconds since 1970.
+    pub redo_time: u64,
     /// The last checkpoint is that of a primary's shutdown, and no start has followed.
     pub is_shut_down: bool,
 }
@@ -36,12 +40,13 @@ impl ControlFile {
         let number = |at: usize| {
             let bytes = content.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
             let short = || io::Error::new(io::ErrorKind::UnexpectedEof, "pg_control is too short");
-            bytes.map(u64::from_ne_bytes).map(Lsn).ok_or_else(short)
+            bytes.map(u64::from_ne_bytes).ok_or_else(short)
         };
         Ok(Self {
             hash: short_hash(&content),
-            checkpoint: number(CHECKPOINT)?,
-            redo: number(REDO)?,
+            checkpoint: Lsn(number(CHECKPOINT)?),
+            redo: Lsn(number(REDO)?),
+            redo_time: number(CHECKPOINT_TIME)?,
             is_shut_down: content.get(STATE..).is_some_and(|rest| rest.starts_with(&SHUT_DOWN)),
         })
     }

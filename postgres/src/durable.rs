@@ -15,6 +15,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// Far more than the files of a node, apart from the marks of its archive, which are written once.
 const REMEMBERED_FILES: usize = 256;
 
+/// The end of the name of a file that is being written. A crash can leave it.
+pub(crate) const TEMPORARY: &str = ".pgtandem-new";
+
 /// Whether a call has changed anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteResult {
@@ -129,16 +132,37 @@ pub fn remove(path: &Path) -> Result<WriteResult, DurableError> {
     Ok(written)
 }
 
+/// Removes a directory with its content, or a symbolic link, if it exists. After a crash it does not return, so a file on
+/// another disk can record its removal.
+pub fn remove_tree(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| File::open(parent(path))?.sync_all()),
+    }
+}
+
+/// Copies a file with its mode. The caller syncs the directory.
+pub fn copy(from: &Path, to: &Path, owner: &SystemUser) -> io::Result<()> {
+    fs::copy(from, to)?;
+    // The sync covers only the owner that the file has by then.
+    owner.chown(to).map_err(io::Error::other)?;
+    File::open(to)?.sync_all()
+}
+
 /// Creates a directory and its parents if they are missing; sets the mode and the owner of a new directory.
 pub fn create_dir(path: &Path, mode: u32, owner: &SystemUser) -> Result<WriteResult, DurableError> {
     if path.is_dir() {
         return Ok(WriteResult::Unchanged);
     }
+    let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
+    let missing: Vec<_> = path.ancestors().take_while(is_missing).collect();
     fs::create_dir_all(path).map_err(DurableError::io("create directory", path))?;
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
         .map_err(DurableError::io("set the mode of", path))?;
     owner.chown(path)?;
-    sync_dir(parent(path))?;
+    // The sync of its parent covers neither its mode nor its owner.
+    sync_dir(path)?;
+    missing.into_iter().try_for_each(|dir| sync_dir(parent(dir)))?;
     Ok(WriteResult::Changed)
 }
 
@@ -201,7 +225,7 @@ fn parent(path: &Path) -> &Path {
 fn temporary_beside(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
-    name.push(".pgtandem-new");
+    name.push(TEMPORARY);
     path.with_file_name(name)
 }
 

@@ -1,6 +1,8 @@
 //! The storage under a data directory: whether writes reach the disk, and the free space. All functions block on the
 //! disk, and forever if it hangs.
 
+pub mod mounts;
+
 use crate::datadir::DataDir;
 use crate::durable::{self, DurableError};
 use crate::owner::SystemUser;
@@ -124,6 +126,7 @@ fn belongs_to_wal(name: &str) -> bool {
         ]
         .contains(&name)
         || name.starts_with("xlogtemp.")
+        || name.ends_with(durable::TEMPORARY)
 }
 
 /// Empties a WAL directory for the next copy. The caller has checked that it belongs to this cluster. If it contains
@@ -153,7 +156,7 @@ fn empty(dir: &Path, belongs: impl Fn(&str) -> bool, what: &str) -> io::Result<(
         let path = entry.path();
         if is_dir { fs::remove_dir_all(path)? } else { fs::remove_file(path)? }
     }
-    Ok(())
+    if dir.exists() { fs::File::open(dir)?.sync_all() } else { Ok(()) }
 }
 
 /// The entries of a directory; fails if one does not belong there.

@@ -15,6 +15,7 @@ pub use output::run_shown;
 pub use rehearsal::SchemaSource;
 
 use crate::datadir::DataDir;
+use crate::durable::remove_tree;
 use crate::owner::SystemUser;
 use crate::{durable, process, storage};
 use std::path::{Path, PathBuf};
@@ -178,11 +179,4 @@ pub fn empty_tablespaces(dir: &DataDir) -> io::Result<()> {
     let Some(major) = dir.major() else { return Ok(()) };
     let links = storage::tablespace_links(dir);
     links.iter().filter_map(|link| version_dir(link, major)).try_for_each(|own| remove_tree(&own))
-}
-
-fn remove_tree(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
 }

@@ -30,6 +30,8 @@ pub struct SystemdUnit {
     pub program: PathBuf,
     /// Its arguments.
     pub arguments: Vec<OsString>,
+    /// Its directories, as far as they are known. It starts after their disks are mounted.
+    pub directories: Vec<PathBuf>,
     /// The user; `None`: root.
     pub user: Option<String>,
     /// The time limit of a planned stop.
@@ -120,6 +122,10 @@ impl fmt::Display for SystemdUnit {
         writeln!(f, "[Unit]\nDescription={}", self.description)?;
         writeln!(f, "Documentation=man:{}(1)", self.name())?;
         writeln!(f, "After=network-online.target\nWants=network-online.target")?;
+        for dir in &self.directories {
+            // Only command lines have variables.
+            writeln!(f, "RequiresMountsFor={}", quoted(dir.as_os_str()).replace("$$", "$"))?;
+        }
         writeln!(f, "# Restart it however often it exits.\nStartLimitIntervalSec=0\n")?;
         writeln!(f, "[Service]\nType=notify\nNotifyAccess=main")?;
         writeln!(f, "ExecStart={}", self.line())?;
@@ -229,6 +235,7 @@ mod tests {
             description: "A program",
             program: PathBuf::from("/usr/local/bin/pgx"),
             arguments: vec!["run".into(), "--name=a b%$\"".into()],
+            directories: vec!["/srv/a b$".into()],
             user: None,
             longest_stop: Duration::from_secs(70),
             waits: false,
@@ -240,6 +247,7 @@ mod tests {
         let text = unit().to_string();
         for line in [
             r#"ExecStart=/usr/local/bin/pgx run "--name=a b%%$$\"""#,
+            r#"RequiresMountsFor="/srv/a b$""#,
             "KillMode=process",
             "TimeoutStopSec=90",
             "ProtectKernelLogs=yes",

@@ -31,10 +31,7 @@ pub(super) async fn bring_back(to: &ServerInstance, data_dir: &DataDir) {
 }
 
 fn replace(logs: &Path, by: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(logs) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    postgres::durable::remove_tree(logs)?;
     fs::rename(by, logs)
 }
 

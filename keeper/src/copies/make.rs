@@ -245,7 +245,7 @@ fn make_way(old: &DataDir, request: &CopyRequest) -> std::io::Result<()> {
         // Without the link, the disk check does not write to that directory.
         let link = old.wal_dir();
         if std::fs::symlink_metadata(&link).is_ok_and(|meta| meta.is_symlink()) {
-            std::fs::remove_file(&link)?;
+            durable::remove_tree(&link)?;
         }
         storage::empty_wal_dir(dir)?;
     }
@@ -272,8 +272,6 @@ fn swap(data: &Path, new: &Path, old: &Path) -> std::io::Result<()> {
 }
 
 async fn remove(path: &Path) -> std::io::Result<()> {
-    match tokio::fs::remove_dir_all(path).await {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    let path = path.to_owned();
+    disk_in_task(move || durable::remove_tree(&path)).await
 }

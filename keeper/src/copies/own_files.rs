@@ -77,10 +77,7 @@ impl SavedFiles {
 
     /// Blocks on the disk.
     pub(super) fn discard(&self) -> io::Result<()> {
-        match fs::remove_dir_all(&self.dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        durable::remove_tree(&self.dir)
     }
 }
 
@@ -101,9 +98,7 @@ fn copy(from: &Path, to: &Path, owner: &SystemUser) -> io::Result<()> {
     if let Ok(target) = fs::read_link(from) {
         std::os::unix::fs::symlink(target, to)?;
     } else {
-        fs::copy(from, to)?;
-        owner.chown(to).map_err(io::Error::other)?;
-        fs::File::open(to)?.sync_all()?;
+        durable::copy(from, to, owner)?;
     }
     durable::sync_dir(dir).map_err(io::Error::other)
 }

@@ -92,11 +92,11 @@ fn keep_unarchived(local: &LocalMember, server: &LocalServer) -> Result<(), Step
     let keep = |name: &String| {
         let (from, to) = (data_dir.wal_dir().join(name), dir.join(name));
         drop(std::fs::remove_file(&to));
-        std::fs::hard_link(&from, &to).or_else(|_| std::fs::copy(&from, &to).map(drop))?;
-        owner.chown(&to).map_err(std::io::Error::other)
+        std::fs::hard_link(&from, &to).or_else(|_| durable::copy(&from, &to, owner))
     };
     disk(|| durable::create_dir(&dir, 0o700, owner))?;
-    let text = match disk(|| names.iter().try_for_each(keep)) {
+    let sync = |()| durable::sync_dir(&dir).map_err(std::io::Error::other);
+    let text = match disk(|| names.iter().try_for_each(keep).and_then(sync)) {
         Ok(()) => format!(
             "are kept in {}: push them to the archive before a restore that needs them",
             dir.display()

@@ -97,3 +97,10 @@ pub enum PostgresTls {
     /// Connections are not encrypted.
     Off,
 }
+
+impl KeeperConfig {
+    /// The directories whose disks must be mounted before the keeper starts.
+    pub(crate) fn directories(&self) -> Vec<PathBuf> {
+        [&self.pgdata, &self.state_dir].into_iter().chain(&self.waldir).cloned().collect()
+    }
+}

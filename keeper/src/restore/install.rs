@@ -2,9 +2,10 @@
 //! comes last.
 
 use super::ScratchCopy;
-use super::scratch::{CompleteCopy, remove_tree};
+use super::scratch::CompleteCopy;
 use crate::disk::{copy_all, disk_in_task};
 use postgres::datadir::beside;
+use postgres::durable::remove_tree;
 use postgres::{durable, storage};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,7 @@
 use super::RestoredCopy;
 use crate::disk::disk_in_task;
 use postgres::datadir::DataDir;
+use postgres::durable::remove_tree;
 use postgres::instance::ServerInstance;
 use postgres::postmaster::{Postmaster, ServerSignal};
 use postgres::{durable, process, storage};
@@ -146,11 +147,4 @@ impl ScratchCopy {
 fn marked(dir: &DataDir, task: &str) -> Option<RestoredCopy> {
     let (by, result): (String, _) = serde_json::from_slice(&fs::read(dir.join(MARK)).ok()?).ok()?;
     (by == task).then_some(result)
-}
-
-pub(super) fn remove_tree(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }

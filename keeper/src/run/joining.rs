@@ -129,6 +129,14 @@ pub async fn join(
         Err(ClientError::Dropped) => {
             Err(dropped(&format!("formation {}", request.formation), store.dir()))
         }
+        // Its disk may be mounted later, and systemd starts no keeper again that has ended with the code of a rejection.
+        Err(error)
+            if is_about(&error, &[ErrorReason::DuplicateName.as_str()])
+                && state.identity.is_none()
+                && std::env::var_os("NOTIFY_SOCKET").is_some() =>
+        {
+            Err(ApiError { code: ErrorReason::Busy.code(), ..error.to_api_error() })
+        }
         Err(error) => Err(error.to_api_error()),
     }
 }

@@ -146,6 +146,7 @@ pub(super) fn data_dir(config: &MonitorConfig) -> Result<DirectoryLock, MonitorR
     let dir = &config.data_dir;
     let failed = |why: &dyn std::fmt::Display| MonitorRunError::data_dir(config, why);
     let owner = owner(config)?;
+    postgres::storage::mounts::check(dir).map_err(|why| failed(&why))?;
     durable::create_dir(dir, 0o700, &owner).map_err(|error| failed(&error))?;
     if is_empty(dir) {
         // The directory may exist already, perhaps created by root, and the user of the embedded PostgreSQL needs

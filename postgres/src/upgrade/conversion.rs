@@ -4,9 +4,10 @@
 //! themselves. A subscription would write into the relation files of this node alone.
 
 use super::output::{cause_in_logs, run_shown};
-use super::{ShowStep, UpgradeDirs, UpgradeError, remove_tree};
+use super::{ShowStep, UpgradeDirs, UpgradeError};
 use crate::control::ControlData;
 use crate::datadir::DataDir;
+use crate::durable::remove_tree;
 use crate::instance::{INITDB_LIMIT, ServerInstance};
 use crate::programs::{PostgresProgram, ProgramDirectory};
 use crate::{config, durable, run, timelines};

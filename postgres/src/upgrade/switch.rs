@@ -1,9 +1,9 @@
 //! Puts the new data in the place of the old ones. Each part can be repeated after a crash. All functions block on
 //! the disk.
 
-use super::{FORMER_WAL, READY, SWITCHING, UpgradeDirs, UpgradeError, remove_tree};
-use crate::durable;
-use std::os::unix::fs::symlink;
+use super::{FORMER_WAL, READY, SWITCHING, UpgradeDirs, UpgradeError};
+use crate::durable::{self, remove_tree};
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::Path;
 use std::{fs, io};
 
@@ -95,13 +95,10 @@ impl UpgradeDirs {
             let entry = entry?;
             let (meta, copy) = (entry.metadata()?, to.join(entry.file_name()));
             if meta.is_dir() {
-                fs::create_dir(&copy)?;
-                fs::set_permissions(&copy, meta.permissions())?;
+                durable::create_dir(&copy, meta.mode() & 0o777, &self.owner)?;
             } else {
-                fs::copy(entry.path(), &copy)?;
-                fs::File::open(&copy)?.sync_all()?;
+                durable::copy(&entry.path(), &copy, &self.owner)?;
             }
-            self.owner.chown(&copy).map_err(io::Error::other)?;
         }
         Ok(durable::sync_dir(to)?)
     }

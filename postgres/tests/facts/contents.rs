@@ -62,6 +62,7 @@ async fn compare(
     let control = own.instance.control_data().await.unwrap();
     let file = ControlFile::read(&own.instance.data_dir).unwrap();
     assert_eq!((file.checkpoint, file.redo), (control.checkpoint, control.redo));
+    assert!(std::time::UNIX_EPOCH.elapsed().unwrap().as_secs().abs_diff(file.redo_time) < 3600);
     assert_eq!(file.is_shut_down, control.state == postgres::control::ClusterState::ShutDown);
     let session = other.connect().await;
     let timeline = session.current_timeline().await.unwrap();

@@ -1,5 +1,8 @@
 //! SIGKILL of postmaster, keeper, or both, on the primary and on each standby.
 
+mod power_cuts;
+mod remains;
+
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 use tests::harness::{ClientWorkload, ClusterNode, ProcessPlace, TestCluster};

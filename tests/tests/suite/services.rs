@@ -333,3 +333,23 @@ async fn a_monitor_as_the_first_process_takes_in_orphans() -> Result<()> {
     ensure!(status.success(), "{status}");
     cluster.checks().logs_only()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn systemd_starts_a_keeper_again_whose_disk_is_mounted_late() -> Result<()> {
+    ensure!(
+        unit("pgtandem-keeper", &KEEPER)?
+            .contains("RequiresMountsFor=\"/srv/pg/a data directory\"")
+    );
+    let cluster = TestCluster::builder().nodes(1).untraced().start().await?;
+    let (manager, node) = (ServiceManager::listen(&cluster)?, cluster.primary().await?);
+    node.stop_keeper().await?;
+    let disk = node.dir().with_extension("disk");
+    fs::rename(node.dir(), &disk)?;
+    let ended = manager.start(&cluster, "keeper", node.keeper_command()?)?.wait().await?;
+    ensure!(ended.code() == Some(6), "{ended}");
+    fs::remove_dir_all(node.dir())?;
+    fs::rename(disk, node.dir())?;
+    node.start_keeper()?;
+    cluster.settled().await?;
+    cluster.checks().expecting("check that its disk is mounted", "it was not").logs_only()
+}

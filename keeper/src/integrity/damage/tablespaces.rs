@@ -4,9 +4,13 @@
 //! its files. The known tablespaces are stored in the keeper's state directory, since a disk is most often missing
 //! after a reboot. They belong to one `pg_tblspc` directory, so a new copy of the data starts without any. All
 //! functions here block.
+//!
+//! What must hold: a tablespace becomes known, or is forgotten, only after that change is on disk. PostgreSQL leaves it
+//! to the replay of its WAL.
 
+use postgres::control_file::ControlFile;
 use postgres::datadir::DataDir;
-use postgres::storage;
+use postgres::{durable, storage};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -68,6 +72,9 @@ impl KnownTablespaces {
             .iter()
             .filter_map(|link| Some((number(link.file_name()?)?.to_owned(), link)))
             .collect();
+        if self.spaces.keys().any(|name| !links.contains_key(name)) {
+            sync(&dir.join("pg_tblspc"));
+        }
         if links.is_empty() {
             *self = Self::default();
             return Vec::new();
@@ -87,6 +94,10 @@ impl KnownTablespaces {
                     self.spaces.insert(name, seen);
                 }
                 Err(_) if is_running && is_being_dropped(link) => {}
+                Err(found)
+                    if found.is_replaced
+                        && !self.spaces.contains_key(&name)
+                        && is_made_by_replay(dir, link) => {}
                 Err(found) => missing.push(found),
             }
         }
@@ -125,6 +136,10 @@ fn observe(
         return Err(MissingTablespace { text, is_replaced: true });
     };
     let directory = DirectoryIdentity::of(&fs::metadata(&own).map_err(missing)?);
+    if known.is_none_or(|known| known.directory != directory) {
+        sync(&own);
+        sync(link);
+    }
     let Some(known) = known else {
         return Ok(SeenTablespace { directory, files: sample(&own) });
     };
@@ -151,6 +166,20 @@ fn own_directory(link: &Path, prefix: &str) -> io::Result<Option<PathBuf>> {
         }
     }
     Ok(None)
+}
+
+/// A disk that fails is reported by other checks.
+fn sync(dir: &Path) {
+    if let Err(error) = durable::sync_dir(dir) {
+        tracing::debug!("{error}");
+    }
+}
+
+/// Whether the tablespace is newer than the start of a recovery, which then creates it with all its contents.
+fn is_made_by_replay(dir: &DataDir, link: &Path) -> bool {
+    let created = fs::symlink_metadata(link).ok().and_then(|meta| u64::try_from(meta.mtime()).ok());
+    ControlFile::read(dir)
+        .is_ok_and(|control| !control.is_shut_down && created >= Some(control.redo_time))
 }
 
 /// Whether the directory is there, but its content was removed just before.
@@ -281,5 +310,21 @@ mod tests {
         fs::remove_dir_all(disk.join(OWN).join("5")).unwrap();
         fill(&disk, 30_000..30_001);
         assert_eq!(known.observe(&dir, false), []);
+    }
+
+    #[test]
+    fn only_a_tablespace_that_replay_creates_may_be_empty() {
+        let temp = tempfile::tempdir().unwrap();
+        let (dir, mut known) = (cluster(temp.path()), KnownTablespaces::default());
+        known.observe(&dir, true);
+        fs::remove_dir_all(temp.path().join("disk").join(OWN)).unwrap();
+        fs::create_dir(dir.join("global")).unwrap();
+        for (redo_time, expected) in [(1, None), (u64::MAX, Some(true))] {
+            let control = [&[0; 104][..], &redo_time.to_ne_bytes()].concat();
+            fs::write(dir.join("global/pg_control"), control).unwrap();
+            let missing = KnownTablespaces::default().observe(&dir, false).pop();
+            assert_eq!(missing.map(|space| space.is_replaced), expected);
+            assert_eq!(found(&mut known, &dir), Some(true), "it was on disk");
+        }
     }
 }
