@@ -6,7 +6,7 @@ use super::snapshots::HostSnapshots;
 use super::tally::ChaosTally;
 use crate::harness::site::NetworkSite;
 use crate::harness::template::ConfigTemplate;
-use crate::harness::{ClientWorkload, ClusterBuilder};
+use crate::harness::{ClientWorkload, ClusterBuilder, FileSystem, VolumeOptions};
 use crate::network::TestNetwork;
 use anyhow::{Context as _, Result, ensure};
 use rand::rngs::StdRng;
@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 const DISTURBANCES: usize = 20;
 /// How long a fault lasts, in milliseconds: below the node timeout, around it, and well above.
 const SPANS: &[u64] = &[300, 1000, 2400, 3500, 6000, 10_000];
+/// A fault that lasts is healed only after a commit that begins this long after it, when all timers have passed.
+const LASTING: Duration = Duration::from_secs(10);
 /// How long a cluster may take to recover. A full copy of a busy database takes longest.
 pub(super) const RECOVERY: Duration = Duration::from_mins(4);
 /// Enough space for the WAL of an episode.
@@ -29,6 +31,17 @@ pub(super) const EXPECTED: &[(&str, &str)] = &[
     ("cannot stop PostgreSQL", "processes wait for a frozen disk"),
 ];
 
+/// What programs log about a disk that has failed, PostgreSQL also in a PANIC.
+const DISK_ERRORS: [&str; 2] = ["Read-only file system", "Input/output error"];
+
+/// When faults are healed.
+#[derive(Clone, Copy, Debug)]
+enum FaultEnd {
+    After(Duration),
+    /// The cluster has to accept writes beside the fault.
+    AfterCommit,
+}
+
 /// When an episode ends early.
 #[derive(Clone, Copy, Debug)]
 pub enum EpisodeEnd {
@@ -40,7 +53,7 @@ pub enum EpisodeEnd {
 
 /// Runs an episode with this seed, and with three monitors if it is odd. If four divides it, templates replace the
 /// configuration files every few seconds. With a remainder of 3, each of three hosts has a node and a monitor, and they are
-/// also restored from snapshots.
+/// also restored from snapshots. With the other two, data, WAL, state and a tablespace each have a disk: xfs, or ext4.
 pub fn episode(
     seed: u64,
     end: EpisodeEnd,
@@ -52,9 +65,17 @@ pub fn episode(
     let has_snapshots = seed % 4 == 3 && busy.is_none();
     let nodes = random.random_range(3..=if busy.is_some() || has_snapshots { 3 } else { 5 });
     let megabytes = MEGABYTES.saturating_add(busy.map_or(0, BusyProfile::megabytes));
+    let disks = match seed % 4 {
+        1 => Some(VolumeOptions::of(megabytes).formatted(FileSystem::Xfs)),
+        2 => Some(VolumeOptions::of(megabytes)),
+        _ => None,
+    };
     let network = TestNetwork::new()?;
     network.block_on(async {
-        let add = |builder: ClusterBuilder, host: &_| builder.on(host).on_volume(megabytes);
+        let add = |builder: ClusterBuilder, host: &_| match disks {
+            Some(disks) => builder.on(host).on_disks(disks),
+            None => builder.on(host).on_volume(megabytes),
+        };
         // Traces of this much activity would take longer to replay than the test itself.
         let mut builder = ClusterBuilder::default().untraced();
         let site = if has_snapshots {
@@ -65,45 +86,23 @@ pub fn episode(
             }
             NetworkSite::start(&network, builder, nodes, add).await?
         };
+        site.cluster().primary().await?.recycle_wal().await?;
         let clients = match busy {
             Some(busy) => Some(busy.start(site.cluster()).await?),
             None => None,
         };
         let before = site.cluster().settled().await?;
         let workload = site.workload().await?;
+        if disks.is_some() {
+            let primary = site.cluster().primary().await?;
+            primary.create_tablespace().await?;
+            primary.sql().await?.run("alter table ledger set tablespace space").await?;
+        }
         let managed = if seed.is_multiple_of(4) { site.cluster().nodes() } else { &[] };
-        let managed = managed.iter();
-        let templates: Result<Vec<_>> =
-            managed.map(|it| Ok(ConfigTemplate::of(it)?.repeat())).collect();
-        let templates = templates?;
-        let mut snapshots = HostSnapshots::default();
-        let with_snapshots = if has_snapshots { site.cluster().nodes() } else { &[] };
-        for node in with_snapshots {
-            snapshots.take(&site, node).await?;
-        }
-        for done in 1..=DISTURBANCES {
-            let mut faults = draw(&mut random, nodes);
-            faults.retain(|fault| !has_snapshots || !fault.kind.needs_own_host());
-            let span = SPANS.get(random.random_range(0..SPANS.len())).copied().unwrap_or(1000);
-            disturb(&site, &workload, &faults, Duration::from_millis(span), tally)
-                .await
-                .with_context(|| format!("{faults:?} for {span} ms, of {nodes} nodes"))?;
-            if has_snapshots {
-                snapshots
-                    .take_or_restore(
-                        (&site, &workload),
-                        &mut random,
-                        Duration::from_millis(span),
-                        tally,
-                    )
-                    .await?;
-            }
-            match end {
-                EpisodeEnd::At(time) if Instant::now() >= time => break,
-                EpisodeEnd::After(number) if done >= number => break,
-                EpisodeEnd::At(_) | EpisodeEnd::After(_) => {}
-            }
-        }
+        let templates = managed.iter().map(|it| Ok(ConfigTemplate::of(it)?.repeat()));
+        let templates = templates.collect::<Result<Vec<_>>>()?;
+        let faults =
+            Disturbances { random, end, has_snapshots }.run(&site, &workload, tally).await?;
         for template in templates {
             ensure!(template.finish() > 0, "a template was never applied");
         }
@@ -115,10 +114,61 @@ pub fn episode(
         for (text, why) in EXPECTED {
             verdict = verdict.expecting(text, why);
         }
+        if faults.iter().any(|fault| fault.kind.fails_a_disk()) {
+            for text in DISK_ERRORS {
+                verdict = verdict.expecting_damage(text, "a disk has failed");
+            }
+        }
         let history = verdict.of(workload).await?;
         tally.passed(&history, after.epoch.0.saturating_sub(before.epoch.0));
         Ok(())
     })
+}
+
+struct Disturbances {
+    random: StdRng,
+    end: EpisodeEnd,
+    has_snapshots: bool,
+}
+
+impl Disturbances {
+    /// Returns all faults that were drawn.
+    async fn run(
+        self,
+        site: &NetworkSite<'_>,
+        workload: &ClientWorkload,
+        tally: &mut ChaosTally,
+    ) -> Result<Vec<ChaosFault>> {
+        let Self { mut random, end, has_snapshots } = self;
+        let (nodes, mut all) = (site.cluster().nodes().len(), Vec::new());
+        let mut snapshots = HostSnapshots::default();
+        let with_snapshots = if has_snapshots { site.cluster().nodes() } else { &[] };
+        for node in with_snapshots {
+            snapshots.take(site, node).await?;
+        }
+        for done in 1..=DISTURBANCES {
+            let mut faults = draw(&mut random, nodes);
+            faults.retain(|fault| !has_snapshots || !fault.kind.needs_own_host());
+            let span = SPANS.get(random.random_range(0..SPANS.len())).copied().unwrap_or(1000);
+            let span = Duration::from_millis(span);
+            // Writes are promised beside one fault, not beside two.
+            let lasts = random.random() && faults.len() == 1;
+            let until = if lasts { FaultEnd::AfterCommit } else { FaultEnd::After(span) };
+            disturb(site, workload, &faults, until, tally)
+                .await
+                .with_context(|| format!("{faults:?}, healed {until:?}, of {nodes} nodes"))?;
+            all.extend(faults);
+            if has_snapshots {
+                snapshots.take_or_restore((site, workload), &mut random, span, tally).await?;
+            }
+            match end {
+                EpisodeEnd::At(time) if Instant::now() >= time => break,
+                EpisodeEnd::After(number) if done >= number => break,
+                EpisodeEnd::At(_) | EpisodeEnd::After(_) => {}
+            }
+        }
+        Ok(all)
+    }
 }
 
 /// Draws one fault, or two that can be combined.
@@ -134,7 +184,7 @@ async fn disturb(
     site: &NetworkSite<'_>,
     workload: &ClientWorkload,
     faults: &[ChaosFault],
-    span: Duration,
+    until: FaultEnd,
     tally: &mut ChaosTally,
 ) -> Result<()> {
     let mut befallen: Vec<FaultOnNode<'_>> = Vec::new();
@@ -148,7 +198,12 @@ async fn disturb(
     for one in &befallen {
         one.happen(site).await?;
     }
-    tokio::time::sleep(span).await;
+    match until {
+        FaultEnd::After(span) => tokio::time::sleep(span).await,
+        FaultEnd::AfterCommit => {
+            workload.goes_on_for(LASTING).await.context("while the fault lasts")?;
+        }
+    }
     for one in &befallen {
         one.heal(site)?;
     }
@@ -158,7 +213,7 @@ async fn disturb(
     let kinds: Vec<_> = befallen.iter().map(FaultOnNode::kind).collect();
     let outage = workload.so_far().outage_since(begun);
     eprintln!(
-        "{faults:?} for {span:?}: no acknowledgement for {outage:?}, settled after {:?}",
+        "{faults:?}, healed {until:?}: no acknowledgement for {outage:?}, settled after {:?}",
         begun.elapsed()
     );
     tally.disturbed(&kinds, outage);

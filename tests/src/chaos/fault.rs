@@ -1,8 +1,8 @@
 //! The faults: what fails, on which node, and how it is healed.
 
-use crate::harness::ClusterNode;
 use crate::harness::monitor::ClusterMonitor;
 use crate::harness::site::{NetworkSite, host_of};
+use crate::harness::{ClusterNode, NodeDisk};
 use crate::network::LinkFault as Packets;
 use anyhow::{Context as _, Result, bail};
 use rand::RngExt as _;
@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 /// The kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
-    /// A node's host loses power.
+    /// A node's host loses power, and its volumes lose what was not flushed.
     PowerOff,
     /// A node's host is cut off from all others; packets are dropped.
     CutOff,
@@ -47,6 +47,8 @@ pub enum FaultKind {
     FreezeDisk,
     /// The disk is full.
     FillDisk,
+    /// A disk fails until its host is booted again. A node with one volume loses that one.
+    FailDisk(NodeDisk),
     /// SIGKILL of the monitor.
     KillMonitor,
     /// SIGSTOP of the monitor.
@@ -63,6 +65,9 @@ pub enum FaultKind {
 
 /// Those that are drawn.
 pub const KINDS: &[FaultKind] = &[
+    // Its effect depends most on the moment.
+    FaultKind::PowerOff,
+    FaultKind::PowerOff,
     FaultKind::PowerOff,
     FaultKind::CutOff,
     FaultKind::Refused,
@@ -81,6 +86,10 @@ pub const KINDS: &[FaultKind] = &[
     FaultKind::FreezeHost,
     FaultKind::FreezeDisk,
     FaultKind::FillDisk,
+    FaultKind::FailDisk(NodeDisk::Data),
+    FaultKind::FailDisk(NodeDisk::Wal),
+    FaultKind::FailDisk(NodeDisk::State),
+    FaultKind::FailDisk(NodeDisk::Tablespace),
     FaultKind::KillMonitor,
     FaultKind::FreezeMonitor,
     FaultKind::PowerOffMonitor,
@@ -137,6 +146,7 @@ impl FaultKind {
             | Self::FreezeHost
             | Self::FreezeDisk
             | Self::RestoreHost
+            | Self::FailDisk(_)
             | Self::FillDisk => true,
         }
     }
@@ -151,6 +161,11 @@ impl FaultKind {
             Self::FillDisk,
         ]
         .contains(&self)
+            || self.fails_a_disk()
+    }
+
+    pub(super) fn fails_a_disk(self) -> bool {
+        matches!(self, Self::FailDisk(_))
     }
 }
 
@@ -243,6 +258,7 @@ impl<'a> FaultOnNode<'a> {
             FaultKind::FreezeHost => host_of(self.node()?)?.freeze(),
             FaultKind::FreezeDisk => self.node()?.volume()?.freeze(),
             FaultKind::FillDisk => self.node()?.volume()?.fill(),
+            FaultKind::FailDisk(disk) => self.node()?.disk(disk).or(self.node()?.volume())?.fail(),
             FaultKind::KillMonitor => monitor.kill(),
             FaultKind::FreezeMonitor => monitor.freeze(),
             FaultKind::PowerOffMonitor => monitor.power_off(),
@@ -288,6 +304,10 @@ impl<'a> FaultOnNode<'a> {
             FaultKind::FreezeHost => host_of(self.node()?)?.thaw(),
             FaultKind::FreezeDisk => self.node()?.volume()?.thaw(),
             FaultKind::FillDisk => self.node()?.volume()?.free(),
+            FaultKind::FailDisk(_) => {
+                self.node()?.power_off()?;
+                Self::of(FaultKind::PowerOff, self.node()?).heal(site)
+            }
             FaultKind::KillMonitor => monitor.start(),
             FaultKind::FreezeMonitor => monitor.thaw(),
             FaultKind::PowerOffMonitor => {
