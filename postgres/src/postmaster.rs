@@ -8,6 +8,7 @@
 mod cause;
 mod collected;
 mod stop;
+mod suspend;
 
 pub use cause::CrashCause;
 
