@@ -6,17 +6,22 @@
 
 pub mod filter;
 pub mod host;
+mod names;
 pub mod proxy;
 mod space;
+mod wire;
 
-pub use filter::LinkFault;
+pub use filter::{LinkFault, PacketMatch};
 pub use host::NetworkHost;
+pub use names::NameServers;
 pub use proxy::{FaultyProxy, ProxyFlow};
+pub use wire::{SlowWire, WireQuality};
 
 use crate::harness::marks;
 use anyhow::{Context as _, Result};
 use filter::LinkFilters;
 use space::HostSpace;
+use std::io::{Seek as _, Write as _};
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -42,7 +47,17 @@ impl TestNetwork {
     pub fn new() -> Result<Self> {
         let space = HostSpace::new().context("cannot make a network: this needs root")?;
         space.run(&["ip", "link", "set", "lo", "up"])?;
-        space.run(&["ip", "link", "add", "br0", "type", "bridge"])?;
+        // Otherwise it has the Ethernet address of one of its ports, and loses it with that host.
+        space.run(&[
+            "ip",
+            "link",
+            "add",
+            "br0",
+            "address",
+            "02:00:00:00:00:01",
+            "type",
+            "bridge",
+        ])?;
         space.run(&["ip", "addr", "add", &format!("{}/24", address(SWITCH)), "dev", "br0"])?;
         space.run(&["ip", "link", "set", "br0", "up"])?;
         let filters = Arc::new(Mutex::new(LinkFilters::default()));
@@ -75,6 +90,14 @@ impl TestNetwork {
         self.filters().set(a.address(), b.address(), None);
         self.filters().set(b.address(), a.address(), None);
         marks::fault(|| a.filter().and_then(|()| b.filter()))
+    }
+
+    /// Drops these packets at the switch, in place of the former ones.
+    pub fn drop_packets(&self, packets: &[PacketMatch]) -> Result<()> {
+        let mut file = tempfile::tempfile()?;
+        file.write_all(PacketMatch::rules(packets).as_bytes())?;
+        file.rewind()?;
+        marks::fault(|| self.space.run_with(&["nft", "-f", "-"], Some(file)))
     }
 
     /// Runs a future in the network of the test's clients: its connections go through the switch.

@@ -3,7 +3,7 @@
 use crate::harness::monitor::ClusterMonitor;
 use crate::harness::site::{NetworkSite, host_of};
 use crate::harness::{ClusterNode, NodeDisk};
-use crate::network::LinkFault as Packets;
+use crate::network::{LinkFault as Packets, PacketMatch};
 use anyhow::{Context as _, Result, bail};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -25,6 +25,8 @@ pub enum FaultKind {
     CutFromPeers,
     /// A fifth of a node's packets is lost.
     Loss,
+    /// Packets to the port of a node's PostgreSQL are dropped.
+    BlockPort,
     /// SIGKILL of the postmaster.
     KillPostmaster,
     /// SIGKILL of a server process.
@@ -75,6 +77,7 @@ pub const KINDS: &[FaultKind] = &[
     FaultKind::CutFromMonitor,
     FaultKind::CutFromPeers,
     FaultKind::Loss,
+    FaultKind::BlockPort,
     FaultKind::KillPostmaster,
     FaultKind::KillBackend,
     FaultKind::KillKeeper,
@@ -135,6 +138,7 @@ impl FaultKind {
             | Self::CutFromMonitor
             | Self::CutFromPeers
             | Self::Loss
+            | Self::BlockPort
             | Self::KillPostmaster
             | Self::KillBackend
             | Self::KillKeeper
@@ -187,7 +191,8 @@ impl ChaosFault {
 
     /// Whether both can be caused and healed at the same time independently of each other.
     pub fn goes_with(&self, other: &Self) -> bool {
-        self.victim != other.victim
+        // The switch has one list of dropped packets.
+        self.victim != other.victim && [self.kind, other.kind] != [FaultKind::BlockPort; 2]
     }
 }
 
@@ -247,6 +252,11 @@ impl<'a> FaultOnNode<'a> {
             FaultKind::CutFromMonitor => site.cut_from(self.node()?, monitor),
             FaultKind::CutFromPeers => site.cut_between(self.node()?, &self.peers(site)?),
             FaultKind::Loss => site.disturb(host_of(self.node()?)?, Packets::Lose(20)),
+            FaultKind::BlockPort => {
+                let (to, port) =
+                    (Some(host_of(self.node()?)?.address()), Some(self.node()?.port()));
+                site.network().drop_packets(&[PacketMatch { to, port, ..PacketMatch::default() }])
+            }
             FaultKind::KillPostmaster => self.node()?.kill_postmaster(),
             FaultKind::KillBackend => self.node()?.kill_backend(),
             FaultKind::KillKeeper => self.node()?.kill_keeper(),
@@ -289,6 +299,7 @@ impl<'a> FaultOnNode<'a> {
             | FaultKind::CutFromMonitor
             | FaultKind::CutFromPeers
             | FaultKind::Loss => site.join(host_of(self.node()?)?),
+            FaultKind::BlockPort => site.network().drop_packets(&[]),
             FaultKind::KillKeeper | FaultKind::KillBoth | FaultKind::StopKeeper => {
                 self.node()?.start_keeper()
             }

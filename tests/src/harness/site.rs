@@ -64,6 +64,11 @@ impl<'a> NetworkSite<'a> {
         &self.cluster
     }
 
+    /// Its network.
+    pub fn network(&self) -> &TestNetwork {
+        self.network
+    }
+
     /// The host of the monitor.
     pub fn monitor_host(&self) -> &Arc<NetworkHost> {
         &self.monitor

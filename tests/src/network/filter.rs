@@ -44,3 +44,37 @@ impl LinkFilters {
         rules + " }\n}\n"
     }
 }
+
+/// Packets that the switch drops: those with all of the given properties.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PacketMatch {
+    /// The sender.
+    pub from: Option<Ipv4Addr>,
+    /// The receiver.
+    pub to: Option<Ipv4Addr>,
+    /// The receiver's port, of TCP or UDP.
+    pub port: Option<u16>,
+    /// In bytes, with the IP header.
+    pub longer_than: Option<u16>,
+}
+
+impl PacketMatch {
+    /// The complete nftables rules of the switch, for one transaction.
+    pub(super) fn rules(all: &[Self]) -> String {
+        let drops: String = all.iter().map(Self::rule).collect();
+        let chains = ["prerouting", "output"].map(|hook| {
+            format!("chain {hook} {{\ntype filter hook {hook} priority 0\n{drops}}}\n")
+        });
+        format!("flush ruleset\ntable bridge tests {{\n{}}}\n", chains.concat())
+    }
+
+    fn rule(&self) -> String {
+        let conditions = [
+            self.from.map(|from| format!("ip saddr {from} ")),
+            self.to.map(|to| format!("ip daddr {to} ")),
+            self.port.map(|port| format!("ip protocol {{ tcp, udp }} th dport {port} ")),
+            self.longer_than.map(|bytes| format!("ip length > {bytes} ")),
+        ];
+        format!("ether type ip {}drop\n", conditions.into_iter().flatten().collect::<String>())
+    }
+}
