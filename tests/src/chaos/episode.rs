@@ -32,7 +32,8 @@ pub(super) const EXPECTED: &[(&str, &str)] = &[
 ];
 
 /// What programs log about a disk that has failed, PostgreSQL also in a PANIC.
-const DISK_ERRORS: [&str; 2] = ["Read-only file system", "Input/output error"];
+const DISK_ERRORS: [&str; 3] =
+    ["cannot write the keeper's state", "Read-only file system", "Input/output error"];
 
 /// When faults are healed.
 #[derive(Clone, Copy, Debug)]
