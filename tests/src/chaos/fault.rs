@@ -1,9 +1,9 @@
 //! The faults: what fails, on which node, and how it is healed.
 
-use crate::harness::ClusterNode;
 use crate::harness::monitor::ClusterMonitor;
 use crate::harness::site::{NetworkSite, host_of};
-use crate::network::LinkFault as Packets;
+use crate::harness::{ClusterNode, NodeDisk};
+use crate::network::{LinkFault as Packets, PacketMatch};
 use anyhow::{Context as _, Result, bail};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 /// The kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
-    /// A node's host loses power.
+    /// A node's host loses power, and its volumes lose what was not flushed.
     PowerOff,
     /// A node's host is cut off from all others; packets are dropped.
     CutOff,
@@ -25,6 +25,8 @@ pub enum FaultKind {
     CutFromPeers,
     /// A fifth of a node's packets is lost.
     Loss,
+    /// Packets to the port of a node's PostgreSQL are dropped.
+    BlockPort,
     /// SIGKILL of the postmaster.
     KillPostmaster,
     /// SIGKILL of a server process.
@@ -47,6 +49,8 @@ pub enum FaultKind {
     FreezeDisk,
     /// The disk is full.
     FillDisk,
+    /// A disk fails until its host is booted again. A node with one volume loses that one.
+    FailDisk(NodeDisk),
     /// SIGKILL of the monitor.
     KillMonitor,
     /// SIGSTOP of the monitor.
@@ -63,6 +67,9 @@ pub enum FaultKind {
 
 /// Those that are drawn.
 pub const KINDS: &[FaultKind] = &[
+    // Its effect depends most on the moment.
+    FaultKind::PowerOff,
+    FaultKind::PowerOff,
     FaultKind::PowerOff,
     FaultKind::CutOff,
     FaultKind::Refused,
@@ -70,6 +77,7 @@ pub const KINDS: &[FaultKind] = &[
     FaultKind::CutFromMonitor,
     FaultKind::CutFromPeers,
     FaultKind::Loss,
+    FaultKind::BlockPort,
     FaultKind::KillPostmaster,
     FaultKind::KillBackend,
     FaultKind::KillKeeper,
@@ -81,6 +89,10 @@ pub const KINDS: &[FaultKind] = &[
     FaultKind::FreezeHost,
     FaultKind::FreezeDisk,
     FaultKind::FillDisk,
+    FaultKind::FailDisk(NodeDisk::Data),
+    FaultKind::FailDisk(NodeDisk::Wal),
+    FaultKind::FailDisk(NodeDisk::State),
+    FaultKind::FailDisk(NodeDisk::Tablespace),
     FaultKind::KillMonitor,
     FaultKind::FreezeMonitor,
     FaultKind::PowerOffMonitor,
@@ -126,6 +138,7 @@ impl FaultKind {
             | Self::CutFromMonitor
             | Self::CutFromPeers
             | Self::Loss
+            | Self::BlockPort
             | Self::KillPostmaster
             | Self::KillBackend
             | Self::KillKeeper
@@ -137,6 +150,7 @@ impl FaultKind {
             | Self::FreezeHost
             | Self::FreezeDisk
             | Self::RestoreHost
+            | Self::FailDisk(_)
             | Self::FillDisk => true,
         }
     }
@@ -151,6 +165,11 @@ impl FaultKind {
             Self::FillDisk,
         ]
         .contains(&self)
+            || self.fails_a_disk()
+    }
+
+    pub(super) fn fails_a_disk(self) -> bool {
+        matches!(self, Self::FailDisk(_))
     }
 }
 
@@ -172,7 +191,8 @@ impl ChaosFault {
 
     /// Whether both can be caused and healed at the same time independently of each other.
     pub fn goes_with(&self, other: &Self) -> bool {
-        self.victim != other.victim
+        // The switch has one list of dropped packets.
+        self.victim != other.victim && [self.kind, other.kind] != [FaultKind::BlockPort; 2]
     }
 }
 
@@ -232,6 +252,11 @@ impl<'a> FaultOnNode<'a> {
             FaultKind::CutFromMonitor => site.cut_from(self.node()?, monitor),
             FaultKind::CutFromPeers => site.cut_between(self.node()?, &self.peers(site)?),
             FaultKind::Loss => site.disturb(host_of(self.node()?)?, Packets::Lose(20)),
+            FaultKind::BlockPort => {
+                let (to, port) =
+                    (Some(host_of(self.node()?)?.address()), Some(self.node()?.port()));
+                site.network().drop_packets(&[PacketMatch { to, port, ..PacketMatch::default() }])
+            }
             FaultKind::KillPostmaster => self.node()?.kill_postmaster(),
             FaultKind::KillBackend => self.node()?.kill_backend(),
             FaultKind::KillKeeper => self.node()?.kill_keeper(),
@@ -243,6 +268,7 @@ impl<'a> FaultOnNode<'a> {
             FaultKind::FreezeHost => host_of(self.node()?)?.freeze(),
             FaultKind::FreezeDisk => self.node()?.volume()?.freeze(),
             FaultKind::FillDisk => self.node()?.volume()?.fill(),
+            FaultKind::FailDisk(disk) => self.node()?.disk(disk).or(self.node()?.volume())?.fail(),
             FaultKind::KillMonitor => monitor.kill(),
             FaultKind::FreezeMonitor => monitor.freeze(),
             FaultKind::PowerOffMonitor => monitor.power_off(),
@@ -273,6 +299,7 @@ impl<'a> FaultOnNode<'a> {
             | FaultKind::CutFromMonitor
             | FaultKind::CutFromPeers
             | FaultKind::Loss => site.join(host_of(self.node()?)?),
+            FaultKind::BlockPort => site.network().drop_packets(&[]),
             FaultKind::KillKeeper | FaultKind::KillBoth | FaultKind::StopKeeper => {
                 self.node()?.start_keeper()
             }
@@ -288,6 +315,10 @@ impl<'a> FaultOnNode<'a> {
             FaultKind::FreezeHost => host_of(self.node()?)?.thaw(),
             FaultKind::FreezeDisk => self.node()?.volume()?.thaw(),
             FaultKind::FillDisk => self.node()?.volume()?.free(),
+            FaultKind::FailDisk(_) => {
+                self.node()?.power_off()?;
+                Self::of(FaultKind::PowerOff, self.node()?).heal(site)
+            }
             FaultKind::KillMonitor => monitor.start(),
             FaultKind::FreezeMonitor => monitor.thaw(),
             FaultKind::PowerOffMonitor => {
