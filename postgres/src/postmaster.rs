@@ -363,7 +363,7 @@ impl Postmaster {
         if signal == ServerSignal::FastStop {
             return self.ends_in_order(max_wait).await;
         }
-        tokio::time::timeout(max_wait, self.exited()).await.is_ok()
+        tokio::time::timeout(max_wait, self.ends_at_once()).await.is_ok()
     }
 
     /// Requests a promotion like `pg_ctl promote`, without SQL. PostgreSQL first replays all WAL that it has. A later

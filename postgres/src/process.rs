@@ -4,7 +4,8 @@
 //! here: the roles of the server's processes ([`crate::postmaster`]).
 
 use rustix::event::{PollFd, PollFlags, Timespec};
-use rustix::process::{Gid, Pid, PidfdFlags, Signal, Uid};
+use rustix::net::{AddressFamily, Shutdown, sockopt};
+use rustix::process::{Gid, Pid, PidfdFlags, PidfdGetfdFlags, Signal, Uid};
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStringExt as _;
@@ -74,6 +75,26 @@ impl ProcessHandle {
             Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Ends the network connections of a process that cannot do so itself. Needs the right to trace it.
+    pub fn disconnect(&self) -> io::Result<()> {
+        for entry in fs::read_dir(format!("/proc/{}/fd", self.pid()))?.flatten() {
+            // Closing the copy of a file could wait for its disk.
+            let is_socket = fs::read_link(entry.path())
+                .is_ok_and(|it| it.to_string_lossy().starts_with("socket:"));
+            let (true, Ok(number)) = (is_socket, entry.file_name().to_string_lossy().parse())
+            else {
+                continue;
+            };
+            let socket = rustix::process::pidfd_getfd(&self.fd, number, PidfdGetfdFlags::empty())?;
+            if [AddressFamily::INET, AddressFamily::INET6]
+                .contains(&sockopt::socket_domain(&socket)?)
+            {
+                rustix::net::shutdown(&socket, Shutdown::Both)?;
+            }
+        }
+        Ok(())
     }
 }
 

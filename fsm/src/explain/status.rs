@@ -319,6 +319,7 @@ fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> 
     if group.record.primary == Some(id) {
         warnings.extend(group.address_advice());
     }
+    warnings.extend(group.closed_ports(id));
     warnings.extend(long_replay(group, id).map(|replay| {
         format!("it has {replay} before it can take writes or follow a new primary")
     }));

@@ -34,6 +34,21 @@ impl GroupSnapshot<'_> {
             && direct.all(|(from, _)| fails(from) || !self.is_reporting(*from))
     }
 
+    /// The servers that this node does not reach, unless no node does.
+    pub(crate) fn closed_ports(&self, from: NodeId) -> Option<String> {
+        let is_own_fault = |to: NodeId| {
+            self.connects(from, to, NodePort::Postgres) == Some(false)
+                && self.is_reporting(to)
+                && self.report(to).is_some_and(|report| report.postgres.running)
+                && !self.is_closed(to, NodePort::Postgres)
+        };
+        let closed = self.record.nodes.iter().filter(|(to, _)| is_own_fault(**to));
+        let closed: Vec<_> =
+            closed.map(|(_, node)| format!("{}:{}", node.host, node.port)).collect();
+        (!closed.is_empty())
+            .then(|| format!("it cannot connect to {}: check the firewall", closed.join(", ")))
+    }
+
     /// Whether to probe the address of a reporting node.
     pub fn is_address_in_doubt(&self, id: NodeId) -> bool {
         self.has_no_follower(id) || self.is_name_unproven(id)

@@ -46,7 +46,9 @@ impl ServiceFault {
         match self {
             // These begin after a silence of `node-timeout`.
             Self::NoKeeper | Self::Isolated => timers.fresh_report_ms(),
-            Self::Unreachable | Self::Unchecked | Self::DiskFull => timers.node_timeout_ms,
+            // The check that has found it has taken the rest of `node-timeout`.
+            Self::Unreachable => timers.node_timeout_ms.saturating_sub(timers.fresh_report_ms()),
+            Self::Unchecked | Self::DiskFull => timers.node_timeout_ms,
             // TCP may take twice as long as an interruption to continue, and a new connection may help.
             Self::Unconfirmed => timers.node_timeout_ms.saturating_mul(2),
         }
@@ -145,11 +147,13 @@ impl GroupSnapshot<'_> {
                     && self.lacks_keeper(primary)
                     && (self.has_balancer() || !self.record.is_sync_settled())
             }
-            ServiceFault::Isolated => is_silent() && self.has_lost_streams(),
+            ServiceFault::Isolated => {
+                is_silent() && (self.has_lost_streams() || self.is_fenced(primary))
+            }
             ServiceFault::Unreachable => {
                 self.runs(primary) && self.is_closed(primary, NodePort::Postgres)
             }
-            ServiceFault::Unchecked => self.runs(primary) && self.is_unchecked(primary),
+            ServiceFault::Unchecked => self.is_reporting(primary) && self.is_unchecked(primary),
             ServiceFault::DiskFull => self.runs(primary) && self.exhausted_disk().is_some(),
             ServiceFault::Unconfirmed => self.runs(primary) && self.is_unconfirmed(),
         }
@@ -211,6 +215,15 @@ impl GroupSnapshot<'_> {
                 ProbeResult::Silent(_) => matches!(postgres, ProbeResult::Answered(_)),
                 ProbeResult::Unknown | ProbeResult::Answered(_) => false,
             }
+        })
+    }
+
+    /// Only its keeper answers. The standbys of a suspended server notice that much later.
+    fn is_fenced(&self, id: NodeId) -> bool {
+        self.view.nodes.get(&id).is_some_and(|evidence| {
+            let probes = [&evidence.keeper, &evidence.postgres]
+                .map(|it| it.newer_than(evidence.reported_at));
+            matches!(probes, [ProbeResult::Answered(_), ProbeResult::Silent(_)])
         })
     }
 

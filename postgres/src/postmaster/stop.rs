@@ -1,5 +1,5 @@
 //! What can delay a fast shutdown: its checkpoint, which takes as long as it needs, and processes that wait for other
-//! programs, which are ended.
+//! programs, which are ended. Only a hanging process delays an immediate one.
 
 use super::Postmaster;
 use crate::activity::{ProcessWork, WorkWatch};
@@ -14,6 +14,8 @@ use tokio::time::{Instant, sleep};
 /// The time in which a consumer of WAL can confirm the end of the log. PostgreSQL would wait for it without a limit,
 /// and so would all writes of a switchover.
 const CONSUMER_TIMEOUT: Duration = Duration::from_millis(400);
+/// A process that is left this long after an immediate shutdown hangs.
+const QUIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the checkpointer is observed.
 const POLL: Duration = Duration::from_millis(250);
 /// How often the end of a shutdown is looked for. No event reports it, and writes wait.
@@ -47,6 +49,24 @@ impl Postmaster {
             () = self.stands_still(max_wait) => false,
             () = helped => false,
         }
+    }
+
+    /// Waits for the end of an immediate shutdown. No signal ends a process that waits for a disk, and its kernel answers
+    /// keepalives, so its client would wait as long as the disk hangs.
+    pub(super) async fn ends_at_once(&self) {
+        if tokio::time::timeout(QUIT_TIMEOUT, self.exited()).await.is_ok() {
+            return;
+        }
+        let errors: Vec<_> = self
+            .children()
+            .filter_map(|child| child.and_then(|it| it.disconnect()).err())
+            .collect();
+        if let Some(error) =
+            errors.iter().find(|it| it.kind() == std::io::ErrorKind::PermissionDenied)
+        {
+            tracing::warn!(%error, "cannot disconnect the clients of hanging processes");
+        }
+        self.exited().await;
     }
 
     async fn stands_still(&self, max_wait: Duration) {

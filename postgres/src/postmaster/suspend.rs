@@ -36,14 +36,15 @@ impl Postmaster {
     }
 
     fn signal_children(&self, signal: Signal) -> io::Result<()> {
-        for pid in process::children_of(self.pid()) {
+        self.children().try_for_each(|child| child?.signal(signal))
+    }
+
+    pub(super) fn children(&self) -> impl Iterator<Item = io::Result<ProcessHandle>> {
+        process::children_of(self.pid()).into_iter().filter_map(|pid| {
             // Checked with the pidfd open, since the process ID may have been reused.
-            if let Some(child) = ProcessHandle::open(pid)?
-                && process::parent(pid) == Some(self.pid())
-            {
-                child.signal(signal)?;
-            }
-        }
-        Ok(())
+            ProcessHandle::open(pid)
+                .transpose()
+                .filter(|_| process::parent(pid) == Some(self.pid()))
+        })
     }
 }

@@ -8,6 +8,7 @@
 )]
 
 mod embedded;
+mod fencing;
 mod harness;
 mod lifecycle;
 mod overview;

@@ -150,8 +150,8 @@ fn the_replication_link_of_two_is_cut() -> Result<()> {
     })
 }
 
-/// The same with three nodes, of which one standby has to acknowledge: writes wait, and status names the missing
-/// standbys. One working link is enough to continue.
+/// The same with three nodes, of which one standby has to acknowledge. In a pause, writes wait, and status names the
+/// missing standbys. One working link is enough to continue.
 #[test]
 fn the_replication_links_of_three_are_cut() -> Result<()> {
     let network = TestNetwork::new()?;
@@ -161,6 +161,7 @@ fn the_replication_links_of_three_are_cut() -> Result<()> {
         let before = cluster.settled().await?;
         let workload = cluster.workload().await?;
         let (primary, standbys) = (cluster.primary().await?, cluster.standbys().await?);
+        cluster.perform(&["pause"]).await?;
         site.cut_between(primary, &standbys)?;
         cluster.wait_until("writes that wait", |status| !status.writable).await?;
         eventually("a reason that names a node", DEADLINE, async || {
@@ -173,6 +174,7 @@ fn the_replication_links_of_three_are_cut() -> Result<()> {
         let [first, ..] = standbys.as_slice() else { bail!("no standby") };
         site.heal_between(primary, &[first])?;
         workload.goes_on().await?;
+        cluster.perform(&["resume"]).await?;
         site.heal_between(primary, &standbys)?;
         let after = cluster.settled().await?;
         ensure!(after.epoch == before.epoch, "no primary was to be replaced");

@@ -67,3 +67,13 @@ fn haproxy_does_not_check_the_primary() -> Result<()> {
 fn a_host_is_lost_after_a_reload_of_haproxy() -> Result<()> {
     check(&["host-off-after-reload/primary"])
 }
+
+#[test]
+fn a_session_waits_for_a_hanging_disk() -> Result<()> {
+    check(&["tablespace-hangs/primary"])
+}
+
+#[test]
+fn a_standby_cannot_connect() -> Result<()> {
+    check(&["port-5432-out/standby"])
+}

@@ -1,0 +1,54 @@
+//! The ways to end the service of a primary other than by a shutdown.
+
+use crate::harness::{LIMIT, TestPlace, configure, connect, eventually, start, stop};
+use postgres::postmaster::ServerSignal;
+use postgres::session::{PostgresSession, SessionTarget};
+use shared::ids::TimelineId;
+use std::time::Duration;
+use tokio::time::timeout;
+
+#[tokio::test]
+async fn a_suspended_server_answers_nothing_and_keeps_its_sessions() {
+    let place = TestPlace::new();
+    let instance = place.cluster("a").await;
+    let (server, session) = (start(&instance).await, connect(&instance).await);
+    server.suspend().unwrap();
+    eventually("the suspension", async || {
+        server.is_suspended().then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    let mut query = std::pin::pin!(session.execute("SELECT 1"));
+    assert!(timeout(Duration::from_millis(300), &mut query).await.is_err());
+    server.resume().unwrap();
+    query.await.unwrap();
+
+    server.suspend().unwrap();
+    server.quit_suspended().unwrap();
+    session.execute("SELECT 1").await.unwrap_err();
+    timeout(LIMIT, server.exited()).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_monitor_stops_only_a_synchronous_primary_of_a_former_timeline() {
+    let place = TestPlace::new();
+    let instance = place.cluster("a").await;
+    let (server, superuser) = (start(&instance).await, connect(&instance).await);
+    superuser.execute("CREATE ROLE pgtandem_monitor LOGIN; CREATE ROLE app LOGIN").await.unwrap();
+    superuser.ensure_stop_function().await.unwrap();
+    let call = async |user, timeline| {
+        let target = SessionTarget::socket(&instance, user, "postgres");
+        let session = PostgresSession::connect(&target, LIMIT).await.unwrap();
+        session.stop_former_primary(TimelineId(timeline)).await
+    };
+    call("pgtandem_monitor", 1).await.unwrap();
+    connect(&instance).await;
+    stop(&server, ServerSignal::FastStop).await;
+
+    configure(&instance, &[("synchronous_standby_names", "gone")]);
+    let server = start(&instance).await;
+    call("app", 1).await.unwrap_err();
+    call("pgtandem_monitor", 0).await.unwrap();
+    // The stop may come before the answer.
+    drop(call("pgtandem_monitor", 1).await);
+    timeout(LIMIT, server.exited()).await.unwrap();
+}
