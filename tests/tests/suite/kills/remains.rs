@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use tests::harness::TestCluster;
 use tests::harness::sandbox::give_to_postgres;
 
-/// The primary cannot create a segment in the middle of a record. The standbys have received its first part.
+/// The primary cannot create a segment in the middle of a record. The standbys may have received its first part.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_follow_after_a_record_that_is_torn_across_segments() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
