@@ -128,16 +128,19 @@ mod tests {
     #[test]
     fn only_the_refused_advice_is_left_out() {
         for (text, expected) in [
-            ("a is dead; start it, or run `pgtandem no`", "a is dead; start it"),
+            ("a is dead; start it, or run `pgtandem pause`", "a is dead; start it"),
             (
-                "none (a: off; `pgtandem no` helps; b: off; `pgtandem no` too)",
+                "none (a: off; `pgtandem pause` helps; b: off; `pgtandem pause` too)",
                 "none (a: off; b: off)",
             ),
-            ("a: `pgtandem no` helps; `pgtandem yes` too", "a; `pgtandem yes` too"),
-            ("a; `pgtandem yes`, then `pgtandem no`", "a; `pgtandem yes`, then `pgtandem no`"),
-            ("the last `pgtandem no` has failed", "the last `pgtandem no` has failed"),
+            ("a: `pgtandem pause` helps; `pgtandem resume` too", "a; `pgtandem resume` too"),
+            (
+                "a; `pgtandem resume`, then `pgtandem pause`",
+                "a; `pgtandem resume`, then `pgtandem pause`",
+            ),
+            ("the last `pgtandem pause` has failed", "the last `pgtandem pause` has failed"),
         ] {
-            assert_eq!(without_advice(text, |command| command == "no"), expected);
+            assert_eq!(without_advice(text, |command| command == "pause"), expected);
         }
     }
 }

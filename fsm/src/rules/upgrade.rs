@@ -292,9 +292,13 @@ pub(super) fn end_of_upgrade(context: &RuleContext<'_>) -> Option<OperationEnd> 
 /// What an operator can do with the kept node.
 pub(crate) fn kept_advice(record: &GroupRecord) -> Option<String> {
     let upgrade = record.versions.at(UpgradeStage::Decided)?;
-    let loss = if record.has_elected_since_upgrade() { " --allow-data-loss" } else { "" };
+    let rollback = if record.has_elected_since_upgrade() {
+        "`pgtandem upgrade rollback --allow-data-loss`"
+    } else {
+        "`pgtandem upgrade rollback`"
+    };
     Some(format!(
-        "{} is kept on PostgreSQL {}, and has no later commit: `pgtandem upgrade finish` upgrades it; `pgtandem upgrade rollback{loss}` returns to it",
+        "{} is kept on PostgreSQL {}, and has no later commit: `pgtandem upgrade finish` upgrades it; {rollback} returns to it",
         record.name_of(upgrade.kept?),
         upgrade.from
     ))

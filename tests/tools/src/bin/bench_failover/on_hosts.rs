@@ -244,10 +244,17 @@ async fn replaced(site: &NetworkSite<'_>, old: &ClusterNode) -> Result<()> {
     site.cluster().wait_until("another primary", another).await.map(drop)
 }
 
-/// Waits until none of its PostgreSQL processes is left.
+/// Waits until its PostgreSQL is suspended or gone.
 async fn fences_itself(old: &ClusterNode, since: Instant) -> Result<Duration> {
     eventually_every(POLL, "a primary that fences itself", DEADLINE, async || {
-        Ok(if old.postmaster().is_err() { Ok(()) } else { Err("it runs".to_owned()) })
+        let status = old
+            .postmaster()
+            .and_then(|pid| Ok(std::fs::read_to_string(format!("/proc/{pid}/status"))?));
+        Ok(if status.ok().is_none_or(|it| it.contains("State:\tT")) {
+            Ok(())
+        } else {
+            Err("it runs".to_owned())
+        })
     })
     .await?;
     Ok(since.elapsed())
