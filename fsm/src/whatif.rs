@@ -194,11 +194,23 @@ fn outcome(world: &PredictedWorld, asked: Option<&OperationResult>) -> (Predicte
 
 /// The reason why no primary takes writes in the end.
 fn obstacle(world: &PredictedWorld) -> String {
+    if waits_for_operator(world) {
+        return "automation is paused, so it would take `pgtandem failover`".to_owned();
+    }
     let first = blockers(&world.snapshot()).into_iter().next();
     first.map_or_else(
         || "some nodes have not reached their goals".to_owned(),
         |blocker| blocker.text,
     )
+}
+
+/// Only a pause prevents an election that would lose nothing.
+fn waits_for_operator(world: &PredictedWorld) -> bool {
+    let group = world.snapshot();
+    world.record.paused.is_some()
+        && world.record.primary.is_some_and(|id| group.is_dead(id))
+        && group.could_replace_primary()
+        && blockers(&group).is_empty()
 }
 
 /// How many bytes of WAL may be lost, by the newest reports: the log of the old primary compared with the new one, or
@@ -207,7 +219,7 @@ fn bytes_at_risk(world: &PredictedWorld, has_primary: bool) -> Option<u64> {
     let record = &world.record;
     let end = |id: NodeId| world.view.report(id).and_then(|report| report.postgres.lsn);
     if !has_primary {
-        let end = end(record.primary?)?;
+        let end = end(record.primary.filter(|_| !waits_for_operator(world))?)?;
         return best_left(&world.snapshot()).map(|best| end.bytes_since(best));
     }
     let Some(old) = world.gave_up.filter(|old| Some(*old) != record.primary) else {

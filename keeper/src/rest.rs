@@ -28,11 +28,13 @@ use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::middleware::map_response;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, get};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
 use fsm::node::delay::ANNOUNCED_STOPS;
-use net::server::{ConnectionLimits, ServerCertificate, WebServer};
+use net::server::{
+    ClientConnection, ConnectedClient, ConnectionLimits, ServerCertificate, WebServer,
+};
 use postgres::postmaster::Postmaster;
 use query::StandbyConditions;
 use role::RequestedRole;
@@ -164,16 +166,17 @@ fn routes(source: SnapshotSource) -> Router {
         let role = *role;
         router.route(
             path,
-            all(move |snapshot: &NodeSnapshot, query: &QueryParameters| {
+            all(move |snapshot, query, client| {
+                record_check(snapshot, role, client);
                 in_role(snapshot, role, query)
             }),
         )
     });
     roles
-        .route("/liveness", all(|snapshot, _| alive(snapshot)))
-        .route("/node", all(|snapshot, _| show::node(snapshot)))
-        .route("/cluster", all(|snapshot, _| show::cluster(snapshot)))
-        .route("/metrics", all(|snapshot, _| metrics::metrics(snapshot)))
+        .route("/liveness", all(|snapshot, _, _| alive(snapshot)))
+        .route("/node", all(|snapshot, _, _| show::node(snapshot)))
+        .route("/cluster", all(|snapshot, _, _| show::cluster(snapshot)))
+        .route("/metrics", all(|snapshot, _, _| metrics::metrics(snapshot)))
         .route("/peers/{id}", get(peers::answer))
         .with_state(source)
 }
@@ -182,23 +185,34 @@ type QueryParameters = BTreeMap<String, String>;
 
 /// Handles GET, HEAD and OPTIONS; only the answer to GET has a body.
 fn all(
-    answer: impl Fn(&NodeSnapshot, &QueryParameters) -> Response + Clone + Send + Sync + 'static,
+    answer: impl Fn(&NodeSnapshot, &QueryParameters, ConnectedClient) -> Response
+    + Clone
+    + Send
+    + Sync
+    + 'static,
 ) -> MethodRouter<SnapshotSource> {
-    let bare = answer.clone();
-    get(move |State(source): State<SnapshotSource>, Query(query): Query<QueryParameters>| async move {
-        answer(&source(), &query)
-    })
-    .options(
-        move |State(source): State<SnapshotSource>, Query(query): Query<QueryParameters>| async move {
-            bare(&source(), &query).status()
-        },
-    )
+    type Asked = (State<SnapshotSource>, Query<QueryParameters>, Extension<ClientConnection>);
+    let whole = move |(State(source), query, from): Asked| answer(&source(), &query, from.client);
+    let bare = whole.clone();
+    get(move |asked: Asked| async move { whole(asked) })
+        .options(move |asked: Asked| async move { bare(asked).status() })
+}
+
+fn record_check(snapshot: &NodeSnapshot, role: RequestedRole, client: ConnectedClient) {
+    if !matches!(role, RequestedRole::Primary | RequestedRole::Leader) {
+        return;
+    }
+    // Only an address of this host can be bound.
+    let is_remote = matches!(client, ConnectedClient::Network(from) if std::net::UdpSocket::bind((from.ip().to_canonical(), 0)).is_err());
+    snapshot.balancer_checks.send_modify(|checks| {
+        checks.record_health(snapshot.now);
+        if is_remote {
+            checks.record_remote(snapshot.now);
+        }
+    });
 }
 
 fn in_role(snapshot: &NodeSnapshot, role: RequestedRole, query: &QueryParameters) -> Response {
-    if matches!(role, RequestedRole::Primary | RequestedRole::Leader) {
-        snapshot.balancer_checks.send_modify(|checks| checks.record_health(snapshot.now));
-    }
     let wanted = if role.takes_conditions() {
         StandbyConditions::read(query)
     } else {

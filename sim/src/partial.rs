@@ -80,6 +80,7 @@ impl SimWorld {
                 .flatten()
                 .collect(),
             balancer: self.is_checked(id).then_some(BalancerKind::Haproxy),
+            has_remote_balancer: self.is_checked(id),
             ..ServiceReport::default()
         };
         if self.has(id, PartialFault::TablespaceFull) {

@@ -231,3 +231,15 @@ fn status_shows_the_outage_and_a_failover_is_obeyed_at_once() {
         assert_ne!(world.monitor.record.primary, Some(primary), "{fault:?}");
     }
 }
+
+#[test]
+fn status_advises_no_failover_after_which_commits_would_wait() {
+    let (mut world, primary, standbys) = formed(3, GroupSettings::default(), Mutation::None);
+    world.crash_host(standbys[0]);
+    watch(&mut world, PROMISED_MS);
+    world.end_keeper(primary);
+    watch(&mut world, PROMISED_MS);
+    let status = fsm::advice::status(&world.monitor.snapshot(world.monitor_now()));
+    let text = status.summary.unwrap().text;
+    assert!(text.contains("too few standbys") && !text.contains("pgtandem failover"), "{text}");
+}

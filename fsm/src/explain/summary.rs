@@ -5,6 +5,7 @@ use super::{blockers, explain_phase};
 use crate::group::GroupSnapshot;
 use crate::group::detector::{NodeHealth, time_left};
 use crate::group::record::GroupPhase;
+use crate::group::service::ServiceFault;
 use shared::api::SummaryLevel::{self, Bad, Good, Warn};
 use shared::api::{GroupSummary, NodeStatus};
 use shared::ids::NodeId;
@@ -75,9 +76,18 @@ fn serving(
             Warn,
             format!("the primary {name} is changing its sync set; writes continue after that"),
         ),
+        NodeHealth::Good if group.service_fault() == Some(ServiceFault::DiskFull) => {
+            (Bad, format!("the primary {name} takes no writes that need space{}", cause(group)))
+        }
         NodeHealth::Good if !group.is_writable() => {
             (Bad, format!("the primary {name} takes no writes{}", cause(group)))
         }
+        NodeHealth::Good if is_read_only(group, primary) => (
+            Warn,
+            format!(
+                "sessions on the primary {name} are read-only: default_transaction_read_only is on"
+            ),
+        ),
         NodeHealth::Good if group.record.paused.is_some() => {
             (Warn, format!("the primary {name} takes writes; {PAUSED}"))
         }
@@ -89,6 +99,11 @@ fn serving(
         }
         NodeHealth::Good => with_nodes(&format!("the primary {name} takes writes"), nodes),
     }
+}
+
+fn is_read_only(group: &GroupSnapshot<'_>, id: NodeId) -> bool {
+    let features = group.readiness(id).and_then(|it| it.features.as_ref());
+    features.is_some_and(|it| it.read_only)
 }
 
 fn silent(group: &GroupSnapshot<'_>, primary: NodeId) -> String {
@@ -104,6 +119,8 @@ fn silent(group: &GroupSnapshot<'_>, primary: NodeId) -> String {
         format!("there can be no failover: {}", super::why_not_replaced(group, primary).text)
     } else if let Some(ms) = time_left(group.view, primary, &group.timers, group.now.mono) {
         format!("failover in {} s", ms.div_ceil(1000))
+    } else if group.successors().len() <= record.number_sync_standbys() {
+        "a new primary would have too few standbys to commit: check its keeper".to_owned()
     } else {
         "its host still answers, so it is replaced only if applications cannot commit: check its keeper, or run `pgtandem failover`".to_owned()
     };

@@ -240,14 +240,16 @@ impl GroupSnapshot<'_> {
         self.running_standbys().any(|id| self.balancer(id).is_some())
     }
 
-    /// A balancer on the primary's own host may still reach it, so the standbys try its port too.
+    /// A balancer on the primary's own host proves nothing for the others, so the standbys try its port too.
     fn is_unchecked(&self, primary: NodeId) -> bool {
         let has_haproxy = |id| self.balancer(id) == Some(BalancerKind::Haproxy);
         let is_left_out = self.report(primary).is_some_and(|report| report.service.is_some())
             && !has_haproxy(primary)
             && self.running_standbys().any(has_haproxy);
+        let service = self.report(primary).and_then(|report| report.service.as_ref());
         is_left_out
-            || self.is_closed(primary, NodePort::Keeper)
+            || service.is_some_and(|it| !it.has_remote_balancer)
+                && self.is_closed(primary, NodePort::Keeper)
                 && self.running_standbys().any(|id| self.is_open(id, NodePort::Keeper))
     }
 

@@ -18,6 +18,8 @@ pub struct BalancerChecks {
     started: Millis,
     agent: Option<SeriesTimes>,
     health: Option<SeriesTimes>,
+    /// The last check from another host.
+    remote: Option<Millis>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +31,7 @@ struct SeriesTimes {
 impl BalancerChecks {
     /// For a keeper that answers from now on.
     pub fn new(now: Millis) -> Self {
-        Self { started: now, agent: None, health: None }
+        Self { started: now, agent: None, health: None, remote: None }
     }
 
     /// Records an agent check of `HAProxy`.
@@ -40,6 +42,18 @@ impl BalancerChecks {
     /// Records any request for the primary.
     pub fn record_health(&mut self, now: Millis) {
         self.health = Some(extended(self.health, HEALTH_PAUSE_MS, now));
+    }
+
+    /// Records that a check has come from another host.
+    pub fn record_remote(&mut self, now: Millis) {
+        self.remote = Some(now);
+    }
+
+    /// Whether such checks still arrive.
+    pub fn is_remote(&self, now: Millis) -> bool {
+        let has_haproxy = self.kind(now) == Some(BalancerKind::Haproxy);
+        let limit_ms = if has_haproxy { HAPROXY_SILENCE_MS } else { HEALTH_PAUSE_MS };
+        self.remote.is_some_and(|last| now.since(last) < limit_ms)
     }
 
     /// What is asking at present.

@@ -25,13 +25,15 @@ impl KeeperAgent {
                 archive.add_to(readiness);
             }
         }
+        let checks = *self.channels.balancer_checks.borrow();
         let measured = NodeReport {
             failed: self.failed(observed),
             leaving: self.leaving_since.is_some(),
             room: self.channels.disks.borrow().iter().map(disk_space).collect(),
             vetoes: self.hooks.vetoes(),
             service: Some(ServiceReport {
-                balancer: self.channels.balancer_checks.borrow().kind(clock::now()),
+                balancer: checks.kind(clock::now()),
+                has_remote_balancer: checks.is_remote(clock::now()),
                 ..ServiceReport::default()
             }),
             step: if plan.next == NextAction::Reached {

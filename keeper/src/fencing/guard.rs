@@ -159,6 +159,11 @@ impl LeaseGuard {
         self.fence_at(None).is_none_or(|at| clock::now() < at)
     }
 
+    /// Whether the guard has suspended the primary, or is about to.
+    pub fn holds_server(&self) -> bool {
+        self.writable() && !self.lasts() && self.may_stay_suspended()
+    }
+
     /// Whether the lease of the site ends because the archive has not answered.
     pub fn awaits_archive(&self) -> bool {
         self.lock().awaits_archive(clock::now())

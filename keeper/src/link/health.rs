@@ -11,6 +11,7 @@
 
 use super::state::LinkState;
 use crate::clock;
+use crate::fencing::guard::LeaseGuard;
 use crate::roles::lock_waits::{end_lock_waits, ended_waits};
 use crate::roles::{self, KnownPasswords};
 use fsm::Millis;
@@ -84,6 +85,7 @@ pub struct HealthWatch {
     /// The state directory is on the disk of the data.
     pub has_one_disk: bool,
     pub passwords: KnownPasswords,
+    pub lease: LeaseGuard,
     /// The running postmaster; without one only the storage is checked.
     pub postmaster: watch::Receiver<Option<Postmaster>>,
     /// When a stop, or the work before it, last advanced.
@@ -169,6 +171,10 @@ impl HealthWatch {
                 self.ask(&mut local, &mut asked, of.as_ref(), now);
                 self.observe_stop(&mut checkpointer, of.as_ref()).await;
                 next = CheckTime::after(now, is_answered, self.timers().report_interval_ms);
+            }
+            // The silence of a suspended server is no failure.
+            if self.lease.holds_server() {
+                local.postgres.succeed();
             }
             self.publish(&local, pid(&of).zip(asked.fault.clone()), now);
             let pause = self.pause(&local, next.latest, now);

@@ -72,7 +72,7 @@ impl PortWatch {
         upstream: Option<NodeId>,
         port: NodePort,
     ) -> Option<Vec<PortCheck>> {
-        if port == NodePort::Keeper && self.balancer_checks.borrow().kind(clock::now()).is_none() {
+        if port == NodePort::Keeper && !self.balancer_checks.borrow().is_remote(clock::now()) {
             return None;
         }
         let limit = Duration::from_millis(assignment.timers.fresh_report_ms());

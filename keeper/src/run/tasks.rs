@@ -93,6 +93,7 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
         has_one_disk: disk(|| are_on_one_disk(&local.config().pgdata, &local.config().state_dir)),
         passwords: local.watch_passwords(),
         postmaster: server.watch_postmaster(),
+        lease: lease.clone(),
         stop_advanced: stop_advanced.clone(),
         link_state: channels.link.clone(),
         health: tasks.health,

@@ -1,6 +1,7 @@
 //! Suspends all processes of a server. Nothing here waits for the disk or for the server.
 //!
-//! What must hold: while any of them is suspended, so is the postmaster. A later keeper can see that, and resume them.
+//! If the keeper ends meanwhile, the kernel lets only the postmaster continue, as the member of an orphaned process group.
+//! A later keeper resumes the others.
 
 use super::Postmaster;
 use crate::process::{self, ProcessHandle};
@@ -29,10 +30,12 @@ impl Postmaster {
         self.resume()
     }
 
-    /// Whether a signal has suspended the postmaster.
+    /// Whether a signal has suspended any of its processes.
     pub fn is_suspended(&self) -> bool {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.pid()));
-        status.is_ok_and(|status| status.lines().any(|line| line.starts_with("State:\tT")))
+        process::children_of(self.pid()).into_iter().chain([self.pid()]).any(|pid| {
+            let status = fs::read_to_string(format!("/proc/{pid}/status"));
+            status.is_ok_and(|status| status.lines().any(|line| line.starts_with("State:\tT")))
+        })
     }
 
     fn signal_children(&self, signal: Signal) -> io::Result<()> {

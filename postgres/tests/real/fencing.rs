@@ -3,6 +3,7 @@
 use crate::harness::{LIMIT, TestPlace, configure, connect, eventually, start, stop};
 use postgres::postmaster::ServerSignal;
 use postgres::session::{PostgresSession, SessionTarget};
+use rustix::process::{Pid, Signal, kill_process};
 use shared::ids::TimelineId;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -19,6 +20,9 @@ async fn a_suspended_server_answers_nothing_and_keeps_its_sessions() {
     .await;
     let mut query = std::pin::pin!(session.execute("SELECT 1"));
     assert!(timeout(Duration::from_millis(300), &mut query).await.is_err());
+    // The kernel does this when the keeper ends.
+    kill_process(Pid::from_raw(server.pid()).unwrap(), Signal::CONT).unwrap();
+    assert!(server.is_suspended());
     server.resume().unwrap();
     query.await.unwrap();
 

@@ -20,6 +20,9 @@ pub struct ServiceReport {
     /// What has lately asked the keeper whether its node is the primary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub balancer: Option<BalancerKind>,
+    /// Such questions come from another host.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_remote_balancer: bool,
 }
 
 /// Whether a port of a member accepts new connections from the reporting node.

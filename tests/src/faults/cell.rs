@@ -92,7 +92,9 @@ impl FaultCell {
         watched.and(decided)?;
         result.changes = until_ok("a status", async || lab.status(observer).await).await?.epoch.0
             - before.epoch.0;
-        ensure!(result.changes <= MOST_CHANGES, "the primary changed {} times", result.changes);
+        // Where nothing is to be repaired, each change is needless.
+        let most = if self.row.causes.is_empty() { 0 } else { MOST_CHANGES };
+        ensure!(result.changes <= most, "the primary changed {} times", result.changes);
         if self.row.can_end() {
             lab.repair().await?;
             lab.settled().await.context("after the end of the fault")?;

@@ -23,8 +23,8 @@ commits 20 times a second, keeps its session like a pool, and has no time limit 
 | cause | whether `pgtandem status` named what had failed; a dash if there is nothing to repair |
 
 Each fault stays for at least 9 s. A cell fails if a commit is lost, writes are not back after 30 s, the primary changes
-more than twice, or the monitors store no decision. It also fails if the cluster does not recover after a fault that
-can be undone.
+more than twice or needlessly, or the monitors store no decision. It also fails if the cluster does not recover after a
+fault that can be undone.
 ";
 
 /// The whole page.

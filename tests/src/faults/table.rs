@@ -100,6 +100,7 @@ pub(super) const ROWS: &[FaultRow] = &[
     row("port-7432", "port 7432 is blocked for the other hosts", DECIDING, &[Port(In, 7432)], MONITOR),
     row("port-7432-out", "port 7432 of the other hosts is blocked", DECIDING, &[Port(Out, 7432)], MONITOR),
     row("port-8008", "port 8008 is blocked, also for HAProxy", NODES, &[Port(In, 8008), Unchecked], &["load balancer", "HAProxy"]),
+    row("port-8008-members", "port 8008 is open only for HAProxy", PRIMARY, &[Port(In, 8008)], &[]),
     row("delay", "round trips take 80 ms", DECIDING, &[Wire(WireQuality { delay_ms: 40, rate_kbit: None })], &[]),
     row("thin-link", "the link has 2 Mbit/s", DECIDING, &[Wire(WireQuality { delay_ms: 0, rate_kbit: Some(2000) })], &[]),
     row("network-away", "the switch is away for 2.5 s", EVERYWHERE, &[SwitchAway(Duration::from_millis(2500))], &[]),

@@ -77,3 +77,8 @@ fn a_session_waits_for_a_hanging_disk() -> Result<()> {
 fn a_standby_cannot_connect() -> Result<()> {
     check(&["port-5432-out/standby"])
 }
+
+#[test]
+fn a_primary_that_haproxy_checks_stays() -> Result<()> {
+    check(&["port-8008-members/primary"])
+}
