@@ -417,7 +417,7 @@ async fn a_majority_from_snapshots_stays_apart_from_the_monitor_that_went_on() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_large_packets_is_replaced_if_others_have_them() {
-    let mut cluster = MemoryCluster::start(1, 3).await;
+    let cluster = MemoryCluster::start(1, 3).await;
     let leadership = Arc::clone(&cluster.leader().await.context.leadership);
     let period = leadership.period();
     for narrow in [&cluster.ids[2..], &cluster.ids[..]] {
