@@ -133,6 +133,11 @@ impl SimWorld {
         if self.is_open(upstream, port) || port == NodePort::Keeper && !self.is_checked(from) {
             return None;
         }
+        // A check fails only at the end of its time limit.
+        let limit_ms = self.monitor.record.settings.timers().fresh_report_ms();
+        self.partial
+            .iter()
+            .find(|((id, _), since)| *id == upstream && self.now - **since >= limit_ms)?;
         let check = |node| PortCheck {
             node,
             port,

@@ -12,12 +12,14 @@ const SEEDS: u64 = 20_000;
 
 /// The seed with which to begin if the failure is rare. It only saves time: after a change of the simulator, put in the
 /// seed that the test prints.
-const FIRST_SEEDS: [(Mutation, u64); 5] = [
-    (Mutation::OnePending, 193),
+const FIRST_SEEDS: [(Mutation, u64); 7] = [
+    (Mutation::OnePending, 235),
     (Mutation::NoPositions, 384),
     (Mutation::ForgetSeal, 619),
     (Mutation::TrustsBackups, 624),
-    (Mutation::NoLeaseWait, 5952),
+    (Mutation::NoLeaseWait, 6992),
+    (Mutation::EmptyIsAlive, 748),
+    (Mutation::NumberedPositions, 279),
 ];
 
 /// The expected failure.

@@ -245,6 +245,7 @@ pub async fn run(
                     lease.fences.send_modify(|count| *count += 1);
                 }
                 changed.await;
+                sleep.observed_at = clock::now();
             }
             Some(at) if lease.writable() => {
                 // CLOCK_BOOTTIME continues during a suspend of the machine: the loop checks the time after every

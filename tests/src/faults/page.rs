@@ -32,7 +32,7 @@ pub fn render(results: &[CellResult]) -> String {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let failed = results.iter().filter(|result| result.failure.is_some()).count();
     format!(
-        "{HEAD}\n## Results\n\n{} cells, of which {failed} failed. Debug builds, with all hosts on one machine with {cores} cores.\n\n\
+        "{HEAD}\n## Results\n\n{} cells, of which {failed} failed. Debug builds, two clusters at a time, on one machine with {cores} cores.\n\n\
          | name | fault | at | HAProxy | all hosts | changes | cause |\n|---|---|---|--:|--:|--:|---|\n{}",
         results.len(),
         results.iter().map(line).collect::<String>()

@@ -82,7 +82,9 @@ impl PeerNetwork for MemoryWorld {
         let (world, from, to) = (self.clone(), request.from, request.to);
         let is_narrow = [from, to].iter().any(|id| self.lock().narrow.contains(id));
         if is_narrow && serde_json::to_vec(&request).unwrap().len() > 1400 {
-            return std::future::pending().await;
+            // The real client ends a connection whose data is not acknowledged.
+            sleep(Duration::from_secs(10)).await;
+            return Err(unavailable("lost"));
         }
         let call = tokio::spawn(async move {
             world.travel(from, to).await?;

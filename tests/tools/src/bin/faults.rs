@@ -1,6 +1,6 @@
 //! `make faults ONLY=keeper-dead`: see `tests::faults`.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use clap::Parser as _;
 use tests::faults::{self, page};
 
@@ -14,7 +14,13 @@ struct FaultOptions {
 
 fn main() -> Result<()> {
     let FaultOptions { only } = FaultOptions::parse();
-    let results = faults::run(faults::cells(&only))?;
+    let mut first = faults::cells(&only);
+    let second = first.split_off(first.len().div_ceil(2));
+    // A cell mostly waits, so two clusters run side by side.
+    let second = std::thread::spawn(|| faults::run(second));
+    let first = faults::run(first);
+    let second = second.join().map_err(|_| anyhow!("a panic"))?;
+    let results = [first?, second?].concat();
     ensure!(!results.is_empty(), "no cell has such a name: see docs/reference/faults.md");
     if only.is_empty() {
         std::fs::write(page::PATH, page::render(&results))?;
