@@ -61,7 +61,7 @@ fn blocked_phase(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
     let primary: BTreeSet<_> = record.primary.into_iter().collect();
     match &record.phase {
         GroupPhase::Forming | GroupPhase::Following(_) => Vec::new(),
-        GroupPhase::Serving => blocked_serving(group).into_iter().collect(),
+        GroupPhase::Serving => blocked_serving(group),
         GroupPhase::Electing(election) if election.drains() => {
             let is_sealed = |id: &NodeId| group.view.sealed_position(*id, record.ticket).is_some();
             let is_storing = election.ends_turn() && primary.iter().all(is_sealed);
@@ -213,26 +213,27 @@ fn no_candidate(group: &GroupSnapshot<'_>) -> Blocker {
     blocker
 }
 
-fn blocked_serving(group: &GroupSnapshot<'_>) -> Option<Blocker> {
+fn blocked_serving(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
     let record = group.record;
-    let primary = record.primary?;
+    let Some(primary) = record.primary else { return Vec::new() };
     let has_failed = group.report(primary).is_some_and(|report| report.failed.is_some());
     if group.is_dead(primary) || has_failed {
         let is_replaced = group.could_replace_primary();
-        return (!is_replaced).then(|| why_not_replaced(group, primary));
+        return Vec::from_iter((!is_replaced).then(|| why_not_replaced(group, primary)));
     }
     let own = BTreeSet::from([primary]);
     if let Some(why) = group.slowness(primary) {
         let text = format!("{why}; no other node is much faster, so it stays the primary");
-        return Some(blocker(record, "slow_storage", &own, text));
+        return vec![blocker(record, "slow_storage", &own, text)];
     }
     let fault = group
         .service_fault()
         .map(|it| blocker(record, "cannot_serve", &own, explain_fault(group, it)));
-    if group.coming_replacement().is_some() && fault.is_some() {
-        return fault;
+    let lacking = lacking_standbys(group, primary);
+    if group.coming_replacement().is_some() {
+        return fault.into_iter().chain(lacking).collect();
     }
-    lacking_standbys(group, primary).or(fault)
+    Vec::from_iter(lacking.or(fault))
 }
 
 /// A fault of the primary, and what follows from it.

@@ -101,6 +101,42 @@ fn a_primary_that_the_monitor_does_not_hear_is_replaced() -> Result<()> {
     })
 }
 
+/// The second time, its keeper is replaced during the suspension.
+#[test]
+fn a_short_loss_of_the_network_costs_no_recovery() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let site = site(&network, 3).await?;
+        let cluster = site.cluster();
+        cluster.perform(&["set", "formation", "node-timeout", "10s"]).await?;
+        cluster.perform(&["pause"]).await?;
+        let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
+        let (host, postmaster) = (host_of(primary)?, primary.postmaster()?);
+        for restarts in [false, true] {
+            let logged = primary.keeper_log()?.len();
+            site.isolate(host)?;
+            eventually("the suspension", DEADLINE, async || {
+                let log = primary.keeper_log()?.split_off(logged);
+                Ok(if log.contains("suspending PostgreSQL") { Ok(()) } else { Err(log) })
+            })
+            .await?;
+            if restarts {
+                primary.kill_keeper()?;
+            }
+            site.join(host)?;
+            if restarts {
+                primary.start_keeper()?;
+            }
+            workload.goes_on().await?;
+            cluster.settled().await?;
+            ensure!(primary.postmaster()? == postmaster, "PostgreSQL was restarted");
+        }
+        cluster.perform(&["resume"]).await?;
+        cluster.verdict(workload).await?;
+        Ok(())
+    })
+}
+
 #[test]
 fn the_primary_is_powered_off() -> Result<()> {
     let network = TestNetwork::new()?;
