@@ -1,7 +1,7 @@
 //! Checks that new connections reach the upstream, and that the own server listens where its name leads. A stream
 //! shows neither: firewalls let established connections pass. `fsm::group::service` evaluates the results.
 //!
-//! A check only opens a TCP connection. A name that cannot be resolved says nothing about a port.
+//! A check only begins a TCP connection. A name that cannot be resolved says nothing about a port.
 
 use super::health::HealthFindings;
 use super::state::LinkState;
@@ -13,6 +13,7 @@ use postgres::hedged_request::hedge;
 use postgres::pidfile::PidStatus;
 use postgres::postmaster::Postmaster;
 use program::names;
+use rustix::net::sockopt;
 use shared::goal::{Assignment, GroupMember, NodeGoal};
 use shared::ids::NodeId;
 use shared::report::{NodePort, PortCheck};
@@ -20,7 +21,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpSocket;
 use tokio::sync::watch;
 
 #[derive(Debug)]
@@ -117,7 +118,7 @@ impl PortWatch {
         self.link_state.borrow().answer.as_ref().map(|answer| Arc::clone(&answer.assignment))
     }
 
-    /// A connection costs PostgreSQL a process, so the checks are as rare as the promised time allows.
+    /// The checks are as rare as the promised time allows.
     async fn pause(&self) {
         let timeout = self.link_state.borrow().timers().node_timeout();
         tokio::time::sleep(timeout).await;
@@ -144,7 +145,7 @@ async fn check(member: &GroupMember, port: NodePort, limit: Duration) -> Option<
         NodePort::Keeper => names::lookup_with_port(&member.rest).await.ok()?,
     };
     let connect = || async {
-        let mut attempts: FuturesUnordered<_> = addresses.iter().map(TcpStream::connect).collect();
+        let mut attempts: FuturesUnordered<_> = addresses.iter().copied().map(knock).collect();
         while let Some(attempt) = attempts.next().await {
             if attempt.is_ok() {
                 return Some(());
@@ -156,10 +157,22 @@ async fn check(member: &GroupMember, port: NodePort, limit: Duration) -> Option<
     Some(PortCheck { node: member.id, port, is_open: hedge(limit, connect).await.is_some() })
 }
 
+/// Answers the server's half of the handshake with a reset. A complete connection would cost PostgreSQL a process.
+async fn knock(address: SocketAddr) -> io::Result<()> {
+    let socket = socket_for(address)?;
+    sockopt::set_tcp_quickack(&socket, false)?;
+    sockopt::set_socket_linger(&socket, Some(Duration::ZERO))?;
+    socket.connect(address).await.map(drop)
+}
+
+fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
+    if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
+}
+
 /// Whether one of these addresses belongs to this host, and no program listens at any of them.
 fn are_unused(addresses: impl Iterator<Item = SocketAddr>) -> bool {
     let bind = |address: SocketAddr| {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        let socket = socket_for(address)?;
         // With this, only a listener is in the way, and this socket is in the way of none.
         socket.set_reuseaddr(true)?;
         socket.bind(address)
@@ -171,6 +184,18 @@ fn are_unused(addresses: impl Iterator<Item = SocketAddr>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The kernel completes the handshake of a process that is stalled in it.
+    #[tokio::test]
+    async fn a_server_does_not_notice_checks() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let address = listener.local_addr().unwrap();
+        for _ in 0..20 {
+            knock(address).await.unwrap();
+        }
+        assert!(listener.incoming().map_while(Result::ok).count() < 10);
+    }
 
     #[test]
     fn a_server_has_moved_only_if_it_listens_at_no_address_of_its_name() {

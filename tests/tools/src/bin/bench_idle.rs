@@ -16,7 +16,7 @@ use tests::harness::process::{cpu_seconds, servers_in, working_in};
 use tests::harness::{ClusterNode, TestCluster};
 
 /// By then, the work after a start has ended, such as the first checkpoint.
-const CALM: Duration = Duration::from_secs(15);
+const CALM: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Parser)]
 struct IdleOptions {
@@ -54,7 +54,9 @@ async fn run(cluster: TestCluster, options: &IdleOptions) -> Result<()> {
     }
 
     tokio::time::sleep(CALM).await;
+    let before = wal_end(&cluster).await?;
     let with_keepers = measure(&all, span).await?;
+    say(&format!("WAL written: {} bytes", wal_end(&cluster).await? - before))?;
     // A running monitor would probe the nodes without keepers.
     for monitor in cluster.monitors() {
         monitor.kill()?;
@@ -116,6 +118,11 @@ async fn measure(all: &[MeasuredProgram], span: Duration) -> Result<Vec<CpuCost>
         postgres: (after.postgres - before.postgres) / minutes,
     };
     Ok(before.iter().zip(&after).map(cost).collect())
+}
+
+async fn wal_end(cluster: &TestCluster) -> Result<i64> {
+    let sql = cluster.primary().await?.sql().await?;
+    sql.value("select (pg_current_wal_insert_lsn() - '0/0')::bigint", &[]).await
 }
 
 /// Stops the keeper and leaves its PostgreSQL running.
