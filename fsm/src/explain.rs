@@ -126,7 +126,7 @@ fn explain_sync(record: &GroupRecord) -> String {
 }
 
 fn explain_writable(group: &GroupSnapshot<'_>) -> String {
-    let what = if group.is_writable() { "writes" } else { "no writes" };
+    let what = if group.takes_writes() { "writes" } else { "no writes" };
     format!("the group accepts {what}")
 }
 

@@ -175,3 +175,12 @@ fn a_node_that_no_balancer_checks_is_elected_last() {
         assert_eq!(without_primary(&world).primary, Some(name(&world, elected)), "{what}");
     }
 }
+
+#[test]
+fn status_says_that_sessions_are_read_only() {
+    let mut world = healthy(3);
+    let a = primary(&world);
+    reported(&mut world, a).features.get_or_insert_default().read_only = true;
+    let text = fsm::advice::status(&world.monitor.snapshot(world.now)).summary.unwrap().text;
+    assert!(text.ends_with("default_transaction_read_only is on"), "{text}");
+}

@@ -1,7 +1,7 @@
 //! P8: one fault that never ends, with the default timers. The judge is the application.
 
 use crate::takeovers::formed;
-use shared::api::OperatorAction;
+use shared::api::{GroupStatus, OperatorAction};
 use shared::ids::NodeId;
 use shared::settings::GroupSettings;
 use sim::machine::FrozenProcess;
@@ -94,6 +94,10 @@ fn watch(world: &mut SimWorld, ms: u64) -> ServiceSeen {
     ServiceSeen { outage_ms, changes: world.monitor.record.epoch.0 - epoch.0 }
 }
 
+fn status(world: &SimWorld) -> GroupStatus {
+    fsm::advice::status(&world.monitor.snapshot(world.monitor_now()))
+}
+
 fn at_the_primary(fault: LastingFault, mutation: Mutation) -> ServiceSeen {
     let (mut world, primary, _) = behind_balancer(mutation);
     fault.begin(&mut world, primary);
@@ -156,6 +160,7 @@ fn a_primary_that_serves_without_its_keeper_stays() {
     watch(&mut world, 1000);
     world.end_keeper(primary);
     assert_eq!(watch(&mut world, WATCHED_MS).changes, 0);
+    assert!(status(&world).summary.unwrap().text.contains("takes writes, but has not reported"));
 }
 
 /// The primary has the load, so it is the first to be slow.
@@ -221,9 +226,11 @@ fn status_shows_the_outage_and_a_failover_is_obeyed_at_once() {
         world.ask(&OperatorAction::Pause);
         fault.begin(&mut world, primary);
         let paused = watch(&mut world, PROMISED_MS);
-        let is_writable = world.monitor.snapshot(world.monitor_now()).is_writable();
+        // The simulated commits of a slow disk take no time.
+        let is_writable = status(&world).writable
+            || fault == LastingFault::Partial(PartialFault::SlowDisk) && paused.outage_ms < 1000;
         assert!(
-            paused.changes == 0 && (paused.outage_ms < 1000 || !is_writable),
+            paused.changes == 0 && (paused.outage_ms < 1000) == is_writable,
             "{fault:?}: {paused:?}"
         );
         world.ask(&OperatorAction::Failover { allow_data_loss: false, fenced: false });
@@ -239,7 +246,28 @@ fn status_advises_no_failover_after_which_commits_would_wait() {
     watch(&mut world, PROMISED_MS);
     world.end_keeper(primary);
     watch(&mut world, PROMISED_MS);
-    let status = fsm::advice::status(&world.monitor.snapshot(world.monitor_now()));
-    let text = status.summary.unwrap().text;
+    let text = status(&world).summary.unwrap().text;
     assert!(text.contains("too few standbys") && !text.contains("pgtandem failover"), "{text}");
+}
+
+#[test]
+fn a_failover_does_not_wait_for_the_detection_of_a_lost_host() {
+    let (mut world, primary, _) = behind_balancer(Mutation::None);
+    world.freeze(primary, FrozenProcess::Host);
+    world.ask(&OperatorAction::Failover { allow_data_loss: false, fenced: false });
+    assert_eq!(watch(&mut world, NODE_TIMEOUT_MS * 2 / 3).changes, 1);
+}
+
+#[test]
+fn status_names_a_full_disk_and_the_pause() {
+    let (mut world, primary, _) = behind_balancer(Mutation::None);
+    world.ask(&OperatorAction::Pause);
+    world.impair(primary, PartialFault::TablespaceFull);
+    watch(&mut world, PROMISED_MS);
+    let text = status(&world).summary.unwrap().text;
+    assert!(
+        text.contains("no writes that need space: /space is full")
+            && text.contains("pgtandem resume"),
+        "{text}"
+    );
 }

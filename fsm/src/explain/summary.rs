@@ -124,8 +124,9 @@ fn silent(group: &GroupSnapshot<'_>, primary: NodeId) -> String {
     } else {
         "its host still answers, so it is replaced only if applications cannot commit: check its keeper, or run `pgtandem failover`".to_owned()
     };
+    let writes = if group.takes_writes() { "takes writes, but " } else { "" };
     format!(
-        "the primary {} has not reported for {}; {next}",
+        "the primary {} {writes}has not reported for {}; {next}",
         record.name_of(primary),
         format_ms(silence)
     )

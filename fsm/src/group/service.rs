@@ -66,6 +66,11 @@ impl GroupView {
 }
 
 impl GroupSnapshot<'_> {
+    /// Whether a commit would be acknowledged now. Decisions use [`Self::is_writable`], which needs the primary's report.
+    pub(crate) fn takes_writes(&self) -> bool {
+        self.is_writable() || self.record.primary.is_some_and(|id| self.serves_without_reports(id))
+    }
+
     /// The fault to show. A shorter one may only be the order in which reports have arrived.
     pub(crate) fn service_fault(&self) -> Option<ServiceFault> {
         let mut lasting = self.faults().filter(|(_, ms)| *ms >= self.timers.fresh_report_ms());
@@ -127,6 +132,29 @@ impl GroupSnapshot<'_> {
                 "its standbys are healthy, but none confirms its WAL".to_owned()
             }
         }
+    }
+
+    /// Its server has answered lately, and enough standbys still stream from it.
+    fn serves_without_reports(&self, primary: NodeId) -> bool {
+        let (Some(evidence), Some(spec)) =
+            (self.view.nodes.get(&primary), self.record.newest_spec())
+        else {
+            return false;
+        };
+        let since = evidence.reported_at.max(self.now.mono.minus(self.timers.node_timeout_ms));
+        let has_answered =
+            |probe: &ProbeResult| matches!(probe.newer_than(since), ProbeResult::Answered(_));
+        let is_reached = has_answered(&evidence.postgres)
+            || matches!(evidence.keeper, ProbeResult::Silent(_))
+                && evidence.peers.values().any(has_answered);
+        let streams =
+            |id: &&NodeId| self.runs(**id) && self.report(**id).is_some_and(|it| it.streaming);
+        self.is_serving_primary(primary)
+            && self.silence(primary).is_some()
+            && is_reached
+            && self.record.is_sync_settled()
+            && spec.standbys.iter().filter(streams).count() >= spec.required.max(1)
+            && !ServiceFault::ALL.into_iter().any(|fault| self.has_fault(fault))
     }
 
     /// The present faults, each with its duration.

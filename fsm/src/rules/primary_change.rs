@@ -7,7 +7,9 @@ use crate::group::detector::NodeHealth;
 use crate::group::election::{ElectionChoice, missing, witnesses};
 use crate::group::eligibility::has_data;
 use crate::group::ranking::{CandidateRank, RankReason, rank};
-use crate::group::record::{ElectionStage, ElectionState, EventNote, GroupPhase, GroupRecord};
+use crate::group::record::{
+    ElectionStage, ElectionState, EventNote, GroupPhase, GroupRecord, OperationKind,
+};
 use crate::group::sync::strictest;
 use serde_json::json;
 use shared::api::OperationOutcome;
@@ -68,10 +70,12 @@ pub(super) fn drain_given_up(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (primary, election) = draining_primary(record)?;
     let name = record.name_of(primary);
     let timeout_ms = group.timers.drain_timeout_ms;
+    let is_failover =
+        record.operation.as_ref().is_some_and(|it| it.kind == OperationKind::Failover);
     let why = match group.health(primary) {
         NodeHealth::Dead(why) => format!("{name} died while it was stopping: {why}"),
         NodeHealth::Suspect
-            if group.silence(primary).is_some()
+            if (is_failover || group.silence(primary).is_some())
                 && !election.ends_turn()
                 && group.prompt_successors().is_some() =>
         {

@@ -15,7 +15,7 @@ pub(super) const PROMISE: Duration = Duration::from_secs(9);
 /// After this time, a cluster without writes counts as needing a person.
 const LIMIT: Duration = Duration::from_secs(30);
 const STATUS_PAUSE: Duration = Duration::from_millis(500);
-/// How much longer a fault stays while `status` shows no writes or no cause.
+/// How much longer a fault stays while `status` shows no cause.
 const STATUS_GRACE: Duration = Duration::from_secs(4);
 const MOST_CHANGES: u64 = 2;
 
@@ -120,7 +120,10 @@ impl FaultCell {
             let status = status.unwrap_or_else(|error| format!("{error:#}"));
             std::fs::write(&log, &status)?;
             Ok(match both_commit(clients, since) {
-                Ok(()) if status.contains("takes writes") && result.is_explained() => Ok(()),
+                Ok(()) if !shows_writes(&status) => {
+                    Err(format!("status denies the commits\n{status}"))
+                }
+                Ok(()) if result.is_explained() => Ok(()),
                 Ok(()) if both_commit(clients, since + STATUS_GRACE).is_ok() => Ok(()),
                 Ok(()) => Err(format!("the commits have ended again\n{status}")),
                 Err(error) => Err(format!("{error}\n{status}")),
@@ -146,6 +149,10 @@ impl FaultCell {
         let names_it = |line: &&str| self.row.causes.iter().any(|cause| line.contains(cause));
         status.lines().filter(|line| !earlier.contains(line)).find(names_it).map(ToOwned::to_owned)
     }
+}
+
+fn shows_writes(status: &str) -> bool {
+    status.contains("writable yes") || status.contains("are slow or wait")
 }
 
 fn both_commit(clients: &[LedgerClient; 2], since: Instant) -> Result<()> {
