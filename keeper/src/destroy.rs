@@ -29,6 +29,8 @@ const STATE_FILES: &[&str] = &[
     "hooks.json",
     "hooks.damaged",
     "upgrade.log",
+    postgres::address_cache::FILE,
+    crate::state::reserve::FILE,
     "keeper.lock",
     "keeper.json",
 ];

@@ -105,7 +105,7 @@ impl ServerConfiguration {
             Some(ServerRole::Primary { .. }) => false,
             None => true,
         };
-        addresses::refresh(local, managed, lacks_stream);
+        addresses::refresh(local, lacks_stream);
         self.file_in(local, server, managed)
     }
 

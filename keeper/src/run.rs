@@ -78,6 +78,7 @@ pub(crate) fn check(config: &KeeperConfig, as_json: bool) -> Result<ExitCode, Ap
 
 async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiError> {
     let (mut instance, store) = open(&config).await?;
+    postgres::address_cache::keep_in(&config.state_dir, instance.owner.clone());
     let mut state = store.load().map_err(|error| state_failure(&error))?;
     if state.announced.as_ref() == Some(&config.announcement())
         && let Some(own) = address::known(&state)

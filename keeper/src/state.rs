@@ -330,6 +330,27 @@ mod tests {
     }
 
     #[test]
+    fn a_state_with_a_landmark_of_a_checkpoint_is_kept_whole() {
+        for stored in [
+            include_str!("../../tests/released/c8672615/node1/keeper.json"),
+            include_str!("../../tests/released/c8672615/node2/keeper.json"),
+        ] {
+            let state: KeeperState = serde_json::from_str(stored).unwrap();
+            let stored: serde_json::Value = serde_json::from_str(stored).unwrap();
+            assert_eq!(serde_json::to_value(&state).unwrap(), stored);
+            assert_eq!(state.landmark.unwrap().length, None);
+        }
+    }
+
+    #[test]
+    fn a_failed_write_names_its_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        let error =
+            save_json(&dir.path().join("gone/file"), &0, &SystemUser::current()).unwrap_err();
+        assert!(error.to_string().contains("No such file"), "{error}");
+    }
+
+    #[test]
     fn former_passwords_are_kept_once_each() {
         let set = |number: u8| {
             let text = number.to_string();

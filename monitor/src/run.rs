@@ -61,6 +61,7 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
     let mut signals = ProcessSignals::new()?;
     let mut line = NotifyLine::open();
     let _lock = prepare::data_dir(&config)?;
+    postgres::address_cache::keep_in(&config.data_dir, prepare::owner(&config)?);
     let listener = TcpListener::bind(&config.listen)
         .await
         .map_err(|source| MonitorRunError::Listen { address: config.listen.clone(), source })?;

@@ -31,7 +31,7 @@ pub enum WriteResult {
 #[derive(Debug, thiserror::Error)]
 pub enum DurableError {
     /// An operation failed.
-    #[error("cannot {action} {}", path.display())]
+    #[error("cannot {action} {}: {source}", path.display())]
     Io {
         /// The failed operation.
         action: &'static str,

@@ -7,6 +7,7 @@
 //! keeper do not reach it.
 
 pub mod activity;
+pub mod address_cache;
 mod archiver;
 pub mod backup;
 pub mod backup_label;

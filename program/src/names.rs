@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -22,6 +22,7 @@ const MOST_LOOKUPS: usize = 16;
 const UNUSED: Duration = Duration::from_hours(24);
 
 static NAMES: Mutex<BTreeMap<String, watch::Sender<NameState>>> = Mutex::new(BTreeMap::new());
+static CHANGES: LazyLock<watch::Sender<()>> = LazyLock::new(watch::Sender::default);
 static ADVANCE_LOOKUPS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(MOST_LOOKUPS);
 
 /// Whether a resolver may be needed for this host.
@@ -87,6 +88,18 @@ pub fn known(host: &str) -> Vec<IpAddr> {
         .filter(|it| !has_zone(it))
         .map(SocketAddr::ip)
         .collect()
+}
+
+/// The same for all names in use.
+pub fn all_known() -> BTreeMap<String, Vec<IpAddr>> {
+    let hosts: Vec<_> =
+        NAMES.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect();
+    hosts.into_iter().map(|host| (host.clone(), known(&host))).collect()
+}
+
+/// Notifies of each lookup that has found other addresses than the last ones.
+pub fn changes() -> watch::Receiver<()> {
+    CHANGES.subscribe()
 }
 
 /// Takes the addresses that an earlier process has found, unless a lookup has had a result.
@@ -175,7 +188,11 @@ fn begin_lookup(host: &str, name: &watch::Sender<NameState>, permit: impl Send +
     let (host, result) = (host.to_owned(), name.clone());
     let started = std::thread::Builder::new().name("lookup".to_owned()).spawn(move || {
         let found = (host, 0).to_socket_addrs().map(Iterator::collect);
+        let before = result.borrow().addresses.clone();
         result.send_modify(|state| state.end_lookup(found));
+        if result.borrow().addresses != before {
+            CHANGES.send_replace(());
+        }
         drop(permit);
     });
     if let Err(error) = started {

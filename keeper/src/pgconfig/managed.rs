@@ -90,7 +90,6 @@ pub fn render(
     config.set_note("upstream", upstream_note(file.upstream.as_ref()));
     config.set_note("restore", file.restore.to_string());
     config.set_note("spec", serde_json::to_string(&file.spec).unwrap_or_default());
-    super::addresses::write_note(&mut config, assignment, file);
     for (name, value) in instance.listen_settings() {
         config.set(name, value);
     }

@@ -6,7 +6,7 @@ use postgres::storage;
 use std::path::Path;
 use std::{fs, io};
 
-const FILE: &str = "reserve";
+pub const FILE: &str = "reserve";
 /// Many times the size of the state.
 const SIZE: u64 = 256 << 10;
 

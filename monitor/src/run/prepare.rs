@@ -164,7 +164,7 @@ fn is_empty(dir: &Path) -> bool {
 }
 
 /// The user that owns the data directory.
-fn owner(config: &MonitorConfig) -> Result<SystemUser, MonitorRunError> {
+pub(super) fn owner(config: &MonitorConfig) -> Result<SystemUser, MonitorRunError> {
     let unusable =
         |error: postgres::owner::OwnerError| MonitorRunError::Programs(error.to_string());
     match &config.database {

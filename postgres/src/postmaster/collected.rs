@@ -20,27 +20,12 @@ pub(super) fn tail(dir: &DataDir) -> Option<String> {
     })
 }
 
-/// `write_jsonlog` writes a flat object without spaces, and quotes within its strings are escaped.
 fn from_json(line: &str) -> Option<String> {
-    let after = |key: &str| Some(line.split_once(&format!("\"{key}\":"))?.1);
-    let text = |key: &str| json_string(after(key)?);
-    let (time, (pid, _)) = (text("timestamp")?, after("pid")?.split_once(',')?);
-    Some(format!("{time} [{pid}] {}:  {}", text("error_severity")?, text("message")?))
-}
-
-/// The string with which a text begins. Control characters stay escaped, so that it is one line.
-fn json_string(text: &str) -> Option<String> {
-    let (mut characters, mut string) = (text.strip_prefix('"')?.chars(), String::new());
-    loop {
-        match characters.next()? {
-            '"' => return Some(string),
-            '\\' => match characters.next()? {
-                plain @ ('"' | '\\') => string.push(plain),
-                control => string.extend(['\\', control]),
-            },
-            plain => string.push(plain),
-        }
-    }
+    let record: serde_json::Value = serde_json::from_str(line).ok()?;
+    let text = |key: &str| record.get(key)?.as_str();
+    let (time, pid, message) =
+        (text("timestamp")?, record.get("pid")?, text("message")?.lines().next()?);
+    Some(format!("{time} [{pid}] {}:  {message}", text("error_severity")?))
 }
 
 /// The columns are those of `write_csvlog`. Further lines of a record are skipped.

@@ -27,6 +27,8 @@ pub(super) enum LastingFault {
     Resolvers(usize),
     NewAddress,
     Kill(HostProgram),
+    /// The program is killed, and started again.
+    Restart(HostProgram),
     Freeze(HostProgram),
     NoFiles(HostProgram),
     /// The PostgreSQL of this program.
@@ -151,6 +153,11 @@ impl FaultLab<'_> {
                 shell(&host.machine, &self.sandbox, &script).await?;
             }
             LastingFault::Kill(program) => daemon(host, program)?.kill()?,
+            LastingFault::Restart(program) => {
+                daemon(host, program)?.kill()?;
+                host.programs.remove(&program);
+                host.start(&self.sandbox)?;
+            }
             LastingFault::Freeze(program) => daemon(host, program)?.signal(Signal::STOP)?,
             LastingFault::NoFiles(program) => limit_files(daemon(host, program)?, Some(3))?,
             LastingFault::KillServer(program) => {

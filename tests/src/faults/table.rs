@@ -4,7 +4,7 @@ use super::host::HostDisk::{Data, State, Store, Tablespace, Wal};
 use super::host::HostProgram::{Keeper, Monitor};
 use super::inject::LastingFault::{
     self, Drop, Freeze, FreezeServer, Full, Hang, Kill, KillServer, NewAddress, NoFiles, Port,
-    PowerOff, ReadOnly, Reload, Resolvers, SlowDisks, SwitchAway, Unchecked, Wire,
+    PowerOff, ReadOnly, Reload, Resolvers, Restart, SlowDisks, SwitchAway, Unchecked, Wire,
 };
 use super::inject::PacketWay::{In, Out};
 use crate::network::WireQuality;
@@ -106,6 +106,7 @@ pub(super) const ROWS: &[FaultRow] = &[
     row("network-away", "the switch is away for 2.5 s", EVERYWHERE, &[SwitchAway(Duration::from_millis(2500))], &[]),
     row("first-resolver", "the first name server is dead, and the host loses power", &[Primary, Both], &[Resolvers(1), PowerOff], RESOLVER),
     row("all-resolvers", "both name servers are dead, and the host loses power", &[Both], &[Resolvers(2), PowerOff], RESOLVER),
+    row("start-without-resolvers", "both name servers are dead, and monitors and keepers restart", EVERYWHERE, &[Resolvers(2), Restart(Monitor), Restart(Keeper)], RESOLVER),
     row("keeper-dead", "the keeper is dead", NODES, &[Kill(Keeper)], GONE),
     row("keeper-frozen", "the keeper is frozen", NODES, &[Freeze(Keeper)], GONE),
     row("keeper-without-files", "the keeper can open no file or socket", PRIMARY, &[NoFiles(Keeper)], &["open files"]),

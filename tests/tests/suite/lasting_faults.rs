@@ -82,3 +82,13 @@ fn a_standby_cannot_connect() -> Result<()> {
 fn a_primary_that_haproxy_checks_stays() -> Result<()> {
     check(&["port-8008-members/primary"])
 }
+
+#[test]
+fn a_restart_needs_no_resolver() -> Result<()> {
+    check(&["start-without-resolvers/all"])
+}
+
+#[test]
+fn a_primary_commits_without_reporting() -> Result<()> {
+    check(&["port-7432-out/primary"])
+}
