@@ -302,7 +302,9 @@ impl RequestContext<'_> {
                 return self.join_election(election, kind, id, node);
             }
         }
-        self.free()?;
+        if kind != OperationKind::Failover || !self.yields_to_failover() {
+            self.free()?;
+        }
         let can_drain = |id: NodeId| !self.group.is_dead(id) && self.is_whole(id);
         let without_primary = self.skips_drain(kind);
         let drain = record.primary.is_some_and(can_drain) && !without_primary;
@@ -323,6 +325,14 @@ impl RequestContext<'_> {
         let to = target.map(|id| format!(" to {}", next.name_of(id))).unwrap_or_default();
         let note = self.phase_note(&next, format!("the operator asked for a {}{to}", noun(kind)));
         Ok(self.accepted(next, kind, target, note))
+    }
+
+    /// The node completes a restart or a copy that it has begun.
+    fn yields_to_failover(&self) -> bool {
+        let record = self.group.record;
+        let kind = record.operation.as_ref().map(|operation| operation.kind);
+        record.phase == GroupPhase::Serving
+            && matches!(kind, Some(OperationKind::Restart | OperationKind::Reinit))
     }
 
     /// Whether the others elect at once. A failover stops the primary in order only if that is sure to be quick.

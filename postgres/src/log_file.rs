@@ -1,6 +1,8 @@
 //! The server's log on its standard error. The server keeps the file open, so it can be truncated but not replaced.
 
+use crate::datadir::DataDir;
 use crate::owner::SystemUser;
+use crate::storage;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -21,6 +23,20 @@ pub(crate) fn open(path: &Path, owner: &SystemUser) -> io::Result<(File, u64)> {
 /// Moves the content to `NAME.old` beside the log if the log is too large. Blocks on the disk.
 pub fn bound(path: &Path, owner: &SystemUser) -> io::Result<()> {
     bound_at(LIMIT, path, owner)
+}
+
+/// Returns when the disks of this log and of those of `logging_collector` respond. PostgreSQL ignores their errors, but
+/// each process that logs waits for them.
+pub fn await_disks(path: &Path, data_dir: &DataDir) {
+    let current = fs::read_to_string(data_dir.join("current_logfiles")).unwrap_or_default();
+    let collected = current.lines().filter_map(|line| Some(data_dir.join(line.split_once(' ')?.1)));
+    for log in collected.chain([path.to_owned()]) {
+        if let Some(dir) = log.parent()
+            && !storage::are_on_one_disk(dir, data_dir.path())
+        {
+            drop(storage::probe_new_file(dir));
+        }
+    }
 }
 
 fn bound_at(limit: u64, path: &Path, owner: &SystemUser) -> io::Result<()> {

@@ -69,6 +69,13 @@ impl WalFiles<'_> {
         })
     }
 
+    /// The OIDs of the tablespaces that the recovery of a stopped server will drop. Reads all of its WAL.
+    pub fn dropped_tablespaces(&self) -> io::Result<Vec<u32>> {
+        let (mut pages, redo) = (WalPages::new(*self), ControlFile::read(self.dir)?.redo);
+        pages.last_segment(redo)?;
+        records::dropped_tablespaces(&mut pages, redo)
+    }
+
     /// A restart point removes older segments after it has changed the control file. The log would seem to end there,
     /// so it is read again then.
     fn read(

@@ -271,3 +271,55 @@ fn status_names_a_full_disk_and_the_pause() {
         "{text}"
     );
 }
+
+/// Like a link that loses many packets: some reports arrive, but no WAL.
+#[test]
+fn a_fault_whose_signs_change_is_one_fault() {
+    let (mut world, primary, _) = behind_balancer(Mutation::None);
+    world.impair(primary, PartialFault::LargePacketsLost);
+    for is_cut in [true, false].repeat(3) {
+        world.set_cut(primary, MONITOR, is_cut);
+        watch(&mut world, PROMISED_MS / 6);
+    }
+    assert_ne!(world.monitor.record.primary, Some(primary));
+}
+
+#[test]
+fn late_reports_of_a_primary_that_commits_cause_no_failover() {
+    let (mut world, primary, _) = behind_balancer(Mutation::None);
+    for is_cut in [true, false].repeat(6) {
+        world.set_cut(primary, MONITOR, is_cut);
+        assert_eq!(watch(&mut world, PROMISED_MS / 6).changes, 0);
+    }
+}
+
+#[test]
+fn a_slow_primary_stays_if_its_successor_would_need_it() {
+    let (mut world, primary, standbys) = behind_balancer(Mutation::None);
+    world.crash_host(standbys[0]);
+    watch(&mut world, PROMISED_MS);
+    world.impair(primary, PartialFault::SlowDisk);
+    assert_eq!(watch(&mut world, WATCHED_MS).changes, 0);
+}
+
+#[test]
+fn space_for_all_nodes_causes_no_failover() {
+    let (mut world, primary, _) = behind_balancer(Mutation::None);
+    for id in world.ids() {
+        world.impair(id, PartialFault::TablespaceFull);
+    }
+    watch(&mut world, PROMISED_MS);
+    world.partial.retain(|(id, _), _| *id == primary);
+    assert_eq!(watch(&mut world, 1000).changes, 0);
+}
+
+#[test]
+fn a_failover_does_not_wait_for_a_reinit() {
+    let (mut world, _, standbys) = behind_balancer(Mutation::None);
+    let node = world.monitor.record.nodes[&standbys[0]].name.clone();
+    world.ask(&OperatorAction::Reinit { node });
+    assert!(world.monitor.record.operation.is_some());
+    world.ask(&OperatorAction::Failover { allow_data_loss: false, fenced: false });
+    assert_eq!(watch(&mut world, PROMISED_MS).changes, 1);
+    walk::converge(&mut world).unwrap();
+}

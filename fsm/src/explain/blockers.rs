@@ -223,7 +223,7 @@ fn blocked_serving(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
     }
     let own = BTreeSet::from([primary]);
     if let Some(why) = group.slowness(primary) {
-        let text = format!("{why}; no other node is much faster, so it stays the primary");
+        let text = format!("{why}; too few other nodes are much faster, so it stays the primary");
         return vec![blocker(record, "slow_storage", &own, text)];
     }
     let fault = group

@@ -142,6 +142,9 @@ fn cause(group: &GroupSnapshot<'_>) -> String {
     };
     let remedy = if blocker.code != "waiting_for_standbys" || needed <= available.len() {
         String::new()
+    } else if group.ids().any(|id| group.is_reporting(id) && !group.flushes_promptly(id)) {
+        "; the storage is slow, and a stream ends if a flush takes twice node-timeout: raise that"
+            .to_owned()
     } else if needed <= available.len() + group.ids().filter(is_coming).count() {
         "; writes continue when the copy of a standby is complete".to_owned()
     } else {

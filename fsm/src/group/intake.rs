@@ -36,7 +36,7 @@ impl GroupView {
         now: Millis,
     ) -> bool {
         let last_end = self.report(id).and_then(|last| last.end);
-        let is_only_slow = self.is_only_slow(id, &report, &record.settings.timers(), now);
+        let is_only_slow = self.is_only_slow(record, id, &report, now);
         let evidence = self.nodes.entry(id).or_default();
         let last = evidence.report.as_ref();
         if last.is_some_and(|last| last.keeper == report.keeper && last.seq >= report.seq) {

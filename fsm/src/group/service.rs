@@ -3,12 +3,13 @@
 //!
 //! No safety depends on this. A wrong answer begins an election, which proves its result like any other.
 
+use super::detector::NodeHealth;
 use super::election::covers;
 use super::eligibility::{NodeJob, disk_full, has_data};
 use super::record::GroupRecord;
 use super::snapshot::GroupSnapshot;
 use super::view::{GroupView, ProbeResult};
-use crate::Now;
+use crate::{Millis, Now};
 use serde::{Deserialize, Serialize};
 use shared::ids::NodeId;
 use shared::report::{BalancerKind, DiskSpace, NodePort};
@@ -29,16 +30,19 @@ pub enum ServiceFault {
     DiskFull,
     /// Healthy standbys confirm none of its WAL, for no known reason.
     Unconfirmed,
+    /// Its reports are late again, and it has committed nothing since they first were.
+    Unsteady,
 }
 
 impl ServiceFault {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::NoKeeper,
         Self::Isolated,
         Self::Unreachable,
         Self::Unchecked,
         Self::DiskFull,
         Self::Unconfirmed,
+        Self::Unsteady,
     ];
 
     /// For how long it has to be observed without a break.
@@ -48,7 +52,7 @@ impl ServiceFault {
             Self::NoKeeper | Self::Isolated => timers.fresh_report_ms(),
             // The check that has found it has taken the rest of `node-timeout`.
             Self::Unreachable => timers.node_timeout_ms.saturating_sub(timers.fresh_report_ms()),
-            Self::Unchecked | Self::DiskFull => timers.node_timeout_ms,
+            Self::Unchecked | Self::DiskFull | Self::Unsteady => timers.node_timeout_ms,
             // TCP may take twice as long as an interruption to continue, and a new connection may help.
             Self::Unconfirmed => timers.node_timeout_ms.saturating_mul(2),
         }
@@ -59,9 +63,8 @@ impl GroupView {
     /// Updates since when each fault of the primary has been observed. To be called before each evaluation.
     pub fn track_service(&mut self, record: &GroupRecord, now: Now) {
         let group = GroupSnapshot::new(record, self, now);
-        let present = ServiceFault::ALL.into_iter().filter(|fault| group.has_fault(*fault));
-        let since = |fault| (fault, self.faults.get(&fault).copied().unwrap_or(now.mono));
-        self.faults = present.map(since).collect();
+        let began = |fault| Some((fault, group.start_of(fault)?));
+        self.faults = ServiceFault::ALL.into_iter().filter_map(began).collect();
     }
 }
 
@@ -128,6 +131,9 @@ impl GroupSnapshot<'_> {
                 .exhausted_disk()
                 .map(|disk| format!("{} is full: {disk}", disk.path))
                 .unwrap_or_default(),
+            ServiceFault::Unsteady => {
+                "its reports are late again and again, and it commits nothing in between: check its link for lost packets".to_owned()
+            }
             ServiceFault::Unconfirmed => {
                 "its standbys are healthy, but none confirms its WAL".to_owned()
             }
@@ -164,6 +170,33 @@ impl GroupSnapshot<'_> {
         present.map(move |(fault, since)| (*fault, self.now.mono.since(observed_since.max(*since))))
     }
 
+    /// Since when the time of a fault counts; `None` if it has ended.
+    fn start_of(&self, fault: ServiceFault) -> Option<Millis> {
+        let (known, now) = (self.view.faults.get(&fault).copied(), self.now.mono);
+        let since = known.unwrap_or(now);
+        if fault == ServiceFault::Unsteady {
+            // A link that loses packets shows each of the other faults for a moment. Only commits end this one.
+            let primary = self.record.primary.filter(|id| self.is_serving_primary(*id))?;
+            let lasts = (known.is_some() || self.is_late(primary))
+                && (!self.takes_writes() || self.runs(primary) && self.is_unconfirmed())
+                && self.would_others_do_better(fault);
+            return lasts.then_some(since);
+        }
+        if !self.has_fault(fault) {
+            return None;
+        }
+        // If space is added to all nodes, the primary may be the last to report it.
+        if fault == ServiceFault::DiskFull && !self.would_others_do_better(fault) {
+            return Some(since.max(now.minus(self.timers.fresh_report_ms())));
+        }
+        Some(since)
+    }
+
+    /// A longer silence has rules of its own.
+    fn is_late(&self, id: NodeId) -> bool {
+        self.health(id) == NodeHealth::Suspect && self.silence(id).is_none()
+    }
+
     fn has_fault(&self, fault: ServiceFault) -> bool {
         let Some(primary) = self.record.primary.filter(|id| self.is_serving_primary(*id)) else {
             return false;
@@ -184,6 +217,11 @@ impl GroupSnapshot<'_> {
             ServiceFault::Unchecked => self.is_reporting(primary) && self.is_unchecked(primary),
             ServiceFault::DiskFull => self.runs(primary) && self.exhausted_disk().is_some(),
             ServiceFault::Unconfirmed => self.runs(primary) && self.is_unconfirmed(),
+            ServiceFault::Unsteady => {
+                let seen = self.view.faults.get(&fault).zip(self.view.nodes.get(&primary));
+                seen.is_some_and(|(first, evidence)| evidence.reported_at > *first)
+                    && self.is_late(primary)
+            }
         }
     }
 
@@ -195,6 +233,7 @@ impl GroupSnapshot<'_> {
             ServiceFault::NoKeeper => are_enough,
             ServiceFault::DiskFull => are_enough && disk_full(self, id).is_none(),
             ServiceFault::Isolated => true,
+            ServiceFault::Unsteady => are_enough && self.is_worth_an_attempt(),
             ServiceFault::Unreachable => self.is_open(id, NodePort::Postgres),
             ServiceFault::Unchecked => self.balancer(id).is_some(),
             ServiceFault::Unconfirmed => {

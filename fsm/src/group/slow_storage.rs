@@ -1,12 +1,12 @@
 //! Slow storage is a fault of a node only if the others are much faster. Every remedy needs flushes itself, so on
 //! shared storage it would turn a slow service into none.
 
+use super::record::{GroupRecord, NodeRecord};
 use super::snapshot::GroupSnapshot;
 use super::view::GroupView;
 use crate::Millis;
 use shared::ids::NodeId;
-use shared::report::NodeReport;
-use shared::settings::GroupTimers;
+use shared::report::{DataState, NodeReport};
 
 /// About so many flushes follow each other in a change of the primary or of the sync set.
 const FLUSHES_OF_A_CHANGE: u64 = 20;
@@ -18,24 +18,27 @@ fn change_ms(report: &NodeReport) -> u64 {
 
 impl GroupView {
     /// Whether the failure in a report is a wait for the storage that is no reason to give up the node. It becomes one
-    /// when most other nodes could have completed a change in that time.
+    /// when most other nodes could have completed a change in that time, and are enough to commit without it.
     pub(super) fn is_only_slow(
         &self,
+        record: &GroupRecord,
         id: NodeId,
         report: &NodeReport,
-        timers: &GroupTimers,
         now: Millis,
     ) -> bool {
         if !report.service.as_ref().is_some_and(|service| service.is_slow) {
             return false;
         }
         let others = self.nodes.iter().filter(|(other, evidence)| {
-            **other != id && now.since(evidence.reported_at) < timers.node_timeout_ms
+            **other != id
+                && now.since(evidence.reported_at) < record.settings.node_timeout_ms
+                && record.nodes.get(other).is_some_and(NodeRecord::is_in_service)
         });
         let (faster, alike): (Vec<_>, Vec<_>) = others
             .filter_map(|(_, evidence)| evidence.report.as_ref())
+            .filter(|other| matches!(other.data, DataState::Present { .. }))
             .partition(|other| change_ms(other) <= report.silent_ms);
-        faster.len() <= alike.len()
+        faster.len() <= alike.len().max(record.number_sync_standbys())
     }
 }
 

@@ -19,6 +19,7 @@ use crate::state::file::{load_json, save_json};
 use fsm::Millis;
 use fsm::node::{LocalData, ServerFault};
 use postgres::session::{PostgresSession, SessionError};
+use postgres::wal::WalFiles;
 use shared::report::DataDamage;
 use std::path::PathBuf;
 use tablespaces::{KnownTablespaces, MissingTablespace};
@@ -33,6 +34,8 @@ pub struct DamageWatch {
     found: DataDamage,
     /// When PostgreSQL was last queried for checksum failures.
     checksums_at: Option<Millis>,
+    /// The WAL was searched for drops of the tablespaces that are missing.
+    has_searched: bool,
 }
 
 impl DamageWatch {
@@ -48,7 +51,16 @@ impl DamageWatch {
         facts: &ServerFacts,
     ) {
         let missing = match facts.data {
-            LocalData::Present { .. } => missing_tablespaces(local, server, facts.state.is_some()),
+            LocalData::Present { .. } => {
+                let mut missing = missing_tablespaces(local, server, facts.state.is_some(), &[]);
+                self.has_searched &= !missing.is_empty();
+                if !missing.is_empty() && !self.has_searched && server.running().is_none() {
+                    self.has_searched = true;
+                    let dropped = disk(|| dropped_by_recovery(server)).unwrap_or_default();
+                    missing = missing_tablespaces(local, server, false, &dropped);
+                }
+                missing
+            }
             LocalData::Unusable => Vec::new(),
             LocalData::Empty | LocalData::Rebuilding => {
                 // The failures of the old data say nothing about the next copy.
@@ -128,7 +140,7 @@ pub fn check_tablespaces_to_start(
     server: &LocalServer,
     standby: bool,
 ) -> Result<(), StepError> {
-    let missing = missing_tablespaces(local, server, false);
+    let missing = missing_tablespaces(local, server, false, &[]);
     if missing.is_empty() || standby && missing.iter().all(|space| !space.is_replaced) {
         return Ok(());
     }
@@ -140,6 +152,7 @@ fn missing_tablespaces(
     local: &LocalMember,
     server: &LocalServer,
     is_running: bool,
+    dropped: &[u32],
 ) -> Vec<MissingTablespace> {
     let path = tablespaces_file(local);
     let before: KnownTablespaces = disk(|| load_json(&path)).unwrap_or_else(|error| {
@@ -147,6 +160,9 @@ fn missing_tablespaces(
         KnownTablespaces::default()
     });
     let mut known = before.clone();
+    for oid in dropped {
+        known.record_drop(*oid);
+    }
     let missing = disk(|| known.observe(&server.instance().data_dir, is_running));
     if known != before {
         match disk(|| save_json(&path, &known, &server.instance().owner)) {
@@ -155,6 +171,12 @@ fn missing_tablespaces(
         }
     }
     missing
+}
+
+fn dropped_by_recovery(server: &LocalServer) -> Option<Vec<u32>> {
+    let (dir, control) = (&server.instance().data_dir, server.control()?);
+    let history = postgres::timelines::own_history(dir, control).ok()?;
+    WalFiles { dir, control, history: &history }.dropped_tablespaces().ok()
 }
 
 fn tablespaces_file(local: &LocalMember) -> PathBuf {

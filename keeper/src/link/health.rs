@@ -239,6 +239,7 @@ impl HealthWatch {
                 if let Err(error) = log_file::bound(&log_path, &owner) {
                     tracing::debug!("cannot shorten {}: {error}", log_path.display());
                 }
+                log_file::await_disks(&log_path, &dir);
                 storage::probe(&dir, &owner)
             }));
         }

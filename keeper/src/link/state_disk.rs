@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// The time between two checks, and the limit of one, which flushes nothing.
+/// The time between two checks, and the limit of one.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the keeper ends.

@@ -3,6 +3,7 @@
 
 use postgres::owner::SystemUser;
 use postgres::storage;
+use std::io::Write as _;
 use std::path::Path;
 use std::{fs, io};
 
@@ -10,7 +11,7 @@ pub const FILE: &str = "reserve";
 /// Many times the size of the state.
 const SIZE: u64 = 256 << 10;
 
-/// Fails if no file can be written without the reserve. Creates the reserve if there is ample space.
+/// Fails if no file can be written and flushed without the reserve. Creates the reserve if there is ample space.
 pub fn probe(dir: &Path, owner: &SystemUser) -> io::Result<()> {
     storage::probe_new_file(dir)?;
     let (space, path) = (storage::free_space_in(dir.to_owned())?, dir.join(FILE));
@@ -25,7 +26,9 @@ pub fn probe(dir: &Path, owner: &SystemUser) -> io::Result<()> {
         )?;
         owner.chown(&path).map_err(io::Error::other)?;
     }
-    Ok(())
+    let mut file = fs::OpenOptions::new().write(true).open(&path)?;
+    file.write_all(&[0])?;
+    file.sync_data()
 }
 
 /// Returns whether there was a reserve.

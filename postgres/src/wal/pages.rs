@@ -10,6 +10,8 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
+/// A log may have more segments than a process may have open files.
+const MOST_OPEN: usize = 64;
 /// `SizeOfXLogShortPHD`, and `SizeOfXLogLongPHD` for the first page of a segment.
 const SHORT_HEADER: u64 = 24;
 const LONG_HEADER: u64 = 40;
@@ -139,6 +141,11 @@ impl<'a> WalPages<'a> {
             && let Some(timeline) = self.timelines.get(&segment)
             && let Some(file) = self.file(*timeline, segment)?
         {
+            if self.open.len() >= MOST_OPEN
+                && let Some((_, oldest)) = self.open.pop_first()
+            {
+                oldest.sync_data()?;
+            }
             self.open.insert(segment, file);
         }
         let Some(file) = self.open.get(&segment) else { return Ok(None) };

@@ -1,5 +1,5 @@
 //! Follows the records of a log by their lengths, links and checksums, like `XLogDecodeNextRecord` in `xlogreader.c`.
-//! Their header, `XLogRecord` in `xlogrecord.h`, is the same in all supported versions. Their contents are not decoded.
+//! Their header, `XLogRecord` in `xlogrecord.h`, is the same in all supported versions. Only that of `DROP TABLESPACE` is decoded further.
 
 use super::LogExtent;
 use super::pages::{ALIGNMENT, WalPage, WalPages, field, length};
@@ -14,6 +14,8 @@ const MANAGER: usize = 17;
 const CHECKSUM: usize = 20;
 /// `RM_XLOG_ID` and `XLOG_SWITCH`: the rest of the segment belongs to this record.
 const SWITCH: (u8, u8) = (0, 0x40);
+/// `RM_TBLSPC_ID` and `XLOG_TBLSPC_DROP`: the record ends with the OID.
+const DROP_TABLESPACE: (u8, u8) = (5, 0x10);
 
 /// Reads from the record at `start` to the end of the log. `None` if there is no record, or the log reaches `limit`.
 pub(super) fn read_to_end(
@@ -21,18 +23,14 @@ pub(super) fn read_to_end(
     start: Lsn,
     limit: Lsn,
 ) -> io::Result<Option<LogExtent>> {
-    let mut reader = RecordReader { pages, page: None, previous: None };
-    let (mut at, mut end) = (start.0, None);
-    while at < limit.0 {
-        match reader.read(at)? {
-            NextRecord::EndsAt(next) => (at, end) = (next, Some(Lsn(next))),
-            NextRecord::GivenUp { page } => at = page,
-            NextRecord::Invalid { written } => {
-                return Ok(end.map(|end| LogExtent { end, written: end.max(Lsn(written)) }));
-            }
-        }
-    }
-    Ok(None)
+    RecordReader::new(pages).read_to_end(start, limit)
+}
+
+/// The OIDs of the tablespaces that the log drops from `start` on.
+pub(super) fn dropped_tablespaces(pages: &mut WalPages<'_>, start: Lsn) -> io::Result<Vec<u32>> {
+    let mut reader = RecordReader::new(pages);
+    reader.read_to_end(start, Lsn(u64::MAX))?;
+    Ok(reader.dropped)
 }
 
 enum NextRecord {
@@ -52,9 +50,28 @@ struct RecordReader<'a, 'b> {
     page: Option<WalPage>,
     /// The start of the last valid record.
     previous: Option<u64>,
+    dropped: Vec<u32>,
 }
 
-impl RecordReader<'_, '_> {
+impl<'a, 'b> RecordReader<'a, 'b> {
+    fn new(pages: &'a mut WalPages<'b>) -> Self {
+        Self { pages, page: None, previous: None, dropped: Vec::new() }
+    }
+
+    fn read_to_end(&mut self, start: Lsn, limit: Lsn) -> io::Result<Option<LogExtent>> {
+        let (mut at, mut end) = (start.0, None);
+        while at < limit.0 {
+            match self.read(at)? {
+                NextRecord::EndsAt(next) => (at, end) = (next, Some(Lsn(next))),
+                NextRecord::GivenUp { page } => at = page,
+                NextRecord::Invalid { written } => {
+                    return Ok(end.map(|end| LogExtent { end, written: end.max(Lsn(written)) }));
+                }
+            }
+        }
+        Ok(None)
+    }
+
     fn page(&mut self, at: u64) -> io::Result<Option<&WalPage>> {
         if self.page.as_ref().is_none_or(|page| !(page.start..page.end()).contains(&at)) {
             self.page = self.pages.page(at)?;
@@ -88,7 +105,8 @@ impl RecordReader<'_, '_> {
             return Ok(nothing);
         }
         self.previous = Some(start);
-        let unit = if record.is_switch() { self.pages.segment_size() } else { ALIGNMENT };
+        self.dropped.extend(record.data.last_chunk().copied().map(u32::from_ne_bytes));
+        let unit = if record.is(SWITCH) { self.pages.segment_size() } else { ALIGNMENT };
         Ok(NextRecord::EndsAt(at.next_multiple_of(unit)))
     }
 }
@@ -96,6 +114,8 @@ impl RecordReader<'_, '_> {
 /// A record of which some pages have been read. A record can have a gigabyte, so only its header is kept.
 struct PartialRecord {
     header: Vec<u8>,
+    /// Empty unless it drops a tablespace.
+    data: Vec<u8>,
     /// Of the bytes after the header.
     checksum: u32,
     left: usize,
@@ -105,6 +125,7 @@ impl PartialRecord {
     fn new(length: u32) -> Self {
         Self {
             header: Vec::with_capacity(HEADER),
+            data: Vec::new(),
             checksum: 0,
             left: usize::try_from(length).unwrap_or_default(),
         }
@@ -115,6 +136,9 @@ impl PartialRecord {
         let (own, _) = bytes.split_at(self.left.min(bytes.len()));
         let (header, data) = own.split_at((HEADER - self.header.len()).min(own.len()));
         self.header.extend_from_slice(header);
+        if self.is(DROP_TABLESPACE) {
+            self.data.extend_from_slice(data);
+        }
         self.checksum = crc32c::crc32c_append(self.checksum, data);
         self.left -= own.len();
         length(own)
@@ -128,8 +152,8 @@ impl PartialRecord {
             && field(&self.header, CHECKSUM).map(u32::from_ne_bytes) == Some(checksum)
     }
 
-    fn is_switch(&self) -> bool {
+    fn is(&self, wanted: (u8, u8)) -> bool {
         let kind = self.header.get(MANAGER).zip(self.header.get(INFO));
-        kind.is_some_and(|(manager, info)| (*manager, info & 0xF0) == SWITCH)
+        kind.is_some_and(|(manager, info)| (*manager, info & 0xF0) == wanted)
     }
 }

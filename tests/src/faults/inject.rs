@@ -4,6 +4,7 @@ use super::host::{HostDisk, HostProgram, LabHost, shell};
 use super::lab::{FaultLab, until_ok};
 use crate::harness::binaries;
 use crate::harness::process::{TestDaemon, servers_in, signal};
+use crate::harness::sandbox::Sandbox;
 use crate::network::{NameServers, PacketMatch, SlowWire, WireQuality};
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
@@ -19,6 +20,10 @@ pub(super) enum LastingFault {
     Drop(PacketWay, u16),
     /// The same for packets to a port.
     Port(PacketWay, u16),
+    /// The same for so many of a hundred packets.
+    Lose(PacketWay, u8),
+    /// Not a fault itself: PostgreSQL logs each write.
+    LogWrites,
     /// HAProxy does not reach the keeper.
     Unchecked,
     Wire(WireQuality),
@@ -38,6 +43,7 @@ pub(super) enum LastingFault {
     Hang(HostDisk),
     ReadOnly(HostDisk),
     SlowDisks(Duration),
+    SlowDisk(HostDisk, Duration),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -103,7 +109,7 @@ impl FaultLab<'_> {
                 host.disk(*disk)?.thaw()?;
             } else if let LastingFault::Full(disk) = fault {
                 host.disk(*disk)?.free()?;
-            } else if let LastingFault::SlowDisks(_) = fault {
+            } else if let LastingFault::SlowDisks(_) | LastingFault::SlowDisk(..) = fault {
                 host.disks.values().try_for_each(crate::harness::volume::TestVolume::heal)?;
             }
         }
@@ -134,6 +140,10 @@ impl FaultLab<'_> {
             LastingFault::Port(way, port) => {
                 packets.extend(between(way, PacketMatch { port: Some(port), ..any }));
             }
+            LastingFault::Lose(way, percent) => {
+                packets.extend(between(way, PacketMatch { percent: Some(percent), ..any }));
+            }
+            LastingFault::LogWrites => log_writes(host).await?,
             LastingFault::Unchecked => {
                 let from = Some(self.balancer.address());
                 packets.push(PacketMatch { from, to: own, port: Some(8008), ..any });
@@ -160,18 +170,12 @@ impl FaultLab<'_> {
             }
             LastingFault::Freeze(program) => daemon(host, program)?.signal(Signal::STOP)?,
             LastingFault::NoFiles(program) => limit_files(daemon(host, program)?, Some(3))?,
-            LastingFault::KillServer(program) => {
-                let script = format!(
-                    "mount --bind /bin/false '{}'",
-                    binaries::postgres("postgres")?.display()
-                );
-                shell(&host.machine, &self.sandbox, &script).await?;
-                signal_server(host, program, Signal::KILL)?;
-            }
+            LastingFault::KillServer(program) => break_server(host, program, &self.sandbox).await?,
             LastingFault::FreezeServer(program) => signal_server(host, program, Signal::STOP)?,
             LastingFault::Full(disk) => fill(host, disk).await?,
             LastingFault::Hang(disk) => host.disk(disk)?.freeze()?,
             LastingFault::ReadOnly(disk) => host.disk(disk)?.read_only()?,
+            LastingFault::SlowDisk(disk, each) => host.disk(disk)?.slow_flushes(each)?,
             LastingFault::SlowDisks(each) => {
                 host.disks.values().try_for_each(|disk| disk.slow_flushes(each))?;
             }
@@ -201,6 +205,18 @@ fn limit_files(daemon: &TestDaemon, current: Option<u64>) -> Result<()> {
     let pid = Pid::from_raw(daemon.pid()?).context("no process")?;
     prlimit(Some(pid), Resource::Nofile, Rlimit { current, ..getrlimit(Resource::Nofile) })?;
     Ok(())
+}
+
+async fn log_writes(host: &LabHost) -> Result<()> {
+    let sql = host.sql().await?;
+    sql.run("alter system set log_statement = mod").await?;
+    sql.run("select pg_reload_conf()").await
+}
+
+async fn break_server(host: &LabHost, program: HostProgram, sandbox: &Sandbox) -> Result<()> {
+    let script = format!("mount --bind /bin/false '{}'", binaries::postgres("postgres")?.display());
+    shell(&host.machine, sandbox, &script).await?;
+    signal_server(host, program, Signal::KILL)
 }
 
 fn signal_server(host: &LabHost, program: HostProgram, what: Signal) -> Result<()> {

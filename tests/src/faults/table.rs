@@ -3,8 +3,9 @@
 use super::host::HostDisk::{Data, State, Store, Tablespace, Wal};
 use super::host::HostProgram::{Keeper, Monitor};
 use super::inject::LastingFault::{
-    self, Drop, Freeze, FreezeServer, Full, Hang, Kill, KillServer, NewAddress, NoFiles, Port,
-    PowerOff, ReadOnly, Reload, Resolvers, Restart, SlowDisks, SwitchAway, Unchecked, Wire,
+    self, Drop, Freeze, FreezeServer, Full, Hang, Kill, KillServer, LogWrites, Lose, NewAddress,
+    NoFiles, Port, PowerOff, ReadOnly, Reload, Resolvers, Restart, SlowDisk, SlowDisks, SwitchAway,
+    Unchecked, Wire,
 };
 use super::inject::PacketWay::{In, Out};
 use crate::network::WireQuality;
@@ -49,12 +50,12 @@ pub(super) struct FaultRow {
 
 impl FaultRow {
     pub(super) fn needs_slow_drives(&self) -> bool {
-        self.faults.iter().any(|fault| matches!(fault, SlowDisks(_)))
+        self.faults.iter().any(|fault| matches!(fault, SlowDisks(_) | SlowDisk(..)))
     }
 
     /// Whether the cluster can be used again.
     pub(super) fn can_end(&self) -> bool {
-        !self.faults.iter().any(|fault| matches!(fault, ReadOnly(_) | NewAddress))
+        !self.faults.iter().any(|fault| matches!(fault, ReadOnly(_) | NewAddress | LogWrites))
     }
 }
 
@@ -95,6 +96,7 @@ pub(super) const ROWS: &[FaultRow] = &[
     row("large-packets", "no packets above 1,400 bytes to and from the other hosts", ALL, &[Drop(In, 1400), Drop(Out, 1400)], MTU),
     row("large-packets-in", "the same, only from them", DECIDING, &[Drop(In, 1400)], MTU),
     row("large-packets-out", "the same, only to them", DECIDING, &[Drop(Out, 1400)], MTU),
+    row("packet-loss", "40 % of the packets to and from the other hosts are lost", ALL, &[Lose(In, 40), Lose(Out, 40)], &["lost packets", "not report"]),
     row("port-5432", "port 5432 is blocked for the other hosts", NODES, &[Port(In, 5432)], STREAM),
     row("port-5432-out", "port 5432 of the other hosts is blocked", &[Standby], &[Port(Out, 5432)], STREAM),
     row("port-7432", "port 7432 is blocked for the other hosts", DECIDING, &[Port(In, 7432)], MONITOR),
@@ -125,12 +127,13 @@ pub(super) const ROWS: &[FaultRow] = &[
     row("tablespace-full", "the disk of a tablespace is full", PRIMARY, &[Full(Tablespace)], FULL),
     row("data-hangs", "the disk of the data hangs", PRIMARY, &[Hang(Data)], DISK),
     row("wal-hangs", "the disk of the WAL hangs", NODES, &[Hang(Wal)], DISK),
-    row("state-hangs", "the disk of the keeper's state hangs", PRIMARY, &[Hang(State)], DISK),
+    row("state-hangs", "the disk of the keeper's state and of PostgreSQL's log hangs", PRIMARY, &[LogWrites, Hang(State)], DISK),
     row("tablespace-hangs", "the disk of a tablespace hangs", PRIMARY, &[Hang(Tablespace)], DISK),
     row("data-read-only", "the disk of the data is read-only", PRIMARY, &[ReadOnly(Data)], DISK),
     row("wal-read-only", "the disk of the WAL is read-only", PRIMARY, &[ReadOnly(Wal)], DISK),
     row("tablespace-read-only", "the disk of a tablespace is read-only", PRIMARY, &[ReadOnly(Tablespace)], DISK),
     row("store-read-only", "the monitor's disk is read-only", LEADER, &[ReadOnly(Store)], MONITOR),
     row("new-address", "the name gets another address", NODES, &[NewAddress], &["address", "load balancer"]),
+    row("state-slow", "each flush of the keeper's state takes 12 s", &[Standby], &[SlowDisk(State, Duration::from_secs(12))], &["cannot write"]),
     row("disks-slow", "each flush takes 1.2 s", &[Primary, Everywhere], &[SlowDisks(Duration::from_millis(1200))], DISK),
 ];

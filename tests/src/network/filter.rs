@@ -56,6 +56,8 @@ pub struct PacketMatch {
     pub port: Option<u16>,
     /// In bytes, with the IP header.
     pub longer_than: Option<u16>,
+    /// Only so many of a hundred, at random.
+    pub percent: Option<u8>,
 }
 
 impl PacketMatch {
@@ -74,6 +76,7 @@ impl PacketMatch {
             self.to.map(|to| format!("ip daddr {to} ")),
             self.port.map(|port| format!("ip protocol {{ tcp, udp }} th dport {port} ")),
             self.longer_than.map(|bytes| format!("ip length > {bytes} ")),
+            self.percent.map(|percent| format!("numgen random mod 100 < {percent} ")),
         ];
         format!("ether type ip {}drop\n", conditions.into_iter().flatten().collect::<String>())
     }

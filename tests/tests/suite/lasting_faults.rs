@@ -92,3 +92,18 @@ fn a_restart_needs_no_resolver() -> Result<()> {
 fn a_primary_commits_without_reporting() -> Result<()> {
     check(&["port-7432-out/primary"])
 }
+
+#[test]
+fn the_disk_of_the_log_hangs() -> Result<()> {
+    check(&["state-hangs/primary"])
+}
+
+#[test]
+fn the_state_cannot_be_flushed() -> Result<()> {
+    check(&["state-slow/standby"])
+}
+
+#[test]
+fn the_link_of_the_primary_loses_packets() -> Result<()> {
+    check(&["packet-loss/primary"])
+}

@@ -54,6 +54,9 @@ struct SeenTablespace {
     directory: DirectoryIdentity,
     /// Some of its files, without the segments that a growing table adds.
     files: BTreeSet<PathBuf>,
+    /// The WAL has its `DROP TABLESPACE`, so its files are not needed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_dropped: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,6 +96,7 @@ impl KnownTablespaces {
                 Ok(seen) => {
                     self.spaces.insert(name, seen);
                 }
+                Err(_) if self.spaces.get(&name).is_some_and(|known| known.is_dropped) => {}
                 Err(_) if is_running && is_being_dropped(link) => {}
                 Err(found)
                     if found.is_replaced
@@ -102,6 +106,11 @@ impl KnownTablespaces {
             }
         }
         missing
+    }
+
+    /// A power cut can leave the link of a dropped tablespace, which is on another disk than its directory.
+    pub(super) fn record_drop(&mut self, oid: u32) {
+        self.spaces.entry(oid.to_string()).or_default().is_dropped = true;
     }
 
     /// The OIDs of the tablespaces that have files.
@@ -141,7 +150,7 @@ fn observe(
         sync(link);
     }
     let Some(known) = known else {
-        return Ok(SeenTablespace { directory, files: sample(&own) });
+        return Ok(SeenTablespace { directory, files: sample(&own), is_dropped: false });
     };
     let there = known.files.iter().filter(|file| own.join(file).exists()).count();
     let most_are_gone = there * 2 < known.files.len();
@@ -153,7 +162,7 @@ fn observe(
     // Tables are dropped and replaced over time.
     let is_stale = most_are_gone || known.files.is_empty();
     let files = if is_stale { sample(&own) } else { known.files.clone() };
-    Ok(SeenTablespace { directory, files })
+    Ok(SeenTablespace { directory, files, ..*known })
 }
 
 /// PostgreSQL's own directory in a tablespace. Its name contains the catalog version, of which each major version has

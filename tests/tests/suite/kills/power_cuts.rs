@@ -1,6 +1,6 @@
 //! Power cuts that lose what was not flushed.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use postgres::datadir::DataDir;
 use postgres::owner::SystemUser;
 use postgres::upgrade::UpgradeDirs;
@@ -59,6 +59,36 @@ fn a_node_returns_with_a_new_tablespace() -> Result<()> {
             sql.run("drop tablespace space").await?;
             is_known(false).await?;
         }
+        cluster.checks().logs_only()
+    })
+}
+
+#[test]
+fn a_node_starts_with_the_link_of_a_dropped_tablespace() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let add = |builder: ClusterBuilder, host: &_| builder.on(host).on_disks(xfs());
+        let site = NetworkSite::start(&network, TestCluster::builder(), 1, add).await?;
+        let (cluster, node) = (site.cluster(), site.cluster().primary().await?);
+        node.create_tablespace().await?;
+        let list = node.state_dir().join("tablespaces.json");
+        eventually("the keeper's list of tablespaces", DEADLINE, async || {
+            Ok(fs::metadata(&list).map(drop).map_err(|error| error.to_string()))
+        })
+        .await?;
+        let links = || postgres::storage::tablespace_links(&DataDir::new(node.pgdata()));
+        let sql = node.sql().await?;
+        sql.run("checkpoint").await?;
+        let link = links().pop().context("no link")?;
+        let location = fs::read_link(&link)?;
+        node.freeze_keeper()?;
+        sql.run("drop tablespace space").await?;
+        // Only the disk of the tablespace has stored the change.
+        symlink(location, link)?;
+        node.kill_all()?;
+        node.start_keeper()?;
+        cluster.settled().await?;
+        ensure!(links().is_empty());
         cluster.checks().logs_only()
     })
 }
