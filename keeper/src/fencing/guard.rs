@@ -5,9 +5,11 @@
 //! A synchronous primary is first only suspended, and continues if the monitor renews its lease soon.
 
 use crate::clock;
+use crate::link::state::LinkState;
 use fsm::Millis;
 use fsm::node::lease::PrimaryLease;
 use postgres::postmaster::{Postmaster, ServerSignal};
+use shared::goal::NodeGoal;
 use shared::ids::{Epoch, NodeId};
 use shared::settings::GroupTimers;
 use shared::spec::SyncSpec;
@@ -226,6 +228,7 @@ impl LeaseGuard {
 pub async fn run(
     lease: LeaseGuard,
     postmaster: watch::Receiver<Option<Postmaster>>,
+    link: watch::Receiver<LinkState>,
     method: FenceMethod,
 ) {
     let mut sleep = ProcessSleep::default();
@@ -237,7 +240,7 @@ pub async fn run(
             Some(at) if lease.writable() && now >= at => {
                 let running = postmaster.borrow().clone();
                 if let Some(running) = running.filter(Postmaster::is_alive) {
-                    if method == FenceMethod::Suspend && outlasts(&lease, &running).await {
+                    if method == FenceMethod::Suspend && outlasts(&lease, &link, &running).await {
                         continue;
                     }
                     lease.fenced.send_replace(Some(running.pid()));
@@ -294,12 +297,26 @@ impl ProcessSleep {
 }
 
 /// Suspends the primary for as long as that is allowed; returns whether it serves again with a new lease.
-async fn outlasts(lease: &LeaseGuard, postmaster: &Postmaster) -> bool {
-    if !lease.may_stay_suspended() || postmaster.suspend().is_err() {
+async fn outlasts(
+    lease: &LeaseGuard,
+    link: &watch::Receiver<LinkState>,
+    postmaster: &Postmaster,
+) -> bool {
+    // The agent may wait for a disk, and not see that the primary is replaced.
+    let may_continue = || {
+        let is_wanted = link.borrow().answer.as_ref().is_none_or(|answer| {
+            matches!(
+                answer.assignment.goal,
+                NodeGoal::Primary { .. } | NodeGoal::Seal { drain: true }
+            )
+        });
+        is_wanted && lease.may_stay_suspended()
+    };
+    if !may_continue() || postmaster.suspend().is_err() {
         return false;
     }
     tracing::warn!(pid = postmaster.pid(), "{}: suspending PostgreSQL", lease.why_over());
-    while lease.may_stay_suspended() && !lease.lasts() {
+    while may_continue() && !lease.lasts() {
         tokio::time::sleep(SUSPENDED_POLL).await;
     }
     let continues = lease.lasts() && postmaster.resume().is_ok();

@@ -77,16 +77,17 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     // The link and the health checks must continue while a disk hangs, and the guard must wait for no other task.
     let (reporting, guarding) = (own_thread("reporting")?, own_thread("guard")?);
     let (lease, stop_advanced) = (LeaseGuard::default(), watch::Sender::new(None));
+    let (channels, tasks) = connect(joined.attachment);
     guarding.spawn(guard::run(
         lease.clone(),
         server.watch_postmaster(),
+        channels.link.clone(),
         fence_method(local.config()),
     ));
     if let Some(watchdog) = &watchdog {
         let (postmaster, stop_advanced) = (server.watch_postmaster(), stop_advanced.subscribe());
         watchdog.attach(lease.clone(), WatchedServer { postmaster, stop_advanced });
     }
-    let (channels, tasks) = connect(joined.attachment);
     watch_surroundings(&reporting, &local, &server, &channels, &tasks.health);
     let health = HealthWatch {
         instance: server.instance().clone(),
