@@ -327,19 +327,29 @@ impl RequestContext<'_> {
         Ok(self.accepted(next, kind, target, note))
     }
 
-    /// The node completes a restart or a copy that it has begun.
+    /// A node completes a restart or a copy that it has begun. The clean stop of a primary may hang.
     fn yields_to_failover(&self) -> bool {
+        use OperationKind::{Failover, Promote, Reinit, Restart, Switchover};
         let record = self.group.record;
         let kind = record.operation.as_ref().map(|operation| operation.kind);
-        record.phase == GroupPhase::Serving
-            && matches!(kind, Some(OperationKind::Restart | OperationKind::Reinit))
+        let Some(election) = record.phase.election() else {
+            return record.phase == GroupPhase::Serving && matches!(kind, Some(Restart | Reinit));
+        };
+        matches!(kind, None | Some(Switchover | Promote | Failover | Restart))
+            && election.drains()
+            && !election.ends_turn()
+            && election.loss().is_none()
+            && record.versions.upgrade.is_none()
+            && self.group.prompt_successors().is_some()
     }
 
     /// Whether the others elect at once. A failover stops the primary in order only if that is sure to be quick.
     fn skips_drain(&self, kind: OperationKind) -> bool {
         let group = &self.group;
         let is_urgent = if kind == OperationKind::Failover {
-            group.is_primary_in_doubt() || !self.can_hand_over()
+            group.record.phase.election().is_some()
+                || group.is_primary_in_doubt()
+                || !self.can_hand_over()
         } else {
             group.service_fault().is_some()
         };

@@ -446,7 +446,7 @@ pub const RULES: &[GroupRule] = &[
         name: "drain-given-up",
         phase: In(&[Electing]),
         effect: Decides,
-        conditions: "the draining primary is dead, or its keeper is silent and the others could elect, or the drain timeout is over",
+        conditions: "the draining primary is dead; or the others could elect, and its keeper is silent or a failover has waited for the node timeout; or the drain timeout is over",
         next: "electing, sealing the standbys",
         fire: primary_change::drain_given_up,
     },

@@ -3,10 +3,13 @@
 use crate::datadir::DataDir;
 use crate::owner::SystemUser;
 use crate::storage;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{Mode, OFlags};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The size above which the log is moved.
 const LIMIT: u64 = 64 << 20;
@@ -37,6 +40,21 @@ pub fn await_disks(path: &Path, data_dir: &DataDir) {
             drop(storage::probe_new_file(dir));
         }
     }
+}
+
+/// Fails if the server logs to a pipe that stays full for this time.
+pub fn await_reader(postmaster: i32, limit: Duration) -> io::Result<()> {
+    let path = format!("/proc/{postmaster}/fd/2");
+    if !fs::read_link(&path).is_ok_and(|target| target.to_string_lossy().starts_with("pipe:")) {
+        return Ok(());
+    }
+    let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let Ok(pipe) = rustix::fs::open(path, flags, Mode::empty()) else { return Ok(()) };
+    let limit = Timespec::try_from(limit).ok();
+    if poll(&mut [PollFd::new(&pipe, PollFlags::OUT)], limit.as_ref()) == Ok(0) {
+        return Err(io::Error::other("the logger of PostgreSQL reads no messages"));
+    }
+    Ok(())
 }
 
 fn bound_at(limit: u64, path: &Path, owner: &SystemUser) -> io::Result<()> {

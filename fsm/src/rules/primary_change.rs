@@ -81,6 +81,13 @@ pub(super) fn drain_given_up(context: &RuleContext<'_>) -> Option<RuleChange> {
         {
             format!("{name} was to stop, and its keeper does not report")
         }
+        NodeHealth::Good
+            if is_failover
+                && context.phase_ms() >= group.timers.node_timeout_ms
+                && group.prompt_successors().is_some() =>
+        {
+            format!("{name} has not stopped within node-timeout, and a failover waits no longer")
+        }
         NodeHealth::Good | NodeHealth::Unknown | NodeHealth::Suspect => {
             if context.phase_ms().min(drain_stalled_ms(group, primary)) < timeout_ms {
                 return None;
@@ -88,7 +95,8 @@ pub(super) fn drain_given_up(context: &RuleContext<'_>) -> Option<RuleChange> {
             format!("{name} has not stopped within the drain timeout of {}", format_ms(timeout_ms))
         }
     };
-    let mut next = seal_all(record, election);
+    let mut next =
+        seal_all(record, &ElectionState { without_primary: is_failover, ..election.clone() });
     // Until this point the standbys were assigned to follow under the current ticket (rule 2).
     next.ticket = next.ticket.next();
     let note = context.phase_note(&next, why).about(primary);

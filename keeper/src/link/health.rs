@@ -233,6 +233,7 @@ impl HealthWatch {
             local.storage.begin(now);
             let ServerInstance { data_dir: dir, owner, log_path, .. } = self.instance.clone();
             let disks = self.disks.clone();
+            let (postmaster, limit) = (of.map(Postmaster::pid), self.timers().node_timeout());
             asked.write = Some(tokio::task::spawn_blocking(move || {
                 // The free space can be read even if writes fail.
                 disks.send_replace(storage::free_space(&dir)?);
@@ -240,6 +241,7 @@ impl HealthWatch {
                     tracing::debug!("cannot shorten {}: {error}", log_path.display());
                 }
                 log_file::await_disks(&log_path, &dir);
+                postmaster.map_or(Ok(()), |pid| log_file::await_reader(pid, limit))?;
                 storage::probe(&dir, &owner)
             }));
         }

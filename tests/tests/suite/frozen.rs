@@ -1,8 +1,10 @@
 //! Frozen postmasters, servers, keepers and disks.
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
 use shared::api::GroupStatus;
 use std::time::Duration;
+use tests::harness::process::{servers_in, signal};
 use tests::harness::roles::RoleWatch;
 use tests::harness::{ClusterBuilder, ClusterNode, TestCluster};
 
@@ -167,4 +169,63 @@ async fn swallows_writes(cluster: TestCluster) -> Result<String> {
         .of(workload)
         .await?;
     Ok(why)
+}
+
+/// Stops the process of a server that has this title.
+fn freeze_child(node: &ClusterNode, title: &str) -> Result<i32> {
+    let has_title = |pid: &i32| {
+        std::fs::read_to_string(format!("/proc/{pid}/cmdline"))
+            .is_ok_and(|it| it.contains(&format!(": {title}")))
+    };
+    let pid = servers_in(&node.pgdata()).into_iter().find(has_title).context("no such process")?;
+    signal(pid, Signal::STOP)?;
+    Ok(pid)
+}
+
+/// The server commits, but cannot complete a shutdown.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_walwriter_does_not_hold_up_a_failover() -> Result<()> {
+    let cluster = TestCluster::timed().nodes(3).start().await?;
+    cluster.perform(&["set", "formation", "drain-timeout", "600s"]).await?;
+    let workload = cluster.workload().await?;
+    for has_switchover in [false, true] {
+        let old = cluster.primary().await?;
+        let pid = freeze_child(old, "walwriter")?;
+        if has_switchover {
+            cluster.perform(&["switchover", "--no-wait"]).await?;
+        }
+        cluster.perform(&["failover"]).await?;
+        cluster.wait_until("another primary", another(old)).await?;
+        workload.goes_on().await?;
+        // The keeper may have killed it.
+        drop(signal(pid, Signal::CONT));
+        cluster.settled().await?;
+    }
+    cluster
+        .checks()
+        .expecting("the lease has expired", "its stop hangs")
+        .of(workload)
+        .await
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_logger_of_the_primary() -> Result<()> {
+    let cluster = TestCluster::timed().nodes(3).start().await?;
+    cluster.perform(&["config", "set", "logging_collector=on"]).await?;
+    cluster.perform(&["restart", "--all"]).await?;
+    cluster.settled().await?;
+    let (workload, old) = (cluster.workload().await?, cluster.primary().await?);
+    let (sql, pid) = (old.sql().await?, freeze_child(old, "logger")?);
+    let (_ended, replaced) = tokio::join!(
+        sql.run("do $$ begin raise log '%', repeat('x', 2000000); end $$"),
+        cluster.wait_until("another primary", another(old))
+    );
+    replaced?;
+    workload.goes_on().await?;
+    // The keeper may have killed it.
+    drop(signal(pid, Signal::CONT));
+    cluster.settled().await?;
+    let checks = cluster.checks().expecting("this node cannot serve", "it says so");
+    checks.expecting("the lease has expired", "its stop hangs").of(workload).await.map(drop)
 }
