@@ -192,7 +192,7 @@ async fn a_walwriter_does_not_hold_up_a_failover() -> Result<()> {
         let old = cluster.primary().await?;
         let pid = freeze_child(old, "walwriter")?;
         if has_switchover {
-            cluster.perform(&["switchover", "--no-wait"]).await?;
+            ensure!(cluster.pgtandem(&["switchover", "--no-wait"]).await?.code == 0);
         }
         cluster.perform(&["failover"]).await?;
         cluster.wait_until("another primary", another(old)).await?;
