@@ -84,12 +84,21 @@ fn one_operation_at_a_time() {
     for action in [
         switchover(None),
         OperatorAction::Promote { node: standby.clone() },
-        failover(false),
         maintenance(standby.clone(), true, false),
         OperatorAction::Drop { node: standby, force: false, destroy: false, fenced: false },
     ] {
         expect(&world, &action, 6, "busy");
     }
+}
+
+#[test]
+fn a_failover_replaces_a_switchover_only_while_the_primary_stops() {
+    let mut world = world();
+    done(&mut world, &switchover(None));
+    let ticket = world.monitor.record.ticket;
+    done(&mut world, &failover(false));
+    assert!(world.monitor.record.ticket > ticket);
+    expect(&world, &failover(false), 6, "busy");
 }
 
 #[test]

@@ -213,7 +213,7 @@ async fn a_walwriter_does_not_hold_up_a_failover() -> Result<()> {
 async fn the_logger_of_the_primary() -> Result<()> {
     let cluster = TestCluster::timed().nodes(3).start().await?;
     cluster.perform(&["config", "set", "logging_collector=on"]).await?;
-    cluster.perform(&["restart", "--all"]).await?;
+    ensure!(cluster.pgtandem(&["restart", "--all"]).await?.code == 0);
     cluster.settled().await?;
     let (workload, old) = (cluster.workload().await?, cluster.primary().await?);
     let (sql, pid) = (old.sql().await?, freeze_child(old, "logger")?);
