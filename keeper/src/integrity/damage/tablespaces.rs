@@ -93,7 +93,9 @@ impl KnownTablespaces {
         let mut missing = Vec::new();
         for (name, link) in links {
             match observe(link, &prefix, self.spaces.get(&name)) {
-                Ok(seen) => {
+                Ok(mut seen) => {
+                    // A rewind has taken the drop back.
+                    seen.is_dropped &= !is_running;
                     self.spaces.insert(name, seen);
                 }
                 Err(_) if self.spaces.get(&name).is_some_and(|known| known.is_dropped) => {}
@@ -297,6 +299,21 @@ mod tests {
         fs::remove_file(dir.join("pg_tblspc/16384")).unwrap();
         assert_eq!(known.observe(&dir, true), []);
         assert_eq!(known, KnownTablespaces::default());
+    }
+
+    #[test]
+    fn a_drop_counts_until_the_server_runs_with_the_tablespace() {
+        let temp = tempfile::tempdir().unwrap();
+        let (dir, disk) = (cluster(temp.path()), temp.path().join("disk"));
+        let mut known = KnownTablespaces::default();
+        known.observe(&dir, true);
+        known.record_drop(16_384);
+        for (is_running, expected) in [(false, None), (true, Some(false))] {
+            fill(&disk, 16_385..16_390);
+            known.observe(&dir, is_running);
+            fs::remove_dir_all(&disk).unwrap();
+            assert_eq!(found(&mut known, &dir), expected);
+        }
     }
 
     #[test]
