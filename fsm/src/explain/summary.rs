@@ -140,9 +140,11 @@ fn cause(group: &GroupSnapshot<'_>) -> String {
             |it: &NodeReport| it.state == NodeState::Catchingup && it.data == DataState::Rebuilding;
         !group.is_dead(*id) && group.report(*id).is_some_and(copies)
     };
+    let is_slow = |id: &NodeId| group.is_reporting(*id) && !group.flushes_promptly(*id);
+    let slow_standbys = group.ids().filter(|id| group.record.primary != Some(*id)).filter(is_slow);
     let remedy = if blocker.code != "waiting_for_standbys" || needed <= available.len() {
         String::new()
-    } else if group.ids().any(|id| group.is_reporting(id) && !group.flushes_promptly(id)) {
+    } else if needed <= available.len() + slow_standbys.count() {
         "; the storage is slow, and a stream ends if a flush takes twice node-timeout: raise that"
             .to_owned()
     } else if needed <= available.len() + group.ids().filter(is_coming).count() {
