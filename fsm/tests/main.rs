@@ -22,6 +22,7 @@ mod foreign_timelines;
 mod group;
 mod joins;
 mod other_monitor;
+mod pairs;
 mod pgsettings;
 mod plan;
 mod predictions;

@@ -4,7 +4,7 @@ mod mixes;
 
 pub use mixes::{
     CASCADES, CHANGES, DisturbanceMix, EVERYTHING, LASTING, LOSSES, LOST_RECORDS, MIXES, MONITORS,
-    OTHER_DATA, PROMOTIONS, REPLACEMENTS, SLOW_STORE, SYNC_CHANGES, UPGRADES,
+    OPERATIONS, OTHER_DATA, PROMOTIONS, REPLACEMENTS, SLOW_STORE, SYNC_CHANGES, UPGRADES,
 };
 
 use crate::machine::FrozenProcess;
@@ -106,6 +106,8 @@ pub enum Disturbance {
     WriteByHand,
     /// An operator begins a major upgrade, or ends one.
     Upgrade(crate::upgrade::UpgradeRequest),
+    /// An operator requests any action that needs no other site.
+    AnyAction,
     /// Automatic failover is paused.
     Pause,
     /// Automatic failover is resumed.
@@ -192,6 +194,7 @@ impl SimWorld {
             | Disturbance::DropByForce
             | Disturbance::OrderRestart
             | Disturbance::OrderCopy => self.request(disturbance, id),
+            Disturbance::AnyAction => self.ask_anything(id),
             Disturbance::Pause => self.ask(&OperatorAction::Pause),
             Disturbance::Resume => self.resume(),
             Disturbance::Upgrade(request) => self.ask_for_upgrade(request),
@@ -285,6 +288,7 @@ impl SimWorld {
             | Disturbance::Leave
             | Disturbance::Join
             | Disturbance::Replace
+            | Disturbance::AnyAction
             | Disturbance::Pause
             | Disturbance::Upgrade(_)
             | Disturbance::Resume => {}

@@ -5,6 +5,7 @@
 //! The details of a keeper's step (fsync, the order of the signs of rule 3) are not simulated; they are tested on
 //! real clusters. WAL is counted in whole records.
 
+pub mod actions;
 mod copied_monitor;
 pub mod copied_node;
 pub mod disturb;
@@ -20,6 +21,7 @@ pub mod random;
 pub mod search;
 mod shared_part;
 pub mod sites;
+pub mod tasks;
 pub mod upgrade;
 pub mod walk;
 pub mod world;

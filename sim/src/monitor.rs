@@ -301,9 +301,14 @@ fn is_rejected(group: &GroupSnapshot<'_>, id: NodeId, report: &NodeReport) -> bo
 /// The data loss that an election recorded.
 fn loss(before: &GroupRecord, decision: &GroupDecision) -> Option<AcceptedLoss> {
     let event = decision.events.iter().find(|event| event.rule == "elected")?;
-    event.evidence.get("given_up").filter(|given_up| !given_up.is_null())?;
+    // An accepted timeline has an epoch of its own. What the other witnesses have after its fork is given up.
+    let is_on_timeline = decision.record.epoch > before.epoch.next();
+    if !is_on_timeline {
+        event.evidence.get("given_up").filter(|given_up| !given_up.is_null())?;
+    }
+    let counts = |id: &NodeId| !is_on_timeline || decision.record.primary == Some(*id);
     let named = event.evidence.get("witnesses")?.as_object()?;
-    let witnesses = before.nodes.iter().filter_map(|(id, node)| {
+    let witnesses = before.nodes.iter().filter(|(id, _)| counts(id)).filter_map(|(id, node)| {
         let position = named.get(node.name.as_str())?.clone();
         Some((*id, serde_json::from_value(position).ok()?))
     });

@@ -173,7 +173,11 @@ pub(crate) fn switch_version(
     (view.file.current, view.upgrade) = (false, fsm::node::UpgradeView::default());
 }
 
-fn bring_copy(view: &mut LocalView, persisted: &PersistedState, history: &ServerHistory) {
+pub(crate) fn bring_copy(
+    view: &mut LocalView,
+    persisted: &PersistedState,
+    history: &ServerHistory,
+) {
     let assignment = &persisted.assignment;
     let upgraded = if assignment.versions.former_systems.is_empty() {
         None

@@ -135,8 +135,10 @@ impl SimWorld {
 pub fn check_pause(before: &GroupRecord, decision: &GroupDecision) -> Result<(), String> {
     let leaves =
         before.phase == GroupPhase::Serving && decision.record.phase != GroupPhase::Serving;
-    let asked =
-        decision.events.iter().any(|event| ["operator", "upgrade-checked"].contains(&&*event.rule));
+    let asked = decision
+        .events
+        .iter()
+        .any(|event| ["operator", "upgrade-checked", "restore-prepared"].contains(&&*event.rule));
     if before.paused.is_some() && leaves && !asked {
         let rules: Vec<_> = decision.events.iter().map(|event| event.rule.as_str()).collect();
         return Err(format!("the primary is to be replaced during a pause, by {rules:?}"));

@@ -1,5 +1,6 @@
 //! Operators' requests.
 
+use crate::actions::{self, NamedAction};
 use crate::log::RecordId;
 use crate::world::SimWorld;
 use fsm::group::record::GroupPhase;
@@ -31,6 +32,21 @@ impl SimWorld {
             }
             self.monitor.propose(*decision, now);
             self.decide();
+        }
+    }
+
+    pub(crate) fn ask_anything(&mut self, id: NodeId) {
+        let Some(timeline) = self.machines.get(id).map(|it| it.log.timeline()) else { return };
+        self.ask_one_of(id, actions::on_data(timeline));
+    }
+
+    /// One of these actions, or of those that keep all commits.
+    pub(crate) fn ask_one_of(&mut self, id: NodeId, mut all: Vec<NamedAction>) {
+        all.extend(actions::on_group());
+        all.extend(self.name_of(id).iter().flat_map(actions::on_node));
+        let all: Vec<_> = all.iter().map(|(_, action)| action).collect();
+        if let Some(action) = self.random.pick(&all) {
+            self.ask(action);
         }
     }
 

@@ -3,6 +3,7 @@
 
 mod archive;
 
+use crate::actions::{self, promote_site};
 use crate::ledger::BrokenPromise;
 use crate::log::DiskLog;
 use crate::machine::SimMachine;
@@ -25,6 +26,9 @@ use shared::lsn::Lsn;
 use shared::settings::GroupSettings;
 use shared::site::{ClaimResult, LogEnd, SiteAssignment, SiteNumber, SiteReport, SiteTerms};
 use std::collections::BTreeMap;
+
+/// The time in which each process has one turn.
+const ROUND_MS: u64 = 10;
 
 /// A rule of the sites that is switched off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,15 +102,6 @@ struct ArchiveLook {
     found: SiteTerms,
 }
 
-fn promotion(allow_data_loss: bool) -> OperatorAction {
-    OperatorAction::PromoteSite {
-        allow_data_loss,
-        fenced: false,
-        lease_ms: None,
-        new_archive: false,
-    }
-}
-
 fn key() -> SiteKey {
     SiteKey {
         site: "tokyo".to_owned(),
@@ -172,6 +167,7 @@ impl TwoSites {
     pub fn rounds(&mut self, count: usize) {
         for _ in 0..count {
             let first = usize::from(self.random.one_in(2));
+            self.archive.now += ROUND_MS;
             for site in [first, 1 - first] {
                 self.round(site);
             }
@@ -210,7 +206,9 @@ impl TwoSites {
             world.deliver();
         }
         world.monitor_turn();
-        world.pass(10);
+        world.pass(ROUND_MS);
+        let takeover = world.monitor.record.standby_cluster().and_then(|it| it.takeover);
+        self.accepts_loss |= takeover.is_some_and(|it| it.loss);
         self.violation = self.violation.take().or(world.violation());
     }
 
@@ -321,12 +319,18 @@ impl TwoSites {
         let work = assignment.and_then(|assignment| assignment.site.as_deref().cloned());
         let mut report = machine.site.clone().unwrap_or_default();
         let is_exhausted = machine.view.archive == ArchiveState::Exhausted;
+        let log = LogEnd { timeline: machine.log.timeline(), lsn: machine.log.end() };
+        let beats = world.tasks.is_some() && world.monitor.record.archiver() == Some(id);
+        let beats = beats && machine.is_ready();
         let mut turn = TurnRight::Unlimited;
         if let Some(work) = &work {
             if !self.is_cut_off(site) {
                 report.stored = self.stored(site, id, work);
                 (report.takes_over, report.is_complete) = (work.takes_over, is_exhausted);
                 report.history = self.history(site, id);
+                if beats {
+                    report.other = self.archive.exchange_beats(work, log);
+                }
             }
             let keeper = (site, id);
             if !self.claim(keeper, (&process, now), work, &mut report) {
@@ -512,9 +516,25 @@ impl TwoSites {
         }
     }
 
+    /// Keepers take backups from now on, and their beats have positions.
+    pub fn add_backups(&mut self) {
+        for world in &mut self.worlds {
+            world.tasks.get_or_insert_default();
+        }
+        self.rounds(20);
+    }
+
+    /// An operator at one of the sites requests any action that gives up no commit.
+    pub fn ask_anything(&mut self) {
+        let Some(world) = self.worlds.get_mut(usize::from(self.random.one_in(2))) else { return };
+        if let Some(id) = self.random.pick(&world.ids()) {
+            world.ask_one_of(id, actions::on_site(SYSTEM));
+        }
+    }
+
     /// Asks a site to begin its turn, without accepting any loss.
     pub fn promote(&mut self, site: usize) {
-        self.ask(site, &promotion(false));
+        self.ask(site, &promote_site(false));
     }
 
     /// Gives the first turn a lease. Requests accept longer ones only.
@@ -539,7 +559,7 @@ impl TwoSites {
     /// Asks a site to take over without a handover. Nothing is known of the other site.
     pub fn take_over(&mut self, site: usize) {
         self.accepts_loss = true;
-        self.ask(site, &promotion(true));
+        self.ask(site, &promote_site(true));
     }
 
     /// The same, with the statement that no client reaches the other site.
@@ -562,6 +582,8 @@ impl TwoSites {
         for _ in 0..40 {
             for world in &mut self.worlds {
                 world.mend();
+                world.end_maintenance();
+                world.ask(&OperatorAction::StartSite);
                 world.ids().into_iter().for_each(|id| world.restart(id));
             }
             self.rounds(100);

@@ -201,6 +201,9 @@ impl WalkPlan {
             world.hooks = self.hooks;
             world.is_streamed = self.is_streamed;
             world.archives = true;
+            if self.mix.iter().any(|(_, it)| *it == Disturbance::AnyAction) {
+                world.tasks.get_or_insert_default();
+            }
             if self.mix.iter().any(|(_, it)| *it == Disturbance::Monitors(MonitorFault::Takeover)) {
                 world.add_followers();
             }

@@ -90,6 +90,8 @@ pub struct SimWorld {
     pub is_streamed: bool,
     /// WAL archiving is configured.
     pub archives: bool,
+    /// Set if keepers take backups and restore them.
+    pub tasks: Option<crate::tasks::CompletedTasks>,
     /// The contents of the archive. They may include WAL of a primary that was already replaced, since not every
     /// archive command asks the keeper.
     pub archive: Option<DiskLog>,
@@ -142,6 +144,7 @@ impl SimWorld {
             hooks: false,
             is_streamed: false,
             archives: false,
+            tasks: None,
             archive: None,
             clock: HostClock::default(),
             frozen_since: None,

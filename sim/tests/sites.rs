@@ -40,6 +40,21 @@ fn whatever_fails_no_commit_is_lost_by_a_change_of_the_site() {
     assert!(changes > walks, "{changes} changes");
 }
 
+#[test]
+fn no_action_at_either_site_loses_a_commit_or_stops_both() {
+    for seed in crate::walks::seeds(WALKS) {
+        let mut sites = TwoSites::new(seed, 2 + seed % 2, SiteMutation::None).unwrap();
+        sites.add_backups();
+        for _ in 0..STEPS / 10 {
+            sites.ask_anything();
+            sites.walk(5);
+        }
+        let converges = sites.converges();
+        assert_eq!(sites.violation, None, "seed {seed}: {:#?}", sites.trace());
+        assert!(converges, "seed {seed}: {:#?}", sites.worlds.each_ref().map(sim::walk::describe));
+    }
+}
+
 /// The first site ends its turn, then both are promoted at the same moment.
 fn both_promoted(seed: u64, mutation: SiteMutation) -> TwoSites {
     let mut sites = TwoSites::new(seed, 2, mutation).unwrap();

@@ -4,7 +4,8 @@
 use shared::settings::{FormationKey, GroupSettings};
 use sim::WalkPlan;
 use sim::disturb::{
-    CASCADES, LASTING, LOST_RECORDS, MONITORS, PROMOTIONS, REPLACEMENTS, SLOW_STORE, UPGRADES,
+    CASCADES, LASTING, LOST_RECORDS, MONITORS, OPERATIONS, PROMOTIONS, REPLACEMENTS, SLOW_STORE,
+    UPGRADES,
 };
 
 /// The range of seeds, with the default number of walks.
@@ -149,6 +150,13 @@ fn timeline_numbers_are_consecutive() {
         walk(&WalkPlan { is_streamed: true, mix: PROMOTIONS, ..short(nodes) }, 400);
     }
     walk(&WalkPlan { is_streamed: true, mix: PROMOTIONS, ..cascading(4) }, 200);
+}
+
+#[test]
+fn each_action_beside_each_other() {
+    for nodes in [3, 4] {
+        walk(&WalkPlan { mix: OPERATIONS, actions: 2500, ..short(nodes) }, 400);
+    }
 }
 
 /// A node moves to a standby only after that has been streaming for a while.

@@ -283,8 +283,23 @@ pub const LASTING: DisturbanceMix = &[
     (4, Disturbance::Recover),
 ];
 
+/// Operations meet each other, and their nodes fail.
+pub const OPERATIONS: DisturbanceMix = &[
+    (40, Disturbance::AnyAction),
+    (1, Disturbance::Drop),
+    (1, Disturbance::DropByForce),
+    (1, Disturbance::PromoteByHand),
+    (1, Disturbance::CrashPostgres),
+    (1, Disturbance::CrashKeeper),
+    (2, Disturbance::CrashHost),
+    (1, Disturbance::KillMonitor),
+    (1, Disturbance::Cut),
+    (6, Disturbance::Recover),
+];
+
 /// The names of the mixes.
-pub const MIXES: [(&str, DisturbanceMix); 13] = [
+pub const MIXES: [(&str, DisturbanceMix); 14] = [
+    ("operations", OPERATIONS),
     ("lasting", LASTING),
     ("upgrades", UPGRADES),
     ("replacements", REPLACEMENTS),

@@ -58,6 +58,7 @@ impl SimWorld {
         keeper.calls.push((keeper.seq, now));
         report.seq = keeper.seq;
         self.observe_service(id, &mut report);
+        self.report_tasks(id, &mut report);
         self.messages.push(WorldMessage::Report(id, Box::new(report)));
     }
 

@@ -52,8 +52,8 @@ impl SimWorld {
                 self.change_sync(id, step);
             }
             PlanStep::Set(_) => self.change_sync(id, step),
+            PlanStep::InstallRestored => self.install_restored(id),
             PlanStep::Initialise
-            | PlanStep::InstallRestored
             | PlanStep::Adopt
             | PlanStep::Configure(_)
             | PlanStep::StartStandby
@@ -224,7 +224,7 @@ pub fn apply(
             view.due = view.due.filter(|due| *due != PendingCommand::Copy);
             view.broken = false;
         }
-        // A simulated keeper has no copy. The result of one is modelled as a promotion by hand.
+        // The copy is in the world, see `crate::tasks`.
         PlanStep::InstallRestored => view.due = None,
         PlanStep::Promote { timeline } => promote(view, *timeline),
         PlanStep::ConfirmPromotion => {

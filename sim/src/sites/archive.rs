@@ -3,7 +3,9 @@
 use crate::log::DiskLog;
 use crate::machine::SimMachine;
 use shared::ids::SiteTerm;
-use shared::site::{DeclaredTerm, SiteNumber, SiteTerms};
+use shared::site::{
+    DeclaredTerm, LogEnd, OtherSite, SiteAssignment, SiteBeat, SiteNumber, SiteTerms,
+};
 use std::collections::BTreeMap;
 
 /// The declarations, the beats, and the newest log of each timeline.
@@ -14,6 +16,9 @@ pub(super) struct SharedArchive {
     /// Stored later than the keeper expects: the call has failed, and the file arrives.
     pub(super) late: Vec<(SiteNumber, DeclaredTerm)>,
     pub(super) logs: Vec<DiskLog>,
+    pub(super) now: u64,
+    /// The last beat of each site with a position, and its time.
+    positions: BTreeMap<SiteNumber, (SiteBeat, u64)>,
 }
 
 impl SharedArchive {
@@ -30,6 +35,28 @@ impl SharedArchive {
     pub(super) fn is_shared(&self, known: &SiteTerms) -> bool {
         !self.beats.is_empty()
             || known.newest_file().is_none_or(|file| self.terms.contains_key(&file))
+    }
+
+    /// Stores the beat of a site, and returns that of the other one.
+    pub(super) fn exchange_beats(
+        &mut self,
+        site: &SiteAssignment,
+        log: LogEnd,
+    ) -> Option<OtherSite> {
+        let beat = SiteBeat {
+            site: site.name.clone(),
+            at: shared::Timestamp::default(),
+            log: Some(log),
+            archived: None,
+            hosts: Vec::new(),
+            terms: None,
+            is_first: false,
+            restores: Vec::new(),
+            unable: None,
+        };
+        self.positions.insert(site.number, (beat, self.now));
+        let (beat, at) = self.positions.get(&site.number.other())?.clone();
+        Some(OtherSite { beat, unchanged_ms: self.now - at })
     }
 
     pub(super) fn store(&mut self, site: SiteNumber, declared: DeclaredTerm) {
