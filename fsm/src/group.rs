@@ -27,6 +27,7 @@ pub mod snapshot;
 pub(crate) mod stuck;
 pub mod sync;
 pub mod timings;
+pub(crate) mod transitions;
 mod upgrade;
 pub mod view;
 mod zones;

@@ -5,15 +5,16 @@
 //! simulator runs the same functions as the services. The rules are those of `docs/internals/safety.md`.
 //!
 //! The monitor's modules are in layers, and each uses only the earlier ones: [`group`] (the state of a group and what
-//! follows from it), [`recovery`] (rebuilding a lost record), [`rules`] (the state machine), [`explain`]
-//! (explanations for operators), [`requests`] (operators' requests), [`advice`] (both, as operators read them),
-//! [`whatif`] (predictions).
+//! follows from it), [`recovery`] (rebuilding a lost record), [`explain`] (explanations for operators), [`operations`]
+//! (work that takes time), [`rules`] (the state machine), [`requests`] (operators' requests), [`advice`] (explanations
+//! and refusals, as operators read them), [`whatif`] (predictions).
 
 pub mod advice;
 pub mod backups;
 pub mod explain;
 pub mod group;
 pub mod node;
+pub mod operations;
 pub mod pgsettings;
 pub mod recovery;
 pub mod requests;

@@ -7,15 +7,15 @@ mod cascading;
 mod forgetting;
 mod in_force;
 mod leases;
-pub(crate) mod operations;
+mod operations;
 mod other_monitor;
-pub(crate) mod primary_change;
+mod primary_change;
 mod quarantine;
 mod restore;
 mod serving;
 mod sites;
 mod standby_cluster;
-pub(crate) mod upgrade;
+mod upgrade;
 mod upkeep;
 
 use crate::group::GroupSnapshot;
@@ -29,7 +29,7 @@ use RulePhases::{Always, Any, In, Quarantine};
 use serde::Serialize;
 use shared::event::EventKind;
 use shared::ids::NodeId;
-use shared::report::{NodePort, NodeReport};
+use shared::report::NodePort;
 use std::cell::OnceCell;
 
 /// One rule of the group state machine.
@@ -118,17 +118,6 @@ impl<'a> RuleContext<'a> {
         Self { group, tie_break, rule: "", withheld: false, choice: OnceCell::new() }
     }
 
-    /// The primary and its report, if the report is at most two intervals old and of the record's epoch.
-    pub(crate) fn fresh_primary(&self) -> Option<(NodeId, &'a NodeReport)> {
-        let group = &self.group;
-        let id = group.record.primary?;
-        let evidence = group.view.nodes.get(&id)?;
-        let report = evidence.report.as_ref()?;
-        let is_present = report.accepted.is_some_and(|it| it.epoch == group.record.epoch);
-        let age_ms = group.now.mono.since(evidence.reported_at);
-        (is_present && age_ms <= group.timers.fresh_report_ms()).then_some((id, report))
-    }
-
     /// The current election and its result, once nodes are being sealed. Three rules need it, so it is computed once.
     pub(crate) fn choice(&self) -> Option<&(ElectionState, ElectionChoice)> {
         let choice = self.choice.get_or_init(|| {
@@ -148,14 +137,8 @@ impl<'a> RuleContext<'a> {
     fn cannot_fetch(&self, candidate: NodeId, source: NodeId) -> bool {
         let group = &self.group;
         let is_cut = group.connects(candidate, source, NodePort::Postgres) == Some(false)
-            && self.phase_ms() >= group.timers.node_timeout_ms;
+            && group.phase_ms() >= group.timers.node_timeout_ms;
         is_cut || group.report(candidate).is_some_and(|report| report.failed.is_some())
-    }
-
-    /// How long the group has been in its phase, as far as this monitor has observed it.
-    pub(crate) fn phase_ms(&self) -> u64 {
-        let view = self.group.view;
-        self.group.now.mono.since(view.phase_since.max(view.watching_since))
     }
 
     pub(crate) fn note(&self, kind: EventKind, reason: impl Into<String>) -> EventNote {

@@ -21,6 +21,7 @@ mod extremes;
 mod foreign_timelines;
 mod group;
 mod joins;
+mod operations;
 mod other_monitor;
 mod pairs;
 mod pgsettings;

@@ -138,7 +138,8 @@ pub fn action(world: &SimWorld, name: &str) -> OperatorAction {
     all_actions(world).into_iter().find(|it| it.0 == name).unwrap().1
 }
 
-fn after(name: &str) -> SimWorld {
+/// The same group some seconds after this action.
+pub fn after(name: &str) -> SimWorld {
     let mut world = with_backups();
     world.ask(&action(&world, name));
     run_for(&mut world, 3);

@@ -352,7 +352,7 @@ fn warnings(group: &GroupSnapshot<'_>) -> Vec<String> {
             pause.since.format("%Y-%m-%d %H:%M:%SZ")
         ));
     }
-    warnings.extend(crate::rules::upgrade::kept_advice(record));
+    warnings.extend(super::upgrade::kept_advice(record));
     warnings.extend(record.zone_warnings());
     warnings.extend(super::backups::warnings(group));
     if record.site.as_ref().is_some_and(|site| site.is_shut_down) {

@@ -1,9 +1,9 @@
 //! An upgrade in `status` and `explain`.
 
 use super::blocker;
+use crate::group::GroupRecord;
 use crate::group::GroupSnapshot;
 use crate::group::eligibility::NodeJob;
-use crate::rules::upgrade::kept_advice;
 use shared::api::{Blocker, UpgradeStatus};
 use shared::ids::NodeId;
 use shared::report::NodeReport;
@@ -109,4 +109,19 @@ pub(super) fn way_back(group: &GroupSnapshot<'_>) -> Option<Blocker> {
 pub(super) fn installed(report: &NodeReport) -> Option<String> {
     let installed = report.upgrade.as_ref()?.installed.as_ref()?;
     is_other_release(report.postgres.version.as_ref()?, installed).then(|| installed.clone())
+}
+
+/// What an operator can do with the kept node.
+pub(crate) fn kept_advice(record: &GroupRecord) -> Option<String> {
+    let upgrade = record.versions.at(UpgradeStage::Decided)?;
+    let rollback = if record.has_elected_since_upgrade() {
+        "`pgtandem upgrade rollback --allow-data-loss`"
+    } else {
+        "`pgtandem upgrade rollback`"
+    };
+    Some(format!(
+        "{} is kept on PostgreSQL {}, and has no later commit: `pgtandem upgrade finish` upgrades it; {rollback} returns to it",
+        record.name_of(upgrade.kept?),
+        upgrade.from
+    ))
 }

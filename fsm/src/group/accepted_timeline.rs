@@ -44,6 +44,11 @@ impl<'a> GroupSnapshot<'a> {
         living.filter_map(|id| self.diverged_timeline(id)).collect()
     }
 
+    /// Whether the node on the timeline of this election may still win it.
+    pub(crate) fn can_elect_timeline(&self, election: &ElectionState) -> bool {
+        choose(self, election, &BTreeMap::new()).is_some()
+    }
+
     fn diverged_timeline(&self, node: NodeId) -> Option<DivergedTimeline<'a>> {
         let report = self.report(node).filter(|report| self.is_of_group(report))?;
         let log = report.diverged.as_ref()?;

@@ -49,6 +49,22 @@ impl<'a> GroupSnapshot<'a> {
         self.report(self.record.primary?)
     }
 
+    /// The primary and its report, if the report is at most two intervals old and of the record's epoch.
+    pub(crate) fn fresh_primary(&self) -> Option<(NodeId, &'a NodeReport)> {
+        let id = self.record.primary?;
+        let evidence = self.view.nodes.get(&id)?;
+        let report = evidence.report.as_ref()?;
+        let is_present = report.accepted.is_some_and(|it| it.epoch == self.record.epoch);
+        let age_ms = self.now.mono.since(evidence.reported_at);
+        (is_present && age_ms <= self.timers.fresh_report_ms()).then_some((id, report))
+    }
+
+    /// How long the group has been in its phase, as far as this monitor has observed it.
+    pub(crate) fn phase_ms(&self) -> u64 {
+        let view = self.view;
+        self.now.mono.since(view.phase_since.max(view.watching_since))
+    }
+
     /// How long a node has to replay before it can take writes or stream; 0 for the usual lag of a standby.
     pub(crate) fn replay_ms(&self, id: NodeId) -> u64 {
         self.report(id).map_or(0, NodeReport::replay_ms)

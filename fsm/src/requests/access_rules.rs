@@ -1,7 +1,7 @@
 //! Changes of the access rules for all nodes. They share the revision of the PostgreSQL settings.
 
-use super::{RequestContext, RequestReply};
 use crate::group::record::{EventNote, PendingApplication};
+use crate::operations::context::{RequestContext, RequestReply};
 use crate::pgsettings::access_rules::{MOST_RULES, application_rules, check_rule, rules_of};
 use serde_json::json;
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
@@ -56,7 +56,7 @@ impl RequestContext<'_> {
             return Err(bad("the verifier is not one of SCRAM-SHA-256".to_owned()));
         }
         self.has_primary()?;
-        let primary = record.primary.ok_or_else(super::no_primary_yet)?;
+        let primary = record.primary.ok_or_else(crate::operations::context::no_primary_yet)?;
         let has_tls = self.group.node(primary).is_some_and(|node| node.certified.postgres);
         // The default would widen the access that an existing role has.
         let has_rules = login.must_exist || !rules_of(&record.postgres.hba, &login.user).is_empty();

@@ -1,7 +1,7 @@
 //! Changes of PostgreSQL settings. Either all changes of a request are applied, or none.
 
-use super::{RequestContext, RequestReply};
 use crate::group::record::{EventNote, NodeRecord};
+use crate::operations::context::{RequestContext, RequestReply};
 use crate::pgsettings::{SettingRefusal, check, check_name};
 use serde_json::json;
 use shared::api::{ApiError, ErrorReason, OperationOutcome};

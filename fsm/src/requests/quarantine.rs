@@ -1,8 +1,8 @@
 //! The only request possible in quarantine: to continue without a member that is permanently lost, or that
 //! contradicts the others.
 
-use super::{RequestContext, RequestReply, unknown_node};
 use crate::group::record::EventNote;
+use crate::operations::context::{RequestContext, RequestReply, unknown_node};
 use crate::recovery::given_up_with;
 use shared::api::{ApiError, ErrorReason, OperatorAction};
 use shared::event::EventKind;

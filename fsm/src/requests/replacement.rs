@@ -6,8 +6,8 @@
 use crate::group::eligibility::has_data;
 use crate::group::join::{self, AcceptedJoin};
 use crate::group::record::EventNote;
+use crate::group::transitions::without_node;
 use crate::group::{GroupRecord, GroupSnapshot, NodeRecord};
-use crate::rules::operations::without_node;
 use shared::api::{ApiError, ErrorReason, JoinRequest};
 use shared::event::EventKind;
 use shared::ids::NodeId;
@@ -98,7 +98,7 @@ fn with_settings(
         let zone = node.preferences.zone.take();
         node.preferences = former.preferences.clone();
         node.preferences.zone = zone.or(node.preferences.zone.take());
-        node.maintenance = former.maintenance;
+        node.maintenance = former.maintenance && !before.versions.keeps(old);
         node.cascade.replicate_from = former.cascade.replicate_from;
     }
     for node in next.nodes.values_mut().filter(|it| it.cascade.replicate_from == Some(old)) {

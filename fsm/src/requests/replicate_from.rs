@@ -1,7 +1,7 @@
 //! `replicate-from`: the standby from which a node should stream.
 
-use super::{RequestContext, unknown_node};
 use crate::group::record::NodeRecord;
+use crate::operations::context::{RequestContext, unknown_node};
 use shared::api::{ApiError, ErrorReason};
 use shared::ids::{NodeId, NodeName};
 

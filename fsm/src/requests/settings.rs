@@ -1,8 +1,8 @@
 //! Settings of nodes and formations. All changes of a request are parsed and checked before any is stored.
 
-use super::{RequestContext, RequestReply};
 use crate::group::join::{check_zone, rest_at};
 use crate::group::record::{EventNote, GroupRecord, NodeRecord};
+use crate::operations::context::{RequestContext, RequestReply};
 use shared::api::{ApiError, ErrorReason};
 use shared::event::EventKind;
 use shared::host::HostAddress;

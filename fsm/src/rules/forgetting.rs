@@ -1,8 +1,8 @@
 //! Dead members that leave without an operator (docs/internals/safety.md, rule 25).
 
-use super::operations::without_node;
 use super::{RuleChange, RuleContext};
 use crate::group::GroupSnapshot;
+use crate::group::transitions::without_node;
 use shared::event::EventKind;
 use shared::ids::NodeId;
 use shared::span::format_ms;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 /// assigned the spec after it, whose confirmation drops it again.
 pub(super) fn sync_overridden(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
-    let (primary, report) = context.fresh_primary()?;
+    let (primary, report) = context.group.fresh_primary()?;
     let is_alone = |spec: &SyncSpec| spec.epoch == record.epoch && spec.is_asynchronous();
     if !report.sync_overridden || record.specs.iter().any(is_alone) {
         return None;

@@ -11,6 +11,7 @@ use crate::group::record::{
     ElectionStage, ElectionState, EventNote, GroupPhase, GroupRecord, OperationKind,
 };
 use crate::group::sync::strictest;
+use crate::group::transitions::begin;
 use serde_json::json;
 use shared::api::OperationOutcome;
 use shared::event::EventKind;
@@ -27,27 +28,6 @@ type Witnesses = BTreeMap<NodeId, LogPosition>;
 
 /// Why the drop of a node was cancelled.
 const NEEDED: &str = "no other node can be the primary";
-
-/// Begins an election. The ticket is raised first (rule 2), so that a seal counts only in this election.
-pub(crate) fn begin(record: &GroupRecord, election: ElectionState) -> GroupRecord {
-    let mut next = record.clone();
-    next.ticket = next.ticket.next();
-    next.phase = GroupPhase::Electing(election);
-    next
-}
-
-/// Begins an election in which the primary is drained and stopped first.
-pub(crate) fn begin_draining(
-    record: &GroupRecord,
-    cause: &str,
-    preferred: Option<NodeId>,
-) -> GroupRecord {
-    let election = ElectionState::because(cause);
-    begin(
-        record,
-        ElectionState { preferred, planned: true, stage: ElectionStage::Draining, ..election },
-    )
-}
 
 pub(super) fn drained(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
@@ -83,13 +63,13 @@ pub(super) fn drain_given_up(context: &RuleContext<'_>) -> Option<RuleChange> {
         }
         NodeHealth::Good
             if is_failover
-                && context.phase_ms() >= group.timers.node_timeout_ms
+                && context.group.phase_ms() >= group.timers.node_timeout_ms
                 && group.prompt_successors().is_some() =>
         {
             format!("{name} has not stopped within node-timeout, and a failover waits no longer")
         }
         NodeHealth::Good | NodeHealth::Unknown | NodeHealth::Suspect => {
-            if context.phase_ms().min(drain_stalled_ms(group, primary)) < timeout_ms {
+            if context.group.phase_ms().min(drain_stalled_ms(group, primary)) < timeout_ms {
                 return None;
             }
             format!("{name} has not stopped within the drain timeout of {}", format_ms(timeout_ms))

@@ -1,19 +1,21 @@
 //! A restore sets the group back (docs/internals/safety.md, "Restores"). Its copy is on a timeline of its own, which an
 //! election accepts like that of a promotion by hand.
 
-use super::primary_change::begin;
 use super::{RuleChange, RuleContext};
 use crate::group::GroupSnapshot;
 use crate::group::record::{
-    ElectionKind, ElectionStage, ElectionState, GroupPhase, GroupRecord, LossAccepted,
-    OperationKind, OperationRecord, TaskRecord,
+    ElectionKind, ElectionStage, ElectionState, GroupRecord, LossAccepted, OperationKind,
+    TaskRecord,
 };
+use crate::group::transitions::begin;
+use crate::operations::conflicts::WantedWork;
+use crate::operations::permit::OperationPermit;
+use crate::operations::restore::restore_of;
 use serde_json::json;
 use shared::api::OperationOutcome;
-use shared::backup::{ArchiveTask, PastRestore, TaskProgress};
+use shared::backup::{PastRestore, TaskProgress};
 use shared::event::EventKind;
 use shared::ids::TimelineId;
-use shared::lsn::{LogPosition, Lsn};
 use shared::size::format_bytes;
 
 /// So many restores are kept for later ones, and for the other site.
@@ -25,17 +27,14 @@ pub(super) fn prepared(context: &RuleContext<'_>) -> Option<RuleChange> {
     let TaskProgress::Done { text, history: Some(history) } = group.progress_of(task)? else {
         return None;
     };
-    let is_free = record.phase == GroupPhase::Serving && record.operation.is_none();
-    if !is_free && !group.is_stuck() {
-        return None;
-    }
+    let permit = group.permit(WantedWork::Restore).ok()?;
     if history.timeline != onto || record.lineage.strays(history).is_none() {
         let reason = "the restored data are not of this group's history; nothing was changed";
         let mut next = record.clone();
         next.end_task(task, OperationOutcome::Failed, reason, group.now);
         return Some(RuleChange { next, notes: vec![context.note(EventKind::Backup, reason)] });
     }
-    let next = with_election(group, task, onto)?;
+    let next = with_election(group, &permit, task, onto)?;
     let (fork, left) = (*history.ancestors.last()?, record.present_timeline()?.timeline);
     let end = group.ids().filter_map(|id| group.end_of_log(id)).max().map(|end| end.lsn);
     let bytes = end.map(|end| end.bytes_since(fork.end)).unwrap_or_default();
@@ -60,6 +59,7 @@ pub(super) fn prepared(context: &RuleContext<'_>) -> Option<RuleChange> {
 /// copy cannot be used.
 fn with_election(
     group: &GroupSnapshot<'_>,
+    permit: &OperationPermit<'_>,
     task: &TaskRecord,
     onto: TimelineId,
 ) -> Option<GroupRecord> {
@@ -70,17 +70,7 @@ fn with_election(
         kind: ElectionKind::OnTimeline(onto, LossAccepted { fenced: false }),
         ..ElectionState::because(kind.name())
     };
-    let mut next = begin(record, election);
-    next.finish(OperationOutcome::Failed, "given up for restore", group.now);
-    next.operation = Some(OperationRecord {
-        id: task.id,
-        kind,
-        target: Some(task.node),
-        requested_at: task.requested_at,
-        old_primary: record.primary_name(),
-        old_epoch: record.epoch,
-        refused: None,
-    });
+    let mut next = begin(&permit.continue_task(kind, task), election);
     // An election without the copy must not use its number.
     next.highest_timeline = next.highest_timeline.max(onto);
     next.nodes.get_mut(&task.node)?.orders.restore = task.id;
@@ -92,22 +82,6 @@ fn with_election(
         archive.restores.remove(0);
     }
     Some(next)
-}
-
-/// The restore that is under way, and the timeline of its copy.
-fn restore_of(record: &GroupRecord) -> Option<(&TaskRecord, TimelineId)> {
-    record.tasks().find_map(|task| {
-        let ArchiveTask::Restore { onto, .. } = task.task else { return None };
-        Some((task, onto))
-    })
-}
-
-/// Whether the present epoch continues the copy of the restore that is under way.
-pub(super) fn has_restored(record: &GroupRecord) -> bool {
-    let epoch = restore_of(record).and_then(|(_, onto)| record.lineage.epoch_of(onto));
-    epoch.is_some_and(|epoch| {
-        record.lineage.is_prefix(LogPosition { epoch, lsn: Lsn(0) }, record.epoch)
-    })
 }
 
 /// The operator of the other site has set it back, so the nodes here give up their later WAL too.

@@ -1,12 +1,13 @@
 //! The first primary, the reasons for an election, and the sync set of a serving primary.
 
-use super::primary_change::{begin, begin_draining, without_keeper};
+use super::primary_change::without_keeper;
 use super::{RuleChange, RuleContext};
 use crate::group::GroupSnapshot;
 use crate::group::detector::NodeHealth;
 use crate::group::eligibility::{NodeJob, has_data};
 use crate::group::positions::missing_from_primary;
 use crate::group::record::{ElectionState, GroupPhase, GroupRecord};
+use crate::group::transitions::{begin, begin_draining};
 use serde_json::json;
 use shared::event::EventKind;
 use shared::history::{Lineage, LineageEntry};
@@ -211,7 +212,7 @@ pub(super) fn sync_confirmed(context: &RuleContext<'_>) -> Option<RuleChange> {
 pub(super) fn two_standbys(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;
     let record = group.record;
-    let (primary, report) = context.fresh_primary()?;
+    let (primary, report) = context.group.fresh_primary()?;
     let available = group.available_standbys();
     let listed: Vec<_> = record
         .nodes
@@ -245,7 +246,7 @@ pub(super) fn two_standbys(context: &RuleContext<'_>) -> Option<RuleChange> {
 /// primary that has already failed could leave an asynchronous spec in the record.
 pub(super) fn sync_change(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
-    let (primary, report) = context.fresh_primary()?;
+    let (primary, report) = context.group.fresh_primary()?;
     // A primary in recovery was restarted, and its state may have changed.
     let serves = report.postgres.running && report.postgres.in_recovery != Some(true);
     if report.leaving || report.failed.is_some() || !serves {

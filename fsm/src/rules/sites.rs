@@ -1,14 +1,15 @@
 //! Two sites take turns as the active one (docs/internals/safety.md, rules 22 and 23): what keepers read in the
 //! archive, and the steps of a change.
 
-use super::primary_change::{begin, draining_primary};
+use super::primary_change::draining_primary;
 use super::{RuleChange, RuleContext};
 use crate::group::GroupSnapshot;
 use crate::group::record::{
-    ElectionState, GroupPhase, GroupRecord, OperationKind, OperationRecord, SiteRecord,
-    SiteTakeover, StandbyCluster,
+    ElectionState, GroupPhase, GroupRecord, OperationKind, SiteRecord, SiteTakeover, StandbyCluster,
 };
+use crate::group::transitions::begin;
 use crate::node::sites::{has_continued, is_silent};
+use crate::operations::conflicts::WantedWork;
 use serde_json::json;
 use shared::api::OperationOutcome;
 use shared::event::EventKind;
@@ -93,8 +94,7 @@ pub(super) fn other_site_silent(context: &RuleContext<'_>) -> Option<RuleChange>
     let group = &context.group;
     let record = group.record;
     let (site, cluster) = record.site.as_ref().zip(record.standby_cluster())?;
-    let is_busy = cluster.takeover.is_some() || record.operation.is_some() || site.claim.is_some();
-    if !site.automatic || is_busy || record.paused.is_some() {
+    if !site.automatic {
         return None;
     }
     let other = site.terms.open_turn(site.number.other())?;
@@ -107,7 +107,7 @@ pub(super) fn other_site_silent(context: &RuleContext<'_>) -> Option<RuleChange>
     if !has_all || other.lease_ms.is_none() || seen.beat.is_first || !is_silent(other, seen) {
         return None;
     }
-    let next = taking_over(group, cluster, SiteTakeover { loss: true, ..SiteTakeover::default() });
+    let next = taking_over(group, WantedWork::AutomaticTakeover)?;
     let reason = format!(
         "site {} has written nothing to the archive for {}: site {} takes over",
         other.site,
@@ -124,11 +124,10 @@ pub(super) fn invited(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (site, cluster) = record.site.as_ref().zip(record.standby_cluster())?;
     let other = site.terms.of(site.number.other()).filter(|other| other.invites)?;
     let is_new = other.term == site.terms.newest() && site.invited < Some(other.term);
-    let is_busy = cluster.takeover.is_some() || site.claim.is_some() || cluster.leader.is_none();
-    if !is_new || is_busy || site.read_only || site.is_shut_down {
+    if !is_new || cluster.leader.is_none() || site.read_only {
         return None;
     }
-    let mut next = taking_over(&context.group, cluster, SiteTakeover::default());
+    let mut next = taking_over(&context.group, WantedWork::Takeover)?;
     next.site.as_mut()?.invited = Some(other.term);
     let reason =
         format!("the operator of site {} asked site {} to take over", other.site, site.name);
@@ -139,45 +138,26 @@ pub(super) fn invited(context: &RuleContext<'_>) -> Option<RuleChange> {
 pub(super) fn taken_back(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (group, record) = (&context.group, context.group.record);
     record.operation.as_ref().filter(|operation| operation.kind == OperationKind::SwitchSite)?;
-    let (site, cluster) = record.site.as_ref().zip(record.standby_cluster())?;
-    if site.claim.is_some() || site.terms.open_turn(site.number.other()).is_some() {
+    let site = record.site.as_ref()?;
+    if site.terms.open_turn(site.number.other()).is_some() {
         return None;
     }
     let reason =
         format!("site {} becomes active again, since {}", site.name, group.other_site_unable()?);
     let mut failed = record.clone();
     failed.finish(OperationOutcome::Failed, &reason, group.now);
-    let next = taking_over(
-        &GroupSnapshot::new(&failed, group.view, group.now),
-        cluster,
-        SiteTakeover::default(),
-    );
+    let next = taking_over(&GroupSnapshot { record: &failed, ..*group }, WantedWork::Takeover)?;
     Some(RuleChange { next, notes: vec![context.note(EventKind::Site, reason)] })
 }
 
 /// The record with a takeover that no operator has requested here.
-fn taking_over(
-    group: &GroupSnapshot<'_>,
-    cluster: &StandbyCluster,
-    how: SiteTakeover,
-) -> GroupRecord {
-    let record = group.record;
-    let mut next = record.clone();
-    next.finish(OperationOutcome::Failed, "given up for site promote", group.now);
-    let operation = next.next_operation;
-    next.next_operation += 1;
-    next.operation = Some(OperationRecord {
-        id: operation,
-        kind: OperationKind::PromoteSite,
-        target: None,
-        requested_at: group.now.wall,
-        old_primary: None,
-        old_epoch: record.epoch,
-        refused: None,
-    });
-    let takeover = Some(SiteTakeover { operation, ..how });
-    next.phase = GroupPhase::Following(StandbyCluster { takeover, ..cluster.clone() });
-    next
+fn taking_over(group: &GroupSnapshot<'_>, wanted: WantedWork) -> Option<GroupRecord> {
+    group.record.standby_cluster().filter(|cluster| cluster.takeover.is_none())?;
+    let mut next = group.permit(wanted).ok()?.begin(OperationKind::PromoteSite, None);
+    let (operation, loss) = (next.operation.as_ref()?.id, wanted == WantedWork::AutomaticTakeover);
+    next.standby_cluster_mut()?.takeover =
+        Some(SiteTakeover { loss, operation, ..SiteTakeover::default() });
+    Some(next)
 }
 
 /// Without a limit, the other site may lack the commits of days.

@@ -1,11 +1,10 @@
 //! The stages of a major upgrade (docs/internals/safety.md, rule 26). Until the decision, each failure leads back to
 //! the old version.
 
-use super::operations::{OperationEnd, all_followers_stream, is_settled};
-use super::primary_change::{begin, begin_draining};
 use super::{RuleChange, RuleContext};
 use crate::group::GroupSnapshot;
-use crate::group::record::{ElectionState, GroupPhase, GroupRecord, NodeRecord, OperationRecord};
+use crate::group::record::ElectionState;
+use crate::group::transitions::{begin, begin_draining};
 use serde_json::json;
 use shared::api::OperationOutcome;
 use shared::event::EventKind;
@@ -114,7 +113,7 @@ fn why_failed(context: &RuleContext<'_>, upgrade: &MajorUpgrade) -> Option<Strin
         return Some(failures(group).unwrap_or_else(dead));
     }
     let limit_ms = upgrade.options.max_outage_ms;
-    let is_late = !election.drains() && context.phase_ms() > limit_ms;
+    let is_late = !election.drains() && context.group.phase_ms() > limit_ms;
     (is_late && !group.has_enough_for(upgrade, &BTreeSet::new()))
         .then(|| format!("the upgrade has not ended within --max-outage {}", format_ms(limit_ms)))
 }
@@ -199,7 +198,7 @@ pub(super) fn decided(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (group, record) = (&context.group, context.group.record);
     let upgrade = record.versions.at(UpgradeStage::Assembling)?;
     // A node that is late assembles its data afterwards.
-    let has_waited = context.phase_ms() > upgrade.options.max_outage_ms / 2;
+    let has_waited = context.group.phase_ms() > upgrade.options.max_outage_ms / 2;
     let is_complete = has_waited || group.awaited_for(upgrade).is_empty();
     if !is_complete || !group.has_enough_for(upgrade, &BTreeSet::new()) {
         return None;
@@ -266,86 +265,4 @@ pub(super) fn awaits_cascades(group: &GroupSnapshot<'_>, end: Lsn) -> bool {
         cascades && !group.is_dead(id) && group.end_of_log(id).is_some_and(|own| own.lsn < end)
     };
     group.record.versions.in_outage().is_some() && group.ids().any(lacks_end)
-}
-
-/// An upgrade is complete like a switchover.
-pub(super) fn end_of_upgrade(context: &RuleContext<'_>) -> Option<OperationEnd> {
-    let (group, record) = (&context.group, context.group.record);
-    let upgrade = record.versions.at(UpgradeStage::Decided)?;
-    let is_late =
-        record.phase == GroupPhase::Serving && context.phase_ms() >= group.timers.stall_timeout_ms;
-    let rest = match (is_settled(context), all_followers_stream(group)) {
-        (true, true) => "",
-        (true, false) if is_late => "; not all standbys follow it yet",
-        (false, _) if is_late => "; writes wait for its standbys",
-        (true | false, _) => return None,
-    };
-    let kept = kept_advice(record).map(|advice| format!(". {advice}")).unwrap_or_default();
-    let text = format!(
-        "{} is the primary, with PostgreSQL {}{rest}{kept}",
-        record.primary_name()?,
-        upgrade.options.to
-    );
-    Some((OperationOutcome::Done, text))
-}
-
-/// What an operator can do with the kept node.
-pub(crate) fn kept_advice(record: &GroupRecord) -> Option<String> {
-    let upgrade = record.versions.at(UpgradeStage::Decided)?;
-    let rollback = if record.has_elected_since_upgrade() {
-        "`pgtandem upgrade rollback --allow-data-loss`"
-    } else {
-        "`pgtandem upgrade rollback`"
-    };
-    Some(format!(
-        "{} is kept on PostgreSQL {}, and has no later commit: `pgtandem upgrade finish` upgrades it; {rollback} returns to it",
-        record.name_of(upgrade.kept?),
-        upgrade.from
-    ))
-}
-
-pub(super) fn end_of_finish(
-    group: &GroupSnapshot<'_>,
-    operation: &OperationRecord,
-) -> Option<OperationEnd> {
-    let (id, name) = operation.target.map(|id| (id, group.record.name_of(id)))?;
-    if group.node(id).is_none() || group.is_dead(id) {
-        return Some((OperationOutcome::Failed, format!("{name} has failed or left meanwhile")));
-    }
-    let has_it = group.system_of(id) == group.record.system_identifier;
-    let is_back = has_it && (group.follows(id) || group.is_serving_primary(id));
-    is_back
-        .then(|| (OperationOutcome::Done, format!("{name} has the new version, and is in service")))
-}
-
-pub(super) fn end_of_rollback(
-    context: &RuleContext<'_>,
-    operation: &OperationRecord,
-) -> Option<OperationEnd> {
-    let (group, record) = (&context.group, context.group.record);
-    if record.epoch == operation.old_epoch || record.phase != GroupPhase::Serving {
-        return None;
-    }
-    let writes = match record.newest_spec()? {
-        _ if is_settled(context) => "",
-        spec if spec.is_asynchronous() => return None,
-        _ => ", and writes wait for the first one",
-    };
-    let (primary, major) =
-        record.primary.and_then(|id| Some((record.name_of(id), group.major_of(id)?)))?;
-    let text = format!(
-        "{primary} is the primary, with PostgreSQL {major}; the upgraded nodes get new copies{writes}"
-    );
-    Some((OperationOutcome::Done, text))
-}
-
-pub(super) fn end_of_following(group: &GroupSnapshot<'_>) -> Option<OperationEnd> {
-    let record = group.record;
-    let is_needed =
-        |id: &NodeId| !group.is_dead(*id) && group.node(*id).is_some_and(NodeRecord::is_in_service);
-    let needed: Vec<_> = group.ids().filter(is_needed).collect();
-    let has_it =
-        |id: &NodeId| group.system_of(*id) == record.system_identifier && group.follows(*id);
-    let text = format!("this site follows with PostgreSQL {}", record.versions.of_backups?);
-    (!needed.is_empty() && needed.iter().all(has_it)).then_some((OperationOutcome::Done, text))
 }

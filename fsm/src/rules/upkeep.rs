@@ -38,7 +38,7 @@ fn unseen_standby(context: &RuleContext<'_>) -> Option<NodeId> {
     let is_unseen = |id: NodeId, node: &NodeRecord| {
         node.admission < started && node.cascade.upstream.is_none() && group.report(id).is_none()
     };
-    let (primary, report) = context.fresh_primary()?;
+    let (primary, report) = context.group.fresh_primary()?;
     if !group.is_serving_primary(primary) || report.in_force.is_none() {
         return None;
     }
@@ -61,7 +61,7 @@ fn stateless_keeper(context: &RuleContext<'_>, id: NodeId) -> Option<(NodeId, St
 
 /// A node that has joined can follow once the primary's keeper has accepted an assignment that includes it.
 pub(super) fn announced(context: &RuleContext<'_>) -> Option<RuleChange> {
-    let (primary, report) = context.fresh_primary()?;
+    let (primary, report) = context.group.fresh_primary()?;
     if !context.group.is_serving_primary(primary) {
         return None;
     }
@@ -84,7 +84,7 @@ pub(super) fn announced(context: &RuleContext<'_>) -> Option<RuleChange> {
 pub(super) fn withheld_is_over(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
     record.paused.as_ref()?.withheld.as_ref()?;
-    let (id, report) = context.fresh_primary()?;
+    let (id, report) = context.group.fresh_primary()?;
     let serves = report.postgres.running && report.failed.is_none() && !report.leaving;
     // Its last report may be recent although its host has failed.
     if context.withheld || !serves || !context.group.is_reporting(id) {

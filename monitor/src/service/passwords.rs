@@ -6,6 +6,7 @@ use crate::error::store_failed;
 use crate::group::GroupHandle;
 use crate::store::StoreEntry;
 use fsm::group::{GroupRecord, GroupSnapshot};
+use fsm::operations::conflicts::WantedWork;
 use net::token::new_secret;
 use shared::api::{ApiError, ErrorReason, PasswordChange, RolePasswords, RotatePasswords};
 use shared::ids::{FormationId, NodeId, NodeName};
@@ -23,7 +24,7 @@ impl MonitorService {
         let passwords = wanted.key.as_ref().map_or_else(new_passwords, |key| key.passwords.clone());
         let checked = group.inspect(move |group| {
             check_sites(group.record, &wanted)?;
-            check_none_is_kept(group.record)?;
+            group.allows(WantedWork::Passwords)?;
             check_keepers(group)
         });
         checked.await??;
@@ -50,20 +51,6 @@ impl MonitorService {
             }
             None => Ok(()),
         }
-    }
-}
-
-/// A rollback would bring the former passwords back.
-fn check_none_is_kept(record: &GroupRecord) -> Result<(), ApiError> {
-    match record.nodes.iter().find(|(id, _)| record.versions.keeps(**id)) {
-        Some((_, node)) => {
-            let message = format!(
-                "{} is kept on the old version: run `pgtandem upgrade finish` first",
-                node.name
-            );
-            Err(ApiError::about(ErrorReason::InMaintenance, message, &[&node.name]))
-        }
-        None => Ok(()),
     }
 }
 

@@ -43,6 +43,20 @@ fn check_cascade(before: &GroupRecord, after: &GroupRecord) -> Result<(), String
     Ok(())
 }
 
+/// Checks that nothing is left of an operation that no rule would end.
+fn check_remains(record: &GroupRecord) -> Result<(), &'static str> {
+    let kept = record.versions.upgrade.as_ref().and_then(|upgrade| upgrade.kept);
+    if kept.is_some_and(|id| !record.nodes.contains_key(&id)) {
+        return Err("the kept node is no member");
+    }
+    let takeover = record.standby_cluster().and_then(|cluster| cluster.takeover);
+    let operation = record.operation.as_ref().map(|operation| operation.id);
+    if takeover.is_some_and(|it| !it.is_declared && operation != Some(it.operation)) {
+        return Err("an undeclared takeover has lost its operation");
+    }
+    Ok(())
+}
+
 /// Checks what must hold for every decision.
 pub fn check(before: &GroupRecord, decision: &GroupDecision) -> Result<(), String> {
     let after = &decision.record;
@@ -67,6 +81,7 @@ pub fn check(before: &GroupRecord, decision: &GroupDecision) -> Result<(), Strin
         return Err(format!("events {ids:?} instead of {expected:?} {}", because()));
     }
     check_pause(before, decision)?;
+    check_remains(after).map_err(|why| format!("{why} {}", because()))?;
     if rules.contains(&"replaced") && after.number_sync_standbys() < before.number_sync_standbys() {
         return Err(format!("number-sync-standbys was lowered {}", because()));
     }

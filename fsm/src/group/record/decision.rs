@@ -103,6 +103,7 @@ impl GroupRecord {
     pub(crate) fn decide(&self, mut next: Self, notes: Vec<EventNote>, now: Now) -> GroupDecision {
         next.revision = self.revision.next();
         next.keep_lease_of(self);
+        next.keep_only_a_member();
         let mut events = Vec::with_capacity(notes.len());
         for note in notes {
             let named =

@@ -23,6 +23,13 @@ impl GroupRecord {
         self.set_kept_in_service(kept, false);
     }
 
+    /// An upgrade would wait for ever for a kept node that has left. Stored records may name one.
+    pub(super) fn keep_only_a_member(&mut self) {
+        if let Some(upgrade) = &mut self.versions.upgrade {
+            upgrade.kept.take_if(|kept| !self.nodes.contains_key(kept));
+        }
+    }
+
     pub(crate) fn set_kept_in_service(&mut self, kept: Option<NodeId>, is_in_service: bool) {
         if let Some(node) = kept.and_then(|id| self.nodes.get_mut(&id)) {
             node.maintenance = !is_in_service;

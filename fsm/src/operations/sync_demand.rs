@@ -1,13 +1,13 @@
 //! Refuses requests that would leave commits without the standbys for which they wait.
 
-use super::RequestContext;
+use super::context::RequestContext;
 use crate::group::{GroupRecord, GroupSnapshot};
 use shared::api::{ApiError, ErrorReason};
 use shared::ids::{NodeId, NodeName};
 
 impl RequestContext<'_> {
     /// Refuses to make a standby unavailable for a while if `number_sync_standbys` needs it.
-    pub(super) fn keeps_enough(&self, id: NodeId, name: &NodeName) -> Result<(), ApiError> {
+    pub(crate) fn keeps_enough(&self, id: NodeId, name: &NodeName) -> Result<(), ApiError> {
         let demanded = self.group.record.number_sync_standbys();
         let eligible = self.group.record.eligible_standbys_below(self.group.record.primary);
         let left = eligible.filter(|standby| *standby != id).count();
@@ -25,12 +25,12 @@ impl RequestContext<'_> {
     }
 
     /// Whether enough standbys are available for the commits.
-    pub(super) fn has_enough(&self) -> bool {
+    pub(crate) fn has_enough(&self) -> bool {
         self.group.available_standbys().len() >= self.group.record.number_sync_standbys()
     }
 
     /// Refuses a change that would block writes: a standby in the list may have failed, or may not have a copy yet.
-    pub(super) fn keeps_writing(&self, next: &GroupRecord, way_out: &str) -> Result<(), ApiError> {
+    pub(crate) fn keeps_writing(&self, next: &GroupRecord, way_out: &str) -> Result<(), ApiError> {
         let left = GroupSnapshot { record: next, ..self.group }.available_standbys();
         let demanded = next.number_sync_standbys();
         if left.len() >= demanded || !self.has_enough() {

@@ -1,13 +1,17 @@
 //! Requests for a major upgrade, its end and its rollback.
 
-use super::{RequestContext, RequestReply, no_primary_yet};
+mod ends;
+
+pub(super) use ends::{FINISH, FOLLOWING, ROLLBACK, UPGRADE};
+
+use super::conflicts::WantedWork;
+use super::context::{RequestContext, RequestReply, no_primary_yet};
 use crate::explain::upgrade::unfinished;
 use crate::group::record::{
     ElectionKind, ElectionState, EventNote, GroupPhase, LossAccepted, OperationKind, StandbyCluster,
 };
-use crate::rules::primary_change::begin;
+use crate::group::transitions::begin;
 use shared::api::{ApiError, ErrorReason};
-use shared::backup::ArchiveTask;
 use shared::event::EventKind;
 use shared::ids::{NodeId, NodeName, SystemIdentifier, TimelineId};
 use shared::upgrade::{MajorUpgrade, UpgradeOptions, UpgradeStage};
@@ -19,14 +23,14 @@ fn refused(message: impl Into<String>) -> ApiError {
 }
 
 impl RequestContext<'_> {
-    pub(super) fn upgrade(
+    pub(crate) fn upgrade(
         &self,
         options: UpgradeOptions,
         keep: Option<&str>,
     ) -> Result<RequestReply, ApiError> {
         let (group, record) = (&self.group, self.group.record);
         self.check_site(options.to)?;
-        self.free()?;
+        let permit = self.group.permit(WantedWork::Upgrade)?;
         self.has_primary()?;
         let (source, old_system) =
             record.primary.zip(record.system_identifier).ok_or_else(no_primary_yet)?;
@@ -36,12 +40,6 @@ impl RequestContext<'_> {
         }
         if let Some(why) = unfinished(group).or_else(|| group.upgrade_obstacle()) {
             return Err(refused(why));
-        }
-        if record.tasks().any(|it| matches!(it.task, ArchiveTask::Restore { .. })) {
-            return Err(ApiError::new(
-                ErrorReason::Busy,
-                "a restore is in progress; wait until it ends",
-            ));
         }
         let Some(from) = from.filter(|from| *from < options.to) else {
             let from = from.unwrap_or_default();
@@ -53,13 +51,12 @@ impl RequestContext<'_> {
         // The number before it stays without a history file, so a restore of the old version ends there.
         let free = TimelineId(record.highest_timeline.0.saturating_add(2));
         let timeline = record.site.as_ref().map_or(free, |site| site.own_timeline(free));
-        let mut next = record.clone();
-        next.finish(shared::api::OperationOutcome::Failed, "given up for upgrade", group.now);
+        let mut next = permit.begin(OperationKind::Upgrade, None);
         if !options.dry_run {
             next.highest_timeline = timeline;
         }
         next.versions.upgrade = Some(Box::new(MajorUpgrade {
-            id: next.next_operation,
+            id: record.next_operation,
             from,
             options,
             old_system,
@@ -72,12 +69,7 @@ impl RequestContext<'_> {
         }));
         let reason =
             format!("all nodes rehearse the upgrade from PostgreSQL {from} to {}", options.to);
-        Ok(self.accepted(
-            next,
-            OperationKind::Upgrade,
-            None,
-            EventNote::new(EventKind::Upgrade, "operator", reason),
-        ))
+        Ok(permit.reply(next, EventNote::new(EventKind::Upgrade, "operator", reason)))
     }
 
     fn check_site(&self, to: u32) -> Result<(), ApiError> {
@@ -148,13 +140,13 @@ impl RequestContext<'_> {
         }
     }
 
-    pub(super) fn finish_upgrade(&self) -> Result<RequestReply, ApiError> {
+    pub(crate) fn finish_upgrade(&self) -> Result<RequestReply, ApiError> {
         let record = self.group.record;
         let upgrade = record.versions.upgrade.as_ref();
         let Some((kept, to)) = upgrade.and_then(|it| Some((it.kept?, it.options.to))) else {
             return Ok(self.already("no node is kept on an old version"));
         };
-        self.free()?;
+        let permit = self.group.permit(WantedWork::NodeChange)?;
         self.has_primary()?;
         let name = record.name_of(kept);
         if !self.group.is_reporting(kept) {
@@ -164,7 +156,7 @@ impl RequestContext<'_> {
             return Err(ApiError::new(ErrorReason::NotReporting, message));
         }
         self.have_programs([kept], to)?;
-        let mut next = record.clone();
+        let mut next = permit.begin(OperationKind::FinishUpgrade, Some(kept));
         next.set_kept_in_service(Some(kept), true);
         if let Some(upgrade) = &mut next.versions.upgrade {
             upgrade.kept = None;
@@ -174,7 +166,7 @@ impl RequestContext<'_> {
             "operator",
             format!("{name} gets the new version; no rollback is possible afterwards"),
         );
-        Ok(self.accepted(next, OperationKind::FinishUpgrade, Some(kept), note.about(kept)))
+        Ok(permit.reply(next, note.about(kept)))
     }
 
     fn lacks_programs(&self, id: NodeId, major: u32) -> bool {
@@ -200,22 +192,17 @@ impl RequestContext<'_> {
     }
 
     /// The primary is not drained: its commits are given up anyway.
-    pub(super) fn roll_back_upgrade(
+    pub(crate) fn roll_back_upgrade(
         &self,
         allow_data_loss: bool,
     ) -> Result<RequestReply, ApiError> {
         let (group, record) = (&self.group, self.group.record);
+        let permit = self.group.permit(WantedWork::Rollback)?;
         let Some(upgrade) = record.versions.at(UpgradeStage::Decided) else {
-            self.free()?;
             return Err(refused(
                 "no node has an old version, so only a backup leads back: see docs/guides/major-upgrade.md",
             ));
         };
-        if record.operation.as_ref().is_none_or(|operation| operation.id != upgrade.id)
-            && !group.is_stuck()
-        {
-            self.free()?;
-        }
         self.has_turn_without_lease()?;
         let Some(id) = group.way_back(upgrade) else {
             let kept =
@@ -241,12 +228,7 @@ impl RequestContext<'_> {
             kind: loss,
             ..ElectionState::because(kind.name())
         };
-        let mut next = begin(record, election);
-        next.finish(
-            shared::api::OperationOutcome::Failed,
-            "given up for upgrade rollback",
-            group.now,
-        );
+        let mut next = begin(&permit.begin(kind, Some(id)), election);
         next.change_system(upgrade.old_system);
         next.set_kept_in_service(upgrade.kept, true);
         let standbys =
@@ -260,11 +242,11 @@ impl RequestContext<'_> {
         let reason =
             format!("the operator asked for a rollback to PostgreSQL {} on {name}", upgrade.from);
         let note = self.phase_note(&next, reason).about(id);
-        Ok(self.accepted(next, kind, Some(id), note))
+        Ok(permit.reply(next, note))
     }
 
     /// The first timeline in the backup gets the next epoch, as after a takeover by the other site.
-    pub(super) fn follow_upgrade(
+    pub(crate) fn follow_upgrade(
         &self,
         to: u32,
         site: &str,
@@ -299,11 +281,8 @@ impl RequestContext<'_> {
         {
             return Err(outdated());
         }
-        if record.operation.as_ref().is_none_or(|it| it.kind != OperationKind::FollowUpgrade) {
-            self.free()?;
-        }
-        self.is_started()?;
-        let mut next = record.clone();
+        let permit = self.group.permit(WantedWork::FollowUpgrade)?;
+        let mut next = permit.begin(OperationKind::FollowUpgrade, None);
         next.change_system(system);
         next.versions.of_backups = Some(to);
         next.ticket = next.ticket.next();
@@ -313,6 +292,6 @@ impl RequestContext<'_> {
         next.phase = GroupPhase::Following(StandbyCluster::of(cluster.of.clone()));
         let reason = format!("all nodes restore the newest backup of {site}, with PostgreSQL {to}");
         let note = EventNote::new(EventKind::Upgrade, "operator", reason);
-        Ok(self.accepted(next, OperationKind::FollowUpgrade, None, note))
+        Ok(permit.reply(next, note))
     }
 }

@@ -1,11 +1,16 @@
 //! Requests that begin or end the turn of a site.
 
-use super::{RequestContext, RequestReply};
+mod ends;
+
+pub(super) use ends::{SHUTDOWN, TURN_BEGIN, TURN_END};
+
+use super::conflicts::WantedWork;
+use super::context::{RequestContext, RequestReply};
 use crate::group::record::{
     ElectionStage, EventNote, GroupPhase, GroupRecord, OperationKind, SiteRecord, SiteTakeover,
     StandbyCluster,
 };
-use crate::rules::primary_change::begin_draining;
+use crate::group::transitions::begin_draining;
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
 use shared::event::EventKind;
 use shared::ids::FormationId;
@@ -16,18 +21,18 @@ const STALLED_MS: u64 = 60_000;
 
 /// The options of a request to begin a turn.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct TurnRequest {
-    pub(super) loss: bool,
-    pub(super) fenced: bool,
-    pub(super) lease_ms: Option<u64>,
-    pub(super) new_archive: bool,
+pub(crate) struct TurnRequest {
+    pub(crate) loss: bool,
+    pub(crate) fenced: bool,
+    pub(crate) lease_ms: Option<u64>,
+    pub(crate) new_archive: bool,
 }
 
 const NO_SITE: &str =
     "this group has no site yet; run `pgtandem site init NAME` at the site with the primary";
 
 impl RequestContext<'_> {
-    pub(super) fn init_site(
+    pub(crate) fn init_site(
         &self,
         name: &str,
         lease_ms: Option<u64>,
@@ -45,18 +50,18 @@ impl RequestContext<'_> {
             let message = format!("formation {} is site {} already", record.formation, site.name);
             return Err(ApiError::new(ErrorReason::Exists, message));
         }
-        self.free()?;
+        let permit = self.group.permit(WantedWork::SiteChange)?;
         self.archives()?;
         let site = SiteRecord { name: name.to_string(), ..SiteRecord::default() };
         let claim = site.next_claim(true, lease_ms);
-        let mut next = record.clone();
+        let mut next = permit.begin(OperationKind::InitSite, None);
         next.site = Some(SiteRecord { claim: Some(claim), ..site });
         let reason = format!("site {name} is to be declared active in the archive");
         let note = EventNote::new(EventKind::Site, "operator", reason);
-        Ok(self.accepted(next, OperationKind::InitSite, None, note))
+        Ok(permit.reply(next, note))
     }
 
-    pub(super) fn set_site_link(&self, hosts: &[SiteHost]) -> Result<RequestReply, ApiError> {
+    pub(crate) fn set_site_link(&self, hosts: &[SiteHost]) -> Result<RequestReply, ApiError> {
         let site = self.site()?;
         if site.link == hosts {
             return Ok(self.already("the link is the same already"));
@@ -76,7 +81,7 @@ impl RequestContext<'_> {
         Ok(self.done(next, EventNote::new(EventKind::Setting, "operator", reason)))
     }
 
-    pub(super) fn set_site_failover(&self, automatic: bool) -> Result<RequestReply, ApiError> {
+    pub(crate) fn set_site_failover(&self, automatic: bool) -> Result<RequestReply, ApiError> {
         let site = self.site_with_turns()?;
         let how = if automatic { "automatic" } else { "manual" };
         if site.automatic == automatic {
@@ -89,32 +94,26 @@ impl RequestContext<'_> {
     }
 
     /// The primary stops like before a switchover. Then it stores the rest of its log.
-    pub(super) fn demote_site(&self, kind: OperationKind) -> Result<RequestReply, ApiError> {
+    pub(crate) fn demote_site(&self, kind: OperationKind) -> Result<RequestReply, ApiError> {
         let record = self.group.record;
         let site = self.site()?;
         if record.is_following() {
             return Ok(self.already(format!("site {} is not active", site.name)));
         }
-        self.free()?;
+        let permit = self.group.permit(WantedWork::TurnEnd)?;
         self.has_primary()?;
         self.archives()?;
-        if let Some(advice) = crate::rules::upgrade::kept_advice(record) {
-            return Err(ApiError::new(
-                ErrorReason::InMaintenance,
-                format!("no rollback is possible after this turn. {advice}"),
-            ));
-        }
-        let mut next = begin_draining(record, kind.name(), None);
+        let mut next = begin_draining(&permit.begin(kind, None), kind.name(), None);
         if let GroupPhase::Electing(election) = &mut next.phase {
             election.stage = ElectionStage::EndingTurn;
         }
         let reason = format!("the operator asked site {} to end its turn", site.name);
         let note = self.phase_note(&next, reason);
-        Ok(self.accepted(next, kind, None, note))
+        Ok(permit.reply(next, note))
     }
 
     /// Writes stop until the other site has taken over, so that one must be following closely.
-    pub(super) fn switch_site(&self) -> Result<RequestReply, ApiError> {
+    pub(crate) fn switch_site(&self) -> Result<RequestReply, ApiError> {
         let (group, site) = (&self.group, self.site()?);
         let refused = |why: &str| Err(ApiError::new(ErrorReason::NoCandidate, why));
         let Some(primary) = group.record.primary else {
@@ -137,30 +136,30 @@ impl RequestContext<'_> {
         self.demote_site(OperationKind::SwitchSite)
     }
 
-    pub(super) fn shut_down_site(&self) -> Result<RequestReply, ApiError> {
+    pub(crate) fn shut_down_site(&self) -> Result<RequestReply, ApiError> {
         let (record, site) = (self.group.record, self.site()?);
         if !record.is_following() {
             let message = format!("site {} is active: end its turn first", site.name);
             return Err(ApiError::new(ErrorReason::SiteIsActive, message));
         }
-        self.free()?;
+        let permit = self.group.permit(WantedWork::SiteChange)?;
         self.needs_this_release()?;
-        let mut next = record.clone();
+        let mut next = permit.begin(OperationKind::ShutDownSite, None);
         for task in record.tasks() {
             next.end_task(task, OperationOutcome::Failed, "the site is shut down", self.group.now);
         }
         let note =
             EventNote::new(EventKind::Site, "operator", format!("site {} is shut down", site.name));
         let site = Some(SiteRecord { is_shut_down: true, ..site.clone() });
-        Ok(self.accepted(GroupRecord { site, ..next }, OperationKind::ShutDownSite, None, note))
+        Ok(permit.reply(GroupRecord { site, ..next }, note))
     }
 
-    pub(super) fn start_site(&self) -> Result<RequestReply, ApiError> {
+    pub(crate) fn start_site(&self) -> Result<RequestReply, ApiError> {
         let site = self.site()?;
         if !site.is_shut_down {
             return Ok(self.already(format!("site {} is not shut down", site.name)));
         }
-        self.free()?;
+        self.group.allows(WantedWork::SiteChange)?;
         let reason = format!(
             "site {} starts as a standby cluster; `pgtandem site promote` makes it active",
             site.name
@@ -168,14 +167,6 @@ impl RequestContext<'_> {
         let site = Some(SiteRecord { is_shut_down: false, ..site.clone() });
         let next = GroupRecord { site, ..self.group.record.clone() };
         Ok(self.done(next, EventNote::new(EventKind::Site, "operator", reason)))
-    }
-
-    pub(super) fn is_started(&self) -> Result<(), ApiError> {
-        if self.group.record.site.as_ref().is_some_and(|site| site.is_shut_down) {
-            let message = "this site is shut down: run `pgtandem site start` first";
-            return Err(ApiError::new(ErrorReason::InMaintenance, message));
-        }
-        Ok(())
     }
 
     fn needs_this_release(&self) -> Result<(), ApiError> {
@@ -187,7 +178,7 @@ impl RequestContext<'_> {
         Ok(())
     }
 
-    pub(super) fn promote_site(&self, turn: &TurnRequest) -> Result<RequestReply, ApiError> {
+    pub(crate) fn promote_site(&self, turn: &TurnRequest) -> Result<RequestReply, ApiError> {
         let TurnRequest { loss, fenced, lease_ms, new_archive } = *turn;
         check_lease(lease_ms)?;
         let record = self.group.record;
@@ -201,18 +192,14 @@ impl RequestContext<'_> {
             };
         };
         let present = cluster.takeover.unwrap_or_default();
-        let is_under_way = present.is_declared || site.claim.is_some();
         // A takeover that waits continues with what the operator accepts in addition.
         let accepts_more = new_archive && !present.new_archive
             || cluster.takeover.is_some() && loss && (!present.loss || fenced && !present.fenced);
-        if is_under_way && !accepts_more {
-            let message = format!(
-                "site {} is changing its role: wait until that ends, `pgtandem explain` says what is missing",
-                site.name
-            );
-            return Err(ApiError::new(ErrorReason::Busy, message));
-        }
-        self.is_started()?;
+        let permit = self.group.permit(if accepts_more {
+            WantedWork::ForcedTakeover
+        } else {
+            WantedWork::Takeover
+        })?;
         if cluster.leader.is_none() {
             let message = "no node replays the archive yet; see `pgtandem status`";
             return Err(ApiError::new(ErrorReason::NoCandidate, message));
@@ -221,7 +208,7 @@ impl RequestContext<'_> {
             let message = "without the archive, nothing shows what the other site has done: --new-archive needs --allow-data-loss --fenced";
             return Err(ApiError::new(ErrorReason::SiteIsActive, message));
         }
-        let mut next = record.clone();
+        let mut next = permit.begin(OperationKind::PromoteSite, None);
         if new_archive {
             next.site = Some(site.without_archive());
         }
@@ -233,24 +220,25 @@ impl RequestContext<'_> {
         let loss = if loss { ", and accepts data loss" } else { "" };
         let reason = format!("the operator asked site {} to begin its turn{loss}", site.name);
         let note = EventNote::new(EventKind::Site, "operator", reason);
-        Ok(self.accepted(next, OperationKind::PromoteSite, None, note))
+        Ok(permit.reply(next, note))
     }
 
     /// The operator states that the other site does not take over. The new turn is declared when an archive works.
     fn serve_without_archive(&self, site: &SiteRecord) -> Result<RequestReply, ApiError> {
         // It takes the place of a claim that waits for the archive.
-        if site.claim.is_none() {
-            self.free()?;
-        }
+        let wanted =
+            if site.claim.is_some() { WantedWork::ForcedTakeover } else { WantedWork::SiteChange };
+        let permit = self.group.permit(wanted)?;
         let claim = site.claim.clone().unwrap_or_else(|| site.claim_after_serving(true, Some(0)));
         let reason = format!(
             "site {} serves without a lease until term {} is declared: the operator stated that the other site is not active",
             site.name, claim.term
         );
         let site = SiteRecord { claim: Some(claim), is_undeclared: true, ..site.clone() };
-        let next = GroupRecord { site: Some(site), ..self.group.record.clone() };
+        let next =
+            GroupRecord { site: Some(site), ..permit.begin(OperationKind::PromoteSite, None) };
         let note = EventNote::new(EventKind::Site, "operator", reason);
-        Ok(self.accepted(next, OperationKind::PromoteSite, None, note))
+        Ok(permit.reply(next, note))
     }
 
     /// An active site begins a new turn if its lease is to change.
@@ -259,7 +247,7 @@ impl RequestContext<'_> {
         site: &SiteRecord,
         lease_ms: Option<u64>,
     ) -> Result<RequestReply, ApiError> {
-        self.free()?;
+        let permit = self.group.permit(WantedWork::SiteChange)?;
         let claim = site.claim_after_serving(true, lease_ms);
         let present = site.terms.of(site.number).and_then(|declared| declared.lease_ms);
         if claim.lease_ms == present {
@@ -276,9 +264,10 @@ impl RequestContext<'_> {
         }
         let reason = format!("site {} is to begin a new turn (term {})", site.name, claim.term);
         let site = SiteRecord { claim: Some(claim), ..site.clone() };
-        let next = GroupRecord { site: Some(site), ..self.group.record.clone() };
+        let next =
+            GroupRecord { site: Some(site), ..permit.begin(OperationKind::PromoteSite, None) };
         let note = EventNote::new(EventKind::Site, "operator", reason);
-        Ok(self.accepted(next, OperationKind::PromoteSite, None, note))
+        Ok(permit.reply(next, note))
     }
 
     fn site(&self) -> Result<&SiteRecord, ApiError> {

@@ -1,11 +1,14 @@
 //! `accept timeline`: the operator accepts the data of a node whose timeline was created outside pgtandem.
 
-use super::{RequestContext, RequestReply};
+use super::conflicts::WantedWork;
+use super::context::{RequestContext, RequestReply};
+use super::ends::{OperationFamily, Withdrawal};
+use super::primary;
 use crate::group::accepted_timeline::DivergedTimeline;
 use crate::group::record::{
     ElectionKind, ElectionState, EventNote, GroupPhase, GroupRecord, LossAccepted, OperationKind,
 };
-use crate::rules::primary_change::begin;
+use crate::group::transitions::begin;
 use serde_json::json;
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
 use shared::event::EventKind;
@@ -15,8 +18,10 @@ use shared::ids::TimelineId;
 /// The limit for the operator's reason, which is stored in an event.
 const LONGEST_REASON: usize = 500;
 
+pub(super) const ACCEPTANCE: OperationFamily = OperationFamily { withdraw, ..primary::CHANGE };
+
 impl RequestContext<'_> {
-    pub(super) fn accept_timeline(
+    pub(crate) fn accept_timeline(
         &self,
         timeline: TimelineId,
         why: &str,
@@ -42,12 +47,6 @@ impl RequestContext<'_> {
         }
         let all = self.group.diverged_timelines();
         let diverged = self.only_node_on(timeline, &all)?;
-        match record.phase {
-            GroupPhase::Serving | GroupPhase::Electing(_) | GroupPhase::Forwarding { .. } => {}
-            GroupPhase::Forming | GroupPhase::Following(_) | GroupPhase::Promoting => {
-                self.free()?;
-            }
-        }
         let Some(fork) = diverged.fork() else {
             return Err(ApiError::about(
                 ErrorReason::UnknownTimeline,
@@ -55,7 +54,7 @@ impl RequestContext<'_> {
                 &[],
             ));
         };
-        Ok(self.elect_on(diverged, fork, why, loss))
+        self.elect_on(diverged, fork, why, loss)
     }
 
     /// The election for this timeline is already in progress. Only the operator's statement about the old primary can
@@ -117,7 +116,8 @@ impl RequestContext<'_> {
         fork: HistorySegment,
         why: &str,
         loss: LossAccepted,
-    ) -> RequestReply {
+    ) -> Result<RequestReply, ApiError> {
+        let permit = self.group.permit(WantedWork::AcceptTimeline)?;
         let record = self.group.record;
         let (id, timeline) = (diverged.node, diverged.log.history.timeline);
         let kind = OperationKind::AcceptTimeline;
@@ -126,13 +126,10 @@ impl RequestContext<'_> {
             kind: ElectionKind::OnTimeline(timeline, loss),
             ..ElectionState::because(kind.name())
         };
-        let mut next = begin(record, election);
+        let mut next = begin(&permit.begin(kind, Some(id)), election);
         if let Some(node) = next.nodes.get_mut(&id) {
             node.maintenance = false;
         }
-        // The operation may be waiting for the primary that is given up.
-        let reason = format!("given up for timeline {timeline}, which the operator accepted");
-        next.finish(OperationOutcome::Failed, &reason, self.group.now);
         let given_up = self.group.logs_behind_fork(id, fork);
         let lost = given_up.iter().map(|log| format!("{} bytes of {}", log.bytes, log.node));
         let lost: Vec<_> = lost.collect();
@@ -155,6 +152,15 @@ impl RequestContext<'_> {
         }));
         note.timeline = Some(timeline);
         note.lsn = Some(fork.end);
-        self.accepted(next, kind, Some(id), note)
+        Ok(permit.reply(next, note))
     }
+}
+
+pub(super) fn withdraw(next: &mut GroupRecord, _: OperationKind) -> Withdrawal {
+    if next.phase == GroupPhase::Serving {
+        return Withdrawal::Election;
+    }
+    Withdrawal::TooLate(
+        "the primary has stopped; if its node cannot continue, stop that keeper, and the other nodes elect with their data",
+    )
 }
