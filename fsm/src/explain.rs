@@ -4,6 +4,7 @@ pub mod backups;
 mod blockers;
 mod checks;
 mod damage;
+pub(crate) mod kept;
 mod readiness;
 mod replay;
 mod set_back;

@@ -6,8 +6,8 @@ pub mod consent;
 pub mod continuity;
 pub mod crashes;
 pub mod delay;
+mod discard;
 pub mod health;
-mod history;
 pub mod lease;
 pub mod owner;
 pub mod pgsettings;
@@ -25,7 +25,7 @@ pub mod view;
 
 pub use plan::plan;
 pub use report::report;
-pub use step::{NextAction, NodePlan, PlanStep, STEP_TABLE, StepKind, StepRow};
+pub use step::{AwaitedEvent, NextAction, NodePlan, PlanStep, STEP_TABLE, StepKind, StepRow};
 pub use upgrade::UpgradeView;
 pub use view::{
     ArchiveState, ConfiguredUpstream, HookAnswer, LocalData, LocalView, LogEnd, ManagedFile,

@@ -547,6 +547,14 @@ pub const RULES: &[GroupRule] = &[
         fire: operations::dropped,
     },
     GroupRule {
+        name: "data-kept",
+        phase: Any,
+        effect: Records,
+        conditions: "a node may have the only copy of an acknowledged commit, or has new data or follows again",
+        next: "the same; such a node is neither replaced nor forgotten",
+        fire: forgetting::data_kept,
+    },
+    GroupRule {
         name: "forgotten",
         phase: In(&[Serving, Following]),
         effect: Decides,

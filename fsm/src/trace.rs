@@ -68,7 +68,7 @@ impl From<&NextAction> for PlannedAction {
     fn from(next: &NextAction) -> Self {
         match next {
             NextAction::Do(step) => Self::Do(step.clone()),
-            NextAction::Wait(what) => Self::Wait((*what).to_owned()),
+            NextAction::Wait(what) => Self::Wait(what.text().to_owned()),
             NextAction::Reached => Self::Reached,
         }
     }

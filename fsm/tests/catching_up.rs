@@ -2,7 +2,7 @@
 //! and a node that has not reached its minimum position is no witness (docs/internals/safety.md, rules 10 and 11).
 
 use crate::rig::{NodeRig, history_of};
-use fsm::node::view::{PersistedState, ProvenAdmission, UpstreamMissing};
+use fsm::node::view::{LogEvent, PersistedState, ProvenAdmission, UpstreamMissing};
 use fsm::node::{
     ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogEnd, NextAction, PlanStep,
     PostmasterState, ReplayStall, ServerState, plan,
@@ -86,8 +86,8 @@ fn restored(epoch: u64, end: u64) -> NodeRig {
     let mut rig = standby(epoch, end);
     (rig.view.server, rig.view.process) = (None, PostmasterState::Stopped);
     rig.view.end = LogEnd::Open;
-    rig.persisted.restored = true;
-    rig.persisted.min_position = Some(at(2, 700));
+    rig.persisted.record(LogEvent::CopyBegun { min_position: Some(at(2, 700)) });
+    rig.persisted.record(LogEvent::Restored);
     rig
 }
 
@@ -98,7 +98,7 @@ fn left_behind() -> NodeRig {
         Some(ConfiguredUpstream::Member { node: PRIMARY, admission: Ticket(9) });
     rig.view.file.current = true;
     rig.view.upstream_lacks = Some(UpstreamMissing::Wal);
-    rig.persisted.admitted = Some(admitted());
+    rig.persisted.record(LogEvent::Admitted(admitted()));
     rig.view.end = LogEnd::Open;
     rig
 }
@@ -115,7 +115,7 @@ fn a_held_replay_is_released_once_and_only_if_commits_wait_for_the_stream() {
         rig.view.stall = ReplayStall { ms: 60_000, released };
         plan(&rig.view, Some(&rig.persisted)).next
     };
-    let waits = NextAction::Wait("the stream from its upstream");
+    let waits = NextAction::wait("the stream from its upstream");
     assert_eq!(next(Some(UpstreamMissing::Stream), false), NextAction::Do(PlanStep::ReleaseReplay));
     assert_eq!(next(Some(UpstreamMissing::Stream), true), waits, "a delay stays");
     assert_eq!(next(None, false), waits);
@@ -168,7 +168,7 @@ fn wal_that_the_primary_lacks_may_be_in_the_archive() {
         &history_of(&assignment().lineage, Epoch(2)),
     );
     // The proof was for another log, and no WAL is received meanwhile.
-    assert_eq!(rig.persisted.admitted, None);
+    assert_eq!(rig.persisted.log.admitted(), None);
     assert_eq!((&rig.view.file.upstream, rig.view.file.restore), (&None, true));
     for archive in [ArchiveState::None, ArchiveState::Exhausted] {
         let mut rig = left_behind();
@@ -182,14 +182,14 @@ fn wal_that_the_primary_lacks_may_be_in_the_archive() {
 fn an_old_copy_is_no_witness_until_it_has_what_it_may_have_acknowledged() {
     let rig = |epoch, end| {
         let mut rig = standby(epoch, end);
-        rig.persisted.min_position = Some(at(2, 700));
+        rig.persisted.record(LogEvent::CopyBegun { min_position: Some(at(2, 700)) });
         (rig.persisted.position(&rig.view), rig.persisted.is_behind(&rig.view))
     };
     assert_eq!(rig(1, 400), (None, true));
     assert_eq!(rig(2, 699), (None, true));
     assert_eq!(rig(2, 700), (Some(at(2, 700)), false));
     let mut later = standby(2, 600);
-    later.persisted.min_position = Some(at(1, 900));
+    later.persisted.record(LogEvent::CopyBegun { min_position: Some(at(1, 900)) });
     assert_eq!(later.persisted.position(&later.view), Some(at(2, 600)), "of a later epoch");
 }
 
@@ -200,7 +200,7 @@ fn a_backup_replaces_broken_data_only_if_they_never_served() {
     (rig.view.broken, rig.view.archive) = (true, ArchiveState::Unasked);
     let restores = NextAction::Do(PlanStep::Restore);
     assert_eq!(plan(&rig.view, Some(&rig.persisted)).next, restores);
-    rig.persisted.acknowledged = Some(at(1, 100));
+    rig.persisted.record(LogEvent::Acknowledged(at(1, 100)));
     assert_ne!(plan(&rig.view, Some(&rig.persisted)).next, restores);
 }
 
@@ -212,7 +212,7 @@ fn a_node_that_was_down_during_a_restore_of_the_other_site_follows_it() {
     rig.view.least_replayed = Some(shared::site::LogEnd { timeline, lsn: Lsn(9000) });
     rig.view.archive = ArchiveState::Unasked;
     let next = plan(&rig.view, Some(&rig.persisted)).next;
-    assert!(matches!(next, NextAction::Wait(what) if what.contains("reinit")), "{next:?}");
+    assert!(matches!(next, NextAction::Wait(what) if what.text().contains("reinit")), "{next:?}");
     rig.persisted.assignment.lineage.0[1].accepts_loss = true;
     assert_eq!(plan(&rig.view, Some(&rig.persisted)).next, NextAction::Do(PlanStep::Restore));
 }

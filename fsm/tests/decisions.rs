@@ -5,7 +5,7 @@ use crate::plan::{WAITS, samples};
 use crate::rig::NodeRig;
 use fsm::group::{GroupDecision, GroupRecord, GroupSnapshot};
 use fsm::node::NextAction;
-use fsm::node::view::PersistedState;
+use fsm::node::view::{LogEvent, PersistedState};
 use fsm::{Millis, rules};
 use shared::api::OperatorAction;
 use shared::ids::NodeId;
@@ -84,6 +84,7 @@ fn decisions_are_sound() {
         "longer-leases-ended",
         "dropped",
         "forgotten",
+        "data-kept",
         "sync-overridden",
         "logins",
         "repaired",
@@ -245,7 +246,7 @@ fn every_assignment_can_be_reached() {
                 PersistedState::accept(known.as_ref(), &assignment).unwrap().or(known).unwrap();
             persisted.own = Some(*id);
             // An admission or promotion refers to the node's own log, not to that of a sample.
-            persisted.admitted = None;
+            persisted.record(LogEvent::Fetching);
             persisted.promoted = None;
             turn += 1;
             for (view, end) in samples.iter().skip(turn % 3).step_by(3) {
@@ -274,7 +275,10 @@ fn try_sample(
     match &outcome.plan.next {
         NextAction::Reached => {}
         NextAction::Wait(what) => {
-            assert!(WAITS.contains(what), "node {id}: {outcome:?} {persisted:?} from {view:?}");
+            assert!(
+                WAITS.contains(&what.text()),
+                "node {id}: {outcome:?} {persisted:?} from {view:?}"
+            );
         }
         NextAction::Do(step) => panic!("{step:?} was not done"),
     }

@@ -86,6 +86,7 @@ pub fn node(id: NodeId) -> NodeRecord {
         absent: false,
         failed_logins: [].into(),
         last_repair: None,
+        kept: None,
         reported_state: NodeState::Secondary,
         state_changed_at: None,
     }

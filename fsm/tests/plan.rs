@@ -8,7 +8,7 @@ mod examples;
 use crate::rig::{NodeRig, RigOutcome};
 use assignments::{assignment, goals, spec};
 use bodies::{bodies, files};
-use fsm::node::view::{PersistedState, ProvenAdmission, UpstreamMissing};
+use fsm::node::view::{LogEvent, PersistedState, ProvenAdmission, UpstreamMissing};
 use fsm::node::{
     ArchiveState, ConfiguredUpstream, HookAnswer, LocalData, LocalView, ManagedFile, NextAction,
     PostmasterState, SyncProgress, plan,
@@ -71,13 +71,16 @@ fn memories(assignment: &Assignment) -> Vec<PersistedState> {
             [None, Some(admitted(assignment.epoch, 9)), Some(admitted(assignment.epoch, 3))]
         {
             for sealed in [None, Some(Ticket(12))] {
-                memories.push(PersistedState {
+                let mut memory = PersistedState {
                     own: Some(OWN),
                     sealed,
                     promoted: promoted.clone(),
-                    admitted,
                     ..PersistedState::of(assignment.clone())
-                });
+                };
+                if let Some(admission) = admitted {
+                    memory.record(LogEvent::Admitted(admission));
+                }
+                memories.push(memory);
             }
         }
     }
@@ -104,7 +107,7 @@ fn is_coherent(view: &LocalView, persisted: &PersistedState, end: Lsn) -> bool {
                 lineage.is_prefix(start, persisted.assignment.epoch)
             })
     });
-    persisted.admitted.is_none() || follows
+    persisted.log.admitted().is_none() || follows
 }
 
 /// Whether the goal is reached.
@@ -196,7 +199,7 @@ fn may_wait(rig: &NodeRig, what: &str) -> bool {
         (NodeGoal::FollowArchive { .. }, what) if what.contains("`pgtandem reinit`") => {
             let LocalData::Present { history, .. } = &view.data else { return false };
             let position = lineage.position(history, rig.end);
-            rig.persisted.proof != fsm::node::view::LogProof::Proven
+            rig.persisted.log.proof() != fsm::node::view::LogProof::Proven
                 || position.is_none_or(|at| !lineage.is_prefix(at, Epoch(2)))
         }
         // The log is not a prefix of the source's. The monitor never assigns this.
@@ -234,7 +237,7 @@ fn try_case(rig: NodeRig, seen: &mut BTreeSet<&'static str>) {
         }
         NextAction::Reached => assert!(holds(&rig), "{}", explain(&rig, &before, &outcome)),
         NextAction::Wait(what) => {
-            assert!(may_wait(&rig, what), "{}", explain(&rig, &before, &outcome));
+            assert!(may_wait(&rig, what.text()), "{}", explain(&rig, &before, &outcome));
         }
         NextAction::Do(step) => panic!("{step:?} was not done"),
     }
@@ -311,7 +314,10 @@ fn flags_do_not_prevent_a_goal() {
             for bits in 0..64_u32 {
                 let flag = |bit: u32| bits & (1 << bit) != 0;
                 let memory = memories(&assignment).remove(0);
-                let persisted = PersistedState { restored: bits % 11 < 5, ..memory };
+                let mut persisted = memory;
+                if bits % 11 < 5 {
+                    persisted.record(LogEvent::Restored);
+                }
                 let restore = bits % 13 < 4 && body.server.as_ref().is_none_or(|s| !s.streaming);
                 let mut view = LocalView {
                     heard: flag(0),
@@ -374,6 +380,7 @@ fn hooks_delay_only_their_own_step() {
                     let NextAction::Wait(what) = asked.next else {
                         panic!("{clear:?} is {asked:?}")
                     };
+                    let what = what.text();
                     let promotes =
                         matches!(clear.next, NextAction::Do(fsm::node::PlanStep::Promote { .. }));
                     let stops = clear.next == NextAction::Do(fsm::node::PlanStep::StopFast);

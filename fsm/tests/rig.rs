@@ -125,7 +125,7 @@ impl NodeRig {
     fn is_admitted(&self, file: &fsm::node::ManagedFile) -> bool {
         let epoch = self.persisted.assignment.epoch;
         member_upstream(file).is_none_or(|(upstream, admission)| {
-            self.persisted.admitted == Some(ProvenAdmission { upstream, epoch, admission })
+            self.persisted.log.admitted() == Some(ProvenAdmission { upstream, epoch, admission })
         })
     }
 
@@ -212,7 +212,7 @@ impl NodeRig {
             }
             Some(ConfiguredUpstream::Member { .. }) if server.streaming => false,
             Some(ConfiguredUpstream::Member { .. }) => {
-                server.streaming = self.persisted.admitted.is_some();
+                server.streaming = self.persisted.log.admitted().is_some();
                 server.streaming
             }
             Some(ConfiguredUpstream::Fetch { .. }) => self.fetch(),

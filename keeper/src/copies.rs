@@ -22,6 +22,7 @@ use crate::replication::admission::admit;
 use crate::server::LocalServer;
 use error::CopyError;
 use fsm::node::continuity::LastServer;
+use fsm::node::view::LogEvent;
 use job::{BackgroundJob, JobResult};
 use own_files::SavedFiles;
 use postgres::datadir::DataDir;
@@ -143,10 +144,7 @@ fn begin_rebuilding(
         state.rebuilding = true;
         state.shared_slots.clear();
         (state.last_server, state.landmark) = (LastServer::Unknown, None);
-        if let Some(persisted) = &mut state.persisted {
-            persisted.forget_log();
-            persisted.min_position = min_position.or(persisted.min_position);
-        }
+        state.record(LogEvent::CopyBegun { min_position });
     })?;
     Ok(())
 }
@@ -172,9 +170,7 @@ async fn complete(
             local.persist(|state| {
                 state.rebuilding = false;
                 state.made_by = Some(way);
-                if let Some(persisted) = &mut state.persisted {
-                    persisted.restored = true;
-                }
+                state.record(LogEvent::Restored);
             })?;
             Ok(())
         }

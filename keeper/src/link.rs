@@ -26,6 +26,7 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use health::HealthFindings;
+use shared::api::ErrorReason;
 use shared::api::{JoinRequest, NodeIdentity};
 use shared::ids::Revision;
 use shared::report::{MonitorRank, NodeReport, ReportAnswer};
@@ -317,7 +318,7 @@ impl MonitorLink {
                 self.link_state.send_modify(|link_state| link_state.dropped = true);
                 self.interval()
             }
-            Err(error) if is_about(&error, &["copy"]) => {
+            Err(error) if is_about(&error, &[ErrorReason::Copy]) => {
                 self.link_state.send_modify(|link_state| link_state.is_displaced = true);
                 self.interval()
             }
@@ -325,7 +326,7 @@ impl MonitorLink {
                 // With simultaneous calls, one may fail after a newer one was answered.
                 let answered = self.link_state.borrow().at.is_some_and(|at| at > sent);
                 let text = error.to_string();
-                let quarantined = is_about(&error, &["quarantine"]);
+                let quarantined = is_about(&error, &[ErrorReason::Quarantine]);
                 if quarantined != self.link_state.borrow().quarantined && !answered {
                     self.link_state.send_modify(|link_state| link_state.quarantined = quarantined);
                 }
@@ -390,7 +391,12 @@ async fn call(
     let nonce = report.nonce;
     let outcome = match client.report(&identity, &report, wait_ms, times.limit()).await {
         // The monitor may have lost its data.
-        Err(error) if is_about(&error, &["unknown_node", "unknown_formation", "duplicate"]) => {
+        Err(error)
+            if is_about(
+                &error,
+                &[ErrorReason::UnknownNode, ErrorReason::UnknownFormation, ErrorReason::Duplicate],
+            ) =>
+        {
             let join = JoinRequest { data: report.data, ..Arc::unwrap_or_clone(join) };
             Box::pin(client.join(&join)).await.and(Err(error))
         }
@@ -408,9 +414,9 @@ async fn call(
 }
 
 /// Whether the monitor returned one of these error codes.
-pub(crate) fn is_about(error: &ClientError, reasons: &[&str]) -> bool {
+pub(crate) fn is_about(error: &ClientError, reasons: &[ErrorReason]) -> bool {
     match error {
-        ClientError::Api { error, .. } => reasons.contains(&error.reason.as_str()),
+        ClientError::Api { error, .. } => reasons.iter().any(|reason| error.is(*reason)),
         ClientError::Unreachable { .. }
         | ClientError::Dropped
         | ClientError::Protocol { .. }

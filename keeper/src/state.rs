@@ -11,7 +11,7 @@ pub mod reserve;
 use attachment::{AttachedMonitor, MonitorAttachment};
 use file::{StateError, load_json, save_json};
 use fsm::node::continuity::{LastServer, LogLandmark};
-use fsm::node::view::PersistedState;
+use fsm::node::view::{LogEvent, LogTrust, PersistedState};
 use net::fingerprint::fingerprints;
 use net::token::TokenText;
 use postgres::durable;
@@ -66,6 +66,9 @@ pub struct KeeperState {
     pub former_authorities: BTreeSet<String>,
     /// The part that `fsm::node` uses.
     pub persisted: Option<PersistedState>,
+    /// What was known of the log when the node lost its membership, until it has joined again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub former_log: Option<LogTrust>,
     /// The last server that a keeper has observed in the data directory.
     pub last_server: LastServer,
     /// A checkpoint record by which the log of this (former) primary can be recognized.
@@ -110,6 +113,13 @@ pub struct AnnouncedNode {
 }
 
 impl KeeperState {
+    /// See [`PersistedState::record`].
+    pub fn record(&mut self, event: LogEvent) {
+        if let Some(persisted) = &mut self.persisted {
+            persisted.record(event);
+        }
+    }
+
     /// The newest first.
     pub fn known_passwords(&self) -> Vec<RolePasswords> {
         self.passwords.iter().chain(&self.former_passwords).cloned().collect()
@@ -137,6 +147,7 @@ impl KeeperState {
         *self = Self {
             identity: None,
             persisted: None,
+            former_log: former.persisted.as_ref().map(|it| it.log).or(former.former_log),
             announced: None,
             since: 0,
             last_server: LastServer::default(),
@@ -324,7 +335,7 @@ mod tests {
             assert!(state.identity.is_some() && state.passwords.is_some());
             assert_eq!((state.starts, state.last_server), (0, LastServer::Unknown));
             let persisted = state.persisted.unwrap();
-            assert_eq!(persisted.proof, LogProof::Proven);
+            assert_eq!(persisted.log.proof(), LogProof::Proven);
             assert_eq!(persisted.assignment.goal_state.as_str(), goal);
         }
     }

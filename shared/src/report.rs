@@ -5,6 +5,7 @@ mod backlog;
 mod call;
 mod damage;
 mod gauges;
+mod kept;
 mod rank;
 mod readiness;
 mod service;
@@ -14,6 +15,7 @@ pub use backlog::ReplayBacklog;
 pub use call::{FailedReport, ReportCall, ReportOutcome, ShortAnswer, TaggedAssignment};
 pub use damage::DataDamage;
 pub use gauges::ReportGauge;
+pub use kept::KeptData;
 pub use rank::MonitorRank;
 pub use readiness::{
     BalancerSeries, CheckSeries, FailedCondition, FailedLogin, ForeignSlot, HeldPasswords,
@@ -161,6 +163,9 @@ pub struct NodeReport {
     /// The way of a commit. Older keepers omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<ServiceReport>,
+    /// Why only an operator may discard its data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept: Option<KeptData>,
 }
 
 /// The certificate with which the servers of a node answer.
@@ -322,6 +327,7 @@ impl NodeReport {
             monitor_rank: None,
             upgrade: None,
             service: None,
+            kept: None,
         }
     }
 }

@@ -9,7 +9,7 @@ pub mod steps;
 use crate::machine::{FrozenProcess, SimMachine};
 use crate::world::{Mutation, SimWorld};
 use fsm::node::lease::WriteConditions;
-use fsm::node::view::PersistedState;
+use fsm::node::view::{LogEvent, PersistedState};
 use fsm::node::{NextAction, NodePlan, PlanStep, PostmasterState, plan};
 use shared::goal::NodeGoal;
 use shared::ids::{Gen, NodeId};
@@ -45,7 +45,7 @@ impl SimWorld {
             && !trusts_strays(mutation)
             && mutation != Mutation::TrustsNumbers
         {
-            persisted.doubt_log();
+            persisted.record(LogEvent::RanUnwatched);
         }
         if mutation == Mutation::RestartsSlowReplay {
             machine.judge_replay_by_time(now);
@@ -57,11 +57,7 @@ impl SimWorld {
         }
         self.ask_hook(id, now);
         let machine = self.machines.get(id)?;
-        let plan = if copying {
-            NodePlan { state: NodeState::Catchingup, next: NextAction::Wait("the copy") }
-        } else {
-            planned(machine, mutation)
-        };
+        let plan = if copying { NodePlan::COPYING } else { planned(machine, mutation) };
         self.send_report(id, &plan);
         match &plan.next {
             NextAction::Do(step) => self.carry_out(id, step),
@@ -110,7 +106,9 @@ impl SimMachine {
                 return None;
             }
             next.promoted.clone_from(&before.promoted);
-            next.admitted = before.admitted;
+            if let Some(admission) = before.log.admitted() {
+                next.record(LogEvent::Admitted(admission));
+            }
         }
         let (order, goal) = (next.assignment.order, next.assignment.goal.clone());
         let line = format!("node {}: told {order:?} {goal:?}", self.id);
@@ -125,7 +123,7 @@ impl SimMachine {
             && let Some(persisted) = &mut self.persisted
             && let Some(own) = persisted.newly_acknowledged(&self.view, group)
         {
-            persisted.acknowledged = Some(own);
+            persisted.record(LogEvent::Acknowledged(own));
         }
     }
 
@@ -171,7 +169,7 @@ fn planned(machine: &SimMachine, mutation: Mutation) -> NodePlan {
     let persisted = machine.persisted.as_ref();
     let serves = persisted.is_some_and(|p| p.assignment.goal.spec().is_some());
     if mutation == Mutation::FencedStays && machine.was_fenced && !serves {
-        let next = NextAction::Wait("to be the primary again");
+        let next = NextAction::wait("to be the primary again");
         return NodePlan { state: NodeState::DemoteTimeout, next };
     }
     if let Some(step) = promotes_anyway(machine)

@@ -1,7 +1,7 @@
 //! The observed state of a node, and what changes it. Used by the simulator and by the property tests of
 //! `fsm::node::plan`.
 
-use fsm::node::view::{LogProof, PersistedState, ProvenAdmission};
+use fsm::node::view::{LogDifference, LogEvent, PersistedState, ProvenAdmission};
 use fsm::node::{
     ArchiveState, ConfiguredUpstream, HookAnswer, LocalData, LocalView, LogEnd, ManagedFile,
     PostmasterState, ReplayStall, ServerState, StopCheckpoint, SyncProgress,
@@ -106,8 +106,8 @@ pub fn stop(view: &mut LocalView, fast: bool) {
 
 pub(crate) fn prove(view: &LocalView, persisted: &mut PersistedState) {
     match persisted.claimed_position(view) {
-        Some(end) => persisted.prove_log(end),
-        None => persisted.proof = LogProof::Refuted,
+        Some(end) => persisted.record(LogEvent::Matched(end)),
+        None => persisted.record(LogEvent::Differed(LogDifference::Unknown)),
     }
 }
 
@@ -124,7 +124,7 @@ fn forget_server(view: &mut LocalView) {
 pub fn begin_copy(view: &mut LocalView, persisted: &mut PersistedState) {
     stop(view, false);
     view.data = LocalData::Rebuilding;
-    persisted.forget_log();
+    persisted.record(LogEvent::CopyBegun { min_position: None });
 }
 
 /// Completes a copy or rewind, after the upstream has admitted this node. The managed file was copied from the source
@@ -138,11 +138,10 @@ pub fn finish_copy(
     bring_copy(view, persisted, history);
     let assignment = &persisted.assignment;
     let own = persisted.own.and_then(|own| assignment.member(own));
-    persisted.admitted = own.map(|member| ProvenAdmission {
-        upstream: from,
-        epoch: assignment.epoch,
-        admission: member.admission,
-    });
+    if let Some(admission) = own.map(|member| member.admission) {
+        let admission = ProvenAdmission { upstream: from, epoch: assignment.epoch, admission };
+        persisted.record(LogEvent::Admitted(admission));
+    }
 }
 
 /// Completes a copy from a backup. Its log must still be proved.
@@ -152,7 +151,7 @@ pub fn finish_restore(
     history: &ServerHistory,
 ) {
     bring_copy(view, persisted, history);
-    persisted.restored = true;
+    persisted.record(LogEvent::Restored);
 }
 
 /// The data of a new version replace the old ones, and keep their configuration.
@@ -163,7 +162,7 @@ pub(crate) fn switch_version(
     history: &ServerHistory,
 ) {
     stop(view, false);
-    persisted.forget_log();
+    persisted.record(LogEvent::CopyBegun { min_position: None });
     view.data = LocalData::Present {
         system_identifier: system,
         standby_signal: true,

@@ -283,7 +283,7 @@ fn released(machine: &SimMachine) -> Option<Lsn> {
 mod tests {
     use super::*;
     use crate::{WalkPlan, walk};
-    use fsm::node::view::LogProof;
+    use fsm::node::view::{LogDifference, LogEvent};
 
     /// C34: during an election, another node fetches WAL from a standby that was written to by hand.
     #[test]
@@ -293,13 +293,16 @@ mod tests {
         let primary = walk::settled(&world).unwrap();
         let standbys: Vec<_> = world.ids().into_iter().filter(|id| *id != primary).collect();
         let (source, node) = (standbys[0], standbys[1]);
-        let mut fetches = |proof| {
-            world.machines.get_mut(source).unwrap().persisted.as_mut().unwrap().proof = proof;
+        let mut fetches = |event| {
+            world.record_event(source, event);
             world.machines.get_mut(node).unwrap().server.receiver = None;
             world.connect(node, SimReceiver { from: source, slot: None });
             world.machines.get(node).unwrap().server.receiver.is_some()
         };
-        assert!(fetches(LogProof::Proven));
-        assert!(!fetches(LogProof::Pending) && !fetches(LogProof::Refuted));
+        assert!(fetches(LogEvent::OtherWal));
+        assert!(
+            !fetches(LogEvent::RanUnwatched)
+                && !fetches(LogEvent::Differed(LogDifference::Unknown))
+        );
     }
 }

@@ -251,7 +251,7 @@ impl TwoSites {
     fn check_replayed(&mut self, site: usize, id: NodeId) {
         let machine = self.world(site).and_then(|world| world.machines.get(id));
         let is_replayed = |machine: &&SimMachine| {
-            machine.persisted.as_ref().is_some_and(|persisted| persisted.restored)
+            machine.persisted.as_ref().is_some_and(|persisted| persisted.log.is_restored())
         };
         let Some(machine) = machine.filter(is_replayed) else { return };
         let Some(newest) = self.archive.logs.iter().max_by_key(|log| log.timeline()) else {

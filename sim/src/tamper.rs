@@ -4,7 +4,7 @@
 use crate::machine::{FrozenProcess, ReturningServer, ServerMemory, SimMachine};
 use crate::world::{Mutation, SimWorld};
 use fsm::node::returning::ReturnEvidence;
-use fsm::node::view::LogProof;
+use fsm::node::view::{LogDifference, LogEvent};
 use fsm::node::{PlanStep, SyncProgress};
 use shared::ids::NodeId;
 
@@ -72,7 +72,7 @@ impl SimWorld {
             && !forgets
         {
             // The control file is not the one that the keeper last observed.
-            persisted.doubt_log();
+            persisted.record(LogEvent::RanUnwatched);
         }
         machine.stop_postgres(false);
         self.say(|| format!("node {id}: set back, with the keeper's state: {with_state}"));
@@ -103,7 +103,7 @@ impl SimWorld {
         if let Some(persisted) = machine.persisted.as_mut()
             && !skips_check
         {
-            persisted.doubt_log();
+            persisted.record(LogEvent::RanUnwatched);
         }
         machine.refresh();
         self.say(|| format!("node {id}: written to by hand"));
@@ -136,8 +136,10 @@ impl SimWorld {
         let shared = end.filter(|end| *end <= log.end()).map(|end| log.records_to(end).count());
         if shared.is_some_and(|shared| shared > from && machine.log.agrees(&log, shared)) {
             self.simple(id, &PlanStep::CompareLogs { with });
-        } else if let Some(persisted) = machine.persisted.as_mut() {
-            persisted.proof = LogProof::Refuted;
+        } else {
+            let how =
+                if end > Some(log.end()) { LogDifference::Longer } else { LogDifference::Unknown };
+            self.record_event(id, LogEvent::Differed(how));
         }
     }
 

@@ -426,9 +426,10 @@ fn positions(world: &SimWorld) -> impl Iterator<Item = (NodeId, LogPosition)> {
         .filter_map(|machine| {
             let position = record.lineage.position(&machine.log.history(), machine.log.end())?;
             let persisted = machine.persisted.as_ref();
-            let owes = persisted.and_then(|it| it.min_position).is_some_and(|owed| position < owed)
-                || is_set_back(record, &world.monitor.view, machine.id, position);
-            let is_proven = persisted.is_none_or(|it| it.proof == LogProof::Proven);
+            let owes =
+                persisted.and_then(|it| it.log.min_position()).is_some_and(|owed| position < owed)
+                    || is_set_back(record, &world.monitor.view, machine.id, position);
+            let is_proven = persisted.is_none_or(|it| it.log.proof() == LogProof::Proven);
             (is_proven && !owes).then_some((machine.id, position))
         })
 }
@@ -505,7 +506,7 @@ pub fn describe(world: &SimWorld) -> String {
             machine.wal_from,
             persisted.map(|p| &p.assignment.goal),
             persisted.and_then(|p| p.sealed),
-            persisted.and_then(|p| p.admitted),
+            persisted.and_then(|p| p.log.admitted()),
             machine.view,
         );
     }

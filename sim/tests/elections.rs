@@ -2,6 +2,7 @@
 
 use crate::takeovers::{formed, serves, turns_until};
 use fsm::group::GroupPhase;
+use fsm::node::view::LogEvent;
 use shared::ids::NodeId;
 use sim::{Mutation, SimWorld, WalkPlan, walk};
 
@@ -69,7 +70,7 @@ fn a_log_that_was_written_to_since_the_election_is_not_promoted() {
     let by_hand = world.fresh_commit();
     let machine = world.machines.get_mut(elected).unwrap();
     machine.log.push(by_hand);
-    machine.persisted.as_mut().unwrap().doubt_log();
+    machine.persisted.as_mut().unwrap().record(LogEvent::RanUnwatched);
     world.restart(elected);
     world.restart(a);
     assert_settles(&mut world);

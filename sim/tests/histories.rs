@@ -3,8 +3,10 @@
 
 use crate::takeovers::{formed, serves, turns_until};
 use fsm::group::GroupRecord;
+use fsm::node::view::{LogEvent, LogTrust};
 use shared::api::OperatorAction;
 use shared::ids::NodeId;
+use shared::report::KeptData;
 use sim::{Mutation, SimWorld, WalkPlan, walk};
 
 /// The sides on which the primary changes.
@@ -145,7 +147,8 @@ fn a_primary_that_restored_standbys_have_replaced_is_not_rewound() {
         set_back(&mut world, &standbys, record);
         turns_until(&mut world, |world| standbys.iter().any(|id| serves(world, *id)));
         if !remembers {
-            world.machines.get_mut(a).unwrap().persisted.as_mut().unwrap().acknowledged = None;
+            world.machines.get_mut(a).unwrap().persisted.as_mut().unwrap().log =
+                LogTrust::default();
         }
         world.restart(a);
         turns_until(&mut world, |_| false);
@@ -182,4 +185,62 @@ fn a_monitor_that_was_down_hears_the_standbys_before_a_primary_returns() {
     turns_until(&mut world, |world| walk::settled(world).is_some());
     assert!(walk::settled(&world).is_some(), "{}", walk::describe(&world));
     assert!(world.machines.values().all(|it| it.log.records().contains(&last)));
+}
+
+/// C60: another tool has promoted the node and acknowledged a commit there, before the keepers were started.
+#[test]
+fn newer_data_that_a_node_has_joined_with_are_kept() {
+    for (event, is_kept) in [(LogEvent::RanUnwatched, false), (LogEvent::Joined(None), true)] {
+        let (mut world, _, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
+        let b = standbys[0];
+        world.promote_by_hand(b);
+        world.write(b);
+        let log = world.machines.get(b).unwrap().log.clone();
+        let last = *log.records().last().unwrap();
+        world.record_event(b, event);
+        turns_until(&mut world, |_| false);
+        assert_eq!(world.machines.get(b).unwrap().log.holds(last), is_kept);
+        assert_eq!(world.monitor.record.nodes[&b].kept, is_kept.then_some(KeptData::Newer));
+
+        let (timeline, reason) = (log.timeline(), "it is newer".to_owned());
+        world.ask(&OperatorAction::AcceptTimeline { timeline, reason, fenced: false });
+        walk::converge(&mut world).unwrap();
+        assert!(world.machines.values().all(|it| it.log.holds(last) == is_kept));
+        assert_eq!(world.monitor.record.nodes[&b].kept, None);
+    }
+}
+
+/// C61: the monitor has restarted, and the node does not report to it.
+#[test]
+fn the_only_copy_is_neither_forgotten_nor_overwritten_after_a_new_join() {
+    let (mut world, [_, _, c]) = two_histories(Promoted::None);
+    let before = world.machines.get(c).unwrap().clone();
+    world.crash_host(c);
+    world.monitor.start(world.now);
+    world.monitor.record_mut().settings.platform.node_count = Some(2);
+    turns_until(&mut world, |_| false);
+    assert!(world.monitor.record.nodes.contains_key(&c));
+
+    world.record_event(c, LogEvent::Joined(before.persisted.map(|it| it.log)));
+    world.restart(c);
+    turns_until(&mut world, |_| false);
+    assert_eq!(world.machines.get(c).unwrap().log, before.log);
+}
+
+#[test]
+fn an_accepted_loss_keeps_the_commits_of_a_node_that_has_joined_again() {
+    let (mut world, a, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
+    let (b, c) = (standbys[0], standbys[1]);
+    world.crash_host(b);
+    commit(&mut world, a);
+    let last = *world.machines.get(a).unwrap().log.records().last().unwrap();
+    world.crash_host(a);
+    world.record_event(c, LogEvent::Joined(None));
+    let record = world.monitor.record_mut();
+    record.nodes.get_mut(&c).unwrap().joined = Some(record.revision.next());
+    world.restart(b);
+    turns_until(&mut world, |_| false);
+    world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: true });
+    turns_until(&mut world, |_| false);
+    assert!(standbys.iter().all(|id| world.machines.get(*id).unwrap().log.holds(last)));
 }

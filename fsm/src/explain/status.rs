@@ -288,18 +288,24 @@ fn unchecked_log(group: &GroupSnapshot<'_>, id: NodeId, report: &NodeReport) -> 
         && !record.is_following()
         && !group.is_writable();
     (is_new && is_stuck).then(|| {
-        "no primary has checked the data with which it has joined: `pgtandem failover --allow-data-loss` continues with its log only if the other nodes have candidate-priority 0".to_owned()
+        "no primary has checked the data with which it has joined: `pgtandem failover --allow-data-loss` continues with its log if that is the longest".to_owned()
     })
 }
 
 fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> Vec<String> {
+    let kept = group.kept_data(id).zip(group.node(id));
+    let kept = kept.map(|(why, node)| super::kept::describe(why, &node.name));
+    kept.into_iter().chain(reported_warnings(group, id, health)).collect()
+}
+
+fn reported_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> Vec<String> {
     let Some(report) = group.report(id) else { return Vec::new() };
     // What it has last reported is out of date.
     if let NodeHealth::Dead(why) = health {
         let name = group.record.name_of(id);
         let last = report.failed.as_ref().map(|failed| format!("; before that, {failed}"));
         let why = format!("{why}{}", last.unwrap_or_default());
-        if !group.is_writable() {
+        if !group.is_writable() || group.kept_data(id).is_some() {
             // It may have the only copy of a commit.
             return vec![format!("{why}; start its keeper")];
         }

@@ -4,8 +4,8 @@
 use super::eligibility::has_data;
 use super::record::GroupPhase;
 use super::snapshot::GroupSnapshot;
-use crate::node::standby::OTHER_HISTORY;
 use shared::ids::NodeId;
+use shared::report::{KeptData, NodeReport};
 
 impl GroupSnapshot<'_> {
     /// Why the group may still need the data of this node.
@@ -14,8 +14,7 @@ impl GroupSnapshot<'_> {
         if let Some(why) = record.quarantine().map(ToOwned::to_owned).or(record.standstill()) {
             return Some(why);
         }
-        let step = self.report(id).and_then(|report| report.step.as_ref());
-        if step.is_some_and(|step| step.name.contains(OTHER_HISTORY)) {
+        if self.kept_data(id).is_some() {
             return Some("it may have commits that the primary lacks".to_owned());
         }
         let is_elsewhere = match record.phase {
@@ -31,6 +30,11 @@ impl GroupSnapshot<'_> {
             "no other node serves as the primary, so its disk may have the only copy of a commit"
                 .to_owned()
         })
+    }
+
+    /// Why only an operator may discard the data of this node. The record has it for a node that does not report.
+    pub(crate) fn kept_data(&self, id: NodeId) -> Option<KeptData> {
+        self.report(id).and_then(NodeReport::kept_data).or(self.node(id)?.kept)
     }
 
     /// Whether the primary has served with all its data since the last report of another node.

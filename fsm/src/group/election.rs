@@ -380,11 +380,26 @@ fn best_with_loss(
     tie_break: u64,
 ) -> Option<ElectionChoice> {
     let ElectionKind::WithLoss(loss) = election.kind else { return None };
+    // No primary has compared the log of a node that has joined since, so it is no witness. It may be the longest.
+    let is_new = |id: &NodeId| {
+        group.node(*id).is_some_and(|node| node.joined.is_some())
+            && group.takes_part(*id)
+            && group.report(*id).is_some_and(|it| has_data(it) && it.diverged.is_none())
+    };
+    let mut claimed = claimed_positions(group);
+    let unanswered: BTreeSet<_> =
+        group.ids().filter(|id| is_new(id) && !claimed.contains_key(id)).collect();
+    if !unanswered.is_empty() && group.phase_ms() < group.timers.drain_timeout_ms {
+        return Some(ElectionChoice::Wait(ElectionWait::Answers(unanswered)));
+    }
     if let Some(CandidateProof { candidate, witnesses }) = without_proof {
-        return Some(choose_with_loss(group, loss.fenced, candidate, witnesses));
+        let proven = witnesses.values().max().copied();
+        claimed.retain(|id, end| is_new(id) && Some(*end) > proven);
+        if rank(group, election, &claimed, tie_break).is_empty() {
+            return Some(choose_with_loss(group, loss.fenced, candidate, witnesses));
+        }
     }
     // No remaining log proves anything. The best one by its numbers is elected, which is what the operator accepted.
-    let claimed = claimed_positions(group);
     let (candidate, rank) = rank(group, election, &claimed, tie_break).into_iter().next()?;
     let proof = BTreeMap::from([(candidate, rank.position)]);
     Some(choose_with_loss(group, loss.fenced, candidate, proof))

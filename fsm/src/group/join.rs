@@ -343,6 +343,7 @@ fn new_node(record: &GroupRecord, request: &JoinRequest, secret: &str, now: Now)
         orders: PendingCommands::default(),
         failed_logins: [].into(),
         last_repair: None,
+        kept: None,
         reported_state: NodeState::Init,
         state_changed_at: Some(now.wall),
     }

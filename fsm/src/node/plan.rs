@@ -54,9 +54,22 @@ impl ServerFault {
 }
 
 fn for_goal(view: &LocalView, persisted: &PersistedState) -> NodePlan {
-    if let Some(plan) = ordered(view, persisted).or_else(|| upgrade::plan(view, persisted)) {
+    if let Some(plan) = ordered(view, persisted) {
         return plan;
     }
+    let plan = upgrade::plan(view, persisted).unwrap_or_else(|| towards_goal(view, persisted));
+    let discards = matches!(view.data, LocalData::Present { .. })
+        && matches!(
+            plan.next,
+            NextAction::Do(PlanStep::Clone { .. } | PlanStep::Rewind { .. } | PlanStep::Restore)
+        );
+    if discards && let Some(why) = persisted.why_kept(view) {
+        return NodePlan::keeping(why);
+    }
+    plan
+}
+
+fn towards_goal(view: &LocalView, persisted: &PersistedState) -> NodePlan {
     match &persisted.assignment.goal {
         NodeGoal::Wait => NodePlan::new(persisted.assignment.goal_state, NextAction::Reached),
         NodeGoal::Dropped => drop_out(view),
@@ -99,7 +112,7 @@ fn ordered(view: &LocalView, persisted: &PersistedState) -> Option<NodePlan> {
             let next = if view.heard {
                 NextAction::Do(PlanStep::InstallRestored)
             } else {
-                NextAction::Wait("the monitor's answer")
+                NextAction::wait("the monitor's answer")
             };
             Some(NodePlan::new(assignment.goal_state, next))
         }
@@ -144,7 +157,7 @@ fn drop_out(view: &LocalView) -> NodePlan {
 /// Rule 3. The seal was already persisted together with the assignment.
 fn seal(view: &LocalView, persisted: &PersistedState, drain: bool) -> NodePlan {
     let is_old_primary = persisted.promoted.as_ref().is_some_and(|promoted| {
-        Some(promoted.epoch) >= persisted.admitted.map(|admitted| admitted.epoch)
+        Some(promoted.epoch) >= persisted.log.admitted().map(|admitted| admitted.epoch)
     });
     let (done, doing) = if is_old_primary {
         (NodeState::Demoted, if drain { NodeState::Draining } else { NodeState::Demoted })
@@ -159,7 +172,7 @@ fn seal(view: &LocalView, persisted: &PersistedState, drain: bool) -> NodePlan {
         LocalData::Empty | LocalData::Rebuilding | LocalData::Unusable => {
             return NodePlan::new(
                 persisted.assignment.goal_state,
-                NextAction::Wait("data to be sealed"),
+                NextAction::wait("data to be sealed"),
             );
         }
         LocalData::Present { .. } => {}
@@ -176,7 +189,7 @@ fn seal(view: &LocalView, persisted: &PersistedState, drain: bool) -> NodePlan {
 /// The steps to a clean stop of a primary. Clients work until the last one.
 fn drained(view: &LocalView) -> NextAction {
     prepare_stop(view).unwrap_or(match view.hook {
-        HookAnswer::Running => NextAction::Wait(PRE_DEMOTE),
+        HookAnswer::Running => NextAction::wait(PRE_DEMOTE),
         HookAnswer::Clear | HookAnswer::Refused => NextAction::Do(PlanStep::StopFast),
     })
 }
@@ -184,7 +197,7 @@ fn drained(view: &LocalView) -> NextAction {
 fn prepare_stop(view: &LocalView) -> Option<NextAction> {
     match view.stop_checkpoint {
         StopCheckpoint::Due => Some(NextAction::Do(PlanStep::PrepareStop)),
-        StopCheckpoint::Running => Some(NextAction::Wait("the checkpoint before the stop")),
+        StopCheckpoint::Running => Some(NextAction::wait("the checkpoint before the stop")),
         StopCheckpoint::Done => None,
     }
 }

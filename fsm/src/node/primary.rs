@@ -225,7 +225,7 @@ fn is_set_back(view: &LocalView, persisted: &PersistedState) -> bool {
 fn is_foreign(persisted: &PersistedState) -> bool {
     let assignment = &persisted.assignment;
     let is_primary = matches!(assignment.goal, NodeGoal::Primary { .. }) && persisted.is_promoted();
-    is_primary && persisted.proof != LogProof::Proven && assignment.members.len() > 1
+    is_primary && persisted.log.proof() != LogProof::Proven && assignment.members.len() > 1
 }
 
 /// Whether its log continues on another timeline than the one to which it was promoted.

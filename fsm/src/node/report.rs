@@ -35,6 +35,7 @@ pub fn report(
         failed: cannot_serve(view, persisted).map(str::to_owned).or(report.failed),
         diverged: diverged_log(view, persisted),
         behind: persisted.is_behind(view),
+        kept: persisted.why_kept(view),
         end: persisted.reported_end(view),
         upgrade: report.upgrade.map(|measured| {
             Box::new(UpgradeReport {

@@ -3,13 +3,9 @@
 //!
 //! What must hold: a replay that advances is never interrupted, since a start begins again at the last restart point.
 
-use super::step::{NextAction, NodePlan, PlanStep};
+use super::step::{AwaitedEvent, NextAction, NodePlan, PlanStep};
 use super::view::{LocalData, LocalView, LogEnd, ManagedFile, PostmasterState, ReplayStall};
-use shared::report::StepView;
 use shared::state::NodeState;
-
-/// What a node waits for while it replays.
-const REPLAY: &str = StepView::REPLAY;
 
 /// For how long pauses and queries may hold up a replay that writes wait for.
 pub(super) const NEEDED_STALL_MS: u64 = 100;
@@ -40,7 +36,7 @@ impl ReplayStall {
 /// The steps to a running standby that connects to no upstream and has replayed its log; `None` if that is reached.
 pub(super) fn sealed_standby(view: &LocalView, state: NodeState) -> Option<NodePlan> {
     let next = if lacks_roles(view) {
-        NextAction::Wait("pgtandem's roles, which come from the server that it follows")
+        NextAction::wait("pgtandem's roles, which come from the server that it follows")
     } else if !view.file_is(None) {
         NextAction::Do(PlanStep::Configure(ManagedFile::SEALED))
     } else {
@@ -50,14 +46,15 @@ pub(super) fn sealed_standby(view: &LocalView, state: NodeState) -> Option<NodeP
             (_, LogEnd::Replayed(_)) => return None,
             // Nothing holds up a server that accepts no connections yet.
             (PostmasterState::Starting, LogEnd::Open | LogEnd::Final(_)) => {
-                NextAction::Wait(REPLAY)
+                NextAction::Wait(AwaitedEvent::Replay)
             }
             (PostmasterState::Running, _) if view.is_primary() => {
-                NextAction::Wait("PostgreSQL to accept connections")
+                NextAction::wait("PostgreSQL to accept connections")
             }
-            (PostmasterState::Running, LogEnd::Open | LogEnd::Final(_)) => {
-                view.stall.remedy(SEALED_STALL).map_or(NextAction::Wait(REPLAY), NextAction::Do)
-            }
+            (PostmasterState::Running, LogEnd::Open | LogEnd::Final(_)) => view
+                .stall
+                .remedy(SEALED_STALL)
+                .map_or(NextAction::Wait(AwaitedEvent::Replay), NextAction::Do),
         }
     };
     Some(NodePlan::new(state, next))

@@ -1,7 +1,8 @@
 //! The steps of a standby: sealed, fetching WAL, or following. Its PostgreSQL is never writable.
 
+use super::discard::position_ahead;
 use super::seal::{NEEDED_STALL_MS, StallLimits, sealed_standby};
-use super::step::{NextAction, NodePlan, PlanStep};
+use super::step::{AwaitedEvent, NextAction, NodePlan, PlanStep};
 use super::view::{
     ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogProof, ManagedFile, PersistedState,
     PostmasterState, ProvenAdmission, UpstreamMissing,
@@ -10,23 +11,14 @@ use shared::goal;
 use shared::history::{Lineage, ServerHistory};
 use shared::ids::{Epoch, NodeId};
 use shared::lsn::{LogPosition, Lsn};
-use shared::report::DivergedLog;
+use shared::report::{DivergedLog, KeptData};
 use shared::state::NodeState;
 
 /// One file of an archive may take long.
 const ARCHIVE_STALL: StallLimits = StallLimits { release_ms: 5000, restart_ms: 10_000 };
 
-/// What a node waits for that should stream from a standby and cannot. Data is copied from the primary only, so the
-/// monitor has to reattach the node there first (rule `reattached`).
-const ATTACHMENT: &str = "the primary as its upstream";
-
-/// What a node waits for that has acknowledged commits which the primary lacks.
-pub(crate) const OTHER_HISTORY: &str = "an operator's choice between two histories";
-
 /// What the nodes of a site wait for after the other site has taken over.
 const OTHER_TIMELINE: &str = "the first timeline of the other site in the archive";
-/// What a node waits for that has WAL which the other site does not have.
-const DIVERGED: &str = "waiting for `pgtandem reinit` to give up WAL that the other site lacks";
 
 /// Stays sealed, but fetches WAL up to `target` (rule 5).
 pub(super) fn fast_forward(
@@ -93,15 +85,18 @@ pub(super) fn follow(
         LocalData::Unusable => return NodePlan::wait(state, "a data directory that can be used"),
         LocalData::Present { .. } => {}
     }
-    if persisted.has_other_history() {
+    if let Some(why) = persisted.why_kept(view) {
         // It runs, so that an operator can read its rows.
-        return sealed_standby(view, state).unwrap_or(NodePlan::wait(state, OTHER_HISTORY));
+        return sealed_standby(view, state).unwrap_or(NodePlan::keeping(why));
     }
     let Some(wanted) = wanted(persisted, upstream) else {
         return NodePlan::wait(state, "an assignment that names this node and its upstream");
     };
-    let is_proven = persisted.proof == LogProof::Proven;
-    if is_proven && persisted.admitted == Some(wanted) && !has_left(view, persisted, wanted.epoch) {
+    let is_proven = persisted.log.proof() == LogProof::Proven;
+    if is_proven
+        && persisted.log.admitted() == Some(wanted)
+        && !has_left(view, persisted, wanted.epoch)
+    {
         return stream(view, wanted, upstream);
     }
     admit(view, persisted, wanted, upstream)
@@ -115,7 +110,9 @@ pub(super) fn rebuild(
     let state = NodeState::Catchingup;
     match upstream {
         goal::StandbyUpstream::Primary { node } => NodePlan::step(state, step(*node)),
-        goal::StandbyUpstream::Standby { .. } => NodePlan::wait(state, ATTACHMENT),
+        goal::StandbyUpstream::Standby { .. } => {
+            NodePlan::new(state, NextAction::Wait(AwaitedEvent::Attachment))
+        }
     }
 }
 
@@ -128,7 +125,7 @@ fn has_left(view: &LocalView, persisted: &PersistedState, epoch: Epoch) -> bool 
 
 /// Whether a node that is assigned to follow a standby can do nothing until it is assigned to follow the primary.
 pub fn needs_primary(plan: &NodePlan) -> bool {
-    plan.next == NextAction::Wait(ATTACHMENT)
+    plan.next == NextAction::Wait(AwaitedEvent::Attachment)
 }
 
 /// The report of a log that continues on a timeline of no epoch. An operator can accept that timeline.
@@ -230,7 +227,7 @@ fn from_archive(view: &LocalView, upstream: &goal::StandbyUpstream) -> NodePlan 
         }
         (PostmasterState::Starting | PostmasterState::Running, _) => {
             let step = if view.server.is_some() { view.stall.remedy(ARCHIVE_STALL) } else { None };
-            let next = step.map_or(NextAction::Wait("WAL from the archive"), NextAction::Do);
+            let next = step.map_or(NextAction::wait("WAL from the archive"), NextAction::Do);
             NodePlan::new(state, next)
         }
     }
@@ -265,19 +262,18 @@ pub(super) fn follow_archive(
         LocalData::Unusable => return NodePlan::wait(state, "a data directory that can be used"),
         LocalData::Present { .. } => {}
     }
-    if let Some(position) = position_ahead(view, persisted) {
-        // All of this log is from the other site, whose operator has given it up by a restore.
-        if persisted.restored && !persisted.assignment.lineage.has_lost(position) {
-            return NodePlan::step(state, PlanStep::Restore);
-        }
-        return NodePlan::wait(state, DIVERGED);
+    if let Some(why) = persisted.why_kept(view) {
+        return NodePlan::keeping(why);
+    }
+    if position_ahead(view, persisted).is_some() {
+        return NodePlan::step(state, PlanStep::Restore);
     }
     if let Some(plan) = join_archive(view, persisted) {
         return plan;
     }
     if view.broken && view.process == PostmasterState::Stopped {
         // The cause may be a foreign timeline in the archive, and then the newest backup is foreign too.
-        let has_served = persisted.promoted.is_some() || persisted.acknowledged.is_some();
+        let has_served = persisted.promoted.is_some() || persisted.log.acknowledged().is_some();
         if !has_served {
             return NodePlan::step(state, PlanStep::Restore);
         }
@@ -299,44 +295,21 @@ pub(super) fn follow_archive(
     }
 }
 
-/// The position of a node that has replayed WAL that the other site has given up since: by a failover with accepted loss,
-/// or because its primary failed before it archived what it had sent over the link. PostgreSQL does not follow the new
-/// timeline then, and says so only in its log.
-fn position_ahead(view: &LocalView, persisted: &PersistedState) -> Option<LogPosition> {
-    let (assignment, lineage) = (&persisted.assignment, &persisted.assignment.lineage);
-    lineage.entry(assignment.epoch)?.start?;
-    let position = match (&view.server, view.least_replayed) {
-        (Some(server), _) if server.in_recovery => lineage.position(&server.history, server.end?),
-        // After a restart it never accepts connections.
-        (None, Some(end)) if persisted.restored => lineage.position_on(end.timeline, end.lsn),
-        (Some(_) | None, _) => None,
-    };
-    position.filter(|position| !lineage.is_prefix(*position, assignment.epoch))
-}
-
-/// The log of a node that was in an active site must end before the other site has left it. `None` if that is known, or
-/// if all of its WAL comes from the archive.
+/// Establishes the end of a log that was in an active site, so that [`PersistedState::why_kept`] can compare it.
 fn join_archive(view: &LocalView, persisted: &PersistedState) -> Option<NodePlan> {
     let state = NodeState::Catchingup;
     let assignment = &persisted.assignment;
-    // A server that replays the archive was compared before it began.
-    let replays = view.file.restore && view.process != PostmasterState::Stopped;
-    if persisted.restored || replays || assignment.lineage.0.is_empty() {
+    if persisted.is_of_archive(view) {
         return None;
     }
-    let Some((history, end)) = view.replayed() else {
+    if view.replayed().is_none() {
         let prepare = sealed_standby(view, state);
         return prepare.or(Some(NodePlan::wait(state, "the end of the local log")));
-    };
+    }
     if assignment.lineage.entry(assignment.epoch).is_none() {
         return Some(NodePlan::wait(state, OTHER_TIMELINE));
     }
-    let position = assignment.lineage.position(history, end);
-    let is_prefix = |position| assignment.lineage.is_prefix(position, assignment.epoch);
-    if persisted.proof == LogProof::Proven && position.is_some_and(is_prefix) {
-        return Some(NodePlan::step(state, PlanStep::CatchUp));
-    }
-    Some(NodePlan::wait(state, DIVERGED))
+    Some(NodePlan::step(state, PlanStep::CatchUp))
 }
 
 /// The proof of rule 10 from an established end of the log. Its result is an admission, a rewind or a new copy.
@@ -351,7 +324,7 @@ fn admit(
     if view.broken && view.process == PostmasterState::Stopped {
         return rebuild(upstream, |from| PlanStep::Clone { from });
     }
-    if view.file.restore || persisted.restored && view.archive == ArchiveState::Unasked {
+    if view.file.restore || persisted.log.is_restored() && view.archive == ArchiveState::Unasked {
         return from_archive(view, upstream);
     }
     let Some((history, end)) = view.replayed() else {
@@ -368,11 +341,11 @@ fn admit(
     if position.is_some_and(|position| position.epoch > wanted.epoch) {
         return NodePlan::wait(state, "a primary of an epoch that is not older than the own log");
     }
-    match persisted.proof {
+    match persisted.log.proof() {
         LogProof::Proven => {}
         // pg_rewind compares timelines, not contents, so it would find no divergence here either.
         LogProof::Pending => return rebuild(upstream, |with| PlanStep::CompareLogs { with }),
-        LogProof::Contradicted => return NodePlan::wait(state, OTHER_HISTORY),
+        LogProof::Contradicted => return NodePlan::keeping(KeptData::OtherHistory),
         LogProof::Refuted => return rebuild(upstream, |from| PlanStep::Clone { from }),
     }
     let prefix = position.is_some_and(|position| lineage.is_prefix(position, wanted.epoch));

@@ -4,6 +4,7 @@ use super::view::ManagedFile;
 use serde::{Deserialize, Serialize};
 use shared::ids::{NodeId, Ticket, TimelineId};
 use shared::lsn::LogPosition;
+use shared::report::{KeptData, StepView};
 use shared::spec::SyncSpec;
 use shared::state::NodeState;
 
@@ -183,7 +184,7 @@ pub enum NextAction {
     /// Do this.
     Do(PlanStep),
     /// Wait until this has happened.
-    Wait(&'static str),
+    Wait(AwaitedEvent),
     /// The goal is reached.
     Reached,
 }
@@ -197,10 +198,42 @@ pub struct NodePlan {
     pub next: NextAction,
 }
 
+/// What a keeper waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum AwaitedEvent {
+    /// The end of the replay.
+    Replay,
+    /// The primary as its upstream, since data are copied from there only (rule `reattached`).
+    Attachment,
+    /// A decision about its data.
+    Operator(KeptData),
+    /// Something on which no decision depends, as it is shown.
+    Other(&'static str),
+}
+
+impl AwaitedEvent {
+    /// The text for the status.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Replay => StepView::REPLAY,
+            Self::Attachment => "the primary as its upstream",
+            Self::Operator(why) => why.awaited(),
+            Self::Other(text) => text,
+        }
+    }
+}
+
+impl NextAction {
+    /// A wait for [`AwaitedEvent::Other`].
+    pub const fn wait(text: &'static str) -> Self {
+        Self::Wait(AwaitedEvent::Other(text))
+    }
+}
+
 impl NodePlan {
     /// The plan while a copy or a rewind runs.
     pub const COPYING: Self =
-        Self { state: NodeState::Catchingup, next: NextAction::Wait("the copy") };
+        Self { state: NodeState::Catchingup, next: NextAction::wait("the copy") };
 
     pub(crate) fn new(state: NodeState, next: NextAction) -> Self {
         Self { state, next }
@@ -210,8 +243,12 @@ impl NodePlan {
         Self { state, next: NextAction::Do(step) }
     }
 
+    pub(crate) fn keeping(why: KeptData) -> Self {
+        Self::new(NodeState::Catchingup, NextAction::Wait(AwaitedEvent::Operator(why)))
+    }
+
     pub(crate) fn wait(state: NodeState, what: &'static str) -> Self {
-        Self { state, next: NextAction::Wait(what) }
+        Self { state, next: NextAction::wait(what) }
     }
 }
 

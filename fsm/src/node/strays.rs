@@ -14,7 +14,7 @@ impl PersistedState {
         // The timeline of the first epoch is unknown until its primary has reported.
         let is_later =
             lineage.first().is_some_and(|it| it.start.is_some() && it.timeline < timeline);
-        if self.proof != LogProof::Proven || is_own || !is_later {
+        if self.log.proof() != LogProof::Proven || is_own || !is_later {
             return false;
         }
         let fetched = match self.assignment.goal {
@@ -31,7 +31,7 @@ impl PersistedState {
             None => !standby_signal || fetched.is_some(),
             Some(entry) if entry.consecutive.is_some_and(|elected| Some(elected) != self.own) => {
                 // Its upstream may be the one that was promoted.
-                let expected = fetched.or(self.admitted.map(|admitted| admitted.epoch));
+                let expected = fetched.or(self.log.admitted().map(|admitted| admitted.epoch));
                 !standby_signal || expected.is_some_and(|epoch| epoch < entry.epoch)
             }
             Some(_) => false,
@@ -40,8 +40,11 @@ impl PersistedState {
 
     /// Whether the log may have got such a timeline from an archive or a backup. The next admission compares it.
     pub(super) fn may_have_restored_stray(&self, view: &LocalView) -> bool {
-        let timeline =
-            if self.restored { view.history().map(|history| history.timeline) } else { None };
+        let timeline = if self.log.is_restored() {
+            view.history().map(|history| history.timeline)
+        } else {
+            None
+        };
         let mut lineage = self.assignment.lineage.0.iter();
         lineage.any(|entry| Some(entry.timeline) == timeline && entry.consecutive.is_some())
     }
@@ -54,7 +57,7 @@ impl PersistedState {
             return false;
         };
         if now.epoch == then.epoch {
-            return now.lsn > then.lsn && self.proof != LogProof::Proven;
+            return now.lsn > then.lsn && self.log.proof() != LogProof::Proven;
         }
         let entry = assignment.lineage.entry(now.epoch);
         now.epoch > then.epoch && entry.is_some_and(|entry| entry.consecutive.is_some())

@@ -38,7 +38,8 @@ impl PersistedState {
         let decided = self.assignment.versions.at(UpgradeStage::Decided);
         let both = decided.zip(view.upgrade.progress.as_ref());
         // Another server may have changed the relation files, which both directories share.
-        self.proof == LogProof::Proven && both.is_some_and(|(upgrade, it)| it.is_ready_for(upgrade))
+        self.log.proof() == LogProof::Proven
+            && both.is_some_and(|(upgrade, it)| it.is_ready_for(upgrade))
     }
 
     /// Where the log ends, whichever version has written it.
@@ -78,7 +79,7 @@ fn convert(
             let end = persisted.position(view)?;
             upgrade.package.is_none().then_some(NextAction::Do(PlanStep::Convert { end }))
         }
-        Some(UpgradeProgress::Running { .. }) => Some(NextAction::Wait("pg_upgrade")),
+        Some(UpgradeProgress::Running { .. }) => Some(NextAction::wait("pg_upgrade")),
         Some(UpgradeProgress::Converted { .. } | UpgradeProgress::Ready { .. }) => {
             let mut others = persisted.assignment.members.iter().map(|member| member.id);
             let is_read = others.any(|id| id != upgrade.source && Some(id) != upgrade.kept);

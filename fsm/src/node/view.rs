@@ -1,13 +1,15 @@
 //! What a keeper observes of its node at one instant, and the state that it has saved.
 
 mod progress;
+mod trust;
 
 pub use progress::{HookAnswer, LogEnd, ReplayStall};
+pub use trust::{LogDifference, LogEvent, LogProof, LogTrust, ProvenAdmission};
 
 use serde::{Deserialize, Serialize};
 use shared::goal::{Assignment, NodeGoal, PendingCommands};
 use shared::history::ServerHistory;
-use shared::ids::{Epoch, Gen, NodeId, SystemIdentifier, Ticket};
+use shared::ids::{Gen, NodeId, SystemIdentifier, Ticket};
 use shared::lsn::{LogPosition, Lsn};
 use shared::report::VerifiedPromotion;
 use shared::spec::SyncSpec;
@@ -23,49 +25,9 @@ pub struct PersistedState {
     pub sealed: Option<Ticket>,
     /// The newest verified promotion of this node.
     pub promoted: Option<VerifiedPromotion>,
-    /// The admission under which this node's log was proved to be a prefix of its upstream's.
-    pub admitted: Option<ProvenAdmission>,
-    /// The position of the primary when this node gave up its data for a copy, which may be older. Every commit that
-    /// was acknowledged with this node's help is at or before it. Until the log reaches it, the node is no witness
-    /// (rule 11).
-    #[serde(rename = "owes", default)]
-    pub min_position: Option<LogPosition>,
-    /// Its WAL comes from the archive, and has not been proved to be a prefix of the primary's log since.
-    #[serde(default)]
-    pub restored: bool,
-    /// Whether the whole log is known to be the group's.
-    #[serde(default)]
-    pub proof: LogProof,
-    /// Up to where its log is known to have been acknowledged (rule 19).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub acknowledged: Option<LogPosition>,
-}
-
-/// Whether the log up to its end is known to be the group's. Only then does its position say what the node has, since
-/// another log may have the same numbers and file names (rule 4).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum LogProof {
-    /// It was copied from the group, or compared with it, and has been watched since.
-    #[default]
-    Proven,
-    /// Another server has written to it, or may have. Its contents must be compared with the primary's.
-    Pending,
-    /// Its contents differ from the primary's, or can no longer be compared.
-    Refuted,
-    /// It was proved, and the primary has other records or fewer: it is from before that primary was set back.
-    Contradicted,
-}
-
-/// A proof of rule 10.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ProvenAdmission {
-    /// The upstream.
-    pub upstream: NodeId,
-    /// Its epoch.
-    pub epoch: Epoch,
-    /// The ticket in the slot's name.
-    pub admission: Ticket,
+    /// What is known of its log.
+    #[serde(flatten)]
+    pub log: LogTrust,
 }
 
 /// An assignment that must not be followed.
@@ -74,33 +36,12 @@ pub struct ProvenAdmission {
 pub struct OutOfOrder;
 
 impl PersistedState {
-    /// Another server may have written to the log. The earlier admission no longer proves anything either.
-    pub fn doubt_log(&mut self) {
-        // An operator may start a contradicted log by hand, to save its rows.
-        if self.proof != LogProof::Contradicted {
-            self.proof = LogProof::Pending;
+    /// The only way to change what is known of the log.
+    pub fn record(&mut self, event: LogEvent) {
+        if matches!(event, LogEvent::CopyBegun { .. }) {
+            self.promoted = None;
         }
-        self.admitted = None;
-    }
-
-    /// A log that ends here is the primary's, as far as the history of the epoch includes it. What follows the fork was
-    /// not compared, so such a log has no position until it was rewound.
-    pub fn prove_log(&mut self, end: LogPosition) {
-        self.proof = LogProof::Proven;
-        let Assignment { lineage, epoch, .. } = &self.assignment;
-        if lineage.shared_part(end) != end {
-            self.min_position =
-                self.min_position.max(Some(LogPosition { epoch: *epoch, lsn: Lsn(0) }));
-        }
-    }
-
-    /// A copy or a rewind begins: nothing that is known of the log holds afterwards.
-    pub fn forget_log(&mut self) {
-        self.proof = LogProof::Proven;
-        self.promoted = None;
-        self.admitted = None;
-        self.acknowledged = None;
-        self.restored = false;
+        self.log.apply(event, &self.assignment);
     }
 
     /// Whether other nodes may connect to this one and receive WAL. On a standby, another server may have written to a
@@ -111,22 +52,12 @@ impl PersistedState {
             self.assignment.goal,
             NodeGoal::Primary { .. } | NodeGoal::FollowArchive { .. }
         );
-        is_valid || self.proof == LogProof::Proven
+        is_valid || self.log.proof() == LogProof::Proven
     }
 
     /// The state of a keeper that has received only this assignment.
     pub fn of(assignment: Assignment) -> Self {
-        Self {
-            own: None,
-            assignment,
-            sealed: None,
-            promoted: None,
-            admitted: None,
-            min_position: None,
-            restored: false,
-            proof: LogProof::Proven,
-            acknowledged: None,
-        }
+        Self { own: None, assignment, sealed: None, promoted: None, log: LogTrust::default() }
     }
 
     /// Accepts an assignment: `None` if it is the current one, an error if it is older (rule 2). The seal is set
@@ -151,10 +82,11 @@ impl PersistedState {
             NodeGoal::Wait | NodeGoal::Maintenance | NodeGoal::Dropped => held,
         };
         let before = before.cloned().unwrap_or_else(|| Self::of(assignment.clone()));
-        // The WAL that it fetches does not come through its admission.
-        let fetches = matches!(assignment.goal, NodeGoal::FastForward { .. });
-        let admitted = if fetches { None } else { before.admitted };
-        Ok(Some(Self { assignment: assignment.clone(), sealed, admitted, ..before }))
+        let mut next = Self { assignment: assignment.clone(), sealed, ..before };
+        if matches!(assignment.goal, NodeGoal::FastForward { .. }) {
+            next.record(LogEvent::Fetching);
+        }
+        Ok(Some(next))
     }
 
     /// The spec whose barrier has been passed, to which the standbys' replies refer as a proof (rule 12). The goal of
@@ -178,12 +110,12 @@ impl PersistedState {
     /// acknowledged, or if the log is not known to be the group's.
     pub fn position(&self, view: &LocalView) -> Option<LogPosition> {
         let position = self.claimed_position(view)?;
-        let owes = self.min_position.is_some_and(|owed| position < owed);
+        let owes = self.log.min_position().is_some_and(|owed| position < owed);
         (self.is_proven(view) && !owes).then_some(position)
     }
 
     pub(super) fn is_proven(&self, view: &LocalView) -> bool {
-        self.proof == LogProof::Proven && !self.may_have_restored_stray(view)
+        self.log.proof() == LogProof::Proven && !self.may_have_restored_stray(view)
     }
 
     /// The end of the log according to its numbers, without a proof. The log of another version has none (rule 26).
@@ -228,7 +160,7 @@ impl PersistedState {
             self.assignment.lineage.position(&server.history, server.end?)
         };
         !self.is_proven(view)
-            || self.min_position.is_some_and(|owed| reached().is_some_and(|at| at < owed))
+            || self.log.min_position().is_some_and(|owed| reached().is_some_and(|at| at < owed))
     }
 }
 

@@ -124,6 +124,7 @@ fn absent_node(member: &GroupMember) -> NodeRecord {
         orders: PendingCommands::default(),
         failed_logins: [].into(),
         last_repair: None,
+        kept: None,
         reported_state: NodeState::Init,
         state_changed_at: None,
     }

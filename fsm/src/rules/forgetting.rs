@@ -1,11 +1,36 @@
 //! Dead members that leave without an operator (docs/internals/safety.md, rule 25).
 
 use super::{RuleChange, RuleContext};
+use crate::explain::kept::describe;
 use crate::group::GroupSnapshot;
 use crate::group::transitions::without_node;
 use shared::event::EventKind;
 use shared::ids::NodeId;
+use shared::report::DataState;
 use shared::span::format_ms;
+
+/// A keeper that has just started, or lacks its disk, may not see the reason. So the mark ends only with the conflict.
+pub(super) fn data_kept(context: &RuleContext<'_>) -> Option<RuleChange> {
+    let group = &context.group;
+    let (id, kept) = group.record.nodes.iter().find_map(|(id, node)| {
+        let report = group.report(*id)?;
+        let has_ended = || {
+            report.data == DataState::Rebuilding
+                || group.follows(*id)
+                || group.is_serving_primary(*id)
+        };
+        let kept = report.kept_data();
+        (kept != node.kept && (kept.is_some() || has_ended())).then_some((*id, kept))
+    })?;
+    let mut next = group.record.clone();
+    let node = next.nodes.get_mut(&id)?;
+    node.kept = kept;
+    let reason = match kept {
+        Some(why) => format!("the data of {} are kept: {}", node.name, describe(why, &node.name)),
+        None => format!("the data of {} no longer wait for an operator", node.name),
+    };
+    Some(RuleChange { next, notes: vec![context.note(EventKind::Node, reason).about(id)] })
+}
 
 pub(super) fn forgotten(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (group, record) = (&context.group, context.group.record);

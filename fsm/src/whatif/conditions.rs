@@ -2,7 +2,6 @@
 
 use super::world::PredictedWorld;
 use crate::group::GroupSnapshot;
-use crate::node::standby::OTHER_HISTORY;
 use shared::ids::NodeId;
 
 /// The predicted primary, if it is not the present one.
@@ -29,8 +28,7 @@ pub(super) fn obstacle(now: &GroupSnapshot<'_>, world: &PredictedWorld) -> Optio
         Some(format!("{} cannot log in there: {error}", now.record.name_of(id)))
     };
     let held = |id: NodeId| {
-        now.report(id)?.step.as_ref().filter(|step| step.name.contains(OTHER_HISTORY))?;
-        Some(format!("{} waits for {OTHER_HISTORY}", now.record.name_of(id)))
+        Some(format!("{} waits for {}", now.record.name_of(id), now.kept_data(id)?.awaited()))
     };
     let standbys = &world.record.newest_spec()?.standbys;
     let whys: Vec<_> =

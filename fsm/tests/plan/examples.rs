@@ -22,7 +22,7 @@ use sim::node::{SYSTEM, empty_view};
 fn a_keeper_without_state_does_nothing() {
     for (body, _) in bodies() {
         let plan: NodePlan = plan(&body, None);
-        assert_eq!(plan.next, NextAction::Wait("the monitor's first answer"));
+        assert_eq!(plan.next, NextAction::wait("the monitor's first answer"));
     }
 }
 
@@ -105,7 +105,7 @@ fn an_accepted_timeline_is_valid_on_its_node_only() {
         let end = fsm::node::LogEnd::Replayed(Lsn(end));
         LocalView { data, process, server, file, end, heard: true, ..empty_view() }
     };
-    let persisted = PersistedState { admitted: None, ..memories(&assignment).remove(0) };
+    let persisted = memories(&assignment).remove(0);
     let next = |view: &LocalView| plan(view, Some(&persisted)).next;
     let clone = NextAction::Do(PlanStep::Clone { from: UPSTREAM });
     assert_eq!(next(&sealed(&[(1, 400)], 2, 500)), clone);

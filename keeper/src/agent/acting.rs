@@ -9,7 +9,7 @@ use crate::node::steps;
 use crate::server::facts::NodeObservation;
 use fsm::Millis;
 use fsm::node::delay::{SHORT_WAIT_MS, StepDelay, StepSituation};
-use fsm::node::{NextAction, NodePlan, PlanStep, StepKind};
+use fsm::node::{AwaitedEvent, NextAction, NodePlan, PlanStep, StepKind};
 use shared::report::StepView;
 use std::time::Duration;
 
@@ -57,14 +57,15 @@ impl KeeperAgent {
         let (interval, rebuilding) = (self.interval(), self.node.job().is_some());
         match &plan.next {
             NextAction::Do(step) => self.act_on(step, observed).await,
-            NextAction::Wait(what) => {
+            NextAction::Wait(awaited) => {
+                let what = awaited.text();
                 if !rebuilding {
                     self.action.begin(what);
                     if self.has_waited() {
                         self.maintain_settings(observed).await;
                     }
                     let since = self.action.since;
-                    let progress = if *what == StepView::REPLAY {
+                    let progress = if *awaited == AwaitedEvent::Replay {
                         self.node.server().replay().progress()
                     } else {
                         None

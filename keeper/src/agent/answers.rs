@@ -3,7 +3,7 @@
 use super::KeeperAgent;
 use crate::integrity::continuity::brings_data;
 use crate::pgconfig::inherited::disown_for;
-use fsm::node::view::{LogProof, OutOfOrder, PersistedState};
+use fsm::node::view::{LogEvent, OutOfOrder, PersistedState};
 
 impl KeeperAgent {
     /// Stores the configured monitor and whether the lease is suspended. An operator suspends the lease if the
@@ -63,12 +63,14 @@ impl KeeperAgent {
                 }
                 next.own = Some(self.node.local().id());
                 if self.node.persisted().is_none() && brings_data(self.node.server()) {
-                    next.proof = LogProof::Pending;
+                    next.record(LogEvent::Joined(self.node.local().state().former_log));
                 }
                 let (goal, epoch) = (next.assignment.goal_state, next.assignment.epoch);
                 let before = self.node.persisted().map(|p| p.assignment.goal_state);
-                if let Err(error) =
-                    self.node.local_mut().persist(|state| state.persisted = Some(next))
+                if let Err(error) = self
+                    .node
+                    .local_mut()
+                    .persist(|state| (state.persisted, state.former_log) = (Some(next), None))
                 {
                     tracing::error!("cannot carry out the assignment: {error}");
                     return;

@@ -195,7 +195,7 @@ pub fn gate_facts(
     let flushed =
         streaming.filter_map(|it| Some((roles::member_of(&it.application_name)?, it.flush_lsn?)));
     let server = observed.view.server.as_ref().filter(|server| !server.in_recovery);
-    let is_replayed = persisted.restored || observed.view.file.restore;
+    let is_replayed = persisted.log.is_restored() || observed.view.file.restore;
     Some(GateFacts {
         persisted,
         in_force: if server.is_some() { in_force } else { None },

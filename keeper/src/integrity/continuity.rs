@@ -142,7 +142,9 @@ fn check_role(local: &mut LocalMember, view: &LocalView) {
     // During a promotion, a server accepts writes before the promotion is confirmed.
     let is_standby = local.persisted().is_some_and(|persisted| {
         let is_elected = matches!(persisted.assignment.goal, NodeGoal::Primary { .. });
-        persisted.admitted.is_some() && !is_elected && persisted.proof == LogProof::Proven
+        persisted.log.admitted().is_some()
+            && !is_elected
+            && persisted.log.proof() == LogProof::Proven
     });
     if is_standby && view.is_writable() {
         local.distrust_log(

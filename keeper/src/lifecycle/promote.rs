@@ -8,7 +8,7 @@ use crate::error::StepError;
 use crate::member::LocalMember;
 use crate::server::LocalServer;
 use fsm::node::primary::promotion;
-use fsm::node::view::LogProof;
+use fsm::node::view::LogEvent;
 use postgres::session::PostgresSession;
 use postgres::session::overview::ServerRole;
 use postgres::{segment, timelines};
@@ -147,8 +147,7 @@ pub async fn confirm_promotion(
             let assignment = &persisted.assignment;
             let promoted = promotion(&history, &assignment.lineage, assignment.epoch);
             persisted.promoted = Some(promoted);
-            persisted.admitted = None;
-            persisted.proof = LogProof::Proven;
+            persisted.record(LogEvent::Promoted);
         }
     })?;
     Ok(())

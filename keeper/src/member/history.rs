@@ -5,10 +5,8 @@ use super::LocalMember;
 use crate::error::StepError;
 use fsm::node::LocalView;
 use fsm::node::continuity::LogLandmark;
-use fsm::node::view::LogProof;
+use fsm::node::view::{LogEvent, LogProof};
 use shared::lsn::LogPosition;
-
-const WARNING: &str = "history";
 
 impl LocalMember {
     /// Stores how far the log has come, from time to time. `group` is the acknowledged position in the monitor's last
@@ -26,40 +24,21 @@ impl LocalMember {
         let Some(persisted) = &mut self.state.persisted else { return };
         let acknowledged = group.and_then(|group| persisted.newly_acknowledged(view, group));
         if acknowledged.is_some() || landmark.is_some() {
-            persisted.acknowledged = acknowledged.or(persisted.acknowledged);
+            if let Some(position) = acknowledged {
+                persisted.record(LogEvent::Acknowledged(position));
+            }
             self.state.landmark = landmark.or(self.state.landmark.take());
             self.store.save_in_background(self.state.clone());
         }
     }
 
-    /// A warning, and one event.
-    pub fn report_other_history(&mut self) {
-        let Some(persisted) = self.persisted() else { return };
-        if !persisted.has_other_history() || persisted.assignment.goal.follows().is_none() {
-            self.notices.clear(WARNING);
-            return;
-        }
-        let name = persisted.assignment.member(self.id).map_or(&self.config.name, |own| &own.name);
-        let text = format!(
-            "the other nodes were set back to an older state, and this one may have the only copy of acknowledged commits. Save what you need, then discard its data with `pgtandem reinit {name}`; to keep them instead, see \"Two histories\" in docs/guides/troubleshooting.md"
-        );
-        if self.notices.warning(WARNING).is_none() {
-            self.notices.repaired(&text);
-        }
-        self.notices.warn(WARNING, text);
+    pub fn record(&mut self, event: LogEvent) -> Result<(), StepError> {
+        Ok(self.persist(|state| state.record(event))?)
     }
 
-    pub fn set_proof(&mut self, proof: LogProof) -> Result<(), StepError> {
-        self.persist(|state| {
-            if let Some(persisted) = &mut state.persisted {
-                persisted.proof = proof;
-            }
-        })?;
-        Ok(())
-    }
-
+    /// This takes effect also if it cannot be stored.
     pub fn distrust_log(&mut self, why: &str) {
-        if self.persisted().is_none_or(|persisted| persisted.proof != LogProof::Proven) {
+        if self.persisted().is_none_or(|persisted| persisted.log.proof() != LogProof::Proven) {
             return;
         }
         tracing::warn!(
@@ -67,24 +46,16 @@ impl LocalMember {
             "{why}: the log of node {} must be compared with the primary's before it counts",
             self.id
         );
-        let stored = self.persist(|state| {
-            if let Some(persisted) = &mut state.persisted {
-                persisted.doubt_log();
-            }
-        });
-        if let Err(error) = stored {
-            tracing::error!("{error}");
+        if let Err(error) = self.record(LogEvent::RanUnwatched) {
+            self.state.record(LogEvent::RanUnwatched);
+            tracing::error!("{}", error.in_full());
         }
     }
 
     /// The log may get WAL that does not come from the archive.
     pub fn record_other_wal(&mut self) -> Result<(), StepError> {
-        if self.persisted().is_some_and(|persisted| persisted.restored) {
-            self.persist(|state| {
-                if let Some(persisted) = &mut state.persisted {
-                    persisted.restored = false;
-                }
-            })?;
+        if self.persisted().is_some_and(|persisted| persisted.log.is_restored()) {
+            self.record(LogEvent::OtherWal)?;
         }
         Ok(())
     }

@@ -121,7 +121,6 @@ impl LocalNode {
         let landmark =
             |local: &LocalMember| self.continuity.next_landmark(local, &self.server, view);
         self.local.record_progress(view, acknowledged, landmark);
-        self.local.report_other_history();
     }
 
     /// The query may be slow, so it follows after the lease has its proofs.

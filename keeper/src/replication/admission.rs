@@ -7,7 +7,7 @@ use crate::error::StepError;
 use crate::member::LocalMember;
 use crate::pgconfig::managed::has_upstream;
 use crate::server::LocalServer;
-use fsm::node::view::ProvenAdmission;
+use fsm::node::view::{LogEvent, ProvenAdmission};
 use postgres::instance::ServerInstance;
 use postgres::session::PostgresSession;
 use postgres::timelines;
@@ -44,10 +44,7 @@ pub async fn admit(
     let epoch = local.assignment()?.epoch;
     local.persist(|state| {
         state.rebuilding = false;
-        if let Some(persisted) = &mut state.persisted {
-            persisted.admitted = Some(ProvenAdmission { upstream, epoch, admission });
-            persisted.restored = false;
-        }
+        state.record(LogEvent::Admitted(ProvenAdmission { upstream, epoch, admission }));
     })?;
     Ok(())
 }

@@ -7,7 +7,7 @@ use crate::disk::disk;
 use crate::error::StepError;
 use crate::member::LocalMember;
 use crate::server::LocalServer;
-use fsm::node::view::LogProof;
+use fsm::node::view::{LogDifference, LogEvent, LogProof};
 use postgres::comparison::{ComparedRange, ComparisonError, LogComparison};
 use postgres::control_file::ControlFile;
 use postgres::datadir::DataDir;
@@ -44,71 +44,50 @@ impl ComparisonProgress {
         let own = postgres::timelines::own_history(&server.instance().data_dir, &control)?;
         let end = end_of_log(server).await?.ok_or(StepError::NotYet("the end of the local log"))?;
         let lineage = &local.assignment()?.lineage;
-        let position = lineage.position(&own, end);
-        let shared = position.map(|position| lineage.shared_part(position).lsn);
+        let Some(position) = lineage.position(&own, end) else {
+            return differs(local, LogDifference::Unknown, "its timeline is not the group's");
+        };
+        let to = lineage.shared_part(position).lsn;
         let other = history_of(local, &upstream).await?;
         let redo = disk(|| ControlFile::read(&server.instance().data_dir));
         let redo = redo.map_err(|error| StepError::NotSo(error.to_string()))?.redo;
-        let outcome = match shared {
-            // The primary must still have this segment, so this is a different log.
-            Some(to) if upstream.flush_lsn().await? >= to => {
-                let logs = ((&server.instance().data_dir, &own), (&upstream, &other));
-                let (redo, size) = (redo.min(to), control.wal_segment_size);
-                // From the end backwards: logs that differ do so there.
-                let known = self.compared.filter(|(of, _)| *of == to);
-                let upto = known.map_or(to, |(_, from)| from);
-                let from = Lsn(upto.0.saturating_sub(SLICE_BYTES));
-                let compared = if from > redo {
-                    ComparedRange { from, to: upto, segment_size: size }
-                        .compare(logs.0, logs.1)
-                        .await
-                } else {
-                    compare(logs, redo, upto, size).await
-                };
-                let failed = |error: ComparisonError| StepError::NotSo(error.to_string());
-                let compared = compared.map_err(failed)?;
-                if from > redo && compared == LogComparison::Same {
-                    self.compared = Some((to, from));
-                    return Err(StepError::NotYet("the rest of the comparison"));
-                }
-                match compared {
-                    // A slot keeps the end of this log on the primary, but not the WAL since its redo point.
-                    LogComparison::Missing(_) => {
-                        end_range(to, size).compare(logs.0, logs.1).await.map_err(failed)?
-                    }
-                    LogComparison::Same | LogComparison::Different(_) => compared,
-                }
-            }
-            Some(_) | None => LogComparison::Different(end),
-        };
-        let ms = clock::now().since(began);
-        match outcome {
-            LogComparison::Same => {
-                tracing::info!(
-                    duration_ms = ms,
-                    "the log matches the primary's up to its end, {end}"
-                );
-                Ok(local.persist(|state| {
-                    if let Some((persisted, end)) = state.persisted.as_mut().zip(position) {
-                        persisted.prove_log(end);
-                    }
-                })?)
-            }
-            LogComparison::Different(at) | LogComparison::Missing(at) => {
-                tracing::warn!(
-                    node.id = local.id().0,
-                    "the log of node {} differs from the primary's from {at}, or one of them no longer has that part: making a new copy",
-                    local.id()
-                );
-                local.set_proof(LogProof::Refuted)
-            }
+        if upstream.flush_lsn().await? < to {
+            return differs(
+                local,
+                LogDifference::Longer,
+                &format!("the primary's ends before {to}"),
+            );
         }
+        let logs = ((&server.instance().data_dir, &own), (&upstream, &other));
+        let (redo, size) = (redo.min(to), control.wal_segment_size);
+        // From the end backwards: logs that differ do so there.
+        let known = self.compared.filter(|(of, _)| *of == to);
+        let upto = known.map_or(to, |(_, from)| from);
+        let from = Lsn(upto.0.saturating_sub(SLICE_BYTES));
+        let compared = if from > redo {
+            ComparedRange { from, to: upto, segment_size: size }.compare(logs.0, logs.1).await
+        } else {
+            compare(logs, redo, upto, size).await
+        };
+        let failed = |error: ComparisonError| StepError::NotSo(error.to_string());
+        let mut compared = compared.map_err(failed)?;
+        if from > redo && compared == LogComparison::Same {
+            self.compared = Some((to, from));
+            return Err(StepError::NotYet("the rest of the comparison"));
+        }
+        // A slot keeps the end of this log on the primary, but not the WAL since its redo point.
+        if matches!(compared, LogComparison::Missing(_)) {
+            compared = end_range(to, size).compare(logs.0, logs.1).await.map_err(failed)?;
+        }
+        check_same(local, compared)?;
+        let ms = clock::now().since(began);
+        tracing::info!(duration_ms = ms, "the log matches the primary's up to its end, {end}");
+        local.record(LogEvent::Matched(position))
     }
 }
 
 /// Whether the upstream has the end of this log. The upstream may have been reset to an older state and then have
-/// written other records at the same positions. Only the primary can refute a log that was proved before: if a
-/// standby differs, the standby may be the wrong one.
+/// written other records at the same positions.
 pub(super) async fn check_end_of_log(
     local: &mut LocalMember,
     server: &mut LocalServer,
@@ -123,7 +102,7 @@ pub(super) async fn check_end_of_log(
         let flushed = upstream.flush_lsn().await?;
         if flushed < end {
             let found = format!("the primary's log ends at {flushed}, before this node's, {end}");
-            return contradict(local, found);
+            return differs(local, LogDifference::Longer, &found);
         }
         flushed
     };
@@ -134,37 +113,43 @@ pub(super) async fn check_end_of_log(
     let compared = range.compare(logs.0, logs.1).await;
     // The upstream can send all WAL from the start of a segment and have nothing before it.
     let is_at_start = to.0.checked_rem(control.wal_segment_size) == Some(0);
-    let is_restored = local.persisted().is_some_and(|persisted| persisted.restored);
-    let difference = match compared.map_err(|error| StepError::NotSo(error.to_string()))? {
-        LogComparison::Same => return Ok(()),
-        // Streaming needs this segment, so this node first gets the WAL or a new copy.
-        LogComparison::Missing(_) if !is_at_start => return Ok(()),
-        LogComparison::Missing(at) => format!("the upstream has no WAL from {at} to compare"),
-        // A timeline from an archive may be that of a promotion by hand. Any other log came from a primary.
-        LogComparison::Different(at) if !local.follows_standby()? && !is_restored => {
-            return contradict(local, format!("the primary has other records from {at}"));
-        }
-        LogComparison::Different(at) => format!("the upstream has different records from {at}"),
-    };
-    if local.follows_standby()? {
-        return Err(StepError::NotSo(difference));
+    let compared = compared.map_err(|error| StepError::NotSo(error.to_string()))?;
+    // Streaming needs this segment, so this node first gets the WAL or a new copy.
+    if matches!(compared, LogComparison::Missing(_)) && !is_at_start {
+        return Ok(());
     }
-    local.set_proof(LogProof::Refuted)?;
-    Err(StepError::NotSo(format!("{difference}: this node needs a new copy")))
+    check_same(local, compared)
 }
 
 fn end_range(to: Lsn, segment_size: u64) -> ComparedRange {
     ComparedRange { from: Lsn(to.0.saturating_sub(END_BYTES)), to, segment_size }
 }
 
-/// The log is kept until an operator decides (C40). One from an archive is compared when the primary has passed it.
-fn contradict(local: &mut LocalMember, found: String) -> Result<(), StepError> {
-    if local.persisted().is_some_and(|persisted| persisted.restored) {
-        return Err(StepError::NotSo(found));
+fn check_same(local: &mut LocalMember, compared: LogComparison) -> Result<(), StepError> {
+    let (how, found) = match compared {
+        LogComparison::Same => return Ok(()),
+        LogComparison::Different(at) => {
+            (LogDifference::OtherRecords, format!("the upstream has different records from {at}"))
+        }
+        LogComparison::Missing(at) => {
+            (LogDifference::Unknown, format!("one of them has no WAL from {at} to compare"))
+        }
+    };
+    differs(local, how, &found)
+}
+
+/// Always fails the step. The next plan follows from what the difference means.
+fn differs(local: &mut LocalMember, how: LogDifference, found: &str) -> Result<(), StepError> {
+    local.record(LogEvent::Differed(how))?;
+    if local.persisted().is_some_and(|it| it.log.proof() == LogProof::Proven) {
+        return Err(StepError::NotSo(found.to_owned()));
     }
-    tracing::warn!("{found}");
-    local.set_proof(LogProof::Contradicted)?;
-    Err(StepError::NotYet("an operator"))
+    tracing::warn!(
+        node.id = local.id().0,
+        "the log of node {} differs from the primary's: {found}",
+        local.id()
+    );
+    Err(StepError::NotYet("a new copy, or an operator"))
 }
 
 pub(super) async fn history_of(

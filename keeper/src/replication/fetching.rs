@@ -10,6 +10,7 @@ use crate::pgconfig::ServerConfiguration;
 use crate::scope::ScopedValue;
 use crate::server::{LocalServer, ServerScopes};
 use fsm::Millis;
+use fsm::node::view::LogEvent;
 use fsm::node::{ArchiveState, ManagedFile, ServerState};
 use shared::lsn::Lsn;
 
@@ -91,11 +92,6 @@ pub async fn catch_up(
     server: &mut LocalServer,
     pgconfig: &mut ServerConfiguration,
 ) -> Result<(), StepError> {
-    local.persist(|state| {
-        if let Some(persisted) = &mut state.persisted {
-            persisted.admitted = None;
-            persisted.restored = true;
-        }
-    })?;
+    local.record(LogEvent::Restored)?;
     pgconfig.configure(local, server, &ManagedFile::RESTORING).await
 }

@@ -24,10 +24,11 @@ pub const BUSY_TIMEOUT: Duration = Duration::from_mins(1);
 pub const JOIN_RETRY: Duration = Duration::from_millis(250);
 
 /// Errors with which a monitor rejects a node that has joined before. The keeper continues to run after them.
-pub const STRANGE: [&str; 3] = ["unknown_node", "unknown_formation", "quarantine"];
+pub const STRANGE: [ErrorReason; 3] =
+    [ErrorReason::UnknownNode, ErrorReason::UnknownFormation, ErrorReason::Quarantine];
 
 /// Errors of monitors that run and cannot decide. A node that has joined before does not wait for them.
-pub const POWERLESS: [&str; 2] = ["no_quorum", "outranked"];
+pub const POWERLESS: [ErrorReason; 2] = [ErrorReason::NoQuorum, ErrorReason::Outranked];
 
 /// The node's request to join.
 pub async fn join_request(
@@ -117,7 +118,7 @@ pub async fn join(
                 .await
                 .map_err(|error| state_failure(&error))
         }
-        Err(error) if is_about(&error, &[ErrorReason::Copy.as_str()]) => {
+        Err(error) if is_about(&error, &[ErrorReason::Copy]) => {
             Err(identity::record_copy(store, state, &error.to_api_error()))
         }
         Err(ClientError::Dropped) if request.takes_place && state.was_given_up() => {
@@ -131,7 +132,7 @@ pub async fn join(
         }
         // Its disk may be mounted later, and systemd starts no keeper again that has ended with the code of a rejection.
         Err(error)
-            if is_about(&error, &[ErrorReason::DuplicateName.as_str()])
+            if is_about(&error, &[ErrorReason::DuplicateName])
                 && state.identity.is_none()
                 && std::env::var_os("NOTIFY_SOCKET").is_some() =>
         {
@@ -177,7 +178,8 @@ async fn join_with_retries(
             | ClientError::Setup(_) => false,
         };
         let is_starting = is_new && matches!(error, ClientError::Api { .. });
-        let is_busy = is_starting || request.identity.is_some() && is_about(&error, &["busy"]);
+        let is_busy =
+            is_starting || request.identity.is_some() && is_about(&error, &[ErrorReason::Busy]);
         let max_wait = if is_busy { BUSY_TIMEOUT } else { JOIN_TIMEOUT };
         if !passing || began.elapsed() > max_wait && !is_patient {
             return Err(error);

@@ -11,6 +11,7 @@ use crate::member::LocalMember;
 use crate::notices::NodeNotices;
 use crate::pgconfig::ServerConfiguration;
 use crate::server::LocalServer;
+use fsm::node::view::LogEvent;
 use postgres::control::ClusterState;
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
 use postgres::upgrade::package::{self, PackageFile};
@@ -111,9 +112,7 @@ impl UpgradeWork {
         local.persist(|state| {
             state.shared_slots.clear();
             state.landmark = None;
-            if let Some(persisted) = &mut state.persisted {
-                persisted.forget_log();
-            }
+            state.record(LogEvent::CopyBegun { min_position: None });
         })?;
         let dirs = dirs_of(local, server);
         let _files = self.files.clone().lock_owned().await;

@@ -2,22 +2,11 @@
 
 use crate::machine::SimMachine;
 use crate::world::{Mutation, SimWorld};
-use fsm::node::view::{LogProof, PersistedState, UpstreamMissing};
+use fsm::node::view::{LogDifference, LogEvent, UpstreamMissing};
 use fsm::node::{ConfiguredUpstream, PlanStep};
 use shared::api::OperatorAction;
 use shared::goal::NodeGoal;
 use shared::ids::{NodeId, Ticket};
-
-/// Whether the end of a log is still on its upstream.
-enum AdmissionEnd {
-    Same,
-    /// The upstream accepts writes and has less.
-    Ahead,
-    /// The upstream has other records at the same positions.
-    Different,
-    /// The upstream no longer has the last record, or the log has a timeline from an archive that is not the group's.
-    Unproved,
-}
 
 impl SimWorld {
     pub(super) fn admit(&mut self, id: NodeId, upstream: NodeId, admission: Ticket) {
@@ -28,45 +17,42 @@ impl SimWorld {
             upstream.slots.insert((id, admission));
         }
         let is_trusted = self.mutation == Mutation::TrustsForeignLogs;
-        let end = if is_trusted { AdmissionEnd::Same } else { self.compare_end(upstream, id) };
-        let proof = match end {
-            AdmissionEnd::Same => return self.simple(id, &PlanStep::Admit { upstream, admission }),
-            AdmissionEnd::Ahead | AdmissionEnd::Different => LogProof::Contradicted,
-            AdmissionEnd::Unproved => LogProof::Refuted,
-        };
-        // Only the primary can refute a log that was proved before.
-        if !self.follows_standby(id)
-            && let Some(persisted) = self.machines.get_mut(id).and_then(|it| it.persisted.as_mut())
-            && !(persisted.restored && proof == LogProof::Contradicted)
-        {
-            persisted.proof = proof;
+        let difference = if is_trusted { None } else { self.compare_end(upstream, id) };
+        match difference {
+            Some(how) => self.record_event(id, LogEvent::Differed(how)),
+            None => self.simple(id, &PlanStep::Admit { upstream, admission }),
+        }
+    }
+
+    /// The keeper of a node stores what it has found out about its log.
+    pub fn record_event(&mut self, id: NodeId, event: LogEvent) {
+        if let Some(persisted) = self.machines.get_mut(id).and_then(|it| it.persisted.as_mut()) {
+            persisted.record(event);
         }
     }
 
     /// Compares the end of this log with the upstream, which may have been set back since.
-    fn compare_end(&self, upstream: NodeId, id: NodeId) -> AdmissionEnd {
-        let (Some(upstream), Some(own)) = (self.machines.get(upstream), self.machines.get(id))
-        else {
-            return AdmissionEnd::Same;
-        };
-        let is_restored = own.persisted.as_ref().is_some_and(|it| it.restored);
+    fn compare_end(&self, upstream: NodeId, id: NodeId) -> Option<LogDifference> {
+        let (upstream, own) = self.machines.get(upstream).zip(self.machines.get(id))?;
+        let is_restored = own.persisted.as_ref().is_some_and(|it| it.log.is_restored());
         match own.log.shared_records(&upstream.log) {
             // A primary in use gets as far as the timeline in an archive that a promotion by hand has begun.
-            None if self.is_streamed && is_restored => AdmissionEnd::Unproved,
-            None if upstream.is_writable() => AdmissionEnd::Ahead,
-            None | Some(0) => AdmissionEnd::Same,
-            Some(shared) if shared <= upstream.wal_from => AdmissionEnd::Unproved,
-            Some(shared) if own.log.agrees(&upstream.log, shared) => AdmissionEnd::Same,
-            Some(_) if is_restored => AdmissionEnd::Unproved,
-            Some(_) => AdmissionEnd::Different,
+            None if self.is_streamed && is_restored => Some(LogDifference::Unknown),
+            None if upstream.is_writable() => Some(LogDifference::Longer),
+            None | Some(0) => None,
+            Some(shared) if shared <= upstream.wal_from => Some(LogDifference::Unknown),
+            Some(shared) if own.log.agrees(&upstream.log, shared) => None,
+            Some(_) => Some(LogDifference::OtherRecords),
         }
     }
 
     /// An operator orders a copy for each node that the primary contradicts.
     pub(crate) fn discard_other_histories(&mut self) {
         let differs = |id: &NodeId| {
-            let persisted = self.machines.get(*id).and_then(|it| it.persisted.as_ref());
-            persisted.is_some_and(PersistedState::has_other_history)
+            self.machines
+                .get(*id)
+                .and_then(|it| it.persisted.as_ref()?.why_kept(&it.view))
+                .is_some()
         };
         let awaited = self.monitor.record.operation.as_ref().and_then(|it| it.target);
         let nodes = awaited.into_iter().chain(self.ids());
@@ -171,6 +157,7 @@ impl SimWorld {
 mod tests {
     use super::*;
     use crate::{WalkPlan, walk};
+    use fsm::node::view::LogProof;
 
     /// A settled group with its primary and its first two standbys.
     fn stage() -> (SimWorld, NodeId, NodeId, NodeId) {
@@ -190,7 +177,7 @@ mod tests {
     }
 
     fn proof(world: &SimWorld, id: NodeId) -> LogProof {
-        world.machines.get(id).unwrap().persisted.as_ref().unwrap().proof
+        world.machines.get(id).unwrap().persisted.as_ref().unwrap().log.proof()
     }
 
     #[test]
@@ -210,8 +197,8 @@ mod tests {
         change_last_record(&mut world, standby);
         world.admit(standby, primary, Ticket(1000));
         let persisted = world.machines.get(standby).unwrap().persisted.as_ref().unwrap();
-        assert_eq!(persisted.proof, LogProof::Contradicted);
-        assert!(persisted.admitted.is_none_or(|it| it.admission != Ticket(1000)));
+        assert_eq!(persisted.log.proof(), LogProof::Contradicted);
+        assert!(persisted.log.admitted().is_none_or(|it| it.admission != Ticket(1000)));
     }
 
     /// The standby may be the wrong one, and a new copy from the primary would differ from it again.

@@ -5,7 +5,7 @@ use crate::node::{begin_copy, finish_copy};
 use crate::replay::SimReplay;
 use crate::world::{Mutation, SimWorld};
 use fsm::node::PlanStep;
-use fsm::node::view::PendingCommand;
+use fsm::node::view::{LogEvent, PendingCommand};
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
 
@@ -32,7 +32,8 @@ impl SimWorld {
                 && !rewind
                 && !skips_check
             {
-                persisted.min_position = Some(LogPosition { epoch, lsn });
+                persisted
+                    .record(LogEvent::CopyBegun { min_position: Some(LogPosition { epoch, lsn }) });
             }
             machine.job = Some(MachineJob { from, epoch, restores });
             if !rewind {
@@ -82,7 +83,7 @@ impl SimWorld {
         if let Some(persisted) = machine.persisted.as_mut() {
             machine.view.file = file;
             finish_copy(&mut machine.view, persisted, job.from, &log.history());
-            let slot = persisted.admitted.map(|admitted| (id, admitted.admission));
+            let slot = persisted.log.admitted().map(|admitted| (id, admitted.admission));
             machine.control = log.timeline();
             machine.log = log;
             machine.asked = None;

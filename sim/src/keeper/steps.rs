@@ -7,7 +7,7 @@ use crate::node::{
     start, stop,
 };
 use crate::world::{Mutation, SimWorld};
-use fsm::node::view::{LogProof, PendingCommand, PersistedState, ProvenAdmission, UpstreamMissing};
+use fsm::node::view::{LogEvent, PendingCommand, PersistedState, ProvenAdmission, UpstreamMissing};
 use fsm::node::{
     LocalView, ManagedFile, PlanStep, ReplayStall, StepKind, StopCheckpoint, SyncProgress, primary,
 };
@@ -184,7 +184,9 @@ pub fn apply(
     step: &PlanStep,
     upstream: &ServerHistory,
 ) {
-    persisted.restored &= !step.brings_other_wal();
+    if step.brings_other_wal() {
+        persisted.record(LogEvent::OtherWal);
+    }
     match step {
         PlanStep::Initialise => initialise(view),
         PlanStep::Adopt => {
@@ -202,15 +204,16 @@ pub fn apply(
         PlanStep::StopImmediate => stop(view, false),
         PlanStep::Admit { upstream, admission } => {
             let epoch = persisted.assignment.epoch;
-            persisted.admitted =
-                Some(ProvenAdmission { upstream: *upstream, epoch, admission: *admission });
-            persisted.restored = false;
+            persisted.record(LogEvent::Admitted(ProvenAdmission {
+                upstream: *upstream,
+                epoch,
+                admission: *admission,
+            }));
             view.upstream_lacks = view.upstream_lacks.filter(|lack| *lack != UpstreamMissing::Slot);
         }
         PlanStep::CompareLogs { .. } => prove(view, persisted),
         PlanStep::CatchUp => {
-            persisted.admitted = None;
-            persisted.restored = true;
+            persisted.record(LogEvent::Restored);
             configure(view, &ManagedFile { restore: true, ..blocking_file() });
         }
         PlanStep::Clone { from } | PlanStep::Rewind { from } => {
@@ -233,8 +236,7 @@ pub fn apply(
                 let promoted =
                     primary::promotion(&server.history, &assignment.lineage, assignment.epoch);
                 persisted.promoted = Some(promoted);
-                persisted.admitted = None;
-                persisted.proof = LogProof::Proven;
+                persisted.record(LogEvent::Promoted);
             }
         }
         PlanStep::Block => {

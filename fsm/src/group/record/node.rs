@@ -5,6 +5,7 @@ use shared::Timestamp;
 use shared::api::KeeperProcess;
 use shared::goal::{CascadeState, CertifiedServers, PendingCommands};
 use shared::ids::{NodeId, NodeName, Revision, Ticket};
+use shared::report::KeptData;
 use shared::settings::NodePreferences;
 use shared::state::NodeState;
 use std::collections::BTreeMap;
@@ -60,6 +61,9 @@ pub struct NodeRecord {
     /// The newest repair of its keeper that has an event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_repair: Option<u32>,
+    /// Why only an operator may discard its data, by its last report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept: Option<KeptData>,
     /// The state that its keeper last reported.
     pub reported_state: NodeState,
     /// When that last changed.

@@ -1,0 +1,107 @@
+//! Whether the data of a node may be discarded (docs/internals/safety.md, rule 28). The plan asks this before each
+//! rewind and copy. The report carries the answer to the monitor, which asks before it replaces or forgets a node.
+
+use super::view::{LocalView, LogProof, PersistedState, PostmasterState};
+use shared::goal::NodeGoal;
+use shared::history::ServerHistory;
+use shared::lsn::{LogPosition, Lsn};
+use shared::report::KeptData;
+
+impl PersistedState {
+    /// Why this node may have the only copy of an acknowledged commit. Only an operator discards its data then.
+    pub fn why_kept(&self, view: &LocalView) -> Option<KeptData> {
+        let (log, assignment) = (&self.log, &self.assignment);
+        if matches!(assignment.goal, NodeGoal::FollowArchive { .. }) {
+            return self.has_left_other_site(view).then_some(KeptData::OtherSite);
+        }
+        if matches!(assignment.goal, NodeGoal::Primary { .. }) {
+            return None;
+        }
+        let is_contradicted = log.proof() == LogProof::Contradicted;
+        if log.is_brought()
+            && (is_contradicted || view.history().is_some_and(|it| self.is_later(it)))
+        {
+            return Some(KeptData::Newer);
+        }
+        let is_lost = log.acknowledged().is_some_and(|own| assignment.lineage.has_lost(own));
+        (is_lost || is_contradicted).then_some(KeptData::OtherHistory)
+    }
+
+    /// From where on the group lacks a log that ends at `end`. If nothing shows that, it is from its last checkpoint.
+    pub fn unshared_from(&self, history: &ServerHistory, end: Lsn, redo: Lsn) -> Option<Lsn> {
+        let lineage = &self.assignment.lineage;
+        let fork = match lineage.position(history, end) {
+            Some(position) => lineage.shared_part(position).lsn,
+            None => lineage.strays(history).and_then(|it| Some(it.first()?.0.end)).unwrap_or(redo),
+        };
+        let from = if self.log.proof() == LogProof::Refuted { fork.min(redo) } else { fork };
+        (from < end).then_some(from)
+    }
+
+    /// How much of what the group has acknowledged is in this log, if that is more than was known. Only a node that
+    /// writes or streams the present epoch has the group's records at these positions.
+    pub fn newly_acknowledged(&self, view: &LocalView, group: LogPosition) -> Option<LogPosition> {
+        let server = view.server.as_ref()?;
+        let own = self.assignment.lineage.position(&server.history, server.end?)?;
+        let is_current = own.epoch == self.assignment.epoch && group.epoch == own.epoch;
+        if !is_current || !(server.streaming || self.is_primary()) {
+            return None;
+        }
+        let reached = Some(own.min(group));
+        if reached > self.log.acknowledged() { reached } else { None }
+    }
+
+    /// Whether a log is on a timeline that is neither the group's nor older than it. An older one was given up by the
+    /// promotion that has led to the group's. An operator who accepts a timeline chooses among the nodes on it.
+    fn is_later(&self, history: &ServerHistory) -> bool {
+        let lineage = &self.assignment.lineage;
+        let is_accepted =
+            lineage.0.iter().any(|it| it.timeline == history.timeline && it.accepted.is_some());
+        let has_begun = lineage.0.first().is_some_and(|first| first.start.is_some());
+        has_begun
+            && !is_accepted
+            && Some(history.timeline) >= lineage.first_in(history)
+            && lineage.position(history, Lsn(u64::MAX)).is_none()
+    }
+
+    /// The log of a node that was in an active site must end before the other site has left it.
+    fn has_left_other_site(&self, view: &LocalView) -> bool {
+        let (lineage, epoch) = (&self.assignment.lineage, self.assignment.epoch);
+        if self.has_other_version(view) || lineage.entry(epoch).is_none() {
+            return false;
+        }
+        if let Some(position) = position_ahead(view, self) {
+            // Otherwise all of this log is from the other site, whose operator has given it up by a restore.
+            return !self.log.is_restored() || lineage.has_lost(position);
+        }
+        let continues = |(history, end)| {
+            let position = lineage.position(history, end);
+            self.log.proof() == LogProof::Proven
+                && position.is_some_and(|it| lineage.is_prefix(it, epoch))
+        };
+        !self.is_of_archive(view) && view.replayed().is_some_and(|log| !continues(log))
+    }
+
+    /// Whether a log needs no comparison before it follows the archive. One that replays it was compared before.
+    pub(super) fn is_of_archive(&self, view: &LocalView) -> bool {
+        let replays = view.file.restore && view.process != PostmasterState::Stopped;
+        self.log.is_restored() || replays || self.assignment.lineage.0.is_empty()
+    }
+}
+
+/// The position of a node that has replayed WAL that the other site has given up since: by a failover with accepted loss,
+/// or because its primary failed before it archived what it had sent over the link. PostgreSQL does not follow the new
+/// timeline then, and says so only in its log.
+pub(super) fn position_ahead(view: &LocalView, persisted: &PersistedState) -> Option<LogPosition> {
+    let (assignment, lineage) = (&persisted.assignment, &persisted.assignment.lineage);
+    lineage.entry(assignment.epoch)?.start?;
+    let position = match (&view.server, view.least_replayed) {
+        (Some(server), _) if server.in_recovery => lineage.position(&server.history, server.end?),
+        // After a restart it never accepts connections.
+        (None, Some(end)) if persisted.log.is_restored() => {
+            lineage.position_on(end.timeline, end.lsn)
+        }
+        (Some(_) | None, _) => None,
+    };
+    position.filter(|position| !lineage.is_prefix(*position, assignment.epoch))
+}

@@ -1,0 +1,36 @@
+//! Data that only an operator may discard.
+
+use super::NodeReport;
+use crate::named::named;
+
+named! {
+    /// Why a node may have the only copy of an acknowledged commit.
+    KeptData {
+        /// The other nodes were set back to an older state.
+        OtherHistory => "other_history",
+        /// It has joined with data that are newer than those which the group has adopted.
+        Newer => "newer",
+        /// It has WAL that the other site lacks.
+        OtherSite => "other_site",
+    }
+}
+
+impl KeptData {
+    /// What its keeper waits for. Keepers up to 0.3.0 report only these texts.
+    pub const fn awaited(self) -> &'static str {
+        match self {
+            Self::OtherHistory | Self::Newer => "an operator's choice between two histories",
+            Self::OtherSite => {
+                "waiting for `pgtandem reinit` to give up WAL that the other site lacks"
+            }
+        }
+    }
+}
+
+impl NodeReport {
+    /// [`Self::kept`], also of an older keeper.
+    pub fn kept_data(&self) -> Option<KeptData> {
+        let step = self.step.as_ref().map(|step| step.name.as_str());
+        self.kept.or_else(|| KeptData::ALL.iter().copied().find(|it| step == Some(it.awaited())))
+    }
+}
