@@ -179,6 +179,21 @@ fn storage_that_is_slow_for_all_causes_no_failover() {
     assert!(changes(Mutation::SlowIsFailed) > 0);
 }
 
+#[test]
+fn no_request_stops_a_primary_while_the_storage_of_all_successors_hangs() {
+    let (mut world, ..) = behind_balancer(Mutation::None);
+    for id in world.ids() {
+        world.impair(id, PartialFault::SlowDisk);
+    }
+    watch(&mut world, NODE_TIMEOUT_MS * 3 / 2);
+    let failover = OperatorAction::Failover { allow_data_loss: false, fenced: false };
+    for action in [failover, OperatorAction::Switchover { to: None }] {
+        let refusal = fsm::requests::apply(&world.monitor.snapshot(world.monitor_now()), &action)
+            .unwrap_err();
+        assert!(refusal.message.contains("has not finished a write"), "{refusal:?}");
+    }
+}
+
 /// Only lost WAL gives no sign of its place, and is worth two attempts.
 #[test]
 fn the_primary_stays_if_all_nodes_have_the_fault() {

@@ -317,7 +317,9 @@ fn reported_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth)
     let is_new = |text: &&String| !report.damage.missing.iter().any(|m| text.contains(m.as_str()));
     let reported = report.warnings.iter().chain(&report.failed).filter(is_new);
     let mut warnings: Vec<_> = reported.cloned().collect();
-    warnings.extend(group.slowness(id).map(str::to_owned));
+    warnings.extend(
+        group.slowness(id).map(|why| format!("{why}; check the disks of its data, WAL and logs")),
+    );
     for room in report.room.iter().filter(|room| !room.suffices()) {
         warnings.push(format!("{} is full: {room}", room.path));
     }

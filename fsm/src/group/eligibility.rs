@@ -64,7 +64,7 @@ pub(crate) enum Ineligible {
     NeedsPrimary,
     Priority,
     DiskFull,
-    /// Its keeper could accept no assignment, for this reason.
+    /// It cannot store an assignment or a promotion, for this reason.
     CannotStore(String),
     /// It replicates from another standby.
     Cascaded,
@@ -124,6 +124,8 @@ const FACTS: &[(Fact, &[NodeJob])] = {
         // An election accepts a node with a full disk if there is no other.
         (disk_full, &[SwitchoverTarget]),
         (cannot_store, &[Successor, SwitchoverTarget]),
+        // The primary would stop for a promotion that may never end.
+        (storage_hangs, &[Successor, SwitchoverTarget]),
         (cascaded, &[SwitchoverTarget]),
         (not_streaming, &[Successor, SwitchoverTarget]),
         (far_behind, &[SwitchoverTarget]),
@@ -281,6 +283,10 @@ pub(crate) fn priority(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligib
 pub(crate) fn disk_full(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
     let is_full = group.report(id)?.room.iter().any(|room| !room.suffices());
     is_full.then_some(Ineligible::DiskFull)
+}
+
+fn storage_hangs(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
+    group.slowness(id).map(|why| Ineligible::CannotStore(why.to_owned()))
 }
 
 fn cascaded(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use tests::harness::process::{cpu_seconds, servers_in, working_in};
 use tests::harness::{ClusterNode, TestCluster};
 
-/// By then, the work after a start has ended, such as the first checkpoint and the first visit of each database.
-const CALM: Duration = Duration::from_secs(55);
+/// By then, autovacuum has analyzed the catalogs of a new cluster, and vacuumed their statistics.
+const CALM: Duration = Duration::from_mins(3);
 
 #[derive(Debug, Parser)]
 struct IdleOptions {
