@@ -5,6 +5,7 @@ pub(crate) mod accepted_timeline;
 mod backups;
 mod balancers;
 pub(crate) mod cascading;
+mod delays;
 pub mod detector;
 mod dispensable;
 pub mod election;

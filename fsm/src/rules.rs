@@ -507,6 +507,14 @@ pub const RULES: &[GroupRule] = &[
         fire: upkeep::readmission,
     },
     GroupRule {
+        name: "delay-found",
+        phase: In(&[Serving, Following]),
+        effect: Decides,
+        conditions: "a standby that neither commits nor failovers wait for has a `recovery_min_apply_delay` in its files",
+        next: "the same; that is its `replay-delay`",
+        fire: in_force::delay_found,
+    },
+    GroupRule {
         name: "announced",
         phase: In(&[Serving]),
         effect: Decides,

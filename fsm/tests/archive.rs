@@ -71,6 +71,7 @@ fn persisted(goal: NodeGoal) -> PersistedState {
     let assignment = Assignment {
         versions: shared::upgrade::GroupVersions::default(),
         application: None,
+        replay_delay_ms: None,
         archive: None,
         elected_at: None,
         order: AssignmentVersion { ticket: Ticket(12), generation: Gen(7) },

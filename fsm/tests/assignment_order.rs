@@ -38,6 +38,7 @@ fn assignment() -> impl Strategy<Value = Assignment> {
         Assignment {
             versions: shared::upgrade::GroupVersions::default(),
             application: None,
+            replay_delay_ms: None,
             archive: None,
             elected_at: None,
             order: AssignmentVersion { ticket: Ticket(ticket), generation: Gen(generation) },

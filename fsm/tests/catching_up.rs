@@ -37,6 +37,7 @@ fn assignment() -> Assignment {
     Assignment {
         versions: shared::upgrade::GroupVersions::default(),
         application: None,
+        replay_delay_ms: None,
         archive: None,
         elected_at: None,
         order: AssignmentVersion { ticket: Ticket(12), generation: Gen(7) },

@@ -84,6 +84,7 @@ fn decisions_are_sound() {
         "longer-leases-ended",
         "dropped",
         "forgotten",
+        "delay-found",
         "data-kept",
         "sync-overridden",
         "logins",

@@ -107,6 +107,7 @@ fn assignment(goal: NodeGoal) -> Assignment {
     Assignment {
         versions: shared::upgrade::GroupVersions::default(),
         application: None,
+        replay_delay_ms: None,
         archive: None,
         elected_at: None,
         order: AssignmentVersion { ticket: Ticket(20), generation: Gen(7) },

@@ -246,6 +246,9 @@ pub struct NodeStatus {
     pub candidate_priority: u8,
     /// Whether it may be in the sync set.
     pub replication_quorum: bool,
+    /// Its setting `replay-delay`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay_delay_ms: Option<u64>,
     /// ok, bad or unknown.
     #[cfg_attr(test, schemars(extend("enum" = ["ok", "bad", "unknown"])))]
     pub health: String,

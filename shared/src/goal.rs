@@ -305,6 +305,9 @@ pub struct Assignment {
     /// An application that the primary has to create, with the id of its operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub application: Option<Box<(u64, ApplicationLogin)>>,
+    /// The `recovery_min_apply_delay` that this node has in elections too; `None`: that of its own files, outside of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay_delay_ms: Option<u64>,
     /// For a group that has changed its major version, or is changing it.
     #[serde(default, skip_serializing_if = "GroupVersions::is_default")]
     pub versions: GroupVersions,

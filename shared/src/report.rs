@@ -166,6 +166,9 @@ pub struct NodeReport {
     /// Why only an operator may discard its data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<KeptData>,
+    /// The `recovery_min_apply_delay` in the operator's files of this node, unless it is 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub own_delay_ms: Option<u64>,
 }
 
 /// The certificate with which the servers of a node answer.
@@ -328,6 +331,7 @@ impl NodeReport {
             upgrade: None,
             service: None,
             kept: None,
+            own_delay_ms: None,
         }
     }
 }

@@ -210,6 +210,8 @@ named! {
         ReplicationQuorum => "replication-quorum",
         /// The standby to replicate from if possible; none: the primary
         ReplicateFrom => "replicate-from",
+        /// How long it waits before it replays a commit, such as 1h; 0: no delay
+        ReplayDelay => "replay-delay",
         /// The part of the platform that may fail as a whole, such as a data center
         Zone => "zone",
         /// Its name
@@ -219,6 +221,13 @@ named! {
         /// The port of its PostgreSQL
         Port => "port",
     }
+}
+
+/// A time in the largest unit that [`parse_duration`] reads back exactly.
+pub fn duration_text(ms: u64) -> String {
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"), (1, "ms")];
+    let unit = units.into_iter().find(|(factor, _)| ms >= *factor && ms.is_multiple_of(*factor));
+    unit.map_or_else(|| "0".to_owned(), |(factor, name)| format!("{}{name}", ms / factor))
 }
 
 /// Parses a time such as `500ms`, `3s`, `1min`, `24h` or `90d` into milliseconds.
@@ -451,18 +460,26 @@ pub struct NodePreferences {
     pub candidate_priority: u8,
     /// Whether it may be in the sync set.
     pub replication_quorum: bool,
+    /// Its `recovery_min_apply_delay`; `None`: that of its own files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay_delay_ms: Option<u64>,
 }
 
 impl NodePreferences {
     /// Those of a node that joins with these options.
     pub fn new(zone: Option<String>, candidate_priority: u8, replication_quorum: bool) -> Self {
-        Self { zone, candidate_priority, replication_quorum }
+        Self { zone, candidate_priority, replication_quorum, replay_delay_ms: None }
+    }
+
+    /// Whether neither a commit nor an automatic failover waits for this node.
+    pub fn is_spare(&self) -> bool {
+        self.candidate_priority == 0 && !self.replication_quorum
     }
 }
 
 impl Default for NodePreferences {
     fn default() -> Self {
-        Self { zone: None, candidate_priority: 50, replication_quorum: true }
+        Self::new(None, 50, true)
     }
 }
 

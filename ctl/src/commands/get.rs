@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use shared::api::NodeStatus;
 use shared::ids::NodeName;
 use shared::named::UnknownName;
-use shared::settings::{FormationKey, NodeKey};
+use shared::settings::{FormationKey, NodeKey, duration_text};
 use std::str::FromStr;
 
 /// Shows the settings of a node or of the formation
@@ -78,6 +78,7 @@ fn node_value(node: &NodeStatus, key: NodeKey) -> Value {
         NodeKey::ReplicateFrom => {
             node.replicate_from.as_ref().map_or_else(|| json!("none"), |name| json!(name))
         }
+        NodeKey::ReplayDelay => json!(duration_text(node.replay_delay_ms.unwrap_or_default())),
         NodeKey::Zone => json!(node.zone),
         NodeKey::Name => json!(node.name),
         NodeKey::Host => json!(node.host),

@@ -43,12 +43,14 @@ pub(super) fn future_witnesses(group: &GroupSnapshot<'_>) -> BTreeSet<NodeId> {
         let Some(report) = group.report(*id).filter(|report| has_data(report)) else {
             return false;
         };
-        let takes_part = !group.is_dead(*id) && group.node(*id).is_some_and(|it| !it.maintenance);
         let may_count = !report.behind && report.diverged.is_none();
         // A sealed log whose end is known and that has no position proves nothing.
         let is_at_work = report.step.is_some() || long_replay(group, *id).is_some();
         let is_open = !group.view.is_sealed(*id, ticket) || report.end.is_none() && is_at_work;
-        takes_part && may_count && is_open && group.view.sealed_position(*id, ticket).is_none()
+        group.takes_part(*id)
+            && may_count
+            && is_open
+            && group.view.sealed_position(*id, ticket).is_none()
     };
     group.ids().filter(is_on_its_way).collect()
 }

@@ -126,6 +126,7 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
         replicate_from: node.cascade.replicate_from.and_then(name_of),
         candidate_priority: node.preferences.candidate_priority,
         replication_quorum: node.preferences.replication_quorum,
+        replay_delay_ms: node.preferences.replay_delay_ms,
         health: health.word().to_owned(),
         health_checked_at: Some(group.now.wall),
         last_report_at: report.and_then(|_| ago(group.now, silent_ms)),
@@ -331,6 +332,7 @@ fn reported_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth)
     warnings.extend(long_replay(group, id).map(|replay| {
         format!("it has {replay} before it can take writes or follow a new primary")
     }));
+    warnings.extend(group.unprotected_delay(id));
     warnings.extend(unchecked_log(group, id, report));
     warnings.extend(damage(group, id));
     warnings.extend(group.failed_conditions(id).into_iter().map(|failed| failed.text));

@@ -178,6 +178,7 @@ fn problem(node: &NodeStatus) -> Option<&'static str> {
         _ if node.goal_state == NodeState::Maintenance => Some("is in maintenance"),
         "bad" => Some("is down"),
         "ok" if !node.warnings.is_empty() => Some("has a warning"),
+        "ok" if node.pg_running && node.replay_delay_ms > Some(0) => None,
         "ok" if is_standby && node.reported_state != node.goal_state => Some("is not ready yet"),
         "ok" if !node.pg_running => Some("is not ready yet"),
         "ok" => None,

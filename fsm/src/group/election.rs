@@ -142,11 +142,12 @@ impl GroupSnapshot<'_> {
         present.filter_map(|id| Some((id, self.last_position(id)?))).collect()
     }
 
-    /// Whether a node reports and is not in maintenance.
-    fn takes_part(&self, id: NodeId) -> bool {
+    /// Whether a node reports, and is neither in maintenance nor delayed.
+    pub(crate) fn takes_part(&self, id: NodeId) -> bool {
         self.report(id).is_some()
             && !self.is_dead(id)
             && self.node(id).is_some_and(|node| !node.maintenance)
+            && !self.record.is_delayed(id)
     }
 
     /// The expected position of a node that is not sealed yet.

@@ -62,6 +62,8 @@ pub(crate) enum Ineligible {
     OldKeeper,
     /// It needs data that only the primary has.
     NeedsPrimary,
+    /// It has a `replay-delay`.
+    Delayed,
     Priority,
     DiskFull,
     /// It cannot store an assignment or a promotion, for this reason.
@@ -120,6 +122,7 @@ const FACTS: &[(Fact, &[NodeJob])] = {
         (vetoed, &[Candidate, NamedCandidate, Successor, SwitchoverTarget]),
         (old_keeper, &[Upstream, Downstream]),
         (needs_primary, &[Downstream]),
+        (delayed, &[Candidate, NamedCandidate, Successor, SwitchoverTarget, Upstream]),
         (priority, &[Candidate, Successor]),
         // An election accepts a node with a full disk if there is no other.
         (disk_full, &[SwitchoverTarget]),
@@ -179,6 +182,9 @@ impl Ineligible {
                 format!("the keeper of {name} does not support cascading; upgrade it")
             }
             Self::NeedsPrimary => format!("{name} needs data that only the primary has"),
+            Self::Delayed => format!(
+                "{name} replays with a delay; `pgtandem set node {name} replay-delay 0` ends that"
+            ),
             Self::Priority => {
                 format!("{name} is promoted only on request: its candidate priority is 0")
             }
@@ -274,6 +280,10 @@ fn old_keeper(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
 
 fn needs_primary(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
     group.report(id)?.needs_primary.then_some(Ineligible::NeedsPrimary)
+}
+
+fn delayed(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
+    group.record.is_delayed(id).then_some(Ineligible::Delayed)
 }
 
 pub(crate) fn priority(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {

@@ -104,6 +104,7 @@ impl ObservedTerms {
             settings: self.settings,
             site: site_assignment(record, id),
             archive: archive_assignment(record, id),
+            replay_delay_ms: record.replay_delay_ms(id),
             application: application.map(|it| Box::new((it.accepted.id, it.login.clone()))),
             backup: Some(Box::new(backup(record))),
             versions: record.versions.clone(),

@@ -3,8 +3,8 @@
 
 use super::step::{NextAction, NodePlan, PlanStep};
 use super::view::{
-    HookAnswer, LocalData, LocalView, PendingCommand, PersistedState, PostmasterState, ServerFault,
-    StopCheckpoint,
+    HookAnswer, LocalData, LocalView, PendingCommand, PersistedState, PostmasterState, ReplayStall,
+    ServerFault, StopCheckpoint,
 };
 use super::{primary, seal, standby, upgrade};
 use shared::goal::{self, NodeGoal};
@@ -17,6 +17,10 @@ const PRE_DEMOTE: &str = "the pre_demote hook";
 pub fn plan(view: &LocalView, persisted: Option<&PersistedState>) -> NodePlan {
     let plan = match persisted {
         _ if view.stopping => stop(view, persisted),
+        // A replay that is meant to stand still needs no remedy.
+        Some(persisted) if persisted.assignment.replay_delay_ms > Some(0) => {
+            for_goal(&LocalView { stall: ReplayStall::default(), ..view.clone() }, persisted)
+        }
         Some(persisted) => for_goal(view, persisted),
         None => NodePlan::wait(NodeState::Init, "the monitor's first answer"),
     };

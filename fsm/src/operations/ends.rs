@@ -81,7 +81,7 @@ pub(super) fn all_followers_stream(group: &GroupSnapshot<'_>) -> bool {
                 Some(_) => group.streams(*id),
                 None => group.replica(*id).is_some_and(|row| row.flushed.is_some()),
             };
-            streams || !node.is_in_service() || group.is_dead(*id)
+            streams || !node.is_in_service() || group.is_dead(*id) || group.record.is_delayed(*id)
         },
     )
 }

@@ -116,6 +116,8 @@ fn has_ended(group: &GroupSnapshot<'_>, operation: &OperationRecord) -> Option<O
         (Done, "is the primary")
     } else if group.record.site.as_ref().is_some_and(|site| site.is_shut_down) {
         (Done, "has left maintenance, and starts with its site")
+    } else if group.replays_with_delay(id) {
+        (Done, "replays with its delay again")
     } else if !follows {
         return None;
     } else if group.record.is_following() {

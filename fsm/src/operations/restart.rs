@@ -147,7 +147,7 @@ fn end(group: &GroupSnapshot<'_>, operation: &OperationRecord) -> Option<Operati
     let is_back = if is_primary {
         group.record.is_sync_settled() && report.in_force.is_some()
     } else {
-        group.follows(id)
+        group.follows(id) || group.replays_with_delay(id)
     };
     let reason = if copies {
         format!("{name} follows with a new copy of the data")

@@ -22,7 +22,10 @@ const REFUSED: &[(&str, &str)] = &[
     ("recovery_init_sync_method", "the restart budget depends on it"),
     ("restart_after_crash", "the keeper counts crashes and restarts the server"),
     ("fsync", "what was acknowledged has to be on the disk"),
-    ("recovery_min_apply_delay", "a node that replays late cannot say where its log ends"),
+    (
+        "recovery_min_apply_delay",
+        "it is a setting of the node: `pgtandem set node NAME replay-delay 1h`",
+    ),
     ("promote_trigger_file", "pgtandem alone promotes"),
     ("pgtandem.node", "a probe has to know whom it has reached"),
     ("recovery_target", RECOVERY),

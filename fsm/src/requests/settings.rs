@@ -8,7 +8,7 @@ use shared::event::EventKind;
 use shared::host::HostAddress;
 use shared::ids::{NodeId, NodeName};
 use shared::named::UnknownName;
-use shared::settings::{FormationKey, GroupSettings, NodeKey, parse_duration};
+use shared::settings::{FormationKey, GroupSettings, NodeKey, duration_text, parse_duration};
 
 fn unknown_setting(error: &UnknownName, whose: &str) -> ApiError {
     let UnknownName { given, known } = error;
@@ -23,6 +23,17 @@ fn parse<T: std::str::FromStr>(value: &str, wanted: &str) -> Result<T, ApiError>
         .map_err(|_| ApiError::new(ErrorReason::BadValue, format!("'{value}' is not {wanted}")))
 }
 
+/// PostgreSQL's parameter is an `int` of milliseconds.
+fn parse_delay(value: &str) -> Result<u64, ApiError> {
+    if ["0", "none", "off", "default"].contains(&value.trim()) {
+        return Ok(0);
+    }
+    parse_duration(value).ok().filter(|ms| i32::try_from(*ms).is_ok()).ok_or_else(|| {
+        let message = format!("'{value}' is not 0 or a time of at most 24d, such as 30min");
+        ApiError::new(ErrorReason::BadValue, message)
+    })
+}
+
 impl RequestContext<'_> {
     pub(super) fn set_node(
         &self,
@@ -33,6 +44,7 @@ impl RequestContext<'_> {
         let key = key.parse().map_err(|error| unknown_setting(&error, "node"))?;
         let (id, node) = self.named(name)?;
         let changed = self.changed_node(id, node, key, value)?;
+        self.check_delay(id, &changed)?;
         let value = node_value(self.group.record, &changed, key);
         if changed == *node {
             return Ok(self.already(format!("{key} of {name} is {value} already")));
@@ -83,6 +95,7 @@ impl RequestContext<'_> {
                     changed.cascade.failed_attempts = 0;
                 }
             }
+            NodeKey::ReplayDelay => changed.preferences.replay_delay_ms = Some(parse_delay(value)?),
             NodeKey::Zone => {
                 check_zone(value)?;
                 changed.preferences.zone = (!value.is_empty()).then(|| value.to_owned());
@@ -116,6 +129,24 @@ impl RequestContext<'_> {
         }
         self.check_address(id, &changed)?;
         Ok(changed)
+    }
+
+    fn check_delay(&self, id: NodeId, changed: &NodeRecord) -> Result<(), ApiError> {
+        let (name, preferences) = (&changed.name, &changed.preferences);
+        if preferences.replay_delay_ms.is_none_or(|ms| ms == 0) {
+            return Ok(());
+        }
+        if self.group.record.primary == Some(id) {
+            let message = format!("{name} is the primary: only a standby can have a replay-delay");
+            return Err(ApiError::about(ErrorReason::IsPrimary, message, &[name]));
+        }
+        if !preferences.is_spare() {
+            let message = format!(
+                "a failover cannot wait for a delayed standby: {name} needs either replay-delay 0, or candidate-priority 0 and replication-quorum false"
+            );
+            return Err(ApiError::about(ErrorReason::BadValue, message, &[name]));
+        }
+        Ok(())
     }
 
     /// Another node may meanwhile have the address of a failed one.
@@ -217,6 +248,7 @@ fn node_value(record: &GroupRecord, node: &NodeRecord, key: NodeKey) -> String {
         NodeKey::ReplicateFrom => {
             node.cascade.replicate_from.map_or_else(|| "none".to_owned(), |id| record.name_of(id))
         }
+        NodeKey::ReplayDelay => duration_text(node.preferences.replay_delay_ms.unwrap_or_default()),
         NodeKey::Zone => node.preferences.zone.clone().unwrap_or_default(),
         NodeKey::Name => node.name.to_string(),
         NodeKey::Host => node.host.clone(),

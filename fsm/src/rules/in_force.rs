@@ -2,6 +2,7 @@
 
 use super::{RuleChange, RuleContext};
 use shared::event::EventKind;
+use shared::settings::duration_text;
 use shared::spec::SyncSpec;
 use std::collections::BTreeSet;
 
@@ -63,4 +64,16 @@ pub(super) fn logins(context: &RuleContext<'_>) -> Option<RuleChange> {
     let mut next = record.clone();
     next.nodes.get_mut(&id)?.failed_logins = failed;
     Some(RuleChange { next, notes: vec![context.note(EventKind::Node, reason).about(id)] })
+}
+
+/// Comes before the node is announced, since its first admission would end the delay.
+pub(super) fn delay_found(context: &RuleContext<'_>) -> Option<RuleChange> {
+    let group = &context.group;
+    let mut spare = group.record.nodes.iter().filter(|(_, node)| node.preferences.is_spare());
+    let (id, ms) = spare.find_map(|(id, _)| Some((*id, group.own_delay_ms(*id)?)))?;
+    let mut next = group.record.clone();
+    next.nodes.get_mut(&id)?.preferences.replay_delay_ms = Some(ms);
+    let (name, delay) = (next.name_of(id), duration_text(ms));
+    let reason = format!("replay-delay of {name} is now {delay}, its recovery_min_apply_delay");
+    Some(RuleChange { next, notes: vec![context.note(EventKind::Setting, reason).about(id)] })
 }

@@ -17,10 +17,9 @@ use std::time::Duration;
 /// The wait for the exit of the last postmaster is interrupted this often, so that a new goal is accepted meanwhile.
 const EXIT_SLICE: Duration = Duration::from_millis(50);
 
-/// A standby without an upstream must replay all of its log. These options override a delay or a
-/// recovery target that an operator has set.
+/// A standby without an upstream must replay all of its log. These options override a recovery target that an
+/// operator has set.
 const TO_THE_END: &[&str] = &[
-    "recovery_min_apply_delay=0",
     "recovery_target=",
     "recovery_target_lsn=",
     "recovery_target_name=",

@@ -153,6 +153,7 @@ impl LocalNode {
             certificate: pgconfig.encryption().served_certificate(local),
             retained_from: self.slots.retained_from(),
             backlog: server.replay().backlog,
+            own_delay_ms: observed.view.history().and_then(|_| pgconfig.own_delay_ms(server)),
             sync_overridden: pgconfig.is_overridden(),
             readiness: Some(Box::new(readiness)),
             upgrade: Some(Box::new(UpgradeReport {

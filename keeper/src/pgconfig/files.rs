@@ -43,6 +43,14 @@ impl ServerConfiguration {
         }
     }
 
+    /// The replay delay in the operator's files, if it is one that PostgreSQL accepts.
+    pub fn own_delay_ms(&mut self, server: &LocalServer) -> Option<u64> {
+        self.ensure_own_settings(server);
+        let text = self.files.own.get(super::managed::DELAY)?;
+        let ms = text.parse().ok().or_else(|| shared::settings::parse_duration(text).ok());
+        ms.filter(|ms| i32::try_from(*ms).is_ok_and(i32::is_positive))
+    }
+
     /// The former values stay while a file cannot be read, or is being written.
     pub(super) fn read_own_settings(&mut self, server: &LocalServer) {
         let (dir, files) = (&server.instance().data_dir, &mut *self.files);

@@ -58,12 +58,14 @@ const OF_STANDBY: &[(&str, &str)] = &[
     ("wal_receiver_status_interval", "1s"),
 ];
 
+pub(super) const DELAY: &str = "recovery_min_apply_delay";
+
 /// A standby without an upstream shows that it has none, and replays as fast as it can: writes may wait for it.
 const SEALED: &[(&str, &str)] = &[
     ("restore_command", postgres::replay_mark::COMMAND),
     ("max_standby_archive_delay", "0"),
     ("max_standby_streaming_delay", "0"),
-    ("recovery_min_apply_delay", "0"),
+    (DELAY, "0"),
 ];
 
 /// How often a node of a standby cluster looks for new WAL in the archive. Each attempt starts some programs.
@@ -133,6 +135,9 @@ pub fn render(
         for (name, value) in SEALED {
             config.set(*name, *value);
         }
+    }
+    if let Some(ms) = assignment.replay_delay_ms {
+        config.set(DELAY, ms.to_string());
     }
     config
 }

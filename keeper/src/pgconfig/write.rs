@@ -84,6 +84,16 @@ impl ServerConfiguration {
             Ok(written.contains(&WriteResult::Changed))
         })?;
         self.hba = Some(rules);
+        let owns_delay = is_sealed || known.assignment.replay_delay_ms.is_some();
+        if owns_delay
+            && disk(|| auto_conf::forget(dir, owner, |name| name == managed::DELAY))?
+                == WriteResult::Changed
+        {
+            local.notices().repaired(
+                "the keeper has removed recovery_min_apply_delay from postgresql.auto.conf: a delay lasts only as the node's setting replay-delay",
+            );
+            return Ok(true);
+        }
         Ok(changed)
     }
 }

@@ -65,7 +65,7 @@ impl LocalServer {
             && delay != "0"
         {
             let text = format!(
-                "recovery_min_apply_delay is {delay}, and PostgreSQL connects to its upstream only after it has replayed its WAL: wait, or reset that setting on this node and reload"
+                "recovery_min_apply_delay is {delay}, and PostgreSQL connects to its upstream only after it has replayed its WAL: wait, or set the replay-delay of this node to 0"
             );
             self.notices.warn("delayed", text);
         }

@@ -19,7 +19,7 @@ UNION ALL SELECT format('the subscription %I would be disabled, and lose its pos
     FROM pg_subscription, server WHERE is_primary AND NOT keeps_logical AND NOT $1 \
 UNION ALL SELECT format('the logical slot %I has no reader, and pg_upgrade needs it read to the end: start its consumer, or drop it', slot_name) \
     FROM pg_replication_slots, server WHERE is_primary AND slot_type = 'logical' AND keeps_logical AND NOT active \
-UNION ALL SELECT 'it replays with a delay: reset recovery_min_apply_delay for the upgrade' \
+UNION ALL SELECT 'it replays with a delay: set its replay-delay to 0 for the upgrade' \
     FROM server WHERE NOT is_primary AND current_setting('recovery_min_apply_delay') <> '0'";
 
 /// The objects of a database that its schema does not show.

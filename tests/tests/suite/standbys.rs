@@ -1,6 +1,7 @@
 //! Standbys fail and return under load.
 
 use anyhow::{Context as _, Result, ensure};
+use shared::api::NodeStatus;
 use shared::state::NodeState;
 use std::time::{Duration, Instant};
 use tests::harness::TestCluster;
@@ -63,6 +64,40 @@ async fn one_that_replays_late_takes_over() -> Result<()> {
     }
     cluster.verdict(workload).await?;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delay_outlasts_changes_of_the_primary() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let workload = cluster.workload().await?;
+    let (primary, late) = (cluster.primary().await?, cluster.node("node3")?);
+    primary.sql().await?.run("create table mistaken as select 1").await?;
+    late.catches_up_with(primary).await?;
+    late.sql().await?.run("alter system set recovery_min_apply_delay = '1h'").await?;
+    let warns = |it: &NodeStatus| it.warnings.concat().contains("ends with each change");
+    cluster.wait_for_node("node3", "the warning", warns).await?;
+    cluster.perform(&["set", "node", "node3", "replication-quorum", "false"]).await?;
+    cluster.settled().await?;
+    cluster.perform(&["set", "node", "node3", "candidate-priority", "0"]).await?;
+    eventually("the delay as a setting", DEADLINE, || async {
+        let source = "select sourcefile from pg_settings where name = 'recovery_min_apply_delay' and setting = '3600000'";
+        let file: String = late.sql().await?.value(source, &[]).await?;
+        ensure!(file.ends_with("pgtandem.conf"), "{file}");
+        Ok(())
+    })
+    .await?;
+
+    primary.sql().await?.run("delete from mistaken").await?;
+    let rows = async || late.sql().await?.value::<i64>("select count(*) from mistaken", &[]).await;
+    for command in [&["switchover"][..], &["failover"]] {
+        cluster.perform(command).await?;
+        workload.goes_on_for(Duration::from_secs(2)).await?;
+        ensure!(rows().await? == 1, "{command:?}");
+    }
+    cluster.perform(&["set", "node", "node3", "replay-delay", "0"]).await?;
+    late.catches_up_with(cluster.primary().await?).await?;
+    ensure!(rows().await? == 0);
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// A former primary returns while the monitor is down. It follows a primary that was copied after its failure, and
