@@ -2,6 +2,7 @@
 
 pub mod checkpoint;
 pub mod create;
+pub mod packages;
 pub mod promote;
 pub mod skipped;
 pub mod start;

@@ -197,6 +197,15 @@ impl ConfigLayout {
     }
 }
 
+/// The file by which Debian takes this directory for a cluster of another major version. The purge of that version's
+/// package would delete it. Blocks on the disk.
+pub fn outdated_registration(dir: &DataDir) -> Option<PathBuf> {
+    let major = dir.major()?.to_string();
+    let is_outdated =
+        |file: &PathBuf| file.ancestors().nth(2).is_some_and(|it| !it.ends_with(&major));
+    registrations(dir, &debian_root()).find(is_outdated)
+}
+
 /// The value of a setting in the cluster's own configuration, without the managed file. Blocks on the disk.
 pub fn setting(dir: &DataDir, name: &str) -> Option<String> {
     let started = fs::read_to_string(dir.join("postmaster.opts")).unwrap_or_default();
@@ -265,10 +274,19 @@ impl StartOptions {
 
 /// For a cluster that Debian's scripts have created but not started yet.
 fn of_package(dir: &DataDir) -> Option<PathBuf> {
+    registrations(dir, &debian_root()).next()
+}
+
+fn debian_root() -> PathBuf {
+    std::env::var_os("PG_CLUSTER_CONF_ROOT").map_or_else(|| DEBIAN.into(), PathBuf::from)
+}
+
+/// The files by which Debian's scripts know this data directory.
+fn registrations(dir: &DataDir, root: &Path) -> impl Iterator<Item = PathBuf> {
     let below = |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten();
-    let clusters = below(DEBIAN.into()).flat_map(|version| below(version.path()));
-    let mut files = clusters.map(|cluster| cluster.path().join("postgresql.conf"));
-    files.find(|file| {
+    let clusters = below(root.to_owned()).flat_map(move |version| below(version.path()));
+    let files = clusters.map(|cluster| cluster.path().join("postgresql.conf"));
+    files.filter(|file| {
         let conf = EffectiveConfig::read(file).ok();
         conf.and_then(|conf| conf.data_directory).is_some_and(|named| is_same(&named, dir.path()))
     })

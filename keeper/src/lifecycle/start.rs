@@ -48,6 +48,7 @@ pub async fn start(
         outcome => outcome?,
     }
     check_tablespaces_to_start(local, server, standby)?;
+    super::packages::end_outdated_registration(local, server);
     let control = server.instance().control_data().await?;
     let instance = server.instance().clone();
     disk(|| -> Result<(), StepError> {

@@ -69,6 +69,7 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let certificates = disk(|| CertificateHolder::open(place, &config.formation));
     let local = LocalMember::new(identity.node_id, config, store, state, certificates.watch());
     let server = LocalServer::new(&local, instance);
+    crate::lifecycle::packages::end_outdated_registration(&local, &server);
     tokio::spawn(joined.claimed.keep(server.watch_postmaster()));
     if local.config().forwards_postgres_log {
         tokio::spawn(postgres_log::forward(server.instance().log_path.clone()));
