@@ -82,6 +82,8 @@ fn a_missed_or_failed_backup_is_made_up_for() {
     assert_eq!(at(3002, Some(TaskProgress::Failed { text: String::new() })), []);
     assert_eq!(at(3012, None), full);
     assert_eq!(at(3013, done()), []);
+    assert_eq!(at(100, None), [], "the clock was ahead");
+    assert_eq!(at(1440, None), full);
 }
 
 #[test]

@@ -39,6 +39,8 @@ use tokio::sync::watch;
 pub struct LocalServer {
     id: NodeId,
     instance: ServerInstance,
+    /// The same for other tasks. Its port and its programs change.
+    published: watch::Sender<ServerInstance>,
     passwords: KnownPasswords,
     notices: NodeNotices,
     /// The running postmaster; the guard reads it too.
@@ -96,6 +98,7 @@ impl LocalServer {
     pub fn new(local: &LocalMember, instance: ServerInstance) -> Self {
         Self {
             id: local.id(),
+            published: watch::Sender::new(instance.clone()),
             instance,
             passwords: local.watch_passwords(),
             notices: local.notices().clone(),
@@ -115,6 +118,10 @@ impl LocalServer {
 
     pub fn instance(&self) -> &ServerInstance {
         &self.instance
+    }
+
+    pub fn watch_instance(&self) -> watch::Receiver<ServerInstance> {
+        self.published.subscribe()
     }
 
     pub fn scopes(&self) -> &ServerScopes {
@@ -198,6 +205,7 @@ impl LocalServer {
     pub fn apply_address(&mut self, local: &LocalMember) {
         if let Some(own) = address::known(local.state()) {
             address::take(&mut self.instance, local.config(), own);
+            self.published.send_replace(self.instance.clone());
         }
     }
 

@@ -52,7 +52,13 @@ pub(super) fn backup_due(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (group, record) = (&context.group, context.group.record);
     let (archive, now) = (record.archive.as_ref()?, group.now.wall);
     let schedules = record.settings.backups.schedules();
-    let passed = schedules.filter(|(kind, _)| archive.due.get(kind).is_none_or(|at| *at <= now));
+    let passed = schedules.filter(|(kind, schedule)| {
+        // A time after the next one of its schedule comes from a clock that was ahead.
+        archive
+            .due
+            .get(kind)
+            .is_none_or(|at| *at <= now || schedule.next_after(now).is_some_and(|next| next < *at))
+    });
     let mut passed = passed.peekable();
     passed.peek()?;
     let primary =
@@ -64,7 +70,7 @@ pub(super) fn backup_due(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (mut next, mut notes, mut wanted) = (record.clone(), Vec::new(), None);
     for (kind, schedule) in passed {
         let at = schedule.next_after(now)?;
-        if next.archive.as_mut()?.due.insert(kind, at).is_some() {
+        if next.archive.as_mut()?.due.insert(kind, at).is_some_and(|was| was <= now) {
             // A full backup takes the place of an incremental one.
             wanted.get_or_insert(kind);
         } else {

@@ -118,11 +118,12 @@ pub(super) async fn back_up(gate: &ArchiveGate, kind: BackupKind) -> Result<bool
     let password = gate.passwords.borrow().first().map(|set| set.keeper.clone());
     let path = passfile(&gate.state_dir);
     if let Some(password) = password {
-        let (path, owner) = (path.clone(), gate.instance.owner.clone());
+        let (path, owner) = (path.clone(), gate.owner.clone());
         let write = move || write_passfile(&path, (KEEPER, &password), &[], &owner);
         disk_in_task(write).await?;
     }
-    let server = server(&gate.instance, &path);
+    let instance = gate.instance();
+    let server = server(&instance, &path);
     let prepared = gate.archive.prepare_backup(&server);
     if let Some(prepare) = &prepared {
         follow_upgrade(gate, &server).await?;
@@ -159,7 +160,7 @@ async fn follow_upgrade(
         return Ok(());
     }
     // A new archive has no stanza yet.
-    let system = catalog::system(&gate.archive, &gate.instance.owner).await.ok().flatten();
+    let system = catalog::system(&gate.archive, &gate.owner).await.ok().flatten();
     let is_former = system.is_some_and(|system| versions.former_systems.contains(&system));
     if is_former {
         run(gate, &gate.archive.upgrade_stanza(server), "stanza-upgrade").await?;
@@ -179,8 +180,8 @@ async fn follow_upgrade(
 /// Runs a command without a time limit; dropping the future ends it. Errors omit the command, which may contain a
 /// password.
 async fn run(gate: &ArchiveGate, call: &ArchiveCall, what: &str) -> Result<(), ArchiveError> {
-    let mut command = call.command(&gate.instance.owner);
-    command.current_dir(gate.instance.data_dir.path());
+    let mut command = call.command(&gate.owner);
+    command.current_dir(gate.data_dir.path());
     let begun = RunningTransfer::start(command, what, |_| None);
     match begun.map_err(|error| ArchiveError::NoProgram(error, call.program.clone()))?.wait().await
     {

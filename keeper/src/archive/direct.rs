@@ -23,7 +23,7 @@ pub(super) async fn fetch(gate: &ArchiveGate, name: &str) -> Result<Option<Vec<u
     let path = gate.state_dir.join(format!("archive.found.{number}"));
     let passfile = passfile(&gate.state_dir);
     let call =
-        gate.archive.get(&server(&gate.instance, &passfile), name, &path.display().to_string());
+        gate.archive.get(&server(&gate.instance(), &passfile), name, &path.display().to_string());
     let fetched = run(gate, &call, 0).await;
     let content = match fetched.code {
         Some(0) => tokio::fs::read(&path).await.map(Some).map_err(ArchiveError::Disk),
@@ -55,7 +55,7 @@ async fn write_and_push(
     content: Vec<u8>,
 ) -> Result<(), ArchiveError> {
     let bytes = u64::try_from(content.len()).unwrap_or(u64::MAX);
-    let (to, owner) = (path.to_owned(), gate.instance.owner.clone());
+    let (to, owner) = (path.to_owned(), gate.owner.clone());
     // The engine stores it durably, so this copy need not be. It is a new file, since an interrupted call may still be
     // writing the one before.
     let write = move || {
@@ -77,7 +77,8 @@ pub(super) async fn push(
     bytes: u64,
 ) -> Result<(), ArchiveError> {
     let passfile = passfile(&gate.state_dir);
-    let server = server(&gate.instance, &passfile);
+    let instance = gate.instance();
+    let server = server(&instance, &passfile);
     let call = gate.archive.push(&server, &path.display().to_string(), name);
     let pushed = run(gate, &call, bytes).await;
     match pushed.code {
@@ -91,8 +92,8 @@ pub(super) async fn push(
 /// Runs an engine for a file of this size. Dropping the future ends the engine.
 async fn run(gate: &ArchiveGate, call: &ArchiveCall, bytes: u64) -> ArchiveOutcome {
     let failed = |message| ArchiveOutcome { message, ..ArchiveOutcome::default() };
-    let mut command = call.command(&gate.instance.owner);
-    command.current_dir(gate.instance.data_dir.path());
+    let mut command = call.command(&gate.owner);
+    command.current_dir(gate.data_dir.path());
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let child = match command.spawn() {
         Ok(child) => child,

@@ -37,11 +37,11 @@ pub(super) async fn store_after_stop(gate: &ArchiveGate) -> Result<(), ArchiveEr
         return Ok(());
     }
     // Without `archive_mode` no file waits, and none is archived.
-    if queue::observe(&gate.instance.data_dir).is_ok_and(|queue| queue.waiting == 0) {
+    if queue::observe(&gate.data_dir).is_ok_and(|queue| queue.waiting == 0) {
         return Ok(());
     }
     store_waiting(gate, &facts, end, STOP_TIMEOUT).await?;
-    let dir = gate.instance.data_dir.clone();
+    let dir = gate.data_dir.clone();
     let mark = move || queue::waiting(&dir)?.iter().try_for_each(|name| queue::skip(&dir, name));
     crate::disk::disk_in_task(mark).await?;
     let lsn = Lsn(end.lsn.0 - end.lsn.0.checked_rem(facts.segment_size).unwrap_or_default());
@@ -57,7 +57,7 @@ async fn store_waiting(
     max_wait: Duration,
 ) -> Result<(), ArchiveError> {
     let late = |_| ArchiveError::Timeout;
-    let (dir, wal_dir) = (gate.instance.data_dir.clone(), gate.instance.data_dir.wal_dir());
+    let (dir, wal_dir) = (gate.data_dir.clone(), gate.data_dir.wal_dir());
     let waiting = crate::disk::disk_in_task(move || queue::waiting(&dir)).await;
     let waiting = waiting.map_err(|error| ArchiveError::cannot("list the waiting WAL", error))?;
     for name in waiting.iter().filter(|name| is_needed(facts, name)) {
@@ -80,7 +80,7 @@ async fn store_last(
         return Ok(());
     }
     let name = segment::name(end.timeline, end.lsn, size);
-    let content = up_to(&gate.instance.data_dir.wal_dir().join(&name), used).await;
+    let content = up_to(&gate.data_dir.wal_dir().join(&name), used).await;
     let content = content.map_err(|error| ArchiveError::cannot(format!("read {name}"), error))?;
     direct::store(gate, &name, content).await
 }

@@ -22,8 +22,10 @@ use fsm::node::archive::{
 };
 use fsm::node::sites::limit_by_terms;
 use fsm::node::view::PersistedState;
+use postgres::datadir::DataDir;
 use postgres::durable;
 use postgres::instance::ServerInstance;
+use postgres::owner::SystemUser;
 use postgres::pidfile::PidStatus;
 use postgres::postmaster::Postmaster;
 use shared::backup::ArchiveAssignment;
@@ -89,7 +91,9 @@ pub struct GateFacts {
 #[derive(Debug)]
 pub struct ArchiveGate {
     pub archive: ArchiveConfig,
-    pub instance: ServerInstance,
+    pub data_dir: DataDir,
+    pub owner: SystemUser,
+    pub configured: watch::Receiver<ServerInstance>,
     pub state_dir: PathBuf,
     /// `None` before the agent's first observation.
     pub facts: watch::Receiver<Option<GateFacts>>,
@@ -147,6 +151,12 @@ pub fn listen(state_dir: &Path, instance: &ServerInstance) -> Result<UnixListene
 }
 
 impl ArchiveGate {
+    /// With the present port and programs: those of the running server, or else those of its next start.
+    pub(super) fn instance(&self) -> ServerInstance {
+        let running = self.postmaster.borrow().as_ref().map(|server| server.instance().clone());
+        running.unwrap_or_else(|| self.configured.borrow().clone())
+    }
+
     /// Runs until the keeper ends.
     pub async fn run(self: Arc<Self>, listener: UnixListener) {
         tokio::spawn(Arc::clone(&self).count());
@@ -172,7 +182,7 @@ impl ArchiveGate {
     async fn serve(&self, stream: UnixStream) -> io::Result<()> {
         let own = rustix::process::geteuid().as_raw();
         let peer = stream.peer_cred()?.uid();
-        if ![own, self.instance.owner.uid, 0].contains(&peer) {
+        if ![own, self.owner.uid, 0].contains(&peer) {
             return Err(io::Error::other(format!("user {peer} is not allowed to use this socket")));
         }
         let mut stream = BufReader::new(stream);
@@ -264,7 +274,7 @@ impl ArchiveGate {
     fn has_given(&self, file: &str, facts: &GateFacts) -> bool {
         matches!(facts.persisted.assignment.goal, NodeGoal::FollowArchive { .. })
             && self.condition.borrow().given.as_deref() == Some(file)
-            && self.instance.data_dir.wal_dir().join(file).exists()
+            && self.data_dir.wal_dir().join(file).exists()
     }
 
     /// PostgreSQL finds a timeline by its history file. A standby cluster follows only those of the other site.
@@ -329,7 +339,8 @@ impl ArchiveGate {
         facts: &GateFacts,
     ) -> ArchiveReply {
         let passfile = passfile(&self.state_dir);
-        let server = server(&self.instance, &passfile);
+        let instance = self.instance();
+        let server = server(&instance, &passfile);
         let call = self.archive.push(&server, &question.path, &question.file);
         let comparison = (!is_segment(&question.file)).then(|| {
             let path = self.state_dir.join(FOUND);
@@ -342,7 +353,8 @@ impl ArchiveGate {
     fn to_get(&self, question: &ArchiveQuestion, facts: &GateFacts) -> ArchiveReply {
         let bytes = is_segment(&question.file).then_some(facts.segment_size);
         let passfile = passfile(&self.state_dir);
-        let server = server(&self.instance, &passfile);
+        let instance = self.instance();
+        let server = server(&instance, &passfile);
         let call = self.archive.get(&server, &question.file, &question.path);
         ArchiveReply::Run { call, bytes, comparison: None }
     }
@@ -446,7 +458,7 @@ impl ArchiveGate {
                 }
                 let segment = Some(ArchivedUpTo { timeline: it.timeline, end: it.end });
                 let stored = ArchivedLog { segment, history: None };
-                let file = self.instance.data_dir.wal_dir().join(&question.file);
+                let file = self.data_dir.wal_dir().join(&question.file);
                 let written = tokio::fs::metadata(file).await.and_then(|file| file.modified());
                 self.remember(|known| {
                     known.archived_at = written.ok().map(Into::into).or(known.archived_at);
@@ -505,7 +517,7 @@ impl ArchiveGate {
     /// Counts the waiting files until the keeper ends.
     async fn count(self: Arc<Self>) {
         loop {
-            let dir = self.instance.data_dir.clone();
+            let dir = self.data_dir.clone();
             let found = tokio::task::spawn_blocking(move || queue::observe(&dir)).await;
             // Before the cluster is created, the directory does not exist.
             let queue = found.ok().and_then(Result::ok).unwrap_or_default();

@@ -102,7 +102,7 @@ pub(super) async fn complete(
 async fn own_is_stored(gate: &ArchiveGate, timeline: TimelineId) {
     let name = history_file(timeline);
     // Without an archive at the time of the promotion, PostgreSQL has not marked the file.
-    let (dir, owner) = (gate.instance.data_dir.clone(), gate.instance.owner.clone());
+    let (dir, owner) = (gate.data_dir.clone(), gate.owner.clone());
     let file = name.clone();
     let ask = move || queue::ask_about(&dir, &file, &owner);
     let asked = disk_in_task(ask).await;
@@ -110,7 +110,7 @@ async fn own_is_stored(gate: &ArchiveGate, timeline: TimelineId) {
         tracing::warn!("cannot mark {name} to be archived: {error}");
     }
     let is_stored = |known: Option<TimelineId>| {
-        known >= Some(timeline) || queue::is_done(&gate.instance.data_dir, &name)
+        known >= Some(timeline) || queue::is_done(&gate.data_dir, &name)
     };
     let mut condition = gate.condition.subscribe();
     drop(condition.wait_for(|condition| is_stored(condition.known.archived.history)).await);
@@ -133,7 +133,7 @@ async fn store(
     own: TimelineId,
     timeline: TimelineId,
 ) -> Result<(), ArchiveError> {
-    let own = gate.instance.data_dir.wal_dir().join(history_file(own));
+    let own = gate.data_dir.wal_dir().join(history_file(own));
     let own = tokio::fs::read_to_string(own).await;
     let text =
         history_before(&own.map_err(|error| ArchiveError::cannot("prepare it", error))?, timeline);

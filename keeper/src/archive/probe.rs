@@ -192,7 +192,7 @@ pub(super) async fn list(gate: &ArchiveGate) -> Result<(), ArchiveError> {
     if gate.orders.borrow().as_ref().is_none_or(|orders| orders.assigned.listed.is_none()) {
         gate.condition.send_modify(|condition| condition.catalog = None);
     } else if gate.archive.is_pgbackrest() {
-        let listed = catalog::shortened(catalog::read(&gate.archive, &gate.instance.owner).await?);
+        let listed = catalog::shortened(catalog::read(&gate.archive, &gate.owner).await?);
         gate.condition.send_modify(|condition| condition.catalog = Some(listed));
     }
     Ok(())

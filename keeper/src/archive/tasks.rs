@@ -96,11 +96,8 @@ async fn remove_copy(gate: &ArchiveGate, purpose: Option<CopyPurpose>) {
 }
 
 impl ArchiveGate {
-    /// The programs may have been chosen before the node had data.
     fn copy_for(&self, purpose: CopyPurpose) -> ScratchCopy {
-        let running = self.postmaster.borrow();
-        let instance = running.as_ref().map_or(&self.instance, |server| server.instance());
-        ScratchCopy::new(purpose, instance, &self.state_dir)
+        ScratchCopy::new(purpose, &self.instance(), &self.state_dir)
     }
 }
 
@@ -200,7 +197,7 @@ impl RunningTask<'_> {
     /// The target may be in the present segment, and a replay finds a time only by a later commit.
     async fn archive_newest(&self) -> Result<(), SessionError> {
         self.show("waiting until the newest WAL is archived".to_owned());
-        let target = roles::keeper_at(&self.gate.instance, &self.gate.passwords.borrow());
+        let target = roles::keeper_at(&self.gate.instance(), &self.gate.passwords.borrow());
         let session = PostgresSession::connect(&target, SQL_LIMIT).await?;
         session.write_record().await?;
         let wanted = Some((session.current_timeline().await?, session.flush_lsn().await?));

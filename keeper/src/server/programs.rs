@@ -9,6 +9,7 @@ use postgres::programs::{PostgresProgram, ProgramDirectory, ServerVersion};
 impl LocalServer {
     pub fn use_programs(&mut self, programs: ProgramDirectory) {
         self.instance.programs = programs;
+        self.published.send_replace(self.instance.clone());
     }
 
     /// The version that the server has after its next start. Reading it starts a process, so the result is kept until
