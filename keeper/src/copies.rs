@@ -3,6 +3,7 @@
 
 pub mod begin;
 mod check;
+mod discarded;
 pub mod disk_space;
 mod error;
 pub mod job;

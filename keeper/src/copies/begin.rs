@@ -7,7 +7,7 @@ use super::disk_space::{
 use super::error::CopyError;
 use super::job::{BackgroundJob, JobResult, begin_job};
 use super::own_files::SavedFiles;
-use super::{begin_rebuilding, check, logs, make, saved_files, sync};
+use super::{begin_rebuilding, check, discarded, logs, make, saved_files, sync};
 use crate::auto_conf;
 use crate::disk::{disk, disk_in_task};
 use crate::error::StepError;
@@ -49,6 +49,7 @@ pub async fn begin_clone(
     let bytes = upstream.data_size().await?.unwrap_or_else(own);
     check_space_to_clone(local, server, &upstream, bytes, &tablespaces).await?;
     claim_tablespaces(local, server, &tablespaces)?;
+    discarded::keep(local, server)?;
     server.stop_for_new_data().await?;
     claim_wal_dir(local, server)?;
     let mut ways = copy_methods(local);
@@ -161,12 +162,14 @@ pub async fn begin_rewind(
         return Err(StepError::NotYet("the checkpoint of the new primary"));
     }
     if is_copy_faster(local, server, &upstream).await? {
+        discarded::keep(local, server)?;
         tracing::info!("there is far more WAL than data, so a new copy is faster than a rewind");
         server.stop_immediately().await?;
         begin_rebuilding(local, server, None)?;
         return Ok(None);
     }
     check_space_to_rewind(server, &upstream).await?;
+    discarded::keep(local, server)?;
     server.stop_fast(local).await?;
     let options = RewindOptions {
         restore_target_wal: offer_archive_to_rewind(local, server, pgconfig).await?,
