@@ -11,6 +11,7 @@ mod logs;
 mod make;
 mod own_files;
 pub mod restored;
+mod staging;
 mod unarchived;
 
 use crate::backoff::Backoff;

@@ -11,6 +11,7 @@ use crate::programs::PostgresProgram;
 use crate::run;
 use crate::session::COPY_APPLICATION_NAME;
 use crate::session::primary::OutsideTablespace;
+use crate::storage::STAGED;
 use crate::transfer::{RunningTransfer, TransferError, parse_progress};
 use std::path::PathBuf;
 use tokio::process::Command;
@@ -26,6 +27,8 @@ pub struct BackupOptions {
     pub wal_dir: Option<PathBuf>,
     /// The tablespaces of the source. The copy has them in the same places, which must be empty.
     pub tablespaces: Vec<OutsideTablespace>,
+    /// The copy uses the subdirectory [`STAGED`] of these places instead.
+    pub is_staged: bool,
 }
 
 /// Why a copy cannot start.
@@ -76,7 +79,13 @@ pub fn command(instance: &ServerInstance, source: &CopySource, options: &BackupO
         command.args(["--max-rate", rate]);
     }
     if let Some(dir) = &options.wal_dir {
-        command.arg("--waldir").arg(dir);
+        command.arg("--waldir").arg(if options.is_staged { dir.join(STAGED) } else { dir.clone() });
+    }
+    if options.is_staged {
+        for space in &options.tablespaces {
+            let place = space.location.to_string_lossy().replace('=', "\\=");
+            command.arg(format!("--tablespace-mapping={place}={place}/{STAGED}"));
+        }
     }
     command
 }

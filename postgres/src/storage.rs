@@ -153,6 +153,14 @@ fn belongs_to_wal(name: &str) -> bool {
         || name.ends_with(durable::TEMPORARY)
 }
 
+/// The subdirectory of a tablespace or a WAL directory in which a copy is made beside the old files.
+pub const STAGED: &str = "pgtandem-new";
+
+/// Fails if a WAL directory has anything else than WAL.
+pub fn check_wal_dir(dir: &Path) -> io::Result<()> {
+    entries(dir, belongs_to_wal, "a WAL directory").map(drop)
+}
+
 /// Empties a WAL directory for the next copy. The caller has checked that it belongs to this cluster. If it contains
 /// any other file, nothing is removed.
 pub fn empty_wal_dir(dir: &Path) -> io::Result<()> {
@@ -193,7 +201,8 @@ fn entries(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?.collect::<io::Result<Vec<_>>>()?,
     };
-    let strange = entries.iter().find(|entry| !belongs(&entry.file_name().to_string_lossy()));
+    let is_known = |name: &str| name == STAGED || belongs(name);
+    let strange = entries.iter().find(|entry| !is_known(&entry.file_name().to_string_lossy()));
     match strange {
         Some(strange) => {
             let path = strange.path();

@@ -66,9 +66,9 @@ pub async fn begin_clone(
     local.persist(|state| state.done.copy = order)?;
     let options = BackupOptions {
         max_rate: local.config().max_rate.clone(),
-        slot: None,
         wal_dir: outside_wal_dir(local, server),
         tablespaces,
+        ..BackupOptions::default()
     };
     let primary = local.assignment()?.member(from).map(|member| local.replicator_at(member));
     let primary = primary.ok_or(StepError::NotYet("an assignment that names the primary"))?;

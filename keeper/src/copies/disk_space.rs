@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 /// Space for files that are added during a copy: WAL, and files outside the databases. Equals four WAL segments of
 /// the default size.
-const MARGIN: u64 = 64 << 20;
+pub(super) const MARGIN: u64 = 64 << 20;
 /// So much WAL is transferred in the time that a copy needs for its thousand files.
 const QUICK_REWIND: u64 = 96 << 20;
 
@@ -29,7 +29,7 @@ pub(super) async fn check_space_to_clone(
     tablespaces: &[OutsideTablespace],
 ) -> Result<(), StepError> {
     for OutsideTablespace { location, size, .. } in tablespaces {
-        // The present files are removed first.
+        // The present files are removed first if both copies do not fit.
         let there = disk(|| tree_size(location));
         check_space("a tablespace of a copy", location, size.saturating_sub(there))?;
     }
@@ -38,7 +38,7 @@ pub(super) async fn check_space_to_clone(
     match outside_wal_dir(local, server) {
         Some(dir) => {
             check_space("a copy", target, data)?;
-            // The present files are removed first.
+            // The present files are removed first if both copies do not fit.
             check_space("the WAL of a copy", &dir, wal.saturating_sub(size_of(&dir)))
         }
         None => check_space("a copy", target, data + wal),

@@ -7,7 +7,7 @@ use super::check::{self, ExpectedCopy};
 use super::error::CopyError;
 use super::job::JobResult;
 use super::own_files::SavedFiles;
-use super::{logs, sync, unarchived};
+use super::{logs, staging, sync, unarchived};
 use crate::archive::queue::{ask_about_unmarked, ask_again};
 use crate::disk::disk_in_task;
 use crate::engine::catalog;
@@ -90,7 +90,13 @@ impl CopyTask {
         }
         self.request.copy.data_dir = DataDir::new(&target);
         let (old, request) = (self.data_dir.clone(), self.request.clone());
-        disk_in_task(move || make_way(&old, &request)).await?;
+        // Other methods cannot be told another place for a tablespace.
+        let (may_stage, bytes) = (!empty && *way == CopyMethod::Basebackup, self.bytes);
+        self.request.options.is_staged = disk_in_task(move || {
+            let is_staged = may_stage && staging::prepare(&request.copy, &request.options, bytes)?;
+            if is_staged { Ok(true) } else { make_way(&old, &request).map(|()| false) }
+        })
+        .await?;
         tracing::info!("making a copy by {}", way.name());
         if *way == CopyMethod::PgBackRest {
             self.request.backup = self.newest_backup().await;
@@ -100,6 +106,10 @@ impl CopyTask {
         self.finish(way).await?;
         if empty {
             return Ok(());
+        }
+        if self.request.options.is_staged {
+            let (old, request) = (self.data_dir.clone(), self.request.clone());
+            disk_in_task(move || staging::install(&old, &request.copy, &request.options)).await?;
         }
         let old = beside(&path, "old");
         remove(&old).await?;
