@@ -217,7 +217,8 @@ fn the_only_copy_is_neither_forgotten_nor_overwritten_after_a_new_join() {
     let before = world.machines.get(c).unwrap().clone();
     world.crash_host(c);
     world.monitor.start(world.now);
-    world.monitor.record_mut().settings.platform.node_count = Some(2);
+    let (key, value) = ("node-count".to_owned(), "2".to_owned());
+    world.ask(&OperatorAction::SetFormation { key, value, force: false });
     turns_until(&mut world, |_| false);
     assert!(world.monitor.record.nodes.contains_key(&c));
 

@@ -7,7 +7,6 @@ use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
 use fsm::node::delay::{MonitorContact, StepDelay, StepSituation};
 use fsm::node::primary::cannot_serve;
-use fsm::node::view::PersistedState;
 use fsm::node::{
     LocalData, LocalView, ManagedFile, NextAction, NodePlan, PlanStep, PostmasterState,
     ServerFault, ServerState, plan,

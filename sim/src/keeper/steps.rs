@@ -202,13 +202,9 @@ pub fn apply(
             view.due = None;
         }
         PlanStep::StopImmediate => stop(view, false),
-        PlanStep::Admit { upstream, admission } => {
+        &PlanStep::Admit { upstream, admission } => {
             let epoch = persisted.assignment.epoch;
-            persisted.record(LogEvent::Admitted(ProvenAdmission {
-                upstream: *upstream,
-                epoch,
-                admission: *admission,
-            }));
+            persisted.record(LogEvent::Admitted(ProvenAdmission { upstream, epoch, admission }));
             view.upstream_lacks = view.upstream_lacks.filter(|lack| *lack != UpstreamMissing::Slot);
         }
         PlanStep::CompareLogs { .. } => prove(view, persisted),

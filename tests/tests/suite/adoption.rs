@@ -1,7 +1,8 @@
 //! Existing clusters are adopted.
 
 use anyhow::{Context as _, Result, ensure};
-use tests::harness::{ClusterNode, TestCluster};
+use shared::api::NodeStatus;
+use tests::harness::{ClusterNode, NodeOptions, TestCluster};
 
 const ROWS: &str = "create table legacy as select g as id from generate_series(1, 5000) g; \
     create role app login; create index on legacy (id)";
@@ -74,6 +75,56 @@ async fn a_pair() -> Result<()> {
     cluster.settled().await?;
     cluster.verdict(workload).await?;
     Ok(())
+}
+
+/// The former tool has failed over while it was stopped, and the first keeper gets the older data.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn newer_data_on_a_later_node_wait_for_the_operator() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(2).starting(&[]).start().await?;
+    let (older, newer) = (cluster.node("node1")?, cluster.node("node2")?);
+    existing(older).await?;
+    newer.follow_by_hand(older)?;
+    older.stop_by_hand()?;
+    let promote = ["select pg_promote()", "set synchronous_commit = local", "create table paid ()"];
+    newer.sql_by_hand("postgres", &promote)?;
+    newer.stop_by_hand()?;
+    older.start_keeper()?;
+    cluster.settled().await?;
+    newer.start_keeper()?;
+    let waits = |it: &NodeStatus| {
+        it.step.as_ref().is_some_and(|step| step.name.contains("operator"))
+            && it.warnings.concat().contains("newer data")
+    };
+    cluster.wait_for_node("node2", "the wait for an operator", waits).await?;
+    cluster.perform(&["accept", "timeline", "2", "--reason", "it is newer"]).await?;
+    cluster.settled().await?;
+    older.catches_up_with(newer).await?;
+    older.sql().await?.run("table paid").await?;
+    let workload = cluster.workload().await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+/// Debian's purge drops each cluster that has a `postgresql.conf` under the version of the package.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_version_of_the_data_keeps_its_registration() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let environment = vec![("PG_CLUSTER_CONF_ROOT".into(), root.path().display().to_string())];
+    let cluster = TestCluster::builder()
+        .node(NodeOptions { environment, ..NodeOptions::default() })
+        .start()
+        .await?;
+    let data = cluster.node("node1")?.pgdata();
+    let own = std::fs::read_to_string(data.join("PG_VERSION"))?;
+    let files =
+        ["12", own.trim()].map(|major| root.path().join(major).join("main/postgresql.conf"));
+    for file in &files {
+        std::fs::create_dir_all(file.with_file_name(""))?;
+        std::fs::write(file, format!("data_directory = '{}'\n", data.display()))?;
+        file.ancestors().take(4).try_for_each(give_to_postgres)?;
+    }
+    cluster.perform(&["restart", "node1"]).await?;
+    ensure!(files.map(|file| file.exists()) == [false, true]);
+    cluster.pass()
 }
 
 /// The cluster lacks what pgtandem needs: the database that it connects to, and WAL for standbys.

@@ -113,10 +113,9 @@ async fn a_node_that_was_given_up_returns_with_the_longest_log() -> Result<()> {
     ensure!(ahead.keeper_ends().await?.code() == Some(6), "{}", ahead.keeper_log()?);
     ahead.start_keeper()?;
     let has_advice =
-        |it: &NodeStatus| it.warnings.iter().any(|text| text.contains("candidate-priority 0"));
+        |it: &NodeStatus| it.warnings.iter().any(|text| text.contains("if that is the longest"));
     cluster.wait_for_node("node3", "the way to its log", has_advice).await?;
 
-    cluster.perform(&["set", "node", "node2", "candidate-priority", "0"]).await?;
     cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
     cluster.wait_until("a primary", |it| it.writable).await?;
     ahead.sql().await?.run("select from kept").await?;

@@ -6,7 +6,7 @@ use shared::api::{BackupList, GroupStatus};
 use shared::backup::BackupKind;
 use tests::harness::TestCluster;
 use tests::harness::repository::{ArchiveDirectory, BackupRepository};
-use tests::harness::wait::DEADLINE;
+use tests::harness::wait::{DEADLINE, eventually};
 
 /// A cluster with its first backup.
 pub async fn with_backup(repository: &BackupRepository, nodes: usize) -> Result<TestCluster> {
@@ -27,6 +27,20 @@ pub async fn fails(cluster: &TestCluster, arguments: &[&str], why: &str) -> Resu
     let answer = cluster.pgtandem(arguments).await?;
     ensure!(answer.code == 3 && answer.stdout.contains(why), "{arguments:?}: {answer:?}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_follows_a_new_port() -> Result<()> {
+    let repository = BackupRepository::new()?;
+    let cluster = with_backup(&repository, 1).await?;
+    let port = free_port()?;
+    cluster.perform(&["set", "node", "node1", "port", &port.to_string()]).await?;
+    let node = cluster.node("node1")?;
+    eventually("the new port", DEADLINE, || node.sql_at(port)).await?;
+    cluster.wait_until("writes", |it| it.writable).await?;
+    cluster.perform(&["backup", "now"]).await?;
+    ensure!(listed(&cluster).await?.backups.len() == 2);
+    cluster.pass()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -56,6 +56,12 @@ async fn an_old_primary_with_extra_rows_is_rewound() -> Result<()> {
     ensure!(old.pgdata_inode()? == directory, "it was copied, not rewound");
     ensure!(fs::read_to_string(log)? == "why it died");
     ensure!(extra_rows(old).await? == 0, "unacknowledged rows were kept");
+    super::in_force::has_event(&cluster, "its files are kept in").await?;
+    let discarded = old.pgdata().with_extension("pgtandem-discarded");
+    let kept = fs::read_dir(discarded)?.next().context("no WAL is kept")??.path();
+    let segment = fs::read_dir(kept)?.next().context("no segment is kept")??;
+    let dump = tests::harness::scratch::as_postgres("pg_waldump")?.arg(segment.path()).output()?;
+    ensure!(String::from_utf8_lossy(&dump.stdout).contains("COMMIT"), "{dump:?}");
     cluster.verdict(workload).await?;
     Ok(())
 }

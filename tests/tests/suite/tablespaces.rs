@@ -61,6 +61,37 @@ fn copied_again_and_again() -> Result<()> {
     })
 }
 
+#[test]
+fn old_files_outlast_a_copy_that_fails() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let site =
+            NetworkSite::start(&network, ClusterBuilder::default(), 2, ClusterBuilder::on).await?;
+        let cluster = site.cluster();
+        let workload = write_elsewhere(cluster).await?;
+        let (primary, standby) = (cluster.primary().await?, cluster.node("node2")?);
+        standby.catches_up_with(primary).await?;
+        let table: String =
+            standby.sql().await?.value("select pg_relation_filepath('there')", &[]).await?;
+        let witness = format!("{}.old", standby.pgdata().join(table).display());
+        on_host(standby, &["touch", &witness]).await?;
+        let unreadable = primary.pgdata().join("unreadable").display().to_string();
+        on_host(primary, &["install", "-m", "0", "/dev/null", &unreadable]).await?;
+
+        cluster.pgtandem(&["reinit", "node2", "--no-wait"]).await?;
+        let has_failed = |it: &NodeStatus| it.warnings.concat().contains("clone failed");
+        cluster.wait_for_node("node2", "a failed copy", has_failed).await?;
+        on_host(standby, &["test", "-f", &witness]).await?;
+        std::fs::remove_file(unreadable)?;
+        cluster.settled().await?;
+        on_host(standby, &["test", "!", "-e", &witness]).await?;
+        let place =
+            "select pg_tablespace_location(oid) from pg_tablespace where spcname = 'elsewhere'";
+        ensure!(standby.sql().await?.value::<String>(place, &[]).await? == PLACE);
+        cluster.verdict(workload).await.map(drop)
+    })
+}
+
 /// Restored from backups that were taken before and after the tablespace was created.
 #[test]
 fn restored_from_backups() -> Result<()> {

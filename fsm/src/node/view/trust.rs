@@ -151,7 +151,7 @@ impl LogTrust {
             }
             LogEvent::Differed(how) => self.proof = self.proof_after(how, &assignment.goal),
             LogEvent::Admitted(admission) => {
-                (self.admitted, self.restored) = (Some(admission), false)
+                (self.admitted, self.restored) = (Some(admission), false);
             }
             LogEvent::Acknowledged(position) => self.acknowledged = Some(position),
             LogEvent::Promoted => {
