@@ -9,6 +9,7 @@ use crate::failure::KeeperFailure;
 use crate::options::config::KeeperConfig;
 use crate::state::file::StateError;
 use crate::state::{KeeperState, StateDirectory};
+use crate::task::{self, OwnedTask};
 use postgres::durable;
 use shared::api::{ApiError, JoinRequest, KeeperProcess, NodeIdentity};
 use std::io::ErrorKind;
@@ -18,7 +19,6 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// In the state directory of a copy; contains the reason why the keeper does not start.
@@ -192,14 +192,14 @@ pub(crate) fn joins_again() -> ApiError {
 /// Answers at the keeper's address until the REST interface starts, so that the monitor can identify the process.
 pub(super) struct IdentityServer {
     listener: Arc<TcpListener>,
-    task: JoinHandle<()>,
+    task: OwnedTask<()>,
 }
 
 impl IdentityServer {
     pub(super) fn start(listener: TcpListener) -> Self {
         let listener = Arc::new(listener);
         let accepting = Arc::clone(&listener);
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             while let Ok((stream, _)) = accepting.accept().await {
                 tokio::spawn(timeout(SHORT, answer(stream)));
             }
@@ -262,7 +262,7 @@ mod tests {
     async fn another_keeper_at_the_same_address_is_detected() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let rest = listener.local_addr().unwrap().to_string();
-        let other = tokio::spawn(async move {
+        let other = task::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut question = [0; 64];
             assert!(stream.read(&mut question).await.unwrap() > 0);

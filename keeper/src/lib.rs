@@ -39,6 +39,7 @@ mod run;
 mod scope;
 mod server;
 mod state;
+mod task;
 mod trace;
 mod upgrade;
 

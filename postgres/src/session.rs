@@ -8,6 +8,7 @@
 //! The statements are in `session/`, with one file each for standbys, primaries, slots and settings.
 
 use crate::instance::ServerInstance;
+use postgres_types::{FromSql, ToSql};
 use program::names;
 use rustls::ClientConfig;
 use shared::span::format_duration;
@@ -19,7 +20,6 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::{DbError, Severity, SqlState};
-use tokio_postgres::types::{FromSql, ToSql};
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Row, Socket, Statement};
 use verified::VerifiedServer;
 

@@ -8,6 +8,7 @@ use crate::limits::SQL_LIMIT;
 use crate::member::LocalMember;
 use crate::roles::lock_waits::end_lock_waits;
 use crate::server::LocalServer;
+use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use futures::future::join_all;
 use postgres::instance::ServerInstance;
@@ -20,7 +21,6 @@ use shared::ids::{NodeId, SystemIdentifier};
 use shared::report::{FailedCondition, FailedLogin, ReadyCondition};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::task::JoinHandle;
 
 /// The first survey after a change of the members or the primary waits until they have settled.
 const FIRST_MS: u64 = 30_000;
@@ -47,7 +47,7 @@ pub(super) struct SurveyWatch {
     /// When the first failed attempt began, and the last error.
     logins: BTreeMap<NodeId, (Millis, String)>,
     /// The running survey, and the requested check that it answers.
-    running: Option<(Option<u64>, JoinHandle<SurveyResult>)>,
+    running: Option<(Option<u64>, OwnedTask<SurveyResult>)>,
     pub(super) checked: Option<u64>,
 }
 
@@ -100,7 +100,7 @@ impl SurveyWatch {
             .map(|member| MemberLogin::at(local, server.instance().clone(), member))
             .collect();
         let target = server.target();
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             // A lock on a catalog is replicated, and a session that waits for it stays after its client has left.
             let session = match PostgresSession::connect(&target, SQL_LIMIT).await {
                 Ok(session) => session,
@@ -140,14 +140,6 @@ impl SurveyWatch {
             let pause = if failed.is_empty() { PAUSE_MS } else { FIRST_MS };
             self.databases_due = now.plus(pause.max(took_ms.saturating_mul(PAUSE_PER_VISIT)));
             local.notices().set_failed(CHECK, failed);
-        }
-    }
-}
-
-impl Drop for SurveyWatch {
-    fn drop(&mut self) {
-        if let Some((_, task)) = &self.running {
-            task.abort();
         }
     }
 }

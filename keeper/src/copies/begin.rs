@@ -17,6 +17,7 @@ use crate::options::create::{CopyMethod, CopyRequest, MakesCopies as _};
 use crate::pgconfig::ServerConfiguration;
 use crate::replication::confirm::confirm_upstream;
 use crate::server::LocalServer;
+use crate::task::{self, OwnedTask};
 use crate::upgrade::programs_of;
 use fsm::node::{ManagedFile, PlanStep};
 use postgres::backup::BackupOptions;
@@ -90,7 +91,7 @@ pub async fn begin_clone(
         epoch: local.assignment()?.epoch,
     };
     let (sender, progress) = watch::channel(None);
-    let task = tokio::spawn(async move { plan.run(&sender).await });
+    let task = task::spawn(async move { plan.run(&sender).await });
     let mut job =
         begin_job(local, PlanStep::Clone { from }, CopyOrigin::Node(from), progress, task)?;
     job.source = Some(primary);
@@ -142,7 +143,7 @@ pub async fn begin_restore(
         epoch: local.assignment()?.epoch,
     };
     let (sender, progress) = watch::channel(None);
-    let task = tokio::spawn(async move { task.run(&sender).await });
+    let task = task::spawn(async move { task.run(&sender).await });
     begin_job(local, PlanStep::Restore, CopyOrigin::Archive, progress, task)
 }
 
@@ -181,7 +182,7 @@ pub async fn begin_rewind(
     logs::keep(server.instance()).await;
     let (instance, own_files) = (server.instance().clone(), saved_files(local));
     let (sender, progress) = watch::channel(None);
-    let task = tokio::spawn(async move {
+    let task = task::spawn(async move {
         let mut child = rewind::start(&instance, &source, "postgres", options)?;
         let watched = follow(child.progress(), sender);
         let ended = child.wait().await;
@@ -324,8 +325,8 @@ async fn complete_rewind(
 fn follow(
     mut from: watch::Receiver<TransferProgress>,
     to: watch::Sender<Option<(u64, u64)>>,
-) -> tokio::task::JoinHandle<()> {
-    tokio::spawn(async move {
+) -> OwnedTask<()> {
+    task::spawn(async move {
         while from.changed().await.is_ok() {
             let progress = *from.borrow();
             to.send_replace(Some((progress.done, progress.total)));

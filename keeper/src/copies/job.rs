@@ -4,12 +4,12 @@ use super::error::CopyError;
 use crate::clock;
 use crate::error::StepError;
 use crate::member::LocalMember;
+use crate::task::OwnedTask;
 use fsm::Millis;
 use fsm::node::PlanStep;
 use postgres::session::SessionTarget;
 use shared::goal::CopyOrigin;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 /// A copy or rewind that runs in the background.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub struct BackgroundJob {
     pub progress: watch::Receiver<Option<(u64, u64)>>,
     /// How a copy reaches its source. Passwords and certificates may change while it runs.
     pub source: Option<watch::Sender<SessionTarget>>,
-    pub task: JoinHandle<Result<JobResult, CopyError>>,
+    pub task: OwnedTask<Result<JobResult, CopyError>>,
     pub outcome: Option<Result<JobResult, CopyError>>,
 }
 
@@ -42,12 +42,6 @@ impl BackgroundJob {
             let ended = (&mut self.task).await;
             self.outcome = Some(ended.unwrap_or_else(|error| Err(error.into())));
         }
-    }
-}
-
-impl Drop for BackgroundJob {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 
@@ -70,7 +64,7 @@ pub(super) fn begin_job(
     step: PlanStep,
     from: CopyOrigin,
     progress: watch::Receiver<Option<(u64, u64)>>,
-    task: JoinHandle<Result<JobResult, CopyError>>,
+    task: OwnedTask<Result<JobResult, CopyError>>,
 ) -> Result<BackgroundJob, StepError> {
     let epoch = local.assignment()?.epoch;
     let source = match from {

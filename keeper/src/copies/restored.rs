@@ -14,6 +14,7 @@ use crate::options::restore::GroupOrigin;
 use crate::pgconfig::{ServerConfiguration, inherited};
 use crate::restore::{CopyPurpose, RestoreJob, ScratchCopy};
 use crate::server::LocalServer;
+use crate::task;
 use fsm::node::PlanStep;
 use postgres::datadir::beside;
 use postgres::instance::ServerInstance;
@@ -71,7 +72,7 @@ pub fn begin_from_origin(
         ScratchCopy::new(CopyPurpose::NewGroup, server.instance(), &local.config().state_dir);
     let pause = if local.notices().warning("rebuild").is_some() { RETRY } else { Duration::ZERO };
     let wal_dir = outside_wal_dir(local, server);
-    let task = tokio::spawn(async move {
+    let task = task::spawn(async move {
         tokio::time::sleep(pause).await;
         let made = make(&origin, &copy, wal_dir).await;
         made.and(copy.remove().await.map_err(CopyError::from)).map(|()| JobResult::OfNewGroup)

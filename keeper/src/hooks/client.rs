@@ -7,6 +7,7 @@ use crate::clock;
 use crate::disk::disk_in_task;
 use crate::options::config::KeeperConfig;
 use crate::options::hook_events::{PRE_DEMOTE, PRE_PROMOTE};
+use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use fsm::node::consent::{RoleChange, coming, hold_ms, still_in_a_row};
 use fsm::node::view::PersistedState;
@@ -20,7 +21,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinHandle;
 
 /// The capacity of the channel to the runner, which is slow only if its disk is.
 const UNDER_WAY: usize = 64;
@@ -39,17 +39,8 @@ struct ConsentQuestion {
 
 #[derive(Debug)]
 enum ConsentAnswer {
-    Awaited(JoinHandle<Vec<(String, RunOutcome)>>),
+    Awaited(OwnedTask<Vec<(String, RunOutcome)>>),
     Given(HookAnswer),
-}
-
-impl Drop for ConsentQuestion {
-    fn drop(&mut self) {
-        // This also ends the process group of the command.
-        if let ConsentAnswer::Awaited(task) = &self.answer {
-            task.abort();
-        }
-    }
 }
 
 /// A rejection, as long as it is valid.
@@ -234,7 +225,7 @@ impl HookClient {
             now.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         tracing::info!(event.id = notice.id, "running the {event} hook");
         let web = self.web.clone();
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             let object = notice.object(&now);
             let runs = wanted.iter().map(|hook| async {
                 (hook.to_string(), hooks::run(hook, &web, &object, limit).await)
@@ -350,7 +341,7 @@ mod tests {
         let lines = ["on_fence=sh -c x", "pre_promote=/no/such/veto"].map(str::to_owned);
         let hooks = Hook::parse_all(&lines, &crate::options::hook_events::EVENTS).unwrap();
         let (warnings, mut link_state) = watch::channel(BTreeMap::new());
-        let task = tokio::spawn(watch_programs(hooks, warnings));
+        let task = task::spawn(watch_programs(hooks, warnings));
         let found = link_state.wait_for(|warnings| !warnings.is_empty()).await.unwrap().clone();
         assert!(found.values().all(|text| text.contains("pre_promote (veto)")), "{found:?}");
         drop(link_state);

@@ -8,13 +8,13 @@ use crate::clock;
 use crate::disk::disk_in_task;
 use crate::member::LocalMember;
 use crate::server::LocalServer;
+use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use fsm::node::{ManagedFile, PostmasterState};
 use postgres::instance::ServerInstance;
 use postgres::timelines;
 use postgres::wal::WalFiles;
 use shared::goal::NodeGoal;
-use tokio::task::JoinHandle;
 
 /// Most servers accept connections within this time, so their WAL is not read.
 const TIMEOUT_MS: u64 = 3000;
@@ -25,7 +25,7 @@ pub enum ConsistencyCheck {
     #[default]
     NotNeeded,
     WaitingSince(Millis),
-    Reading(JoinHandle<Option<bool>>),
+    Reading(OwnedTask<Option<bool>>),
     Done,
 }
 
@@ -49,7 +49,7 @@ impl ConsistencyCheck {
             Self::NotNeeded => Self::WaitingSince(now),
             Self::WaitingSince(since) if now.since(since) >= TIMEOUT_MS => {
                 let instance = server.instance().clone();
-                Self::Reading(tokio::spawn(async move { ends_before_consistency(instance).await }))
+                Self::Reading(task::spawn(async move { ends_before_consistency(instance).await }))
             }
             Self::Reading(task) if task.is_finished() => {
                 if matches!(task.await, Ok(Some(true))) {

@@ -6,13 +6,13 @@ use crate::member::LocalMember;
 use crate::roles::streaming;
 use crate::scope::ScopedValue;
 use crate::server::{LocalServer, ServerScopes};
+use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use fsm::node::StopCheckpoint;
 use fsm::node::view::PendingCommand;
 use postgres::session::{PostgresSession, SessionError};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// The connection ends with the server, and `drain-timeout` detects a checkpoint that does not advance.
@@ -26,7 +26,7 @@ const REPLAY_INTERVAL: Duration = Duration::from_millis(1100);
 
 #[derive(Debug)]
 pub struct StopPreparation {
-    task: ScopedValue<Option<JoinHandle<()>>>,
+    task: ScopedValue<Option<OwnedTask<()>>>,
     /// When a stop, or the work before it, last advanced.
     advanced: watch::Sender<Option<Millis>>,
 }
@@ -42,7 +42,7 @@ impl StopPreparation {
         let timers =
             if local.drains() { local.persisted().map(|it| it.assignment.timers) } else { None };
         let max_wait = timers.map(|timers| Duration::from_millis(timers.max_replay_time_ms));
-        *self.task = Some(tokio::spawn(async move {
+        *self.task = Some(task::spawn(async move {
             let written = async {
                 let session = PostgresSession::connect(&target, crate::limits::SQL_LIMIT).await?;
                 if let Some(max_wait) = max_wait {
@@ -68,7 +68,7 @@ impl StopPreparation {
         due: Option<PendingCommand>,
     ) -> StopCheckpoint {
         if due != Some(PendingCommand::Restart) && !local.drains() {
-            self.task.take().inspect(JoinHandle::abort);
+            *self.task = None;
             return StopCheckpoint::Done;
         }
         match &*self.task {

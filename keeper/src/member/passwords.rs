@@ -7,6 +7,7 @@ use crate::disk::disk;
 use crate::limits::SQL_LIMIT;
 use crate::roles::{self, KnownPasswords};
 use crate::state::KeeperState;
+use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use futures::future::join_all;
 use postgres::scram;
@@ -17,7 +18,6 @@ use shared::ids::NodeId;
 use shared::report::HeldPasswords;
 use std::collections::BTreeMap;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 /// So many former sets stay once all servers have the present one, for a standby that is made from a backup.
 const MOST_FORMER: usize = 4;
@@ -32,7 +32,7 @@ pub struct PasswordWatch {
     is_current: bool,
     /// The position in `known` of the set that each member has accepted.
     accepted: BTreeMap<NodeId, usize>,
-    logins: Option<JoinHandle<Vec<(NodeId, usize)>>>,
+    logins: Option<OwnedTask<Vec<(NodeId, usize)>>>,
     checked_at: Option<Millis>,
 }
 
@@ -121,7 +121,7 @@ impl LocalMember {
         Some(scram::matches(&role.verifier?, password))
     }
 
-    fn begin_logins(&self) -> Option<JoinHandle<Vec<(NodeId, usize)>>> {
+    fn begin_logins(&self) -> Option<OwnedTask<Vec<(NodeId, usize)>>> {
         let is_open = |member: &&GroupMember| {
             member.id != self.id && self.passwords.accepted.get(&member.id) != Some(&0)
         };
@@ -137,7 +137,7 @@ impl LocalMember {
         if logins.is_empty() {
             return None;
         }
-        Some(tokio::spawn(async { join_all(logins).await.into_iter().flatten().collect() }))
+        Some(task::spawn(async { join_all(logins).await.into_iter().flatten().collect() }))
     }
 
     /// The check of the files repeats a write that fails.

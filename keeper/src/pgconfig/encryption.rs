@@ -12,13 +12,13 @@ use crate::limits::SQL_LIMIT;
 use crate::member::LocalMember;
 use crate::options::config::PostgresTls;
 use crate::server::LocalServer;
+use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use postgres::config::ManagedConfig;
 use postgres::layout::own_certificate;
 use postgres::session::PostgresSession;
 use shared::pgsettings::SettingValues;
 use shared::report::ServedCertificate;
-use tokio::task::JoinHandle;
 
 /// The note in the managed file that names the certificate.
 const NOTE: &str = "certificate";
@@ -32,7 +32,7 @@ pub struct ServerEncryption {
     is_own: Option<bool>,
     /// The certificate with which the server has answered, or not.
     found: Option<(String, bool)>,
-    check: Option<(String, JoinHandle<bool>)>,
+    check: Option<(String, OwnedTask<bool>)>,
     checked_at: Millis,
 }
 
@@ -106,7 +106,7 @@ impl ServerEncryption {
         let target = replicator_at(member, &local.state().known_passwords(), None);
         let target = certificate.verify(target, member);
         self.checked_at = clock::now();
-        let check = tokio::spawn(async move {
+        let check = task::spawn(async move {
             match PostgresSession::connect(&target, SQL_LIMIT).await {
                 Ok(_) => true,
                 // An error of the server came over the encrypted connection.

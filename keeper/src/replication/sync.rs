@@ -7,6 +7,7 @@ use crate::member::LocalMember;
 use crate::pgconfig::ServerConfiguration;
 use crate::pgconfig::managed::{self, read_managed};
 use crate::server::LocalServer;
+use crate::task::{self, OwnedTask};
 use crate::{clock, roles};
 use fsm::Millis;
 use fsm::node::{ManagedFile, SyncProgress};
@@ -16,7 +17,6 @@ use shared::ids::Gen;
 use shared::lsn::Lsn;
 use shared::spec::SyncSpec;
 use std::time::Duration;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// How long a step waits for the signs before the agent observes the node again.
@@ -202,7 +202,7 @@ impl SyncChange {
     async fn begin_probe(&mut self, server: &mut LocalServer) -> Result<(), StepError> {
         let session = server.connect().await?;
         let pid = session.backend_pid();
-        let task = tokio::spawn(probe(session));
+        let task = task::spawn(probe(session));
         let probe = ProbeTask { pid, task };
         let mut deadline = Instant::now() + SIGNS_LIMIT;
         loop {
@@ -230,7 +230,7 @@ impl SyncChange {
             probe
         } else {
             let session = server.connect().await?;
-            ProbeTask { pid: session.backend_pid(), task: tokio::spawn(probe(session)) }
+            ProbeTask { pid: session.backend_pid(), task: task::spawn(probe(session)) }
         };
         match tokio::time::timeout(SIGNS_LIMIT, &mut probe.task).await {
             Ok(Ok(true)) => Ok(()),
@@ -309,11 +309,5 @@ struct ProbeTask {
     /// The process ID of the backend.
     pid: i32,
     /// Returns whether the commit was released without a warning.
-    task: JoinHandle<bool>,
-}
-
-impl Drop for ProbeTask {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
+    task: OwnedTask<bool>,
 }

@@ -9,6 +9,7 @@ use crate::limits::SQL_LIMIT;
 use crate::member::LocalMember;
 use crate::server::LocalServer;
 use crate::server::observe::ServerFacts;
+use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use fsm::node::view::UpstreamMissing;
 use fsm::node::{ConfiguredUpstream, ManagedFile, PostmasterState, ServerFault};
@@ -19,7 +20,6 @@ use postgres::{backup_label, segment, timelines};
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
 use shared::upgrade::is_other_release;
-use tokio::task::JoinHandle;
 
 /// No query is sent to the upstream if a stream starts within this time, or has lasted this long. If the next WAL is
 /// missing, the upstream accepts the stream and ends it with its first message.
@@ -37,7 +37,7 @@ struct UpstreamQuestion {
     since: Millis,
     /// Since when a stream is present again.
     streams_since: Option<Millis>,
-    task: Option<JoinHandle<Option<UpstreamAnswer>>>,
+    task: Option<OwnedTask<Option<UpstreamAnswer>>>,
     answer: UpstreamAnswer,
     /// How often the upstream has lacked nothing.
     denials: u32,
@@ -65,14 +65,6 @@ impl UpstreamQuestion {
     fn beside_a_stream(mut self, now: Millis) -> Option<Self> {
         let since = *self.streams_since.get_or_insert(now);
         (now.since(since) < TIMEOUT_MS).then_some(self)
-    }
-}
-
-impl Drop for UpstreamQuestion {
-    fn drop(&mut self) {
-        if let Some(task) = &self.task {
-            task.abort();
-        }
     }
 }
 
@@ -170,7 +162,7 @@ fn ask_upstream(
     server: &LocalServer,
     upstream: &ConfiguredUpstream,
     end: Option<Lsn>,
-) -> Option<JoinHandle<Option<UpstreamAnswer>>> {
+) -> Option<OwnedTask<Option<UpstreamAnswer>>> {
     let (node, slot) = match upstream {
         ConfiguredUpstream::Member { node, admission } => {
             (*node, Some(local.id().admission_slot(*admission)))
@@ -180,7 +172,7 @@ fn ask_upstream(
     let member = local.persisted()?.assignment.member(node)?;
     let target = local.replicator_at(member);
     let (instance, name) = (server.instance().clone(), local.id().application_name());
-    Some(tokio::spawn(async move {
+    Some(task::spawn(async move {
         let end = match end {
             Some(end) => end,
             None => first_missing(&instance).await?,

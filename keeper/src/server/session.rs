@@ -8,21 +8,15 @@ use super::LocalServer;
 use crate::limits::SQL_LIMIT;
 use crate::roles;
 use crate::roles::lock_waits::end_lock_waits;
+use crate::task::{self, OwnedTask};
 use postgres::postmaster::Postmaster;
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
-use tokio::task::JoinHandle;
 
 const WARNING: &str = "the keeper's queries wait for a lock on a system catalog of the database postgres; until its holder ends, the sync set and the settings of this node cannot change. If this lasts, look for it in pg_locks and pg_prepared_xacts on the primary, from another database";
 
 /// An attempt to get an answer, beside the observations. Its result says first whether sessions had waited for a lock.
 #[derive(Debug)]
-pub struct PendingLogin(JoinHandle<(bool, Result<PostgresSession, SessionError>)>);
-
-impl Drop for PendingLogin {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
+pub struct PendingLogin(OwnedTask<(bool, Result<PostgresSession, SessionError>)>);
 
 impl LocalServer {
     /// The local address for the keeper's own sessions.
@@ -62,7 +56,7 @@ impl LocalServer {
     pub(super) fn record_silence(&mut self) {
         self.session = None;
         let (target, Some(postmaster)) = (self.target(), self.running()) else { return };
-        self.run.login = Some(PendingLogin(tokio::spawn(async move {
+        self.run.login = Some(PendingLogin(task::spawn(async move {
             let was_locked = end_lock_waits(postmaster.pid()).await;
             let answered = async {
                 let session = PostgresSession::connect(&target, SQL_LIMIT).await?;

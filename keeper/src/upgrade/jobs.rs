@@ -8,6 +8,7 @@ use crate::limits::SQL_LIMIT;
 use crate::member::LocalMember;
 use crate::roles::{self, KnownPasswords};
 use crate::server::LocalServer;
+use crate::task::{self, OwnedTask};
 use fsm::node::archive::is_confirmed_primary;
 use postgres::instance::ServerInstance;
 use postgres::programs::ProgramDirectory;
@@ -19,7 +20,6 @@ use shared::upgrade::{MajorUpgrade, UpgradePackage, UpgradeProgress, UpgradeStag
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
-use tokio::task::JoinHandle;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum JobKind {
@@ -66,7 +66,7 @@ pub(super) fn reached(progress: UpgradeProgress) -> JobResult {
 #[derive(Debug)]
 pub(super) struct UpgradeJob {
     pub(super) kind: JobKind,
-    task: JoinHandle<JobResult>,
+    task: OwnedTask<JobResult>,
     result: Option<JobResult>,
 }
 
@@ -75,7 +75,7 @@ impl UpgradeJob {
         kind: JobKind,
         work: impl Future<Output = JobResult> + Send + 'static,
     ) -> Self {
-        Self { kind, task: tokio::spawn(work), result: None }
+        Self { kind, task: task::spawn(work), result: None }
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -100,12 +100,6 @@ impl UpgradeJob {
     pub(super) async fn abort(mut self) {
         self.task.abort();
         self.ended().await;
-    }
-}
-
-impl Drop for UpgradeJob {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 

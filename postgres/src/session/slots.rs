@@ -2,12 +2,12 @@
 
 use super::standby::lsn;
 use super::{PostgresSession, SessionError, column};
+use postgres_types::PgLsn;
 use shared::lsn::Lsn;
 use shared::report::SlotKind;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::types::PgLsn;
 
 /// The delay before a slot is tried again whose walsender is ending.
 const TRY_AGAIN: Duration = Duration::from_millis(10);

@@ -1,10 +1,10 @@
 //! Queries for a standby: recovery and replay.
 
 use super::{PostgresSession, SessionError, column};
+use postgres_types::PgLsn;
 use shared::ids::{SystemIdentifier, TimelineId};
 use shared::lsn::Lsn;
 use tokio_postgres::Row;
-use tokio_postgres::types::PgLsn;
 
 /// The state of recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -107,7 +107,7 @@ impl PostgresSession {
         &self,
         what: &'static str,
         sql: &'static str,
-        values: &[&(dyn tokio_postgres::types::ToSql + Sync)],
+        values: &[&(dyn postgres_types::ToSql + Sync)],
     ) -> Result<Vec<String>, SessionError> {
         self.rows(what, sql, values).await?.iter().map(|row| column(row, 0, "text")).collect()
     }

@@ -2,12 +2,12 @@
 
 use super::wait::{DEADLINE, eventually};
 use anyhow::{Context as _, Result};
+use postgres_types::{FromSqlOwned, ToSql};
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::path::Path;
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use tokio_postgres::types::{FromSqlOwned, ToSql};
 use tokio_postgres::{Client, Config, NoTls};
 
 /// The time limit for an answer of a running node.

@@ -108,7 +108,7 @@ async fn write(addresses: Vec<SocketAddr>, first: Client, ledger: Arc<Mutex<Demo
             }
             continue;
         };
-        let values: [&(dyn tokio_postgres::types::ToSql + Sync); 1] = [&id];
+        let values: [&(dyn postgres_types::ToSql + Sync); 1] = [&id];
         let insert = connected.execute("INSERT INTO demo_ledger VALUES ($1)", &values);
         match tokio::time::timeout(WRITE_LIMIT, insert).await {
             Ok(Ok(_)) => {

@@ -21,13 +21,13 @@ use crate::harness::history::operations::{
     ClientOperation, FoundValue, INITIAL, ListKey, OperationCall, OperationReply, RegisterKey,
     UniqueValue,
 };
+use postgres_types::ToSql;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
-use tokio_postgres::types::ToSql;
 use tokio_postgres::{Row, Statement};
 
 /// Enough registers to keep most histories short.

@@ -5,6 +5,7 @@
 use crate::harness::history::{InsertOutcome, ServerReign};
 use crate::harness::marks;
 use crate::harness::sql::config;
+use postgres_types::ToSql;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +14,6 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::config::TargetSessionAttrs;
 use tokio_postgres::error::{DbError, Severity};
-use tokio_postgres::types::ToSql;
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Row, Socket, Statement};
 
 /// The time limit of an attempt. After it, the outcome is unknown.

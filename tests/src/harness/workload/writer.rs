@@ -3,10 +3,10 @@
 use super::AttemptLedger;
 use super::session::{SessionWork, WorkloadSession, reign};
 use crate::harness::history::{InsertAttempt, InsertOutcome};
+use postgres_types::ToSql;
 use std::sync::PoisonError;
 use std::time::Instant;
 use tokio_postgres::Statement;
-use tokio_postgres::types::ToSql;
 
 /// Also returns the server and timeline.
 const INSERT: &str = "insert into ledger (writer, id) values ($1, $2) \
