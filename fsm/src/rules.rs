@@ -20,13 +20,11 @@ mod upkeep;
 
 use crate::group::GroupSnapshot;
 use crate::group::election::{ElectionChoice, choose};
-use crate::group::record::PhaseKind::{
-    self, Electing, Following, Forming, Forwarding, Promoting, Serving,
-};
 use crate::group::record::{ElectionState, EventNote, GroupDecision, GroupPhase, GroupRecord};
 use RuleEffect::{Decides, Records, Requested};
 use RulePhases::{Always, Any, In, Quarantine};
 use serde::Serialize;
+use shared::api::PhaseKind::{self, Electing, Following, Forming, Forwarding, Promoting, Serving};
 use shared::event::EventKind;
 use shared::ids::NodeId;
 use shared::report::NodePort;
@@ -69,7 +67,7 @@ impl From<RulePhases> for String {
         match phases {
             Always | Any => "any".to_owned(),
             Quarantine => "any, in quarantine".to_owned(),
-            In(kinds) => kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(", "),
+            In(kinds) => kinds.iter().map(|kind| kind.as_str()).collect::<Vec<_>>().join(", "),
         }
     }
 }

@@ -45,7 +45,7 @@ fn stage(record: &GroupRecord) -> String {
         (record.application.is_some(), "application"),
     ];
     let mut parts = vec![record.operation.as_ref().map_or("idle", |it| it.kind.name()).to_owned()];
-    parts.push(record.phase.kind().name().to_owned());
+    parts.push(record.phase.kind().as_str().to_owned());
     parts.extend(flags.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
     parts.extend(record.tasks().map(|it| format!("task {}", it.task.name())));
     parts.extend(record.versions.upgrade.iter().map(|it| it.stage.to_string()));

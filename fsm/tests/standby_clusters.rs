@@ -6,7 +6,7 @@ use fsm::group::view::NodeEvidence;
 use fsm::group::{GroupRecord, GroupSnapshot, GroupView, join};
 use fsm::requests::{RequestReply, apply};
 use fsm::rules::step;
-use shared::api::{ErrorReason, JoinRequest, OperatorAction, RolePasswords, SiteKey};
+use shared::api::{ErrorReason, JoinRequest, OperatorAction, PhaseKind, RolePasswords, SiteKey};
 use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
 use shared::ids::{FormationId, GroupId, NodeId, SiteTerm, TimelineId};
@@ -91,7 +91,7 @@ fn the_node_with_the_most_wal_leads() {
     group.report(NodeId(2), |report| report.failed = Some("no room".to_owned()));
     assert_eq!(group.settle(), Some(NodeId(1)));
     let status = status(&group.group());
-    assert!(!status.writable && status.phase == "following", "{status:?}");
+    assert!(!status.writable && status.phase == PhaseKind::Following, "{status:?}");
     let leaders = |group: &Followers| {
         [1, 2, 3].map(|id| match group.group().assignment(NodeId(id)).unwrap().goal {
             NodeGoal::FollowArchive { leader } => leader.map(|leader| leader.0),

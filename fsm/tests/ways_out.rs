@@ -7,7 +7,7 @@ use fsm::advice::{apply, explain, readiness, status};
 use fsm::group::GroupPhase;
 use fsm::group::GroupSnapshot;
 use fsm::group::view::ProbeResult;
-use shared::api::{ApiError, OperationOutcome, OperatorAction};
+use shared::api::{ApiError, HealthLevel, OperationOutcome, OperatorAction};
 use shared::ids::{NodeName, TimelineId};
 use shared::state::NodeState;
 use sim::disturb::{LASTING, OTHER_DATA, UPGRADES};
@@ -153,8 +153,8 @@ fn a_healthy_secondary_is_not_refused_for_lack_of_a_stream() {
     let mut asked = 0;
     walks(5, |_, group| {
         let nodes = status(group).nodes.into_iter();
-        for node in
-            nodes.filter(|it| it.health == "ok" && it.reported_state == NodeState::Secondary)
+        for node in nodes
+            .filter(|it| it.health == HealthLevel::Ok && it.reported_state == NodeState::Secondary)
         {
             asked += 1;
             if let Err(refusal) = apply(group, &OperatorAction::Promote { node: node.name }) {

@@ -12,6 +12,7 @@ mod passwords;
 mod reason;
 mod replay;
 mod site;
+mod states;
 mod timelines;
 mod upgrade;
 
@@ -34,6 +35,7 @@ pub use passwords::{PasswordChange, RolePasswords, RotatePasswords};
 pub use reason::ErrorReason;
 pub use replay::{PredictedReplay, ReplayStatus};
 pub use site::{FollowSite, SiteKey, SiteStatus};
+pub use states::{HealthLevel, MaintenanceCause, PhaseKind};
 pub use timelines::{GroupTimelines, StrayStatus, TimelineState, TimelineStatus};
 pub use upgrade::UpgradeStatus;
 
@@ -90,7 +92,7 @@ pub struct GroupStatus {
     /// The newest ticket.
     pub ticket: Ticket,
     /// The phase of the group's machine.
-    pub phase: String,
+    pub phase: PhaseKind,
     /// Whether automatic failover is paused.
     pub paused: bool,
     /// How many standbys each commit must wait for, by the formation's settings.
@@ -138,8 +140,9 @@ pub struct GroupStatus {
 impl GroupStatus {
     /// Whether lag and sync state of the standbys are current. They come from the primary's reports.
     pub fn knows_replication(&self) -> bool {
-        let reports =
-            |node: &NodeStatus| self.primary.as_ref() == Some(&node.name) && node.health == "ok";
+        let reports = |node: &NodeStatus| {
+            self.primary.as_ref() == Some(&node.name) && node.health == HealthLevel::Ok
+        };
         self.standby_cluster.is_some() || self.nodes.iter().any(reports)
     }
 }
@@ -208,7 +211,7 @@ pub struct OperationStatus {
     /// When it was requested.
     pub requested_at: Timestamp,
     /// The group's phase.
-    pub phase: String,
+    pub phase: PhaseKind,
     /// What it waits for.
     pub blocked_by: Vec<Blocker>,
 }
@@ -250,8 +253,7 @@ pub struct NodeStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay_delay_ms: Option<u64>,
     /// ok, bad or unknown.
-    #[cfg_attr(test, schemars(extend("enum" = ["ok", "bad", "unknown"])))]
-    pub health: String,
+    pub health: HealthLevel,
     /// When its health was last checked.
     pub health_checked_at: Option<Timestamp>,
     /// When its keeper last reported.
@@ -288,7 +290,7 @@ pub struct NodeStatus {
     /// The slot that it streams from.
     pub slot_name: Option<String>,
     /// operator, shutdown or upgrade.
-    pub maintenance_cause: Option<String>,
+    pub maintenance_cause: Option<MaintenanceCause>,
     /// The cluster's identity.
     pub system_identifier: Option<SystemIdentifier>,
     /// Whether its WAL has diverged from the group's history.

@@ -6,7 +6,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::output;
 use postgres::owner::SystemUser;
-use shared::api::{GroupStatus, NodeStatus};
+use shared::api::{GroupStatus, HealthLevel, NodeStatus};
 use shared::ids::NodeName;
 use shared::state::NodeState;
 use std::ffi::OsString;
@@ -116,7 +116,7 @@ impl PsqlCommand {
                 .ok_or_else(|| none(CommandExit::Refused, "no_primary", "primary"));
         }
         let follows = |node: &&NodeStatus| {
-            node.health == "ok"
+            node.health == HealthLevel::Ok
                 && [NodeState::Secondary, NodeState::StandbyLeader].contains(&node.reported_state)
         };
         let best = status

@@ -4,7 +4,7 @@ use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::{self, WaitOptions};
-use shared::api::OperatorAction;
+use shared::api::{HealthLevel, OperatorAction};
 use shared::ids::NodeName;
 
 /// Replaces the data of a standby by a new copy; the old data stay until the copy is complete
@@ -36,7 +36,7 @@ async fn standbys(context: &CommandContext) -> Result<Vec<NodeName>, CommandFail
     let status = context.client()?.status(&context.formation, None, 0).await?;
     let mut names = Vec::new();
     for node in status.nodes.iter().filter(|node| status.primary.as_ref() != Some(&node.name)) {
-        if node.health == "bad" || node.maintenance_cause.is_some() {
+        if node.health == HealthLevel::Bad || node.maintenance_cause.is_some() {
             crate::output::note(&format!("skipping {}: it is down or in maintenance", node.name));
         } else {
             names.push(node.name.clone());

@@ -5,7 +5,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::{self, WaitOptions, deadline_after};
 use crate::progress::PAUSE;
-use shared::api::{GroupStatus, NodeStatus, OperatorAction, SyncStatus};
+use shared::api::{GroupStatus, HealthLevel, NodeStatus, OperatorAction, SyncStatus};
 use shared::ids::NodeName;
 use tokio::time::{sleep, timeout_at};
 
@@ -46,7 +46,7 @@ pub(super) async fn restart_in_turn(
     }
     let is_primary = |node: &NodeStatus| status.primary.as_ref() == Some(&node.name);
     let standbys = status.nodes.iter().filter(|node| {
-        !is_primary(node) && node.health == "ok" && node.maintenance_cause.is_none()
+        !is_primary(node) && node.health == HealthLevel::Ok && node.maintenance_cause.is_none()
     });
     let standbys: Vec<_> = standbys.collect();
     let hand_over = (!standbys.is_empty()).then_some(OperatorAction::Switchover { to: None });

@@ -191,7 +191,7 @@ fn nodes(status: &GroupStatus) -> String {
             or_dash(lag.map(bytes)),
             replay_bytes(node.replay),
             connection(node).to_owned(),
-            node.health.clone(),
+            node.health.to_string(),
             node.reported_state.to_string(),
             node.goal_state.to_string(),
             node.candidate_priority.to_string(),

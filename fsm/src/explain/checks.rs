@@ -105,7 +105,7 @@ fn old_record(group: &GroupSnapshot<'_>) -> Option<String> {
 fn no_primary(group: &GroupSnapshot<'_>) -> Option<String> {
     let phase = &group.record.phase;
     (*phase != GroupPhase::Serving && !group.record.is_following())
-        .then(|| format!("there is no primary: the group is {}", phase.kind().name()))
+        .then(|| format!("there is no primary: the group is {}", phase.kind().as_str()))
 }
 
 fn dead_primary(group: &GroupSnapshot<'_>) -> Option<String> {

@@ -35,7 +35,7 @@ pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
         revision: record.revision,
         epoch: record.epoch,
         ticket: record.ticket,
-        phase: record.phase.kind().name().to_owned(),
+        phase: record.phase.kind(),
         paused: record.paused.is_some(),
         number_sync_standbys: u32::try_from(record.number_sync_standbys()).unwrap_or(u32::MAX),
         primary: if is_serving { record.primary_name() } else { None },
@@ -92,7 +92,7 @@ fn operation_status(group: &GroupSnapshot<'_>) -> Option<OperationStatus> {
         kind: operation.kind.name().to_owned(),
         target: target.map(|node| node.name.clone()),
         requested_at: operation.requested_at,
-        phase: group.record.phase.kind().name().to_owned(),
+        phase: group.record.phase.kind(),
         blocked_by: blockers(group),
     })
 }
@@ -127,7 +127,7 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
         candidate_priority: node.preferences.candidate_priority,
         replication_quorum: node.preferences.replication_quorum,
         replay_delay_ms: node.preferences.replay_delay_ms,
-        health: health.word().to_owned(),
+        health: health.level(),
         health_checked_at: Some(group.now.wall),
         last_report_at: report.and_then(|_| ago(group.now, silent_ms)),
         state_changed_at: node.state_changed_at,
@@ -256,17 +256,17 @@ fn lag_ms(group: &GroupSnapshot<'_>, id: NodeId) -> Option<u64> {
     replica.replay_lag_ms.max(Some(replica.stalled_ms).filter(|ms| *ms > 0))
 }
 
-fn maintenance_cause(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
+fn maintenance_cause(group: &GroupSnapshot<'_>, id: NodeId) -> Option<MaintenanceCause> {
     let cause = if group.record.versions.keeps(id) {
-        "upgrade"
+        MaintenanceCause::Upgrade
     } else if group.node(id)?.maintenance {
-        "operator"
+        MaintenanceCause::Operator
     } else if group.report(id)?.leaving {
-        "shutdown"
+        MaintenanceCause::Shutdown
     } else {
         return None;
     };
-    Some(cause.to_owned())
+    Some(cause)
 }
 
 /// A keeper renews its certificate every few weeks, and warns in its log if that fails. The other nodes refuse it once it

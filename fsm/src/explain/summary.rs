@@ -171,17 +171,19 @@ fn with_nodes(head: &str, nodes: &[NodeStatus]) -> (SummaryLevel, String) {
 
 fn problem(node: &NodeStatus) -> Option<&'static str> {
     let is_standby = node.goal_state == NodeState::Secondary;
-    match node.health.as_str() {
-        _ if node.maintenance_cause.as_deref() == Some("upgrade") => {
+    match node.health {
+        _ if node.maintenance_cause == Some(MaintenanceCause::Upgrade) => {
             Some("is kept on the old version")
         }
         _ if node.goal_state == NodeState::Maintenance => Some("is in maintenance"),
-        "bad" => Some("is down"),
-        "ok" if !node.warnings.is_empty() => Some("has a warning"),
-        "ok" if node.pg_running && node.replay_delay_ms > Some(0) => None,
-        "ok" if is_standby && node.reported_state != node.goal_state => Some("is not ready yet"),
-        "ok" if !node.pg_running => Some("is not ready yet"),
-        "ok" => None,
-        _ => Some("does not report"),
+        HealthLevel::Bad => Some("is down"),
+        HealthLevel::Ok if !node.warnings.is_empty() => Some("has a warning"),
+        HealthLevel::Ok if node.pg_running && node.replay_delay_ms > Some(0) => None,
+        HealthLevel::Ok if is_standby && node.reported_state != node.goal_state => {
+            Some("is not ready yet")
+        }
+        HealthLevel::Ok if !node.pg_running => Some("is not ready yet"),
+        HealthLevel::Ok => None,
+        HealthLevel::Unknown => Some("does not report"),
     }
 }

@@ -6,6 +6,7 @@
 
 use super::view::{GroupView, NodeEvidence, ProbeResult};
 use crate::Millis;
+use shared::api::HealthLevel;
 use shared::ids::NodeId;
 use shared::settings::GroupTimers;
 use shared::span::format_ms;
@@ -32,12 +33,12 @@ impl NodeHealth {
         }
     }
 
-    /// The name that `status` shows.
-    pub fn word(&self) -> &'static str {
+    /// What `status` shows.
+    pub fn level(&self) -> HealthLevel {
         match self {
-            Self::Good => "ok",
-            Self::Unknown | Self::Suspect => "unknown",
-            Self::Dead(_) => "bad",
+            Self::Good => HealthLevel::Ok,
+            Self::Unknown | Self::Suspect => HealthLevel::Unknown,
+            Self::Dead(_) => HealthLevel::Bad,
         }
     }
 }

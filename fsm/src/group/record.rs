@@ -23,7 +23,7 @@ pub use node::NodeRecord;
 pub use numbers::{SKIPPED_AT_START, SkippedNumbers};
 pub use operation::{OperationKind, OperationRecord};
 pub use other_monitor::OtherMonitor;
-pub use phase::{ElectionKind, ElectionStage, ElectionState, GroupPhase, LossAccepted, PhaseKind};
+pub use phase::{ElectionKind, ElectionStage, ElectionState, GroupPhase, LossAccepted};
 pub use site::SiteRecord;
 pub use standby_cluster::{SiteTakeover, StandbyCluster};
 

@@ -15,6 +15,7 @@ use postgres::owner::SystemUser;
 use serde_json::json;
 use shared::api::{
     ApiError, GroupStatus, NodeIdentity, OperationOutcome, OperationResult, OperatorAction,
+    PhaseKind,
 };
 use shared::goal::NodeGoal;
 use shared::ids::NodeName;
@@ -178,7 +179,7 @@ fn may_destroy(
         );
         return Err(KeeperFailure::IsPrimary.error(message));
     }
-    if status.phase != "serving" || !status.writable {
+    if status.phase != PhaseKind::Serving || !status.writable {
         let message = "nothing was destroyed: the group accepts no writes, and may need the data of this node";
         return Err(KeeperFailure::MayBeNeeded.error(message));
     }

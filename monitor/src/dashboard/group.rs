@@ -101,7 +101,7 @@ impl GroupPage {
                     @if let Some(span) = backups.span() { (fact("Restorable", span)) }
                     @for task in &backups.tasks { (fact("Running", &task.kind)) }
                 }
-                (fact("Phase", &status.phase))
+                (fact("Phase", status.phase.as_str()))
                 (fact("Epoch", status.epoch.0))
                 @if let Some(operation) = &status.operation { (fact("Running", &operation.kind)) }
                 @if let Some(list) = &status.monitors { (monitors(list)) }

@@ -5,7 +5,7 @@ use super::{badge, warnings};
 use crate::lags::GroupLags;
 use maud::{Markup, html};
 use serde_json::json;
-use shared::api::{GroupStatus, NodeStatus, OperatorAction, ReplayStatus};
+use shared::api::{GroupStatus, HealthLevel, NodeStatus, OperatorAction, ReplayStatus};
 use shared::report::Lease;
 use shared::size::format_bytes;
 use shared::span::format_ms;
@@ -21,10 +21,10 @@ pub(super) struct GroupPicture<'a> {
 /// The class of a node's color.
 pub(super) fn tone(node: &NodeStatus) -> &'static str {
     let is_settled = node.reported_state == node.goal_state && node.maintenance_cause.is_none();
-    match node.health.as_str() {
-        "bad" => "bad",
-        "ok" if is_settled && node.pg_running && node.warnings.is_empty() => "good",
-        _ => "warn",
+    match node.health {
+        HealthLevel::Bad => "bad",
+        HealthLevel::Ok if is_settled && node.pg_running && node.warnings.is_empty() => "good",
+        HealthLevel::Ok | HealthLevel::Unknown => "warn",
     }
 }
 
@@ -82,10 +82,10 @@ impl GroupPicture<'_> {
     }
 
     fn card(&self, node: &NodeStatus) -> Markup {
-        let state = match node.health.as_str() {
-            "ok" => node.reported_state.as_str(),
-            "bad" => "failed",
-            _ => "not reporting",
+        let state = match node.health {
+            HealthLevel::Ok => node.reported_state.as_str(),
+            HealthLevel::Bad => "failed",
+            HealthLevel::Unknown => "not reporting",
         };
         html! {
             article.(tone(node)) {
@@ -127,7 +127,7 @@ impl GroupPicture<'_> {
     }
 
     fn actions(&self, node: &NodeStatus) -> Markup {
-        let (name, on) = (&node.name, node.maintenance_cause.as_deref() != Some("operator"));
+        let (name, on) = (&node.name, node.maintenance_cause != Some(MaintenanceCause::Operator));
         let maintenance = OperatorAction::Maintenance {
             node: name.clone(),
             on,
@@ -138,7 +138,8 @@ impl GroupPicture<'_> {
                 button type="button" aria-label=(title) data-action=(json!(action)) { (label) }
             }
         };
-        let is_candidate = node.reported_state == NodeState::Secondary && node.health == "ok";
+        let is_candidate =
+            node.reported_state == NodeState::Secondary && node.health == HealthLevel::Ok;
         let label = if on { "Begin maintenance" } else { "End maintenance" };
         html! {
             (button(label, format!("{label} of {name}"), maintenance))
@@ -146,7 +147,7 @@ impl GroupPicture<'_> {
                 @let action = OperatorAction::Switchover { to: Some(name.clone()) };
                 (button("Switch over", format!("Switch over to {name}"), action))
             }
-            @if on && node.health == "ok" {
+            @if on && node.health == HealthLevel::Ok {
                 (button("Restart", format!("Restart {name}: its sessions end"), OperatorAction::Restart { node: name.clone() }))
                 @if node.upstream.is_some() {
                     @let title = format!("Reinit {name}: replace its data by a new copy");

@@ -4,7 +4,7 @@ use fsm::explain::status::status;
 use fsm::group::GroupSnapshot;
 use fsm::whatif::wal_at_risk;
 use program::gauges::{GaugeText, seconds};
-use shared::api::{GroupStatus, NodeStatus};
+use shared::api::{GroupStatus, HealthLevel, NodeStatus};
 use shared::report::Lease;
 
 /// The gauges of the groups that were added so far.
@@ -53,7 +53,12 @@ fn of_group(text: &mut GaugeText, group: &GroupSnapshot<'_>, status: &GroupStatu
     text.add("paused", "Whether automation is paused.", u8::from(status.paused));
     let follows = u8::from(status.standby_cluster.is_some());
     text.add("standby_cluster", "Whether the group follows another cluster.", follows);
-    text.add_with("phase", "1 for the current phase of the group.", &[("phase", &status.phase)], 1);
+    text.add_with(
+        "phase",
+        "1 for the current phase of the group.",
+        &[("phase", status.phase.as_str())],
+        1,
+    );
     text.add("sync_members", "Standbys in the sync set in force.", status.sync.members.len());
     text.add("sync_required", "Number of standbys that a commit waits for.", status.sync.required);
     text.add("sync_configured", "The same by number-sync-standbys.", status.number_sync_standbys);
@@ -135,11 +140,11 @@ fn of_node(text: &mut GaugeText, group: &GroupSnapshot<'_>, node: &NodeStatus) {
         ("role", &node.role),
     ];
     text.add_with("state", "1 for the node's reported and goal state.", &state, 1);
-    if node.health != "unknown" {
+    if node.health != HealthLevel::Unknown {
         text.add(
             "healthy",
             "1 for ok, 0 for bad, absent while unknown.",
-            u8::from(node.health == "ok"),
+            u8::from(node.health == HealthLevel::Ok),
         );
     }
     let help = "Conditions of a failover that the node does not meet.";

@@ -196,7 +196,7 @@ pub fn summary(record: &GroupRecord) -> FormationSummary {
         name: record.formation.clone(),
         nodes: record.nodes.len(),
         primary: record.primary_name(),
-        phase: record.phase.kind().name().to_owned(),
+        phase: record.phase.kind().as_str().to_owned(),
     }
 }
 

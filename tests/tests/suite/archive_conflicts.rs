@@ -3,7 +3,7 @@
 
 use crate::complete_archive::{backed_up, fill, gate, has_all, warns};
 use anyhow::{Context as _, Result, ensure};
-use shared::api::GroupStatus;
+use shared::api::{GroupStatus, HealthLevel, PhaseKind};
 use std::fs;
 use tests::harness::repository::{BackupRepository, is_segment};
 use tests::harness::sandbox::give_to_postgres;
@@ -23,7 +23,7 @@ async fn archived_by(repository: &BackupRepository, nodes: usize) -> Result<Test
 
 fn is_primary(status: &GroupStatus, node: &ClusterNode) -> bool {
     let is_named = status.primary.as_ref().is_some_and(|name| name.as_str() == node.name());
-    is_named && status.phase == "serving"
+    is_named && status.phase == PhaseKind::Serving
 }
 
 /// Writes a record that reaches all standbys; returns its segment.
@@ -61,7 +61,7 @@ async fn a_second_partial_segment_does_not_stop_the_archive() -> Result<()> {
     has_all("the partial segment", || repository.files(), std::slice::from_ref(&partial)).await?;
     second.kill_all()?;
     last.start_keeper()?;
-    cluster.wait_for_node(last.name(), "heard", |node| node.health == "ok").await?;
+    cluster.wait_for_node(last.name(), "heard", |node| node.health == HealthLevel::Ok).await?;
     let accepted = cluster.pgtandem(&["failover", "--allow-data-loss", "--fenced", "--no-wait"]);
     ensure!(accepted.await?.code == 0, "refused");
     cluster.wait_until("a third primary", |status| is_primary(status, last)).await?;

@@ -1,7 +1,7 @@
 //! Machines that return with an empty disk, and members that never return.
 
 use anyhow::{Context as _, Result, ensure};
-use shared::api::{GroupStatus, NodeStatus};
+use shared::api::{GroupStatus, HealthLevel, NodeStatus};
 use shared::ids::NodeId;
 use std::fs;
 use tests::harness::cluster::node_of;
@@ -80,7 +80,7 @@ async fn disks_that_are_not_mounted_give_no_empty_cluster() -> Result<()> {
     let both_wait = |status: &GroupStatus| {
         let waits = |text: &&String| text.contains("check that the disk is mounted");
         status.warnings.iter().filter(waits).count() == 2
-            && status.nodes.iter().all(|node| node.health == "bad")
+            && status.nodes.iter().all(|node| node.health == HealthLevel::Bad)
     };
     let status = cluster.wait_until("two keepers that wait", both_wait).await?;
     ensure!(status.nodes.iter().map(|node| node.id.0).eq([1, 2]), "{status:?}");
@@ -107,7 +107,7 @@ async fn a_node_that_was_given_up_returns_with_the_longest_log() -> Result<()> {
     primary.kill_all()?;
     ahead.kill_all()?;
     behind.start_keeper()?;
-    cluster.wait_for_node("node3", "its death", |it| it.health == "bad").await?;
+    cluster.wait_for_node("node3", "its death", |it| it.health == HealthLevel::Bad).await?;
     cluster.pgtandem(&["drop", "node", "node3", "--force", "--no-wait"]).await?;
     ahead.start_keeper()?;
     ensure!(ahead.keeper_ends().await?.code() == Some(6), "{}", ahead.keeper_log()?);

@@ -3,7 +3,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
-use shared::api::GroupStatus;
+use shared::api::{GroupStatus, PhaseKind};
 use shared::settings::GroupSettings;
 use std::io::Write as _;
 use std::time::Duration;
@@ -130,7 +130,7 @@ async fn a_locked_catalog_is_no_hang_and_blocks_no_election() -> Result<()> {
     warns(&cluster, primary, "wait for a lock").await?;
     warns(&cluster, standby, "wait for a lock").await?;
     cluster.perform(&["resume"]).await?;
-    let serves = |status: &GroupStatus| status.epoch == epoch && status.phase == "serving";
+    let serves = |status: &GroupStatus| status.epoch == epoch && status.phase == PhaseKind::Serving;
     cluster.stays("without an election", Duration::from_secs(7), serves).await?;
     ensure!(primary.ask_keeper("/primary").await?.0 == 200);
     ensure!(before > 0, "no session of pgtandem was found");

@@ -1,7 +1,7 @@
 //! Nodes are removed permanently.
 
 use anyhow::{Context as _, Result, ensure};
-use shared::api::{GroupStatus, NodeStatus};
+use shared::api::{GroupStatus, HealthLevel, NodeStatus};
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClientWorkload, ClusterNode, TestCluster};
 
@@ -69,7 +69,7 @@ async fn the_primary_hands_over_first(cluster: &TestCluster) -> Result<()> {
 async fn a_dead_standby(cluster: &TestCluster, workload: &ClientWorkload) -> Result<()> {
     for node in cluster.standbys().await?.into_iter().take(1) {
         node.kill_both()?;
-        cluster.wait_for_node(node.name(), "dead", |node| node.health == "bad").await?;
+        cluster.wait_for_node(node.name(), "dead", |node| node.health == HealthLevel::Bad).await?;
         cluster.perform(&["drop", "node", node.name(), "--force"]).await?;
         ensure!(is_forgotten(&cluster.settled().await?, node.name()));
         workload.goes_on().await?;
@@ -163,7 +163,7 @@ async fn from_the_node_itself() -> Result<()> {
     cluster.monitor().start()?;
     cluster.monitor().ready().await?;
     primary.start_keeper()?;
-    let known = |node: &NodeStatus| node.health == "bad";
+    let known = |node: &NodeStatus| node.health == HealthLevel::Bad;
     cluster.wait_for_node(second.name(), "known as it was last", known).await?;
     cluster.perform(&["drop", "node", second.name(), "--force"]).await?;
     cluster.settled().await?;

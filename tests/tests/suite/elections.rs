@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-use shared::api::{GroupExplanation, GroupStatus};
+use shared::api::{GroupExplanation, GroupStatus, HealthLevel, PhaseKind};
 use shared::ids::NodeName;
 use std::time::Duration;
 use tests::harness::{ClusterNode, TestCluster};
@@ -22,7 +22,7 @@ async fn left_alone(cluster: &TestCluster) -> Result<(&ClusterNode, &ClusterNode
     primary.kill_both()?;
     lost.kill_both()?;
     for node in [primary, lost] {
-        cluster.wait_for_node(node.name(), "dead", |node| node.health == "bad").await?;
+        cluster.wait_for_node(node.name(), "dead", |node| node.health == HealthLevel::Bad).await?;
     }
     Ok((left, primary, lost))
 }
@@ -69,7 +69,7 @@ async fn data_loss_is_accepted_by_the_operator_alone() -> Result<()> {
     ensure!(accepted.code == 0, "{accepted:?}");
     let promoted = |status: &GroupStatus| {
         let new = status.primary.as_ref().is_some_and(|name| name.as_str() == left.name());
-        new && status.phase == "serving"
+        new && status.phase == PhaseKind::Serving
     };
     cluster.wait_until("the one that is left as the primary", promoted).await?;
     let events = cluster.monitor().events(newest).await?;
@@ -119,7 +119,7 @@ async fn two_failovers_in_a_row() -> Result<()> {
     let promoted = |status: &GroupStatus| {
         let names = [first.name(), second.name()];
         let new = status.primary.as_ref().is_some_and(|name| !names.contains(&name.as_str()));
-        new && status.phase == "serving"
+        new && status.phase == PhaseKind::Serving
     };
     cluster.wait_until("the third as the primary", promoted).await?;
     first.start_keeper()?;

@@ -4,6 +4,7 @@ mod power_cuts;
 mod remains;
 
 use anyhow::{Result, ensure};
+use shared::api::HealthLevel;
 use std::time::{Duration, Instant};
 use tests::harness::{ClientWorkload, ClusterNode, ProcessPlace, TestCluster};
 use tests::network::FaultyProxy;
@@ -108,7 +109,7 @@ async fn on_each_standby() -> Result<()> {
 async fn keeper_of(cluster: &TestCluster, standby: &ClusterNode) -> Result<()> {
     let postmaster = standby.postmaster()?;
     standby.kill_keeper()?;
-    cluster.wait_for_node(standby.name(), "noticed", |node| node.health != "ok").await?;
+    cluster.wait_for_node(standby.name(), "noticed", |node| node.health != HealthLevel::Ok).await?;
     standby.start_keeper()?;
     cluster.settled().await?;
     ensure!(standby.postmaster()? == postmaster, "Postgres was restarted");
@@ -118,7 +119,7 @@ async fn keeper_of(cluster: &TestCluster, standby: &ClusterNode) -> Result<()> {
 async fn both_of(cluster: &TestCluster, standby: &ClusterNode) -> Result<()> {
     standby.kill_both()?;
     let name = standby.name();
-    cluster.wait_for_node(name, "seen to be dead", |node| node.health == "bad").await?;
+    cluster.wait_for_node(name, "seen to be dead", |node| node.health == HealthLevel::Bad).await?;
     let left = |status: &shared::api::GroupStatus| {
         status.sync.pending.is_none()
             && status.sync.members.iter().all(|member| member.as_str() != name)

@@ -4,7 +4,7 @@
 use crate::major_upgrades::start;
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
-use shared::api::GroupStatus;
+use shared::api::{GroupStatus, HealthLevel};
 use shared::upgrade::UpgradeStage;
 use std::time::Duration;
 use tests::harness::process::signal;
@@ -136,7 +136,9 @@ async fn kill_in_turn(target: KillTarget, steps: &[KilledAt]) -> Result<()> {
             ensure!(answer.code == if content.is_some() { 0 } else { 3 }, "{step:?}: {answer:?}");
             workload.goes_on().await?;
             if content.is_some() {
-                cluster.wait_for_node(kept.name(), "reports", |it| it.health == "ok").await?;
+                cluster
+                    .wait_for_node(kept.name(), "reports", |it| it.health == HealthLevel::Ok)
+                    .await?;
                 cluster.perform(&["upgrade", "finish"]).await?;
                 versions = versions.get(1..).unwrap_or_default();
             }

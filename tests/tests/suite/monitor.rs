@@ -1,6 +1,7 @@
 //! The monitor is killed, alone or together with the primary.
 
 use anyhow::{Result, ensure};
+use shared::api::PhaseKind;
 use std::time::{Duration, Instant};
 use tests::harness::process::command;
 use tests::harness::roles::RoleWatch;
@@ -75,7 +76,7 @@ async fn another_server_is_not_taken_for_the_primary() -> Result<()> {
 async fn killed_in_the_middle_of_failovers() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let workload = cluster.workload().await?;
-    for phase in ["electing", "promoting"] {
+    for phase in [PhaseKind::Electing, PhaseKind::Promoting] {
         let old = cluster.primary().await?;
         let epoch = cluster.monitor().status().await?.epoch;
         old.kill_both()?;

@@ -2,7 +2,9 @@
 //! (`fsm/tests/predictions.rs`).
 
 use anyhow::{Context as _, Result, ensure};
-use shared::api::{GroupExplanation, GroupStatus, PredictedOutcome, Prediction};
+use shared::api::{
+    GroupExplanation, GroupStatus, HealthLevel, PhaseKind, PredictedOutcome, Prediction,
+};
 use shared::ids::NodeName;
 use sim::random::RandomSource;
 use std::collections::BTreeSet;
@@ -75,7 +77,7 @@ async fn take_turn(
         node.start_keeper()?;
     }
     // Maintenance cannot end before there is a primary.
-    cluster.wait_until("a primary", |status| status.phase == "serving").await?;
+    cluster.wait_until("a primary", |status| status.phase == PhaseKind::Serving).await?;
     for node in cluster.nodes() {
         cluster.perform(&["set", "node", node.name(), "replication-quorum", "true"]).await?;
         cluster.perform(&["maintenance", "off", node.name()]).await?;
@@ -103,7 +105,9 @@ async fn bring_about(
         ClusterSituation::Healthy => {}
         ClusterSituation::StandbyKilled => {
             standby.kill_both()?;
-            cluster.wait_for_node(standby.name(), "dead", |node| node.health == "bad").await?;
+            cluster
+                .wait_for_node(standby.name(), "dead", |node| node.health == HealthLevel::Bad)
+                .await?;
         }
         ClusterSituation::StandbyInMaintenance => {
             cluster.perform(&["maintenance", "on", standby.name()]).await?;
@@ -178,7 +182,7 @@ async fn ends_as_foreseen(cluster: &TestCluster, prediction: &Prediction) -> Res
 fn difference(status: &GroupStatus, prediction: &Prediction) -> Option<String> {
     let alive = |name: &&NodeName| {
         let node = status.nodes.iter().find(|node| node.name == **name);
-        node.is_some_and(|node| node.health == "ok")
+        node.is_some_and(|node| node.health == HealthLevel::Ok)
     };
     let primary = status.primary.as_ref().filter(alive);
     let members = |sync: &shared::api::SyncStatus| {

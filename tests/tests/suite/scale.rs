@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use client::{ClientCredentials, ClientOptions, MonitorClient};
 use shared::Span;
-use shared::api::{CreateFormation, GroupStatus, JoinRequest};
+use shared::api::{CreateFormation, GroupStatus, HealthLevel, JoinRequest};
 use shared::settings::GroupSettings;
 use tests::fleet::KeeperFleet;
 use tests::harness::TestCluster;
@@ -53,8 +53,10 @@ async fn real_standbys_are_stretched_and_take_over() -> Result<()> {
     }
     let is_stretched = |status: &GroupStatus| {
         let long_ago = status.taken_at.map(|now| now - Span::milliseconds(1200));
-        let rests =
-            status.nodes.iter().any(|node| node.health == "ok" && node.last_report_at < long_ago);
+        let rests = status
+            .nodes
+            .iter()
+            .any(|node| node.health == HealthLevel::Ok && node.last_report_at < long_ago);
         rests && status.warnings.iter().any(|text| text.contains("report less often"))
     };
     cluster.wait_until("a stretched standby", is_stretched).await?;

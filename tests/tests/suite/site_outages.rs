@@ -5,7 +5,7 @@ use crate::site_archives::is_not_promoted;
 use crate::site_turns::{nodes_wait, two_equal_sites, two_sites, two_sites_with_a_lease, write};
 use crate::sites::{answers, have_rows};
 use anyhow::{Context as _, Result, ensure};
-use shared::api::{GroupStatus, NodeStatus};
+use shared::api::{GroupStatus, HealthLevel, NodeStatus};
 use shared::ids::SiteTerm;
 use shared::site::SiteNumber;
 use std::time::{Duration, Instant};
@@ -105,7 +105,7 @@ async fn a_linked_site_has_commits_that_the_other_one_gave_up() -> Result<()> {
 
     old.kill_all()?;
     new.start_keeper()?;
-    tokyo.wait_for_node(new.name(), "heard", |node| node.health == "ok").await?;
+    tokyo.wait_for_node(new.name(), "heard", |node| node.health == HealthLevel::Ok).await?;
     let accepted = tokyo.pgtandem(&["failover", "--allow-data-loss", "--fenced", "--no-wait"]);
     ensure!(accepted.await?.code == 0, "refused");
     write(tokyo, 11).await?;
@@ -162,7 +162,7 @@ async fn wal_has_expired_that_a_site_needs() -> Result<()> {
 
     for node in osaka.nodes() {
         node.start_keeper()?;
-        osaka.wait_for_node(node.name(), "heard", |node| node.health == "ok").await?;
+        osaka.wait_for_node(node.name(), "heard", |node| node.health == HealthLevel::Ok).await?;
     }
     let says = |node: &NodeStatus| node.warnings.iter().any(|it| it.contains("`pgtandem reinit"));
     following(osaka).await?;

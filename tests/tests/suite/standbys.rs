@@ -1,7 +1,7 @@
 //! Standbys fail and return under load.
 
 use anyhow::{Context as _, Result, ensure};
-use shared::api::NodeStatus;
+use shared::api::{HealthLevel, NodeStatus};
 use shared::state::NodeState;
 use std::time::{Duration, Instant};
 use tests::harness::TestCluster;
@@ -142,7 +142,9 @@ async fn both_standbys_of_three() -> Result<()> {
     let standbys = cluster.standbys().await?;
     standbys.iter().try_for_each(|standby| standby.kill_both())?;
     for standby in &standbys {
-        cluster.wait_for_node(standby.name(), "dead", |node| node.health == "bad").await?;
+        cluster
+            .wait_for_node(standby.name(), "dead", |node| node.health == HealthLevel::Bad)
+            .await?;
         eventually("the end of its processes", DEADLINE, async || {
             Ok(if standby.has_postgres() { Err(standby.name().to_owned()) } else { Ok(()) })
         })

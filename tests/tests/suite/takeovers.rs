@@ -2,7 +2,7 @@
 //! for the end of leases that it has not granted itself.
 
 use anyhow::{Context as _, Result, ensure};
-use shared::api::GroupStatus;
+use shared::api::{GroupStatus, HealthLevel};
 use std::fs;
 use std::time::{Duration, Instant};
 use tests::harness::site::{NetworkSite, host_of};
@@ -22,7 +22,7 @@ async fn primary_alone<'a>(
     let primary = cluster.primary().await?;
     let standby = cluster.standbys().await?.into_iter().next().context("no standby")?;
     standby.kill_all()?;
-    cluster.wait_for_node(standby.name(), "dead", |node| node.health == "bad").await?;
+    cluster.wait_for_node(standby.name(), "dead", |node| node.health == HealthLevel::Bad).await?;
     let alone = |status: &GroupStatus| status.writable && status.sync.members.is_empty();
     cluster.wait_until("commits without a standby", alone).await?;
     Ok((primary, standby))
@@ -34,7 +34,7 @@ async fn take_over_with_loss(site: &NetworkSite<'_>, new: &ClusterNode) -> Resul
     cluster.monitor().kill_all()?;
     cluster.monitor().start()?;
     cluster.monitor().ready().await?;
-    cluster.wait_for_node(new.name(), "heard", |node| node.health == "ok").await?;
+    cluster.wait_for_node(new.name(), "heard", |node| node.health == HealthLevel::Ok).await?;
     let accepted = cluster.pgtandem(&["failover", "--allow-data-loss", "--no-wait"]).await?;
     ensure!(accepted.code == 0, "{accepted:?}");
     Ok(())

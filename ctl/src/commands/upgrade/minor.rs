@@ -7,7 +7,7 @@ use crate::failure::CommandFailure;
 use crate::operation::WaitOptions;
 use crate::output;
 use serde_json::json;
-use shared::api::{GroupStatus, NodeStatus};
+use shared::api::{GroupStatus, HealthLevel, NodeStatus};
 use std::time::{Duration, Instant};
 
 const ASK_AGAIN: Duration = Duration::from_millis(100);
@@ -58,7 +58,7 @@ async fn after_new_reports(
     let is_awaited = |node: &NodeStatus| {
         let earlier = before.nodes.iter().find(|it| it.id == node.id);
         let times = earlier.and_then(|it| it.last_report_at.zip(node.last_report_at));
-        node.health == "ok" && times.is_some_and(|(then, now)| now <= then + SAME_REPORT)
+        node.health == HealthLevel::Ok && times.is_some_and(|(then, now)| now <= then + SAME_REPORT)
     };
     loop {
         tokio::time::sleep(ASK_AGAIN).await;
@@ -73,7 +73,8 @@ fn why_skipped(node: &NodeStatus) -> Option<&'static str> {
     if node.maintenance_cause.is_some() {
         Some("it is in maintenance; run this command again afterwards")
     } else {
-        (node.health != "ok").then_some("it is not healthy; run this command again when it is")
+        (node.health != HealthLevel::Ok)
+            .then_some("it is not healthy; run this command again when it is")
     }
 }
 

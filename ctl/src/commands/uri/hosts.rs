@@ -6,7 +6,7 @@ use super::UriServer;
 use super::parameters::ClientLibrary;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
-use shared::api::{GroupStatus, NodeStatus};
+use shared::api::{GroupStatus, HealthLevel, NodeStatus};
 use shared::host::HostAddress;
 use shared::state::NodeState;
 
@@ -27,7 +27,7 @@ fn nodes(status: &GroupStatus, server: UriServer) -> Result<Vec<&NodeStatus>, Co
         let message = format!("formation {} has no nodes to connect to", status.formation);
         return Err(CommandFailure::new(CommandExit::Refused, "no_nodes", message));
     }
-    let is_dead = |node: &NodeStatus| node.health == "bad";
+    let is_dead = |node: &NodeStatus| node.health == HealthLevel::Bad;
     let is_primary = |node: &NodeStatus| status.primary.as_ref() == Some(&node.name);
     nodes.sort_by_key(|node| match server {
         UriServer::Primary | UriServer::Any => (is_dead(node), !is_primary(node), node.id),
@@ -95,12 +95,12 @@ mod tests {
         assert_eq!(ids(&status, UriServer::Primary), [2, 1, 3]);
         assert_eq!(ids(&status, UriServer::Any), [2, 1, 3]);
         assert_eq!(ids(&status, UriServer::Standby), [1, 2, 3]);
-        status.nodes[2].health = "ok".to_owned();
+        status.nodes[2].health = HealthLevel::Ok;
         assert_eq!(ids(&status, UriServer::Standby), [1, 3, 2]);
-        status.nodes[1].health = "bad".to_owned();
+        status.nodes[1].health = HealthLevel::Bad;
         assert_eq!(ids(&status, UriServer::Primary), [1, 3, 2]);
         status.primary = None;
-        status.nodes[1].health = "unknown".to_owned();
+        status.nodes[1].health = HealthLevel::Unknown;
         assert_eq!(ids(&status, UriServer::Primary), [1, 2, 3]);
     }
 

@@ -6,7 +6,7 @@
 use super::feed::WatchUpdate;
 use ratatui::style::{Color, Modifier, Style};
 use shared::Timestamp;
-use shared::api::{GroupStatus, NodeStatus};
+use shared::api::{GroupStatus, HealthLevel, NodeStatus};
 use shared::event::GroupEvent;
 use shared::ids::FormationId;
 use std::cmp::Reverse;
@@ -302,7 +302,7 @@ fn sort_key(node: &NodeStatus, sort: NodeOrder) -> (bool, String, Reverse<u64>) 
     match sort {
         NodeOrder::Name => nothing,
         NodeOrder::State => {
-            let is_well = node.reported_state == node.goal_state && node.health == "ok";
+            let is_well = node.reported_state == node.goal_state && node.health == HealthLevel::Ok;
             (is_well, node.reported_state.to_string(), Reverse(0))
         }
         // An unknown lag sorts as the highest.

@@ -4,6 +4,7 @@ pub(super) mod stored;
 
 use super::standby_cluster::StandbyCluster;
 use serde::{Deserialize, Serialize};
+use shared::api::PhaseKind;
 use shared::ids::{NodeId, TimelineId};
 use shared::lsn::LogPosition;
 use std::collections::BTreeSet;
@@ -52,7 +53,11 @@ impl GroupPhase {
 
     /// The name in events and in the store, where a standby cluster is `forming`.
     pub fn stored_name(&self) -> &'static str {
-        if let Self::Following(_) = self { PhaseKind::Forming.name() } else { self.kind().name() }
+        if let Self::Following(_) = self {
+            PhaseKind::Forming.as_str()
+        } else {
+            self.kind().as_str()
+        }
     }
 
     /// The current election.
@@ -60,32 +65,6 @@ impl GroupPhase {
         match self {
             Self::Electing(election) | Self::Forwarding { election, .. } => Some(election),
             Self::Forming | Self::Following(_) | Self::Serving | Self::Promoting => None,
-        }
-    }
-}
-
-/// A [`GroupPhase`] without its data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the variants of GroupPhase")]
-pub enum PhaseKind {
-    Forming,
-    Following,
-    Serving,
-    Electing,
-    Forwarding,
-    Promoting,
-}
-
-impl PhaseKind {
-    /// The name in the status.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Forming => "forming",
-            Self::Following => "following",
-            Self::Serving => "serving",
-            Self::Electing => "electing",
-            Self::Forwarding => "forwarding",
-            Self::Promoting => "promoting",
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Checks the states of the nodes.
 
 use shared::Timestamp;
-use shared::api::{GroupStatus, NodeStatus};
+use shared::api::{GroupStatus, HealthLevel, NodeStatus, PhaseKind};
 use shared::ids::NodeName;
 use shared::state::NodeState;
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ pub fn unsettled(status: &GroupStatus, up: &[String]) -> Vec<String> {
         [] => wrong.push("no node is a primary".to_owned()),
         several => wrong.push(format!("{} nodes are primaries", several.len())),
     }
-    if status.phase != "serving" {
+    if status.phase != PhaseKind::Serving {
         wrong.push(format!("the group is {}", status.phase));
     }
     if let Some(operation) = &status.operation {
@@ -55,7 +55,7 @@ fn restless(node: &NodeStatus) -> Option<String> {
     if node.goal_state == NodeState::Secondary && node.sync_state.is_none() {
         return Some(format!("{} does not stream from the primary", node.name));
     }
-    (node.health != "ok").then(|| format!("{}'s health is {}", node.name, node.health))
+    (node.health != HealthLevel::Ok).then(|| format!("{}'s health is {}", node.name, node.health))
 }
 
 /// Whether the sync set is incomplete. It should contain every running standby that counts, and others only if

@@ -6,6 +6,7 @@ use crate::commands::watch::model::{GroupPicture, NodeBranch, NodeOrder, ScreenT
 use crate::text::{bytes, host_port, or_dash, replay_bytes};
 use ratatui::style::Stylize as _;
 use ratatui::text::{Line, Span};
+use shared::api::HealthLevel;
 use shared::report::StepView;
 
 /// The minimum width for two cells between columns.
@@ -157,12 +158,12 @@ fn lag_time(branch: &NodeBranch<'_>, _: &GroupPicture, _: ScreenTheme) -> Line<'
 }
 
 fn health(branch: &NodeBranch<'_>, _: &GroupPicture, theme: ScreenTheme) -> Line<'static> {
-    let style = match branch.node.health.as_str() {
-        "ok" => theme.good(),
-        "bad" => theme.bad(),
-        _ => theme.notable(),
+    let style = match branch.node.health {
+        HealthLevel::Ok => theme.good(),
+        HealthLevel::Bad => theme.bad(),
+        HealthLevel::Unknown => theme.notable(),
     };
-    Line::styled(clean(&branch.node.health), style)
+    Line::styled(branch.node.health.as_str(), style)
 }
 
 fn heard(branch: &NodeBranch<'_>, picture: &GroupPicture, _: ScreenTheme) -> Line<'static> {

@@ -11,7 +11,7 @@ use ratatui::backend::TestBackend;
 use ratatui::style::Color;
 use serde_json::{from_value, json};
 use shared::Span as TimeSpan;
-use shared::api::{GroupStatus, NodeStatus};
+use shared::api::{GroupStatus, NodeStatus, PhaseKind};
 use shared::event::GroupEvent;
 use shared::report::Lease;
 use std::time::Duration;
@@ -108,7 +108,7 @@ fn a_quiet_group() {
 fn the_monitor_is_away() {
     let mut electing = status();
     (electing.primary, electing.writable, electing.paused) = (None, false, true);
-    electing.phase = "electing".to_owned();
+    electing.phase = PhaseKind::Electing;
     electing.nodes.iter_mut().for_each(|node| node.upstream = None);
     for (wide, tall) in SIZES {
         let mut screen = screen();

@@ -96,7 +96,7 @@ mod tests {
     fn phases_keep_the_form_of_earlier_releases() {
         let cluster = json!({"of": "tokyo", "leader": 2, "is_replaying": true});
         let following = json!({"phase": {"phase": "forming"}, "standby_cluster": cluster});
-        assert_eq!(read(&following).kind().name(), "following");
+        assert_eq!(read(&following).kind().as_str(), "following");
         let electing = json!({"phase": {
             "phase": "electing", "cause": "x", "preferred": 2, "planned": true, "cannot_fetch": [3],
             "drain": true, "ends_turn": true, "loss": {"fenced": true}, "timeline": 7,
