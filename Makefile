@@ -87,7 +87,7 @@ lint-chart: setup ## Check the chart with helm, and its scripts and those of its
 
 test-drivers: setup build ## Run pgjdbc, pgx and SQLAlchemy through a failover; installs Java and Go
 	@.ci/setup drivers
-	$(NEXTEST) --run-ignored only -E 'test(/^drivers::/)'
+	$(NEXTEST) --run-ignored only -E 'test(/^applications::drivers::/)'
 
 soak: MINUTES = 30
 soak: setup build tools check-deep test-drivers test-kubernetes first-day ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
@@ -98,7 +98,7 @@ soak: setup build tools check-deep test-drivers test-kubernetes first-day ## Run
 	target/debug/chaos calm --minutes $(MINUTES)
 	target/debug/chaos calm --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_DIR=/tmp $(NEXTEST) --profile gate -E 'binary(suite)'
-	$(NEXTEST) -E 'binary(facts) + test(/^major_kills::/)'
+	$(NEXTEST) -E 'binary(facts) + test(/^versions::major_kills::/)'
 	for major in 16 17 18; do $(MAKE) --no-print-directory test-on POSTGRES=$$major; done
 
 # Debian's pgBackRest does not know newer versions, and the tutorial shows the packaged one.
@@ -107,7 +107,7 @@ test-on: setup build ## Run the cluster tests of the gate on another PostgreSQL:
 	@[ -x /opt/pgtandem-test/$(POSTGRES)/bin/postgres ] || \
 	  { echo 'no PostgreSQL $(POSTGRES) in /opt/pgtandem-test: install micromamba, and run make setup' >&2; exit 1; }
 	PGTANDEM_TEST_BIN_DIR=/opt/pgtandem-test/$(POSTGRES)/bin $(NEXTEST) --profile gate \
-	  -E 'binary(suite) - test(/^(archive_conflicts::|first_hour::|site_turns::)/)'
+	  -E 'binary(suite) - test(/::(archive_conflicts::|first_hour::|site_turns::)/)'
 
 # A test that does not end is stopped, and leaves its input in target/damage/.
 fuzz: MINUTES = 10

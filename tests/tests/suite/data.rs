@@ -1,0 +1,12 @@
+//! Where the data of a node come from, and when they are replaced.
+
+pub mod adoption;
+pub mod autoheal;
+pub mod birth;
+pub mod cascading;
+pub mod catching_up;
+pub mod damage;
+pub mod other_data;
+pub mod set_back;
+pub mod tablespaces;
+pub mod timelines;

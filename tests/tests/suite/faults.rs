@@ -1,0 +1,13 @@
+//! Processes, hosts, disks and networks fail.
+
+pub mod busy;
+pub mod cannot_run;
+pub mod chaos;
+pub mod elections;
+pub mod frozen;
+pub mod hosts;
+pub mod kills;
+pub mod lasting_faults;
+pub mod standbys;
+pub mod watchdog;
+pub mod zones;

@@ -1,0 +1,4 @@
+//! The tools of these tests.
+
+pub mod tools;
+pub mod verdict;

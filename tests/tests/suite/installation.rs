@@ -1,0 +1,10 @@
+//! Packages, services, and the manual as it is typed.
+
+pub mod containers;
+pub mod demo;
+pub mod deploy;
+pub mod docs;
+pub mod first_day;
+pub mod first_hour;
+pub mod manual;
+pub mod services;

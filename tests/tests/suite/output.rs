@@ -1,0 +1,8 @@
+//! What operators read.
+
+pub mod commands;
+pub mod dashboard;
+pub mod metrics;
+pub mod predictions;
+pub mod readiness;
+pub mod watch;
