@@ -5,6 +5,7 @@ pub(crate) mod accepted_timeline;
 mod backups;
 mod balancers;
 pub(crate) mod cascading;
+mod choice;
 mod delays;
 pub mod detector;
 mod dispensable;

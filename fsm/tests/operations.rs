@@ -5,6 +5,7 @@ use crate::pairs::{action, after, with_backups};
 use fsm::operations::conflicts::{EXCEPTIONS, GroupActivity, WantedWork, WorkConflict};
 use shared::api::{JoinRequest, OperationOutcome, OperatorAction};
 use shared::ids::NodeId;
+use sim::machine::FrozenProcess;
 use sim::sites::{SiteMutation, TwoSites};
 use sim::{SimWorld, actions, walk};
 
@@ -53,13 +54,13 @@ fn no_work_on_a_node_holds_back_the_takeover_of_a_site() {
     before.ask(1, &OperatorAction::SetSiteFailover { automatic: true });
     for name in ["maintenance on", "restart", "reinit", "drop"] {
         let mut sites = before.clone();
-        request(&mut sites.worlds[1], name);
-        // Its PostgreSQL still answers, so the operation stays open.
-        sites.worlds[1].crash_keeper(NodeId(3));
-        sites.rounds(100);
-        assert!(sites.worlds[1].monitor.record.operation.is_some(), "{name}");
         sites.cut_off[0] = true;
+        // The takeover comes after three beats of 20 rounds, before the node counts as dead.
+        sites.rounds(50);
+        request(&mut sites.worlds[1], name);
+        sites.worlds[1].freeze(NodeId(3), FrozenProcess::Keeper);
         sites.rounds(600);
+        assert_eq!(sites.worlds[1].monitor.record.finished[0].reason, "given up for site promote");
         assert_eq!(sites.violation, None);
         assert!(sites.worlds[1].monitor.record.has_taken_writes(), "{name}");
     }

@@ -43,6 +43,7 @@ fn writes_wait_for_a_copy_or_for_an_operator() {
     evidence.report.as_mut().unwrap().service.get_or_insert_default().flush_ms = Some(60_000);
     assert!(summary(&world).contains("start a standby"), "{}", summary(&world));
 
+    wait(&mut world);
     let now = fsm::Millis(world.monitor_now());
     let evidence = world.monitor.view_mut().nodes.get_mut(&standbys[0]).unwrap();
     (evidence.reported_at, evidence.closed) = (now, false);

@@ -1,5 +1,6 @@
 //! Runs the monitor: from a configuration to a serving process, until its shutdown.
 
+mod database;
 mod error;
 mod export;
 mod join;
@@ -87,7 +88,7 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
     });
     // Heartbeats and commits must not wait behind the work of thousands of groups.
     let thread = OwnThread::start("commits")?;
-    let store = thread.create(|| prepare::store(&config, embedded.as_deref()))?;
+    let store = thread.create(|| database::store(&config, embedded.as_deref()))?;
     let mut peers = thread.spawn(Arc::clone(&service).run_peers_loop());
     let ended = tokio::select! {
         excluded = &mut peers => Err(excluded.map_or(MonitorRunError::Broken, Into::into)),
@@ -215,7 +216,7 @@ async fn open(
             store.find_primary().await;
             store.check_login().await?;
             let _first = prepare::wait_for_others(&store, config).await?;
-            prepare::migrate(&store).await?;
+            database::migrate(&store).await?;
             join::join(service, &store, config).await?;
             if config.adopt {
                 prepare::check_lost(&store, config).await?;

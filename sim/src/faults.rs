@@ -51,9 +51,8 @@ impl SimWorld {
         if let Some(keeper) = &mut machine.keeper {
             keeper.down_since = Some(Millis(now));
         }
-        let needs_standbys = machine.view.file.spec.as_ref().is_some_and(|s| !s.is_asynchronous());
-        if serves && needs_standbys && machine.is_kept() {
-            machine.claim_lease(now);
+        if serves && machine.is_kept() {
+            machine.claim_for_recovery(true, now);
         }
         self.say(|| format!("node {id}: postgres crashes"));
     }

@@ -132,6 +132,7 @@ impl SimMachine {
         self.note_wake(false, now);
         self.refresh();
         self.unclaim(now);
+        self.claim_for_recovery(false, now);
         self.view.due = self.due();
         let in_force = self.spec_in_force();
         let primary = self.persisted.as_ref().is_some_and(|p| p.assignment.goal.spec().is_some());

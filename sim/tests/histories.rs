@@ -187,7 +187,7 @@ fn a_monitor_that_was_down_hears_the_standbys_before_a_primary_returns() {
     assert!(world.machines.values().all(|it| it.log.records().contains(&last)));
 }
 
-/// C60: another tool has promoted the node and acknowledged a commit there, before the keepers were started.
+/// C54: another tool has promoted the node and acknowledged a commit there, before the keepers were started.
 #[test]
 fn newer_data_that_a_node_has_joined_with_are_kept() {
     for (event, is_kept) in [(LogEvent::RanUnwatched, false), (LogEvent::Joined(None), true)] {
@@ -210,7 +210,7 @@ fn newer_data_that_a_node_has_joined_with_are_kept() {
     }
 }
 
-/// C61: the monitor has restarted, and the node does not report to it.
+/// C55: the monitor has restarted, and the node does not report to it.
 #[test]
 fn the_only_copy_is_neither_forgotten_nor_overwritten_after_a_new_join() {
     let (mut world, [_, _, c]) = two_histories(Promoted::None);

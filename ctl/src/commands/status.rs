@@ -7,7 +7,7 @@ use crate::operation::deadline_after;
 use crate::output;
 use crate::text::{TextTable, blocker, bytes, host_port, or_dash, replay_bytes, yes_no};
 use client::MonitorClient;
-use shared::api::{GroupStatus, NodeStatus, OperationStatus};
+use shared::api::{GroupStatus, NodeStatus, OperationStatus, UpgradeStatus};
 use shared::ids::{NodeName, Revision};
 use shared::span::format_ms;
 use std::time::Duration;
@@ -89,7 +89,7 @@ pub fn render(status: &GroupStatus) -> String {
             "upgrade from PostgreSQL {} to {}: {}",
             upgrade.from, upgrade.to, upgrade.stage
         ));
-        notes.extend(super::upgrade::steps(upgrade));
+        notes.extend(upgrade_steps(upgrade));
     }
     notes.extend(status.nodes.iter().filter_map(|node| {
         let installed = node.pg_installed.as_ref()?;
@@ -253,6 +253,10 @@ fn operation(operation: &OperationStatus) -> Vec<String> {
     )];
     lines.extend(operation.blocked_by.iter().map(|it| format!("  waits for: {}", blocker(it))));
     lines
+}
+
+pub(super) fn upgrade_steps(upgrade: &UpgradeStatus) -> impl Iterator<Item = String> {
+    upgrade.steps.iter().map(|(node, step)| format!("{node}: {step}"))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::{LongWait, perform};
 use crate::output;
-use shared::api::{GroupStatus, NodeStatus, OperatorAction, UpgradeStatus};
+use shared::api::{GroupStatus, NodeStatus, OperatorAction};
 use shared::settings::parse_duration;
 use shared::upgrade::UpgradeOptions;
 use std::convert::Infallible;
@@ -129,7 +129,8 @@ async fn print_steps(context: &CommandContext, mut can_cancel: bool) -> Infallib
 }
 
 fn steps_of(status: &GroupStatus) -> Vec<String> {
-    let mut lines: Vec<_> = status.upgrade.iter().flat_map(|upgrade| steps(upgrade)).collect();
+    let mut lines: Vec<_> =
+        status.upgrade.iter().flat_map(|upgrade| super::status::upgrade_steps(upgrade)).collect();
     if lines.is_empty() {
         let is_long =
             |node: &&NodeStatus| node.step.as_ref().is_some_and(|step| step.elapsed_ms > 1000);
@@ -141,9 +142,4 @@ fn steps_of(status: &GroupStatus) -> Vec<String> {
         lines.extend(blockers.map(|blocker| format!("waiting: {}", blocker.text)));
     }
     lines
-}
-
-/// The lines for `status`.
-pub fn steps(upgrade: &UpgradeStatus) -> impl Iterator<Item = String> {
-    upgrade.steps.iter().map(|(node, step)| format!("{node}: {step}"))
 }

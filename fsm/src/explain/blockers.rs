@@ -6,7 +6,7 @@ use crate::group::GroupSnapshot;
 use crate::group::election::{ElectionChoice, ElectionWait, choose, missing, witnesses};
 use crate::group::eligibility::{Ineligible, NodeJob, disk_full, has_data};
 use crate::group::record::{GroupPhase, GroupRecord};
-use crate::group::service::ServiceFault;
+use crate::group::view::ServiceFault;
 use crate::recovery::rebuild;
 use shared::api::Blocker;
 use shared::ids::{Epoch, NodeId};

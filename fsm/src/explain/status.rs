@@ -12,8 +12,8 @@ use crate::group::record::{GroupPhase, GroupRecord, NodeRecord};
 use crate::group::view::NodeEvidence;
 use crate::recovery::rebuild;
 use shared::api::{
-    ArchiveFailing, ArchiveStatus, GroupStatus, NodeStatus, OperationStatus, StandbyClusterStatus,
-    SyncStatus,
+    ArchiveFailing, ArchiveStatus, GroupStatus, MaintenanceCause, NodeStatus, OperationStatus,
+    StandbyClusterStatus, SyncStatus,
 };
 use shared::goal::NodeGoal;
 use shared::ids::NodeId;

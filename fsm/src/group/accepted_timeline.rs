@@ -5,7 +5,7 @@
 //! nodes. The node can only be elected with accepted data loss, under the conditions of rule 12. The decision gives
 //! each of its unknown timelines an epoch, so the next elections, proofs of rule 10 and rewinds need no special case.
 
-use super::election::{ElectionChoice, ElectionWait, choose_with_loss};
+use super::choice::{ElectionChoice, ElectionWait, choose_with_loss};
 use super::record::{ElectionKind, ElectionState, GroupRecord};
 use super::snapshot::GroupSnapshot;
 use shared::history::{EpochStart, HistorySegment, LineageEntry};

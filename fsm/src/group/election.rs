@@ -2,56 +2,19 @@
 //! which candidate wins. The order of the candidates is in `ranking`.
 
 use super::accepted_timeline;
+use super::choice::choose_with_loss;
+pub use super::choice::{ElectionChoice, ElectionWait};
 use super::eligibility::{NodeJob, disk_full, has_data};
 use super::positions::is_set_back;
 use super::ranking::{CandidateRank, candidacy, rank};
 use super::record::{ElectionKind, ElectionState, GroupPhase, GroupRecord};
 use super::snapshot::GroupSnapshot;
 use super::upgrade;
-use super::view::{GroupView, ProbeResult};
+use super::view::GroupView;
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
 use shared::spec::SyncSpec;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The current result of an election.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ElectionChoice {
-    /// This node holds every acknowledged commit and can be elected.
-    Elect {
-        /// The new primary.
-        candidate: NodeId,
-        /// The witnesses that prove it, with their positions.
-        witnesses: BTreeMap<NodeId, LogPosition>,
-    },
-    /// The preferred candidate lacks WAL that `source` has, and fetches it first.
-    Forward {
-        /// The node that fetches.
-        candidate: NodeId,
-        /// The node that has more WAL.
-        source: NodeId,
-        /// The position up to which it fetches.
-        target: LogPosition,
-    },
-    /// No node is elected yet.
-    Wait(ElectionWait),
-}
-
-/// Why no node is elected yet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ElectionWait {
-    /// These live nodes have not answered yet, and the grace period has not ended; or they are in crash recovery, and
-    /// the candidate needs their WAL.
-    Answers(BTreeSet<NodeId>),
-    /// These witnesses are not enough; any of these nodes would help.
-    Witnesses(BTreeSet<NodeId>),
-    /// The witnesses are enough, but none of them can be promoted and has every commit.
-    Candidate,
-    /// Data loss was accepted, but a primary that was cut off may still hold a lease.
-    Lease,
-    /// Data loss was accepted, but these standbys could still acknowledge commits for the old primary.
-    Fencing(BTreeSet<NodeId>),
-}
 
 /// Whether the witnesses satisfy every spec of the record (rule 5): each is covered, or some witness
 /// has a record of a later epoch.
@@ -163,19 +126,6 @@ impl GroupSnapshot<'_> {
     /// Whether a node has to replay before it accepts connections.
     fn is_recovering(&self, id: NodeId) -> bool {
         self.report(id).is_some_and(|report| !report.postgres.running && report.backlog.is_some())
-    }
-
-    fn is_sealed(&self, id: NodeId) -> bool {
-        self.view.is_sealed(id, self.record.ticket)
-    }
-
-    /// Whether a node's host answers, but neither its keeper nor its PostgreSQL is running.
-    fn is_stopped(&self, id: NodeId) -> bool {
-        self.view.nodes.get(&id).is_some_and(|evidence| {
-            let since = evidence.reported_at;
-            matches!(evidence.keeper.newer_than(since), ProbeResult::Refused(_))
-                && matches!(evidence.postgres.newer_than(since), ProbeResult::Refused(_))
-        })
     }
 }
 
@@ -411,44 +361,4 @@ fn best_with_loss(
 fn claimed_positions(group: &GroupSnapshot<'_>) -> BTreeMap<NodeId, LogPosition> {
     let sealed = group.ids().filter(|id| group.is_sealed(*id));
     sealed.filter_map(|id| Some((id, group.report(id)?.end?))).collect()
-}
-
-/// Rule 12: without proof, the election waits until no lease can be held any more. Also, the old primary must not be
-/// able to prove itself by standbys that are not sealed, unless the operator states that it is fenced. A stopped
-/// standby does not count: when it starts, it waits for the monitor's answer.
-pub(super) fn choose_with_loss(
-    group: &GroupSnapshot<'_>,
-    fenced: bool,
-    candidate: NodeId,
-    witnesses: BTreeMap<NodeId, LogPosition>,
-) -> ElectionChoice {
-    let old = group.record.primary;
-    // The seal is enough, even if the log has no position: the node acknowledges nothing any more.
-    let is_sealed = old.is_none_or(|id| id == candidate || group.is_sealed(id));
-    // A stopped primary holds no lease, but it may start automatically and rely on standbys that stream (C14).
-    let is_stopped = is_sealed || old.is_none_or(|id| group.is_stopped(id));
-    if !fenced && !is_sealed {
-        let free = free_standbys(group);
-        if !free.is_empty() || (group.view.unlimited_lease && !is_stopped) {
-            return ElectionChoice::Wait(ElectionWait::Fencing(free));
-        }
-    }
-    if !fenced && !is_stopped && group.now.mono < group.view.leases_end {
-        return ElectionChoice::Wait(ElectionWait::Lease);
-    }
-    ElectionChoice::Elect { candidate, witnesses }
-}
-
-/// The running standbys that could still acknowledge commits for the old primary.
-fn free_standbys(group: &GroupSnapshot<'_>) -> BTreeSet<NodeId> {
-    let mut free = BTreeSet::new();
-    for spec in &group.record.specs {
-        let unsealed = spec.standbys.iter().copied().filter(|id| !group.is_sealed(*id));
-        let unsealed: Vec<_> = unsealed.collect();
-        let is_of_old_primary = group.record.primary == Some(spec.primary);
-        if is_of_old_primary && !spec.is_asynchronous() && unsealed.len() >= spec.required {
-            free.extend(unsealed.into_iter().filter(|id| !group.is_stopped(*id)));
-        }
-    }
-    free
 }

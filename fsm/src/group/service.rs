@@ -8,31 +8,11 @@ use super::election::covers;
 use super::eligibility::{NodeJob, disk_full, has_data};
 use super::record::GroupRecord;
 use super::snapshot::GroupSnapshot;
-use super::view::{GroupView, ProbeResult};
+use super::view::{GroupView, ProbeResult, ServiceFault};
 use crate::{Millis, Now};
-use serde::{Deserialize, Serialize};
 use shared::ids::NodeId;
 use shared::report::{BalancerKind, DiskSpace, NodePort};
 use shared::settings::GroupTimers;
-
-/// Why applications cannot commit on a primary that is not dead. The more specific causes come first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum ServiceFault {
-    /// Its keeper is gone, and a load balancer or a change of the sync set needs it.
-    NoKeeper,
-    /// It does not report, and no standby streams from it.
-    Isolated,
-    /// Its PostgreSQL gets no new connections.
-    Unreachable,
-    /// The checks of load balancers reach the standbys, but not this node.
-    Unchecked,
-    /// One of its file systems has no space.
-    DiskFull,
-    /// Healthy standbys confirm none of its WAL, for no known reason.
-    Unconfirmed,
-    /// Its reports are late again, and it has committed nothing since they first were.
-    Unsteady,
-}
 
 impl ServiceFault {
     const ALL: [Self; 7] = [

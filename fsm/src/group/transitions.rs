@@ -60,3 +60,9 @@ pub(crate) fn without_node(record: &GroupRecord, id: NodeId) -> GroupRecord {
         | GroupPhase::Forwarding { .. } => next,
     }
 }
+
+pub(crate) fn seal_all(record: &GroupRecord, election: &ElectionState) -> GroupRecord {
+    let phase =
+        GroupPhase::Electing(ElectionState { stage: ElectionStage::Sealing, ..election.clone() });
+    GroupRecord { phase, ..record.clone() }
+}

@@ -1,6 +1,6 @@
 //! What an upgrade needs of the nodes, and its part in elections (docs/internals/safety.md, rule 26).
 
-use super::election::{ElectionChoice, ElectionWait, choose_with_loss};
+use super::choice::{ElectionChoice, ElectionWait, choose_with_loss};
 use super::eligibility::{Ineligible, NodeJob};
 use super::ranking::rank;
 use super::record::ElectionState;

@@ -2,7 +2,6 @@
 //! being kept. `intake` updates it.
 
 use super::record::OtherMonitor;
-use super::service::ServiceFault;
 use super::timings::FailoverProgress;
 use crate::{Millis, with_drift};
 use serde::{Deserialize, Serialize};
@@ -222,4 +221,23 @@ pub struct MissingLog {
     pub node: NodeId,
     /// The end of that node's log.
     pub reached: LogPosition,
+}
+
+/// Why applications cannot commit on a primary that is not dead. The more specific causes come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum ServiceFault {
+    /// Its keeper is gone, and a load balancer or a change of the sync set needs it.
+    NoKeeper,
+    /// It does not report, and no standby streams from it.
+    Isolated,
+    /// Its PostgreSQL gets no new connections.
+    Unreachable,
+    /// The checks of load balancers reach the standbys, but not this node.
+    Unchecked,
+    /// One of its file systems has no space.
+    DiskFull,
+    /// Healthy standbys confirm none of its WAL, for no known reason.
+    Unconfirmed,
+    /// Its reports are late again, and it has committed nothing since they first were.
+    Unsteady,
 }

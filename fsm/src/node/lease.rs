@@ -109,6 +109,48 @@ impl WriteConditions<'_> {
     }
 }
 
+/// A primary that may be in crash recovery. Its standbys can confirm it only afterwards. Until then it accepts no
+/// session, so its claim is not used up (rule 13).
+#[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, each named where it is used")]
+pub struct RecoveryConditions<'a> {
+    /// The spec in its file.
+    pub written_spec: Option<&'a SyncSpec>,
+    /// It has claimed a lease that is not confirmed yet.
+    pub has_claimed: bool,
+    /// Its server has just crashed.
+    pub has_crashed: bool,
+    /// Its server is starting, and accepts no session.
+    pub is_starting: bool,
+    /// Its lease has not ended.
+    pub holds_lease: bool,
+    /// Its lease is about to end.
+    pub needs_proof: bool,
+}
+
+/// The lease that a primary takes for its recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecoveryClaim {
+    /// Its one claim, which is stored first.
+    First,
+    /// That claim counts from now.
+    Prolonged,
+}
+
+impl RecoveryConditions<'_> {
+    /// Only a primary whose commits wait for standbys claims anything.
+    pub fn claim(&self, persisted: &PersistedState) -> Option<RecoveryClaim> {
+        if self.written_spec?.is_asynchronous() || !persisted.is_primary() {
+            return None;
+        }
+        let prolongs = self.is_starting && self.holds_lease;
+        if self.has_claimed {
+            return prolongs.then_some(RecoveryClaim::Prolonged);
+        }
+        (self.has_crashed || prolongs && self.needs_proof).then_some(RecoveryClaim::First)
+    }
+}
+
 impl PersistedState {
     /// Whether this node can claim a lease. A primary that was running, or that can start without the monitor (rule
     /// 13), has one lease to prove its role. It gets no second one before it has done so or the monitor has granted

@@ -7,11 +7,9 @@ use crate::group::detector::NodeHealth;
 use crate::group::election::{ElectionChoice, missing, witnesses};
 use crate::group::eligibility::has_data;
 use crate::group::ranking::{CandidateRank, RankReason, rank};
-use crate::group::record::{
-    ElectionStage, ElectionState, EventNote, GroupPhase, GroupRecord, OperationKind,
-};
+use crate::group::record::{ElectionState, EventNote, GroupPhase, GroupRecord, OperationKind};
 use crate::group::sync::strictest;
-use crate::group::transitions::begin;
+use crate::group::transitions::{begin, seal_all};
 use serde_json::json;
 use shared::api::OperationOutcome;
 use shared::event::EventKind;
@@ -96,12 +94,6 @@ fn drain_stalled_ms(group: &GroupSnapshot<'_>, primary: NodeId) -> u64 {
 pub(super) fn draining_primary(record: &GroupRecord) -> Option<(NodeId, &ElectionState)> {
     let election = record.phase.election().filter(|election| election.drains())?;
     Some((record.primary?, election))
-}
-
-pub(super) fn seal_all(record: &GroupRecord, election: &ElectionState) -> GroupRecord {
-    let phase =
-        GroupPhase::Electing(ElectionState { stage: ElectionStage::Sealing, ..election.clone() });
-    GroupRecord { phase, ..record.clone() }
 }
 
 pub(super) fn elected(context: &RuleContext<'_>) -> Option<RuleChange> {

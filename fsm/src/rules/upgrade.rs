@@ -4,7 +4,7 @@
 use super::{RuleChange, RuleContext};
 use crate::group::GroupSnapshot;
 use crate::group::record::ElectionState;
-use crate::group::transitions::{begin, begin_draining};
+use crate::group::transitions::{begin, begin_draining, seal_all};
 use serde_json::json;
 use shared::api::OperationOutcome;
 use shared::event::EventKind;
@@ -178,7 +178,7 @@ pub(super) fn converted(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (group, record) = (&context.group, context.group.record);
     let upgrade = record.versions.at(UpgradeStage::Converting)?;
     let package = group.upgrade_progress(upgrade.source)?.package()?;
-    let mut next = super::primary_change::seal_all(record, record.phase.election()?);
+    let mut next = seal_all(record, record.phase.election()?);
     let changed = next.versions.upgrade.as_mut()?;
     (changed.stage, changed.package) = (UpgradeStage::Assembling, Some(package.clone()));
     let reason = format!(

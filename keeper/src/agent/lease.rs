@@ -10,7 +10,7 @@ use crate::pgconfig::managed::written_spec;
 use crate::replication::replicas::request_replies;
 use crate::roles::streaming;
 use crate::server::facts::NodeObservation;
-use fsm::node::lease::WriteConditions;
+use fsm::node::lease::{RecoveryClaim, RecoveryConditions, WriteConditions};
 use fsm::node::sites::turn_right;
 use fsm::node::view::PersistedState;
 use fsm::node::{PostmasterState, StopCheckpoint};
@@ -35,23 +35,24 @@ impl KeeperAgent {
         self.lease.update(|lease| lease.claim(&persisted, self.claimed_at));
     }
 
-    /// After a crash, the standbys can confirm a primary only when it has started and recovered. Until then it accepts
-    /// no session, so its claim is not used up.
     pub(super) fn claim_for_recovery(&mut self, observed: &NodeObservation) {
-        if !self.needs_standbys() {
-            return;
-        }
-        let is_closed = observed.view.process != PostmasterState::Running
-            && self.node.server().crashes().was_starting();
-        let prolongs = is_closed && self.lease.lasts();
-        if !self.node.local().state().claimed {
-            if observed.has_crashed || (prolongs && self.needs_proof()) {
-                self.claim_lease(false);
+        let Some(persisted) = self.node.persisted() else { return };
+        let written_spec = written_spec(self.node.server());
+        let conditions = RecoveryConditions {
+            written_spec: written_spec.as_ref(),
+            has_claimed: self.node.local().state().claimed,
+            has_crashed: observed.has_crashed,
+            is_starting: observed.view.process != PostmasterState::Running
+                && self.node.server().crashes().was_starting(),
+            holds_lease: self.lease.lasts(),
+            needs_proof: self.needs_proof(),
+        };
+        match conditions.claim(persisted) {
+            Some(RecoveryClaim::First) => self.claim_lease(false),
+            Some(RecoveryClaim::Prolonged) => {
+                self.lease.update(|lease| lease.claim(persisted, clock::now()))
             }
-        } else if prolongs
-            && let Some(persisted) = self.node.persisted().filter(|it| it.is_primary())
-        {
-            self.lease.update(|lease| lease.claim(persisted, clock::now()));
+            None => {}
         }
     }
 
@@ -83,11 +84,6 @@ impl KeeperAgent {
         self.lease.update(|lease| lease.set_turn(turn_right(site, &site.terms, None)));
         let warning = "this keeper has no archive, so it cannot notice a takeover by the other site: start it with the archive options";
         self.node.local().notices().warn("site", warning.to_owned());
-    }
-
-    /// Whether a commit on this node waits for a standby.
-    pub(super) fn needs_standbys(&self) -> bool {
-        written_spec(self.node.server()).is_some_and(|spec| !spec.is_asynchronous())
     }
 
     /// Whether an operator has suspended the lease. This applies only to a primary under an asynchronous spec: no

@@ -5,7 +5,9 @@ use super::{badge, warnings};
 use crate::lags::GroupLags;
 use maud::{Markup, html};
 use serde_json::json;
-use shared::api::{GroupStatus, HealthLevel, NodeStatus, OperatorAction, ReplayStatus};
+use shared::api::{
+    GroupStatus, HealthLevel, MaintenanceCause, NodeStatus, OperatorAction, ReplayStatus,
+};
 use shared::report::Lease;
 use shared::size::format_bytes;
 use shared::span::format_ms;

@@ -9,7 +9,7 @@
 //! 3. `pgdata.loaded` is renamed to `pgdata`. If only this is left, the next start does it.
 
 use super::export::{COMMAND_LIMIT, ExportFile, ExportState};
-use super::{MonitorRunError, STOP_TIMEOUT, prepare};
+use super::{MonitorRunError, STOP_TIMEOUT, database};
 use crate::config::MonitorConfig;
 use crate::store::{RecordStore, StoreError, TransferError};
 use postgres::datadir::DataDir;
@@ -83,7 +83,7 @@ impl<'a> MajorChange<'a> {
     pub(super) async fn rescue(&self, owner: &SystemUser) -> Result<usize, MonitorRunError> {
         match self.state {
             ExportState::Current | ExportState::Stale => {
-                self.replace(owner, async |store| prepare::rescue_store(store, self.config).await)
+                self.replace(owner, async |store| database::rescue_store(store, self.config).await)
                     .await
             }
             ExportState::Damaged | ExportState::Missing => Err(self.refusal()),
@@ -131,7 +131,7 @@ impl<'a> MajorChange<'a> {
         let (programs, owner) = (self.programs.clone(), Some(owner.clone()));
         let server = EmbeddedServer::open(&dir.join(LOADING), programs, owner).await?;
         let loaded = Box::pin(async {
-            let store = prepare::store(config, Some(&server))?;
+            let store = database::store(config, Some(&server))?;
             match tokio::time::timeout(COMMAND_LIMIT, export.load(&store)).await {
                 Ok(Ok(())) => finish(&store).await,
                 Ok(Err(TransferError::Store(source @ StoreError::Newer(_)))) => Err(source.into()),

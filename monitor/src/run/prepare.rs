@@ -1,21 +1,20 @@
 //! Prepares what the monitor needs to run: its directory, its database, the schema.
 
 use super::MonitorRunError;
+use super::database::{migrate, rescue_store, store, without_data};
 use super::export::{COMMAND_LIMIT, ExportFile};
 use super::join::found;
 use super::major::{self, MajorChange};
 use crate::config::{DatabaseChoice, MonitorConfig};
 use crate::lock::{self, DirectoryLock, LockError};
 use crate::service::create_first;
-use crate::store::{RecordStore, StoreError};
+use crate::store::RecordStore;
 use postgres::durable;
 use postgres::embedded::EmbeddedServer;
 use postgres::owner::SystemUser;
 use postgres::programs::ProgramDirectory;
-use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use std::fs;
 use std::path::Path;
-use std::str::FromStr as _;
 use std::sync::Arc;
 use tokio::net::UnixListener;
 
@@ -76,20 +75,6 @@ pub async fn rescue(config: &MonitorConfig) -> Result<usize, MonitorRunError> {
     let rescued = rescue_store(&store, config).await;
     stop(config, &store, embedded.as_deref()).await?;
     rescued
-}
-
-pub(super) async fn rescue_store(
-    store: &RecordStore,
-    config: &MonitorConfig,
-) -> Result<usize, MonitorRunError> {
-    store.find_primary().await;
-    migrate(store).await?;
-    if store.has_data().await? { Ok(store.rescue().await?) } else { Err(without_data(config)) }
-}
-
-fn without_data(config: &MonitorConfig) -> MonitorRunError {
-    let why = "it has no data of a monitor; if all directories are lost, use `pgtandem-monitor run --adopt`";
-    MonitorRunError::data_dir(config, why)
 }
 
 /// The start of the embedded PostgreSQL has made the export stale, so each command writes a new one.
@@ -206,30 +191,4 @@ pub(super) async fn embedded(
     let embedded = EmbeddedServer::open(&config.data_dir, programs, Some(owner)).await?;
     tracing::info!(pid = embedded.pid(), "the monitor's own PostgreSQL is ready");
     Ok(Some(Arc::new(embedded)))
-}
-
-/// The store for the embedded or external database.
-pub(super) fn store(
-    config: &MonitorConfig,
-    embedded: Option<&EmbeddedServer>,
-) -> Result<RecordStore, MonitorRunError> {
-    let hosts = match (&config.database, embedded) {
-        (DatabaseChoice::External(hosts), _) => hosts.clone(),
-        (DatabaseChoice::Embedded { .. }, Some(embedded)) => {
-            let options = PgConnectOptions::from_str(&embedded.url()).map_err(StoreError::from)?;
-            // PGSSLMODE is for other servers: this one has only a Unix socket.
-            vec![options.ssl_mode(PgSslMode::Disable)]
-        }
-        (DatabaseChoice::Embedded { .. }, None) => return Err(MonitorRunError::Broken),
-    };
-    let shares = config.several.shares_database;
-    Ok(if shares { RecordStore::shared(hosts) } else { RecordStore::new(hosts) })
-}
-
-/// Migrates the schema and logs the migrations.
-pub(super) async fn migrate(store: &RecordStore) -> Result<(), StoreError> {
-    for version in store.migrate().await? {
-        tracing::info!("migration {version} was applied");
-    }
-    Ok(())
 }

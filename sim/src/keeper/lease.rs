@@ -3,7 +3,8 @@
 
 use crate::machine::{SimKeeper, SimMachine};
 use fsm::Millis;
-use fsm::node::lease::is_refused;
+use fsm::node::PostmasterState;
+use fsm::node::lease::{RecoveryClaim, RecoveryConditions, is_refused};
 use shared::report::ReportAnswer;
 use shared::spec::SyncSpec;
 
@@ -28,6 +29,25 @@ impl SimMachine {
             keeper.lease.claim(persisted, Millis(now));
             keeper.claimed_at = Some(now);
             self.claimed = true;
+        }
+    }
+
+    pub(crate) fn claim_for_recovery(&mut self, has_crashed: bool, now: u64) {
+        let (in_force, lease_ms) = (self.spec_in_force(), self.lease_ms());
+        let (Some(persisted), Some(keeper)) = (&self.persisted, &mut self.keeper) else { return };
+        let conditions = RecoveryConditions {
+            written_spec: self.view.file.spec.as_ref(),
+            has_claimed: self.claimed,
+            has_crashed,
+            // A start without a replay takes no time here.
+            is_starting: self.view.process == PostmasterState::Starting && self.replay.left > 0,
+            holds_lease: keeper.holds(in_force.as_ref(), lease_ms, now),
+            needs_proof: !keeper.holds(in_force.as_ref(), lease_ms, now + lease_ms / 2),
+        };
+        match conditions.claim(persisted) {
+            Some(RecoveryClaim::First) => self.claim_lease(now),
+            Some(RecoveryClaim::Prolonged) => keeper.lease.claim(persisted, Millis(now)),
+            None => {}
         }
     }
 

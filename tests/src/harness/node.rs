@@ -42,6 +42,8 @@ pub struct NodeOptions {
     pub bin_dir: Option<PathBuf>,
     /// The `PATH` of its keeper, if it is not the usual one.
     pub path: Option<String>,
+    /// Further variables of its keeper.
+    pub environment: Vec<(String, String)>,
 }
 
 /// A node, running or not.
@@ -221,6 +223,7 @@ impl ClusterNode {
         if let Some(trace) = &self.trace {
             command.env(TRACE, trace);
         }
+        command.envs(self.options.environment.iter().cloned());
         if let Some(clock) = &self.clock {
             clock.below(&mut command);
         }

@@ -1,12 +1,14 @@
 //! `pgtandem backup`, its schedule, and the archive in `pgtandem check`.
 
 use crate::archive::complete_archive::fill;
+use crate::operations::readdressing::port_of;
 use anyhow::{Context as _, Result, ensure};
 use shared::api::{BackupList, GroupStatus};
 use shared::backup::BackupKind;
 use tests::harness::TestCluster;
+use tests::harness::ports::TestPort;
 use tests::harness::repository::{ArchiveDirectory, BackupRepository};
-use tests::harness::wait::{DEADLINE, eventually};
+use tests::harness::wait::DEADLINE;
 
 /// A cluster with its first backup.
 pub async fn with_backup(repository: &BackupRepository, nodes: usize) -> Result<TestCluster> {
@@ -33,10 +35,10 @@ pub async fn fails(cluster: &TestCluster, arguments: &[&str], why: &str) -> Resu
 async fn a_backup_follows_a_new_port() -> Result<()> {
     let repository = BackupRepository::new()?;
     let cluster = with_backup(&repository, 1).await?;
-    let port = free_port()?;
-    cluster.perform(&["set", "node", "node1", "port", &port.to_string()]).await?;
+    let port = TestPort::take()?;
+    cluster.perform(&["set", "node", "node1", "port", &port.number().to_string()]).await?;
     let node = cluster.node("node1")?;
-    eventually("the new port", DEADLINE, || node.sql_at(port)).await?;
+    port_of(node, port.number()).await?;
     cluster.wait_until("writes", |it| it.writable).await?;
     cluster.perform(&["backup", "now"]).await?;
     ensure!(listed(&cluster).await?.backups.len() == 2);

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use shared::api::NodeStatus;
+use tests::harness::sandbox::give_to_postgres;
 use tests::harness::{ClusterNode, NodeOptions, TestCluster};
 
 const ROWS: &str = "create table legacy as select g as id from generate_series(1, 5000) g; \

@@ -79,13 +79,9 @@ async fn a_delay_outlasts_changes_of_the_primary() -> Result<()> {
     cluster.perform(&["set", "node", "node3", "replication-quorum", "false"]).await?;
     cluster.settled().await?;
     cluster.perform(&["set", "node", "node3", "candidate-priority", "0"]).await?;
-    eventually("the delay as a setting", DEADLINE, || async {
-        let source = "select sourcefile from pg_settings where name = 'recovery_min_apply_delay' and setting = '3600000'";
-        let file: String = late.sql().await?.value(source, &[]).await?;
-        ensure!(file.ends_with("pgtandem.conf"), "{file}");
-        Ok(())
-    })
-    .await?;
+    let is_managed = "select sourcefile like '%pgtandem.conf' and setting = '3600000' is true \
+                      from pg_settings where name = 'recovery_min_apply_delay'";
+    late.sql().await?.wait_until(is_managed).await?;
 
     primary.sql().await?.run("delete from mistaken").await?;
     let rows = async || late.sql().await?.value::<i64>("select count(*) from mistaken", &[]).await;

@@ -28,7 +28,7 @@ fn is(status: &GroupStatus, name: &str, holds: impl Fn(&NodeStatus) -> bool) -> 
 }
 
 /// Checks the port of its PostgreSQL.
-async fn port_of(node: &ClusterNode, port: u16) -> Result<()> {
+pub async fn port_of(node: &ClusterNode, port: u16) -> Result<()> {
     eventually(&format!("{} on port {port}", node.name()), DEADLINE, async || {
         let Ok(sql) = node.sql_at(port).await else { return Ok(Err("no answer".to_owned())) };
         let shown: String = sql.value("show port", &[]).await?;
