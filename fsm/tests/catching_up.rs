@@ -2,7 +2,7 @@
 //! and a node that has not reached its minimum position is no witness (docs/internals/safety.md, rules 10 and 11).
 
 use crate::rig::{NodeRig, history_of};
-use fsm::node::view::{LogEvent, PersistedState, ProvenAdmission, UpstreamMissing};
+use fsm::node::view::{LogDifference, LogEvent, PersistedState, ProvenAdmission, UpstreamMissing};
 use fsm::node::{
     ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogEnd, NextAction, PlanStep,
     PostmasterState, ReplayStall, ServerState, plan,
@@ -216,4 +216,13 @@ fn a_node_that_was_down_during_a_restore_of_the_other_site_follows_it() {
     assert!(matches!(next, NextAction::Wait(what) if what.text().contains("reinit")), "{next:?}");
     rig.persisted.assignment.lineage.0[1].accepts_loss = true;
     assert_eq!(plan(&rig.view, Some(&rig.persisted)).next, NextAction::Do(PlanStep::Restore));
+}
+
+#[test]
+fn all_wal_of_a_refuted_log_is_worth_keeping() {
+    let mut rig = standby(1, 400);
+    let history = rig.view.history().unwrap().clone();
+    assert_eq!(rig.persisted.unshared_from(&history, Lsn(400)), None);
+    rig.persisted.record(LogEvent::Differed(LogDifference::Unknown));
+    assert_eq!(rig.persisted.unshared_from(&history, Lsn(400)), Some(Lsn(0)));
 }

@@ -1,6 +1,6 @@
 //! Every command that `status`, `check`, `explain` or a refusal names can be used in that state.
 
-use crate::group::{ask, done, healthy, name, primary, standbys};
+use crate::group::{ask, done, healthy, name, primary, run_for, set_node, standbys};
 use crate::writes_go_on::{kill, pass};
 use fsm::Millis;
 use fsm::advice::{apply, explain, readiness, status};
@@ -248,4 +248,28 @@ fn a_primary_with_a_changed_address_is_reported() {
             ask(&world, &action(&command).unwrap()).unwrap_or_else(|refusal| panic!("{refusal:?}"));
         }
     }
+}
+
+#[test]
+fn the_advice_leads_to_a_delayed_standby_that_is_the_last_node() {
+    let mut world = healthy(3);
+    let late = standbys(&world)[1];
+    for (key, value) in
+        [("candidate-priority", "0"), ("replication-quorum", "false"), ("replay-delay", "1h")]
+    {
+        set_node(&mut world, late, key, value);
+    }
+    run_for(&mut world, 1);
+    for id in [primary(&world), standbys(&world)[0]] {
+        world.crash_host(id);
+    }
+    run_for(&mut world, 8);
+    done(&mut world, &OperatorAction::Failover { allow_data_loss: true, fenced: true });
+    for _ in 0..2 {
+        run_for(&mut world, 1);
+        let summary = status(&world.monitor.snapshot(world.now)).summary.unwrap().text;
+        done(&mut world, &action(commands(&summary).first().unwrap()).unwrap());
+    }
+    run_for(&mut world, 1);
+    assert_eq!(primary(&world), late);
 }

@@ -137,8 +137,13 @@ impl SimWorld {
         if shared.is_some_and(|shared| shared > from && machine.log.agrees(&log, shared)) {
             self.simple(id, &PlanStep::CompareLogs { with });
         } else {
-            let how =
-                if end > Some(log.end()) { LogDifference::Longer } else { LogDifference::Unknown };
+            let how = if end > Some(log.end()) {
+                LogDifference::Longer
+            } else if shared > Some(from) {
+                LogDifference::OtherRecords
+            } else {
+                LogDifference::Unknown
+            };
             self.record_event(id, LogEvent::Differed(how));
         }
     }

@@ -3,7 +3,7 @@
 
 use crate::takeovers::{formed, serves, turns_until};
 use fsm::group::GroupRecord;
-use fsm::node::view::{LogEvent, LogTrust};
+use fsm::node::view::{BroughtLog, LogEvent, LogTrust};
 use shared::api::OperatorAction;
 use shared::ids::NodeId;
 use shared::report::KeptData;
@@ -190,7 +190,9 @@ fn a_monitor_that_was_down_hears_the_standbys_before_a_primary_returns() {
 /// C54: another tool has promoted the node and acknowledged a commit there, before the keepers were started.
 #[test]
 fn newer_data_that_a_node_has_joined_with_are_kept() {
-    for (event, is_kept) in [(LogEvent::RanUnwatched, false), (LogEvent::Joined(None), true)] {
+    for (event, is_kept) in
+        [(LogEvent::RanUnwatched, false), (LogEvent::Joined(BroughtLog::Alone), true)]
+    {
         let (mut world, _, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
         let b = standbys[0];
         world.promote_by_hand(b);
@@ -210,6 +212,48 @@ fn newer_data_that_a_node_has_joined_with_are_kept() {
     }
 }
 
+#[test]
+fn a_node_that_joins_with_more_of_an_accepted_timeline_is_kept() {
+    for has_more in [false, true] {
+        let (mut world, _, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
+        let (b, c) = (standbys[0], standbys[1]);
+        world.crash_host(c);
+        world.promote_by_hand(b);
+        let mut log = world.machines.get(b).unwrap().log.clone();
+        if has_more {
+            log.push_own(c);
+        }
+        world.machines.get_mut(c).unwrap().log = log.clone();
+        for id in [b, c] {
+            world.record_event(id, LogEvent::Joined(BroughtLog::Replicated));
+        }
+        turns_until(&mut world, |_| false);
+        let (timeline, reason) = (log.timeline(), "it is newer".to_owned());
+        world.ask(&OperatorAction::AcceptTimeline { timeline, reason, fenced: false });
+        turns_until(&mut world, |world| serves(world, b));
+        world.restart(c);
+        turns_until(&mut world, |_| false);
+        assert_eq!(world.machines.get(c).unwrap().log == log, has_more);
+    }
+}
+
+/// The adopted primary is an old copy, and has written past the end of its former standby.
+#[test]
+fn a_standby_that_joins_with_other_records_is_kept() {
+    for origin in [BroughtLog::Alone, BroughtLog::Replicated] {
+        let (mut world, a, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
+        let b = standbys[0];
+        world.crash_host(b);
+        world.machines.get_mut(b).unwrap().log.push_own(b);
+        let log = world.machines.get(b).unwrap().log.clone();
+        commit(&mut world, a);
+        world.record_event(b, LogEvent::Joined(origin));
+        world.restart(b);
+        turns_until(&mut world, |_| false);
+        assert_eq!(world.machines.get(b).unwrap().log == log, origin == BroughtLog::Replicated);
+    }
+}
+
 /// C55: the monitor has restarted, and the node does not report to it.
 #[test]
 fn the_only_copy_is_neither_forgotten_nor_overwritten_after_a_new_join() {
@@ -222,7 +266,7 @@ fn the_only_copy_is_neither_forgotten_nor_overwritten_after_a_new_join() {
     turns_until(&mut world, |_| false);
     assert!(world.monitor.record.nodes.contains_key(&c));
 
-    world.record_event(c, LogEvent::Joined(before.persisted.map(|it| it.log)));
+    world.record_event(c, LogEvent::Rejoined(before.persisted.unwrap().log));
     world.restart(c);
     turns_until(&mut world, |_| false);
     assert_eq!(world.machines.get(c).unwrap().log, before.log);
@@ -236,7 +280,7 @@ fn an_accepted_loss_keeps_the_commits_of_a_node_that_has_joined_again() {
     commit(&mut world, a);
     let last = *world.machines.get(a).unwrap().log.records().last().unwrap();
     world.crash_host(a);
-    world.record_event(c, LogEvent::Joined(None));
+    world.record_event(c, LogEvent::Joined(BroughtLog::Alone));
     let record = world.monitor.record_mut();
     record.nodes.get_mut(&c).unwrap().joined = Some(record.revision.next());
     world.restart(b);

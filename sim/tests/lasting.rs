@@ -187,7 +187,8 @@ fn no_request_stops_a_primary_while_the_storage_of_all_successors_hangs() {
     }
     watch(&mut world, NODE_TIMEOUT_MS * 3 / 2);
     let failover = OperatorAction::Failover { allow_data_loss: false, fenced: false };
-    for action in [failover, OperatorAction::Switchover { to: None }] {
+    let restart = OperatorAction::Restart { node: world.monitor.record.primary_name().unwrap() };
+    for action in [failover, restart, OperatorAction::Switchover { to: None }] {
         let refusal = fsm::requests::apply(&world.monitor.snapshot(world.monitor_now()), &action)
             .unwrap_err();
         assert!(refusal.message.contains("has not finished a write"), "{refusal:?}");

@@ -159,6 +159,12 @@ fn each_action_beside_each_other() {
     }
 }
 
+/// The restored copy is lost, and the election lacks witnesses after its candidate has fetched WAL.
+#[test]
+fn a_loss_is_accepted_after_a_restore_has_failed() {
+    WalkPlan { mix: OPERATIONS, ..short(3) }.run(7139).unwrap();
+}
+
 /// A node moves to a standby only after that has been streaming for a while.
 fn cascading(nodes: u64) -> WalkPlan {
     WalkPlan { mix: CASCADES, cascades: true, actions: 2500, calm: 100, ..short(nodes) }

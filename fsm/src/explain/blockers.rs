@@ -5,7 +5,7 @@ use super::{blocker, damage, names, set_back, sites, upgrade};
 use crate::group::GroupSnapshot;
 use crate::group::election::{ElectionChoice, ElectionWait, choose, missing, witnesses};
 use crate::group::eligibility::{Ineligible, NodeJob, disk_full, has_data};
-use crate::group::record::{GroupPhase, GroupRecord};
+use crate::group::record::{ElectionKind, GroupPhase, GroupRecord};
 use crate::group::view::ServiceFault;
 use crate::recovery::rebuild;
 use shared::api::Blocker;
@@ -71,7 +71,18 @@ fn blocked_phase(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
         }
         GroupPhase::Electing(election) => match choose(group, election, 0) {
             ElectionChoice::Wait(waiting) => {
-                blocked_election(group, &after_future_witnesses(group, waiting))
+                let waiting = after_future_witnesses(group, waiting);
+                if matches!(
+                    (&waiting, election.kind),
+                    (ElectionWait::Witnesses(_), ElectionKind::WithLoss(_))
+                ) {
+                    let blocker =
+                        with_reasons(group, "the loss is accepted, but no node may be promoted");
+                    if !blocker.nodes.is_empty() {
+                        return vec![blocker];
+                    }
+                }
+                blocked_election(group, &waiting)
             }
             ElectionChoice::Elect { .. } | ElectionChoice::Forward { .. } => Vec::new(),
         },
@@ -191,6 +202,10 @@ fn not_fenced(record: &GroupRecord, ids: &BTreeSet<NodeId>) -> String {
 
 /// The witnesses are sufficient, but no node can be promoted automatically: the reason for each node.
 fn no_candidate(group: &GroupSnapshot<'_>) -> Blocker {
+    with_reasons(group, &explain_waiting(group.record, &ElectionWait::Candidate).text)
+}
+
+fn with_reasons(group: &GroupSnapshot<'_>, text: &str) -> Blocker {
     let mut nodes = BTreeSet::new();
     let mut whys = Vec::new();
     for (id, node) in group.record.nodes.iter().filter(|(id, _)| !group.is_dead(**id)) {
@@ -207,7 +222,7 @@ fn no_candidate(group: &GroupSnapshot<'_>) -> Blocker {
     }
     let mut blocker = explain_waiting(group.record, &ElectionWait::Candidate);
     if !nodes.is_empty() {
-        blocker.text = format!("{} ({})", blocker.text, whys.join("; "));
+        blocker.text = format!("{text} ({})", whys.join("; "));
         blocker.nodes = names(group.record, &nodes);
     }
     blocker

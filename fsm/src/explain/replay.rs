@@ -13,6 +13,9 @@ use std::collections::BTreeSet;
 /// What a live node has to replay, if that is notable or its keeper waits for it.
 pub(crate) fn long_replay(group: &GroupSnapshot<'_>, id: NodeId) -> Option<ReplayStatus> {
     let report = group.report(id).filter(|report| has_data(report) && !group.is_dead(id))?;
+    if group.record.is_delayed(id) {
+        return None;
+    }
     report.replay().filter(|replay| replay.is_notable() || replay_step(report).is_some())
 }
 

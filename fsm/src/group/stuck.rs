@@ -11,19 +11,29 @@ impl GroupSnapshot<'_> {
     /// Whether the group needs an operator, or a node that returns, to get a primary.
     pub(crate) fn is_stuck(&self) -> bool {
         match &self.record.phase {
-            GroupPhase::Forming | GroupPhase::Following(_) | GroupPhase::Forwarding { .. } => false,
+            GroupPhase::Forming | GroupPhase::Following(_) => false,
+            // The candidate is no witness while it fetches.
+            GroupPhase::Forwarding { candidate, target, .. }
+                if self.view.sealed_position(*candidate, self.record.ticket) < Some(*target) =>
+            {
+                false
+            }
             GroupPhase::Serving | GroupPhase::Promoting => {
                 self.is_primary_lost() && !self.could_replace_primary()
             }
             GroupPhase::Electing(election) if election.drains() => false,
-            GroupPhase::Electing(election) => match choose(self, election, 0) {
-                ElectionChoice::Wait(
-                    ElectionWait::Witnesses(_) | ElectionWait::Candidate | ElectionWait::Fencing(_),
-                ) => true,
-                ElectionChoice::Wait(ElectionWait::Answers(_) | ElectionWait::Lease)
-                | ElectionChoice::Elect { .. }
-                | ElectionChoice::Forward { .. } => false,
-            },
+            GroupPhase::Electing(election) | GroupPhase::Forwarding { election, .. } => {
+                match choose(self, election, 0) {
+                    ElectionChoice::Wait(
+                        ElectionWait::Witnesses(_)
+                        | ElectionWait::Candidate
+                        | ElectionWait::Fencing(_),
+                    ) => true,
+                    ElectionChoice::Wait(ElectionWait::Answers(_) | ElectionWait::Lease)
+                    | ElectionChoice::Elect { .. }
+                    | ElectionChoice::Forward { .. } => false,
+                }
+            }
         }
     }
 

@@ -18,23 +18,24 @@ impl PersistedState {
             return None;
         }
         let is_contradicted = log.proof() == LogProof::Contradicted;
-        if log.is_brought()
-            && (is_contradicted || view.history().is_some_and(|it| self.is_later(it)))
-        {
+        if log.is_brought() && (is_contradicted || self.is_later(view)) {
             return Some(KeptData::Newer);
         }
         let is_lost = log.acknowledged().is_some_and(|own| assignment.lineage.has_lost(own));
         (is_lost || is_contradicted).then_some(KeptData::OtherHistory)
     }
 
-    /// From where on the group lacks a log that ends at `end`. If nothing shows that, it is from its last checkpoint.
-    pub fn unshared_from(&self, history: &ServerHistory, end: Lsn, redo: Lsn) -> Option<Lsn> {
+    /// From where on the group may lack a log that ends at `end`.
+    pub fn unshared_from(&self, history: &ServerHistory, end: Lsn) -> Option<Lsn> {
         let lineage = &self.assignment.lineage;
-        let fork = match lineage.position(history, end) {
+        let from = match lineage.position(history, end) {
+            _ if self.log.proof() == LogProof::Refuted => Lsn(0),
             Some(position) => lineage.shared_part(position).lsn,
-            None => lineage.strays(history).and_then(|it| Some(it.first()?.0.end)).unwrap_or(redo),
+            None => lineage
+                .strays(history)
+                .and_then(|it| Some(it.first()?.0.end))
+                .unwrap_or(history.start()),
         };
-        let from = if self.log.proof() == LogProof::Refuted { fork.min(redo) } else { fork };
         (from < end).then_some(from)
     }
 
@@ -52,14 +53,18 @@ impl PersistedState {
     }
 
     /// Whether a log is on a timeline that is neither the group's nor older than it. An older one was given up by the
-    /// promotion that has led to the group's. An operator who accepts a timeline chooses among the nodes on it.
-    fn is_later(&self, history: &ServerHistory) -> bool {
-        let lineage = &self.assignment.lineage;
-        let is_accepted =
-            lineage.0.iter().any(|it| it.timeline == history.timeline && it.accepted.is_some());
-        let has_begun = lineage.0.first().is_some_and(|first| first.start.is_some());
-        has_begun
-            && !is_accepted
+    /// promotion that has led to the group's.
+    fn is_later(&self, view: &LocalView) -> bool {
+        let (lineage, Some(history)) = (&self.assignment.lineage, view.history()) else {
+            return false;
+        };
+        if lineage.0.iter().any(|it| it.timeline == history.timeline && it.accepted.is_some()) {
+            // The operator has chosen another node on this timeline, maybe without knowing of this one.
+            let end =
+                view.established().and_then(|(_, end)| lineage.position_on(history.timeline, end));
+            return end.map_or(view.broken, |end| lineage.shared_part(end) != end);
+        }
+        lineage.0.first().is_some_and(|first| first.start.is_some())
             && Some(history.timeline) >= lineage.first_in(history)
             && lineage.position(history, Lsn(u64::MAX)).is_none()
     }

@@ -23,6 +23,12 @@ impl RequestContext<'_> {
         let (id, _) = self.named(name)?;
         let permit = self.group.permit(WantedWork::Restart)?;
         self.is_controlled(name)?;
+        if let Some(why) = self.group.slowness(id) {
+            let message = format!(
+                "{name} might not start again: {why}; check the disks of its data, WAL and logs"
+            );
+            return Err(ApiError::about(ErrorReason::Busy, message, &[name]));
+        }
         let note = EventNote::new(
             EventKind::Operation,
             "operator",

@@ -1,7 +1,7 @@
 //! Stores what the monitor and the operator have sent, before the keeper acts on it.
 
 use super::KeeperAgent;
-use crate::integrity::continuity::brings_data;
+use crate::integrity::continuity::brought_log;
 use crate::pgconfig::inherited::disown_for;
 use fsm::node::view::{LogEvent, OutOfOrder, PersistedState};
 
@@ -62,8 +62,11 @@ impl KeeperAgent {
                     return tracing::error!("cannot carry out the assignment: {}", error.in_full());
                 }
                 next.own = Some(self.node.local().id());
-                if self.node.persisted().is_none() && brings_data(self.node.server()) {
-                    next.record(LogEvent::Joined(self.node.local().state().former_log));
+                if self.node.persisted().is_none()
+                    && let Some(origin) = brought_log(self.node.server())
+                {
+                    let former = self.node.local().state().former_log;
+                    next.record(former.map_or(LogEvent::Joined(origin), LogEvent::Rejoined));
                 }
                 let (goal, epoch) = (next.assignment.goal_state, next.assignment.epoch);
                 let before = self.node.persisted().map(|p| p.assignment.goal_state);

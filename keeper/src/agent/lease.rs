@@ -50,7 +50,7 @@ impl KeeperAgent {
         match conditions.claim(persisted) {
             Some(RecoveryClaim::First) => self.claim_lease(false),
             Some(RecoveryClaim::Prolonged) => {
-                self.lease.update(|lease| lease.claim(persisted, clock::now()))
+                self.lease.update(|lease| lease.claim(persisted, clock::now()));
             }
             None => {}
         }

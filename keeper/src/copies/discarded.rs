@@ -56,15 +56,16 @@ impl UnsharedWal {
         let (control, dir) = (server.control()?, &server.instance().data_dir);
         let (history, end) =
             (timelines::own_history(dir, control).ok()?, server.log().end().lsn()?);
-        let from = local.persisted()?.unshared_from(&history, end, control.redo)?;
+        let from = local.persisted()?.unshared_from(&history, end)?;
         let segment_size = control.wal_segment_size;
         let is_part = |name: &String| {
             segment::start(name, segment_size)
                 .is_some_and(|start| start < end && start.0 + segment_size > from.0)
         };
         let entries = fs::read_dir(dir.wal_dir()).ok()?.flatten();
-        let files =
+        let files: Vec<_> =
             entries.filter_map(|it| it.file_name().into_string().ok()).filter(is_part).collect();
+        let from = from.max(files.iter().filter_map(|it| segment::start(it, segment_size)).min()?);
         let name = format!("timeline-{}-{:X}", history.timeline, end.0);
         Some(Self { name, from, end, files, segment_size })
     }

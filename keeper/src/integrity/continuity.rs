@@ -9,7 +9,7 @@ use crate::server::LocalServer;
 use crate::state::file::StateError;
 use fsm::node::LocalData;
 use fsm::node::continuity::{FoundData, LastServer, LogContinuity, LogLandmark, ServerProcess};
-use fsm::node::view::{LocalView, LogProof};
+use fsm::node::view::{BroughtLog, LocalView, LogProof};
 use postgres::control_file::{ControlFile, short_hash};
 use postgres::datadir::DirectoryContents;
 use postgres::pidfile::PidFile;
@@ -131,9 +131,16 @@ impl ContinuityWatch {
     }
 }
 
-/// Whether the node joins with data that no keeper has created.
-pub fn brings_data(server: &LocalServer) -> bool {
-    matches!(disk(|| server.instance().data_dir.contents()), DirectoryContents::Cluster { .. })
+/// What a node without an assignment has in its data directory, if that is a cluster.
+pub fn brought_log(server: &LocalServer) -> Option<BroughtLog> {
+    let dir = &server.instance().data_dir;
+    disk(|| {
+        let has_slots =
+            std::fs::read_dir(dir.join("pg_replslot")).is_ok_and(|mut it| it.next().is_some());
+        let origin =
+            if has_slots || dir.is_standby() { BroughtLog::Replicated } else { BroughtLog::Alone };
+        matches!(dir.contents(), DirectoryContents::Cluster { .. }).then_some(origin)
+    })
 }
 
 /// Detects a standby that was promoted outside pgtandem. Its log then differs from the primary's under the same

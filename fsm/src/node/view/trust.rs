@@ -25,8 +25,18 @@ pub struct LogTrust {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     acknowledged: Option<LogPosition>,
     /// The node has joined with this log, and it is not proved yet. Another tool may have acknowledged its commits.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_brought: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    brought: Option<BroughtLog>,
+}
+
+/// Where the log comes from that a node has joined with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BroughtLog {
+    /// A server without replication, such as one from the same machine template as the primary.
+    Alone,
+    /// A standby, or a server with replication slots.
+    Replicated,
 }
 
 /// Whether the log up to its end is known to be the group's. Only then does its position say what the node has, since
@@ -59,8 +69,10 @@ pub struct ProvenAdmission {
 /// What a keeper has done to its log, or has found out about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogEvent {
-    /// The node has joined with data, of which this was known under a former membership.
-    Joined(Option<LogTrust>),
+    /// The node has joined with data.
+    Joined(BroughtLog),
+    /// The same with data of which this was known under a former membership.
+    Rejoined(LogTrust),
     /// A copy, a rewind or a new version replaces it.
     CopyBegun {
         /// The position of the primary, if the copy may be older.
@@ -123,15 +135,16 @@ impl LogTrust {
     }
 
     pub(crate) fn is_brought(&self) -> bool {
-        self.is_brought
+        self.brought.is_some()
     }
 
     pub(super) fn apply(&mut self, event: LogEvent, assignment: &Assignment) {
         match event {
-            LogEvent::Joined(former) => {
-                let Self { proof, acknowledged, .. } = former.unwrap_or_default();
-                let is_brought = former.is_none_or(|it| it.is_brought);
-                *self = Self { proof, acknowledged, is_brought, ..Self::default() };
+            LogEvent::Joined(origin) => {
+                *self = Self { proof: LogProof::Pending, brought: Some(origin), ..Self::default() };
+            }
+            LogEvent::Rejoined(Self { proof, acknowledged, brought, .. }) => {
+                *self = Self { proof, acknowledged, brought, ..Self::default() };
                 self.doubt();
             }
             LogEvent::CopyBegun { min_position } => {
@@ -142,7 +155,7 @@ impl LogTrust {
             LogEvent::OtherWal => self.restored = false,
             LogEvent::Fetching => self.admitted = None,
             LogEvent::Matched(end) => {
-                (self.proof, self.is_brought) = (LogProof::Proven, false);
+                (self.proof, self.brought) = (LogProof::Proven, None);
                 // What follows the fork was not compared, so the log has no position until it was rewound.
                 if assignment.lineage.shared_part(end) != end {
                     let start = LogPosition { epoch: assignment.epoch, lsn: Lsn(0) };
@@ -155,7 +168,7 @@ impl LogTrust {
             }
             LogEvent::Acknowledged(position) => self.acknowledged = Some(position),
             LogEvent::Promoted => {
-                (self.admitted, self.proof, self.is_brought) = (None, LogProof::Proven, false);
+                (self.admitted, self.proof, self.brought) = (None, LogProof::Proven, None);
             }
             LogEvent::RanUnwatched => self.doubt(),
         }
@@ -180,7 +193,10 @@ impl LogTrust {
             (LogProof::Proven, Longer) if self.restored => LogProof::Proven,
             // Any other proven log came from a primary, which was set back since (C40).
             (LogProof::Proven, Longer | OtherRecords) if !self.restored => LogProof::Contradicted,
-            (LogProof::Pending, Longer) if self.is_brought => LogProof::Contradicted,
+            (LogProof::Pending, Longer) if self.is_brought() => LogProof::Contradicted,
+            (LogProof::Pending, OtherRecords) if self.brought == Some(BroughtLog::Replicated) => {
+                LogProof::Contradicted
+            }
             (LogProof::Contradicted, _) => LogProof::Contradicted,
             (_, Longer | OtherRecords | Unknown) => LogProof::Refuted,
         }
