@@ -42,7 +42,8 @@ fn whatever_fails_no_commit_is_lost_by_a_change_of_the_site() {
 
 #[test]
 fn no_action_at_either_site_loses_a_commit_or_stops_both() {
-    for seed in crate::walks::seeds(WALKS) {
+    // In 324 the leader of the standby site has the timeline of an interrupted promotion.
+    for seed in crate::walks::seeds(WALKS).chain([324]) {
         let mut sites = TwoSites::new(seed, 2 + seed % 2, SiteMutation::None).unwrap();
         sites.add_backups();
         for _ in 0..STEPS / 10 {

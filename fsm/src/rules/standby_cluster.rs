@@ -18,7 +18,7 @@ pub(super) fn leader_appointed(context: &RuleContext<'_>) -> Option<RuleChange> 
     let able = || group.ids().filter(|id| group.is_eligible(*id, NodeJob::Upstream));
     let outdated = |id| {
         let is_behind = able().any(|other| group.end_of_log(other) > group.end_of_log(id));
-        (is_behind && group.unfit_log().is_some())
+        (is_behind && (group.unfit_log().is_some() || group.kept_data(id).is_some()))
             .then(|| format!("{} needs a new copy", record.name_of(id)))
     };
     let former = cluster.leader.map(|id| (id, group.cannot_send(id).or_else(|| outdated(id))));
