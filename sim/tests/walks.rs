@@ -165,6 +165,11 @@ fn a_loss_is_accepted_after_a_restore_has_failed() {
     WalkPlan { mix: OPERATIONS, ..short(3) }.run(7139).unwrap();
 }
 
+#[test]
+fn a_restore_elects_no_node_that_has_gone_into_maintenance() {
+    WalkPlan { mix: OPERATIONS, ..short(3) }.run(30_751).unwrap();
+}
+
 /// A node moves to a standby only after that has been streaming for a while.
 fn cascading(nodes: u64) -> WalkPlan {
     WalkPlan { mix: CASCADES, cascades: true, actions: 2500, calm: 100, ..short(nodes) }

@@ -144,6 +144,8 @@ fn end_of(group: &GroupSnapshot<'_>, task: &TaskRecord) -> Option<Result<String,
         "the primary has changed meanwhile".to_owned()
     } else if group.node(id).is_none() || group.is_dead(id) {
         format!("{name} has failed or left meanwhile")
+    } else if restores && !group.node(id)?.is_in_service() {
+        format!("{name} has been taken out of service meanwhile")
     } else if group.report(id).is_some() && group.backup_report(id).is_none() {
         format!("the keeper of {name} no longer has an archive")
     } else {
