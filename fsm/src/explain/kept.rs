@@ -10,7 +10,7 @@ pub(crate) fn describe(why: KeptData, name: &NodeName) -> String {
             "; to continue with them, see \"Two histories\" in docs/guides/troubleshooting.md",
         ),
         KeptData::Newer => (
-            "it has joined with newer data than those that the cluster has adopted, and",
+            "it has joined with WAL that the adopted primary lacks, and",
             "; to continue with them, see \"If a node has newer data\" in docs/start/adopt.md",
         ),
         KeptData::OtherSite => ("it has WAL that the other site lacks, and", ""),

@@ -52,8 +52,7 @@ impl PersistedState {
         if reached > self.log.acknowledged() { reached } else { None }
     }
 
-    /// Whether a log is on a timeline that is neither the group's nor older than it. An older one was given up by the
-    /// promotion that has led to the group's.
+    /// Whether a log is on a timeline that is neither the group's nor older than it. An older one is compared.
     fn is_later(&self, view: &LocalView) -> bool {
         let (lineage, Some(history)) = (&self.assignment.lineage, view.history()) else {
             return false;

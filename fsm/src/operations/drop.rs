@@ -58,7 +58,12 @@ impl RequestContext<'_> {
             WantedWork::Drop
         })?;
         if self.group.is_dead(id) {
-            let message = format!("{name} is dead; --force drops it nevertheless");
+            let kept = if node.kept.is_some() {
+                ", and may have the only copy of acknowledged commits"
+            } else {
+                ""
+            };
+            let message = format!("{name} is dead{kept}; --force drops it nevertheless");
             return Err(ApiError::about(ErrorReason::NodeIsDead, message, &[name]));
         }
         let mut next = permit.begin(OperationKind::Drop, Some(id));

@@ -35,7 +35,7 @@ pub(super) fn keep(local: &LocalMember, server: &LocalServer) -> Result<(), Step
     };
     let (from, end) = (wal.from, wal.end);
     local.notices().repaired(format!(
-        "the keeper discards the WAL from {from} to {end}, which the primary may lack; {outcome}"
+        "the keeper discards a log that ends at {end}, and that the primary may lack in part; from {from} on, {outcome}"
     ));
     Ok(())
 }

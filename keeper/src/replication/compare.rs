@@ -43,12 +43,15 @@ impl ComparisonProgress {
         let control = server.instance().control_data().await?;
         let own = postgres::timelines::own_history(&server.instance().data_dir, &control)?;
         let end = end_of_log(server).await?.ok_or(StepError::NotYet("the end of the local log"))?;
+        let other = history_of(local, &upstream).await?;
         let lineage = &local.assignment()?.lineage;
         let Some(position) = lineage.position(&own, end) else {
-            return differs(local, LogDifference::Unknown, "its timeline is not the group's");
+            let is_ancestor =
+                other.ancestors.iter().any(|it| it.timeline == own.timeline && end <= it.end);
+            let how = if is_ancestor { LogDifference::Unknown } else { LogDifference::Longer };
+            return differs(local, how, "its timeline is not the group's");
         };
         let to = lineage.shared_part(position).lsn;
-        let other = history_of(local, &upstream).await?;
         let redo = disk(|| ControlFile::read(&server.instance().data_dir));
         let redo = redo.map_err(|error| StepError::NotSo(error.to_string()))?.redo;
         if upstream.flush_lsn().await? < to {

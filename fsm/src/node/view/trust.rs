@@ -101,7 +101,7 @@ pub enum LogEvent {
 /// How a log fails a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogDifference {
-    /// The upstream has less.
+    /// The upstream has less of its timeline.
     Longer,
     /// The upstream has other records at the same positions.
     OtherRecords,

@@ -78,24 +78,47 @@ async fn a_pair() -> Result<()> {
     Ok(())
 }
 
-/// The former tool has failed over while it was stopped, and the first keeper gets the older data.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn newer_data_on_a_later_node_wait_for_the_operator() -> Result<()> {
-    let cluster = TestCluster::builder().nodes(2).starting(&[]).start().await?;
-    let (older, newer) = (cluster.node("node1")?, cluster.node("node2")?);
+async fn fail_over_by_hand(older: &ClusterNode, newer: &ClusterNode) -> Result<()> {
     existing(older).await?;
     newer.follow_by_hand(older)?;
     older.stop_by_hand()?;
     let promote = ["select pg_promote()", "set synchronous_commit = local", "create table paid ()"];
     newer.sql_by_hand("postgres", &promote)?;
-    newer.stop_by_hand()?;
+    newer.stop_by_hand()
+}
+
+fn waits(node: &NodeStatus) -> bool {
+    node.step.as_ref().is_some_and(|step| step.name.contains("operator"))
+        && node.warnings.concat().contains("newer data")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_primary_with_commits_after_the_fork_is_kept() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(2).starting(&[]).start().await?;
+    let (former, promoted) = (cluster.node("node1")?, cluster.node("node2")?);
+    fail_over_by_hand(former, promoted).await?;
+    former.start_by_hand()?;
+    former.sql_by_hand("postgres", &["set synchronous_commit = local", "create table late ()"])?;
+    former.stop_by_hand()?;
+    promoted.start_keeper()?;
+    cluster.settled().await?;
+    former.start_keeper()?;
+    cluster.wait_for_node("node1", "the wait for an operator", waits).await?;
+    former.sql().await?.run("table late").await?;
+    cluster.perform(&["reinit", "node1"]).await?;
+    former.sql().await?.run("table paid").await?;
+    cluster.pass()
+}
+
+/// The former tool has failed over while it was stopped, and the first keeper gets the older data.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn newer_data_on_a_later_node_wait_for_the_operator() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(2).starting(&[]).start().await?;
+    let (older, newer) = (cluster.node("node1")?, cluster.node("node2")?);
+    fail_over_by_hand(older, newer).await?;
     older.start_keeper()?;
     cluster.settled().await?;
     newer.start_keeper()?;
-    let waits = |it: &NodeStatus| {
-        it.step.as_ref().is_some_and(|step| step.name.contains("operator"))
-            && it.warnings.concat().contains("newer data")
-    };
     cluster.wait_for_node("node2", "the wait for an operator", waits).await?;
     cluster.perform(&["accept", "timeline", "2", "--reason", "it is newer"]).await?;
     cluster.settled().await?;
