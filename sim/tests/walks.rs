@@ -170,6 +170,14 @@ fn a_restore_elects_no_node_that_has_gone_into_maintenance() {
     WalkPlan { mix: OPERATIONS, ..short(3) }.run(30_751).unwrap();
 }
 
+/// C56, and a source on an accepted timeline.
+#[test]
+fn a_candidate_fetches_only_what_continues_its_log_and_leaves_it_a_position() {
+    for seed in [66_310, 43_749, 79_314] {
+        WalkPlan { mix: OPERATIONS, ..short(3) }.run(seed).unwrap();
+    }
+}
+
 /// A node moves to a standby only after that has been streaming for a while.
 fn cascading(nodes: u64) -> WalkPlan {
     WalkPlan { mix: CASCADES, cascades: true, actions: 2500, calm: 100, ..short(nodes) }

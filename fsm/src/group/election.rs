@@ -300,7 +300,7 @@ fn recovering_sources(
     let own = if may_wait { witnesses.get(&proof.candidate) } else { None };
     let is_source = |(id, ahead): &(&NodeId, &LogPosition)| {
         let is_able = !group.is_dead(**id) && group.report(**id).is_some_and(has_data);
-        let continues = |own| *ahead > own && group.record.lineage.is_prefix(*own, ahead.epoch);
+        let continues = |own| *ahead > own && can_fetch(group.record, *own, **ahead);
         is_able && group.is_recovering(**id) && own.is_some_and(continues)
     };
     witnesses.iter().filter(is_source).map(|(id, _)| *id).collect()
@@ -318,8 +318,15 @@ fn best_source(
         !group.is_dead(id) && group.report(id).is_some_and(|report| report.postgres.running)
     };
     let ahead = witnesses.iter().filter(|(id, ahead)| **ahead > own && can_send(**id));
-    let continues = ahead.filter(|(_, ahead)| group.record.lineage.is_prefix(own, ahead.epoch));
+    let continues = ahead.filter(|(_, ahead)| can_fetch(group.record, own, **ahead));
     continues.max_by_key(|(_, ahead)| **ahead).map(|(id, ahead)| (*id, *ahead))
+}
+
+/// On an accepted timeline only the log of the accepted node has a position, so a node that fetched it would lose its own.
+fn can_fetch(record: &GroupRecord, own: LogPosition, ahead: LogPosition) -> bool {
+    let lineage = &record.lineage;
+    lineage.is_prefix(own, ahead.epoch)
+        && lineage.entry(ahead.epoch).is_none_or(|it| it.accepted.is_none())
 }
 
 /// The best choice without proof, if the operator accepted data loss. Accepting a certain timeline accepts no other

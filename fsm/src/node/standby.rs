@@ -58,7 +58,10 @@ pub(super) fn fast_forward(
     if position.is_some_and(|position| position >= target) {
         return NodePlan::new(state, NextAction::Reached);
     }
-    if end >= target.lsn {
+    // The monitor may have chosen this source before the log grew by the WAL of another one (C56).
+    let is_continued =
+        position.is_some_and(|own| persisted.assignment.lineage.is_prefix(own, target.epoch));
+    if end >= target.lsn || !is_continued {
         return NodePlan::wait(state, "a log that the source's continues");
     }
     let file = ManagedFile { upstream: Some(fetching), ..ManagedFile::SEALED };
