@@ -202,10 +202,11 @@ fn may_wait(rig: &NodeRig, what: &str) -> bool {
             rig.persisted.log.proof() != fsm::node::view::LogProof::Proven
                 || position.is_none_or(|at| !lineage.is_prefix(at, Epoch(2)))
         }
-        // The log is not a prefix of the source's. The monitor never assigns this.
+        // The log is not a prefix of the source's.
         (NodeGoal::FastForward { target, .. }, "WAL from the source") => rig.end < target.lsn,
         (NodeGoal::FastForward { target, .. }, "a log that the source's continues") => {
-            rig.end >= target.lsn
+            let position = view.history().and_then(|history| lineage.position(history, rig.end));
+            position.is_none_or(|at| !lineage.is_prefix(at, target.epoch))
         }
         _ => false,
     }
