@@ -413,10 +413,12 @@ async fn call(
     CallResult { seq: report.seq, sent, says_end: report.end.is_some(), outcome }
 }
 
-/// Whether the monitor returned one of these error codes.
+/// Whether the monitor returned one of these reasons. Some have several exit codes, which do not count here.
 pub(crate) fn is_about(error: &ClientError, reasons: &[ErrorReason]) -> bool {
     match error {
-        ClientError::Api { error, .. } => reasons.iter().any(|reason| error.is(*reason)),
+        ClientError::Api { error, .. } => {
+            reasons.iter().any(|reason| error.reason == reason.as_str())
+        }
         ClientError::Unreachable { .. }
         | ClientError::Dropped
         | ClientError::Protocol { .. }
