@@ -67,15 +67,13 @@ impl RoleWatch {
         let now = clock::now();
         let pause = if self.rejection.is_some() { RETRY_MS } else { CHECK_MS };
         let is_due = is_requested || self.checked_at.is_none_or(|at| now.since(at) >= pause);
-        if !is_due || self.repair.is_some() {
+        let is_possible = self.rejection.is_some() || is_answering && local.is_primary();
+        if !is_due || !is_possible || self.repair.is_some() {
             return;
         }
         *self.checked_at = Some(now);
         if let Some(why) = self.rejection.clone() {
             return self.begin_repair(local, server, why, &passwords);
-        }
-        if !is_answering || !local.is_primary() {
-            return;
         }
         match self.restore_roles(local, server, &passwords).await {
             Ok(()) => {

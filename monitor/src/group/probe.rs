@@ -177,16 +177,17 @@ async fn round(client: KeeperClient, target: ProbedNode, commands: mpsc::Sender<
             tell(view.and_then(PeerView::monitor)).await;
         }
     });
-    let others = async {
-        tokio::join!(keeper, futures::future::join_all(peers), stop_former_primary(&target))
-    };
+    let others = async { tokio::join!(keeper, futures::future::join_all(peers)) };
     let postgres =
         async { ProbeFinding::Postgres { node, probe: probe_postgres(&target).await.at(began) } };
-    if target.is_late {
-        send(tokio::join!(postgres, others).0).await;
-    } else {
-        tokio::join!(async { send(postgres.await).await }, others);
-    }
+    let probes = async {
+        if target.is_late {
+            send(tokio::join!(postgres, others).0).await;
+        } else {
+            tokio::join!(async { send(postgres.await).await }, others);
+        }
+    };
+    tokio::join!(probes, stop_former_primary(&target));
     send(ProbeFinding::Finished { node }).await;
 }
 
@@ -241,11 +242,11 @@ async fn probe_postgres(suspect: &ProbedNode) -> ProbeAnswer {
     reached.await.unwrap_or(ProbeAnswer::Silent)
 }
 
-/// The next round repeats it.
+/// The next round repeats it. On a busy or distant host, each login takes longer than a probe may.
 async fn stop_former_primary(suspect: &ProbedNode) {
     let Some(timeline) = suspect.to_stop else { return };
     let stopped = async {
-        let session = PostgresSession::connect(&suspect.postgres, suspect.limit).await?;
+        let session = PostgresSession::connect(&suspect.postgres, suspect.recent).await?;
         if session.is_of(suspect.node, suspect.system).await? {
             session.stop_former_primary(timeline).await?;
         }
