@@ -50,6 +50,19 @@ impl GroupSnapshot<'_> {
         self.view.is_sealed(id, self.record.ticket)
     }
 
+    /// Whether a primary that others reach has not heard of the election, and still holds a lease. It acknowledges
+    /// nothing, but its `/primary` answers 200 until the lease ends.
+    pub(super) fn may_attract_clients(&self, id: NodeId) -> bool {
+        let is_reached = self.view.nodes.get(&id).is_some_and(|evidence| {
+            let mut probes = evidence.peers.values().chain([&evidence.keeper]);
+            probes.any(|it| matches!(it.newer_than(evidence.reported_at), ProbeResult::Answered(_)))
+        });
+        is_reached
+            && self.now.mono < self.view.leases_end
+            && !self.is_sealed(id)
+            && !self.lacks_keeper(id)
+    }
+
     /// Whether a node's host answers, but neither its keeper nor its PostgreSQL is running.
     fn is_stopped(&self, id: NodeId) -> bool {
         self.view.nodes.get(&id).is_some_and(|evidence| {

@@ -157,6 +157,9 @@ fn choose_without_primary(
         return None;
     }
     let old = group.record.primary.filter(|old| election.preferred != Some(*old))?;
+    if group.may_attract_clients(old) {
+        return Some(ElectionChoice::Wait(ElectionWait::Lease));
+    }
     let (mut witnesses, mut unanswered) = (witnesses.clone(), unanswered.clone());
     witnesses.remove(&old);
     unanswered.remove(&old);
