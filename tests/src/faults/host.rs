@@ -121,16 +121,19 @@ impl LabHost {
     /// Starts the programs that do not run.
     pub(super) fn start(&mut self, sandbox: &Sandbox) -> Result<()> {
         self.programs.retain(|_, daemon| matches!(daemon.ended(), Ok(None)));
-        for (program, name) in [(HostProgram::Monitor, "monitor"), (HostProgram::Keeper, "keeper")]
-        {
-            if self.programs.contains_key(&program) {
-                continue;
-            }
-            let mut run = command(&binaries::ours(&format!("pgtandem-{name}"))?);
-            run.args(["run", "--config", &self.config(name)]);
-            let log = sandbox.log(&format!("{name}{}", self.number));
-            self.programs.insert(program, self.machine.start(name, &run, &log)?);
+        self.start_program(HostProgram::Monitor, sandbox)?;
+        self.start_program(HostProgram::Keeper, sandbox)
+    }
+
+    pub(super) fn start_program(&mut self, program: HostProgram, sandbox: &Sandbox) -> Result<()> {
+        if self.programs.contains_key(&program) {
+            return Ok(());
         }
+        let name = if program == HostProgram::Monitor { "monitor" } else { "keeper" };
+        let mut run = command(&binaries::ours(&format!("pgtandem-{name}"))?);
+        run.args(["run", "--config", &self.config(name)]);
+        let log = sandbox.log(&format!("{name}{}", self.number));
+        self.programs.insert(program, self.machine.start(name, &run, &log)?);
         Ok(())
     }
 

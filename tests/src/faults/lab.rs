@@ -1,6 +1,6 @@
 //! The README's cluster, with host names and default timers, and HAProxy on a fourth host.
 
-use super::host::{LabHost, pgtandem, use_name_servers};
+use super::host::{HostProgram, LabHost, pgtandem, use_name_servers};
 use super::inject::ActiveFaults;
 use crate::harness::process::{TestDaemon, command};
 use crate::harness::sandbox::Sandbox;
@@ -103,6 +103,11 @@ impl<'a> FaultLab<'a> {
             host.configure(&file).await?;
             host.mount(&self.sandbox).await?;
         }
+        for host in &mut self.hosts {
+            host.start_program(HostProgram::Monitor, &self.sandbox)?;
+        }
+        // A new keeper exits if it finds no monitor, and here no systemd starts it again.
+        until_ok("the monitors", async || self.host(0)?.pgtandem(&["monitors"]).await).await?;
         self.hosts.iter_mut().try_for_each(|host| host.start(&self.sandbox))
     }
 
