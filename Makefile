@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm first-day test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade
+.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm first-day test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -90,7 +90,7 @@ test-drivers: setup build ## Run pgjdbc, pgx and SQLAlchemy through a failover; 
 	$(NEXTEST) --run-ignored only -E 'test(/^applications::drivers::/)'
 
 soak: MINUTES = 30
-soak: setup build tools check-deep test-drivers test-kubernetes first-day ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
+soak: setup build tools check-deep restorable test-drivers test-kubernetes first-day ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
 	target/debug/chaos --minutes $(MINUTES)
 	target/debug/chaos --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_NODE_TIMEOUT=1s target/debug/chaos --minutes $(MINUTES)
@@ -135,6 +135,10 @@ chaos: setup tools ## Inject random faults and check that no commit is lost: MIN
 
 chaos-sites: setup tools ## Inject faults into two sites and their archive: MINUTES=30 SEED=1
 	target/debug/chaos_sites $(CHAOS_OPTIONS)
+
+restorable: setup build ## Draw histories of clusters, and restore the times that they show: MINUTES=60 SEED=1
+	@.ci/setup restorable
+	MINUTES=$(MINUTES) SEED=$(SEED) .ci/in-memory $(CARGO) test $(TESTED) --test suite -- --ignored --nocapture random_histories::many
 
 calm: setup tools ## Inject faults shorter than node-timeout and check that none causes a failover: MINUTES=60 SEED=1 BUSY=1
 	target/debug/chaos calm $(CHAOS_OPTIONS)
@@ -191,6 +195,11 @@ bench-balancer: setup ## Count the connections that fail behind HAProxy in 50 sw
 bench-upgrade: setup ## Measure how long writes stop for a major upgrade: FROM=15,17 SIZE=small,tables,large
 	$(RELEASE_WITH) --bin bench_upgrade
 	target/release/bench_upgrade $(addprefix --from ,$(FROM)) $(addprefix --size ,$(SIZE))
+
+bench-archive: ROUNDS = 3
+bench-archive: setup ## Measure pushing and fetching WAL with a distant S3 server, beside pgBackRest's own mode: ROUNDS=3
+	$(RELEASE_WITH) --bin bench_archive
+	target/release/bench_archive --rounds $(ROUNDS)
 
 bench-idle: setup ## Measure the CPU time of an idle cluster: IDLE_SECONDS=60 NODE_TIMEOUT=3s
 	$(RELEASE_WITH) --bin bench_idle

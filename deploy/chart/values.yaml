@@ -75,6 +75,8 @@ backup:
   full: 15 2 * * 0
   incremental: 15 2 * * 1-6
   retention: 4
+  # When a standby restores the newest backup for a test, or none. Its volume needs room for a second copy.
+  verify: 15 5 * * 0
   # Further options of pgBackRest, such as repo1-s3-key-type: web-id.
   options: {}
 

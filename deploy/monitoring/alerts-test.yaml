@@ -32,6 +32,7 @@ tests:
       - {series: 'pgtandem_node_wal_retained_bytes{formation="a",node="n"}', values: 10x70 10x70}
       - {series: 'pgtandem_node_archive_oldest_seconds{formation="a",node="n"}', values: 0x70 900x70}
       - {series: 'pgtandem_group_backup_timestamp_seconds{formation="a"}', values: 0x70 -700000x70}
+      - {series: 'pgtandem_node_unarchived_commit_seconds{formation="a",node="n"}', values: 50x70 900x70}
       - {series: 'pgtandem_group_backup_failed{formation="a"}', values: 0x70 1x70}
       - {series: 'pgtandem_group_backup_next_timestamp_seconds{formation="a"}', values: 0x70 -30000x70}
       - {series: 'pgtandem_group_site_lag_bytes{formation="a"}', values: 0x70 2000000000x70}
@@ -45,4 +46,4 @@ tests:
       - {expr: ALERTS, eval_time: 70m, exp_samples: []}
       - expr: count(count by (alertname) (ALERTS{alertstate="firing"}) == 1)
         eval_time: 140m
-        exp_samples: [{labels: '{}', value: 23}]
+        exp_samples: [{labels: '{}', value: 25}]

@@ -96,6 +96,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "WAL on {{ $labels.node }} of {{ $labels.formation }} is not archived: see pgtandem status."
+      - alert: PgtandemCommitsNotArchived
+        expr: pgtandem_node_unarchived_commit_seconds > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A loss of all hosts of {{ $labels.formation }} would lose over five minutes of commits: see pgtandem status."
+      - alert: PgtandemNotRestorable
+        expr: pgtandem_group_backup_timestamp_seconds != 0 unless pgtandem_group_restorable_from_timestamp_seconds
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.formation }} has backups, but none can be restored: see pgtandem backup list."
       - alert: PgtandemBackupOld
         expr: time() - pgtandem_group_backup_timestamp_seconds > 8 * 86400
         for: 1h

@@ -1,13 +1,17 @@
 //! Which backups count for a group, and with which of them a restore begins. An archive may also have backups of data
 //! that were given up, and of copies of the cluster.
 
-use shared::backup::{RestoreTarget, StoredBackup};
-use shared::history::{Lineage, ServerHistory};
+pub mod gaps;
+pub mod retention;
+
+use shared::backup::{BackupDefect, BackupKind, PastRestore, RestoreTarget, StoredBackup};
+use shared::history::{HistorySegment, Lineage, ServerHistory};
 use shared::ids::TimelineId;
 use shared::lsn::LogPosition;
+use shared::site::LogEnd;
 
 /// Each attempt transfers a whole backup.
-const MOST_TRIED: usize = 4;
+const MOST_TRIED: usize = 6;
 
 /// The history of a group up to one of its timelines.
 #[derive(Clone, Copy, Debug)]
@@ -27,16 +31,63 @@ impl<'a> GroupHistory<'a> {
 
     /// Whether the history continues the backup. PostgreSQL checks that for one whose position is unknown.
     pub fn has(&self, backup: &StoredBackup) -> bool {
-        let Some(end) = backup.end else { return true };
+        backup.defect != Some(BackupDefect::OtherCluster)
+            && backup.end.is_none_or(|end| self.passes(end))
+    }
+
+    /// Whether the backup and all later WAL of the history are in its repository, by the last listing.
+    pub fn restores_from(&self, backup: &StoredBackup) -> bool {
+        self.has(backup) && backup.defect.is_none() && self.gap_after(backup).is_none()
+    }
+
+    /// Why a backup of this history does not lead to its end.
+    pub(crate) fn loss_of(&self, backup: &StoredBackup) -> Option<String> {
+        let (label, repository) = (backup.label.as_ref()?, backup.repository?);
+        if !self.has(backup) {
+            return None;
+        } else if backup.defect == Some(BackupDefect::LostFiles) {
+            return Some(format!(
+                "repo{repository} of the archive has lost files that backup {label} needs"
+            ));
+        }
+        let LogEnd { timeline, lsn } = self.gap_after(backup)?;
+        Some(format!(
+            "repo{repository} of the archive has a gap after backup {label}: it lacks the segment that ends at {lsn} on timeline {timeline}"
+        ))
+    }
+
+    fn gap_after(&self, backup: &StoredBackup) -> Option<LogEnd> {
+        backup
+            .lacks
+            .iter()
+            .copied()
+            .find(|end| self.timelines().timeline_at(end.lsn) == end.timeline)
+    }
+
+    /// Whether the history has the WAL up to this position.
+    pub fn passes(&self, end: LogEnd) -> bool {
         let epochs = self.lineage.epoch_of(end.timeline).zip(self.lineage.epoch_of(self.timeline));
         epochs.is_some_and(|(epoch, last)| {
             self.lineage.is_prefix(LogPosition { epoch, lsn: end.lsn }, last)
         })
     }
+
+    /// Without the timelines from before the group.
+    pub fn timelines(&self) -> ServerHistory {
+        let way = self.lineage.epoch_of(self.timeline).map(|epoch| self.lineage.way(epoch));
+        let ended = |(timeline, end): (_, Option<_>)| Some(HistorySegment { timeline, end: end? });
+        let ancestors = way.into_iter().flatten().rev().filter_map(ended).collect();
+        ServerHistory { ancestors, timeline: self.timeline }
+    }
+
+    /// The history that a restore has given up; `None` if its copy was not elected.
+    pub(crate) fn left_by(lineage: &'a Lineage, restore: &PastRestore) -> Option<Self> {
+        lineage.epoch_of(restore.onto).map(|_| Self { lineage, timeline: restore.left })
+    }
 }
 
 /// The backups to try, in order, or why there is none. The newest may be damaged, or of another history if that is unknown
-/// as for a new group. So the next ones differ from it in their full backup or their timeline. Only a replay shows where a
+/// as for a new group. So the next ones are full backups, or differ from it in their full backup or their timeline. Only a replay shows where a
 /// restore point is, so the oldest backup comes last for it.
 pub fn starting_points<'a>(
     catalog: &'a [StoredBackup],
@@ -44,6 +95,7 @@ pub fn starting_points<'a>(
     target: &RestoreTarget,
 ) -> Result<Vec<&'a StoredBackup>, String> {
     let own = catalog.iter().filter(|backup| history.is_none_or(|history| history.has(backup)));
+    let own = own.filter(|backup| backup.defect != Some(BackupDefect::LostFiles));
     let Some(oldest) = own.clone().next() else {
         return Err("the archive has no backup of this history".to_owned());
     };
@@ -62,7 +114,11 @@ pub fn starting_points<'a>(
     }
     backups.dedup_by_key(|backup| {
         let full = backup.label.as_deref().and_then(|label| label.split('_').next());
-        (full, if history.is_none() { backup.end.map(|end| end.timeline) } else { None })
+        (
+            full,
+            backup.kind == Some(BackupKind::Full),
+            if history.is_none() { backup.end.map(|end| end.timeline) } else { None },
+        )
     });
     backups.truncate(MOST_TRIED);
     if matches!(target, RestoreTarget::Name(_)) && !backups.contains(&oldest) {

@@ -21,6 +21,7 @@ pub(crate) mod ranking;
 pub mod reachability;
 mod readiness;
 pub mod record;
+mod restorable;
 pub mod routing;
 pub mod service;
 pub(crate) mod sites;

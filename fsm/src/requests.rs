@@ -3,6 +3,7 @@
 use crate::group::GroupSnapshot;
 use crate::group::record::{LossAccepted, OperationKind};
 use crate::operations::context::RequestContext;
+use crate::operations::restore::RestoreRequest;
 use crate::operations::site::TurnRequest;
 use shared::api::{ApiError, OperatorAction};
 
@@ -81,8 +82,13 @@ fn decide(request: &RequestContext<'_>, action: &OperatorAction) -> Result<Reque
         OperatorAction::EndDrill => Ok(request.end_drill()),
         OperatorAction::Backup { kind } => request.back_up(*kind),
         OperatorAction::VerifyBackup { node } => request.verify_backup(node.as_ref()),
-        OperatorAction::Restore { target, timeline, dry_run } => {
-            request.restore(target, *timeline, *dry_run)
+        OperatorAction::Restore { target, timeline, dry_run, in_place } => {
+            request.restore(&RestoreRequest {
+                target,
+                timeline: *timeline,
+                is_dry_run: *dry_run,
+                in_place: *in_place,
+            })
         }
         OperatorAction::Upgrade { options, keep } => request.upgrade(*options, keep.as_deref()),
         OperatorAction::FinishUpgrade => request.finish_upgrade(),
@@ -92,6 +98,7 @@ fn decide(request: &RequestContext<'_>, action: &OperatorAction) -> Result<Reque
         OperatorAction::FollowUpgrade { to, site, system_identifier } => {
             request.follow_upgrade(*to, site, *system_identifier)
         }
+        OperatorAction::AcceptGap => request.accept_gap(),
         OperatorAction::AcceptArchive => request.accept_archive(),
         OperatorAction::Cancel { id } => request.cancel(*id),
         OperatorAction::SetSiteLink { hosts } => request.set_site_link(hosts),

@@ -672,6 +672,22 @@ pub const RULES: &[GroupRule] = &[
         next: "serving; the primary takes a backup",
         fire: backups::backup_due,
     },
+    GroupRule {
+        name: "verification-due",
+        phase: In(&[Serving, Following]),
+        effect: Decides,
+        conditions: "a time of `backup-verify` has passed",
+        next: "the same; a standby restores the newest backup for a test",
+        fire: backups::verification_due,
+    },
+    GroupRule {
+        name: "archive-observed",
+        phase: In(&[Serving]),
+        effect: Records,
+        conditions: "the primary reports a foreign timeline in the archive, a restore point, or the end of an accepted gap",
+        next: "serving",
+        fire: backups::archive_observed,
+    },
 ];
 
 /// Returns the next decision, if one is due. `tie_break` is a random number from the caller.

@@ -163,7 +163,7 @@ fn the_progress_of_the_archive() {
     let error = "the disk is full".to_owned();
     report.archive = Some(ArchiveView {
         backups: None,
-        archived: ArchivedLog { segment, history: None },
+        archived: ArchivedLog { segment, ..ArchivedLog::default() },
         waiting: 2,
         oldest_ms: Some(9000),
         backed_up: Epoch(0),

@@ -107,7 +107,7 @@ fn own_history() -> ServerHistory {
 
 fn archived(timeline: u32, end: Lsn) -> ArchivedLog {
     let segment = Some(ArchivedUpTo { timeline: TimelineId(timeline), end });
-    ArchivedLog { segment, history: Some(TimelineId(timeline)) }
+    ArchivedLog { segment, history: Some(TimelineId(timeline)), all_histories: None }
 }
 
 /// A state in which the primary can archive everything.

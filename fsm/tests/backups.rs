@@ -1,6 +1,8 @@
 //! Which backups count, their schedule, and `cancel`.
 
 use crate::group::{ask, healthy, name, primary, standbys};
+use fsm::backups::gaps::{ExpectedWal, StoredWal};
+use fsm::backups::retention::{FullBackup, to_keep};
 use fsm::backups::{GroupHistory, starting_points, up_to_fork};
 use fsm::group::{GroupRecord, GroupSnapshot};
 use shared::api::OperatorAction;
@@ -18,14 +20,19 @@ fn minute(number: i64) -> Timestamp {
     Timestamp::UNIX_EPOCH + Span::minutes(number)
 }
 
-/// Timeline 3 left timeline 1 at 100. Timeline 4 is that of a copy.
-#[test]
-fn only_backups_of_the_history_count() {
+/// Timeline 3 left timeline 1 at 100.
+fn forked() -> Lineage {
     let entry = |epoch, timeline, parent: Option<u64>, lsn| LineageEntry {
         start: Some(EpochStart { parent: parent.map(Epoch), lsn: Lsn(lsn) }),
         ..LineageEntry::reserved(Epoch(epoch), TimelineId(timeline))
     };
-    let lineage = Lineage(vec![entry(1, 1, None, 0), entry(2, 3, Some(1), 100)]);
+    Lineage(vec![entry(1, 1, None, 0), entry(2, 3, Some(1), 100)])
+}
+
+/// Timeline 4 is that of a copy.
+#[test]
+fn only_backups_of_the_history_count() {
+    let lineage = forked();
     let catalog = [(1, 1, 50), (2, 1, 150), (3, 3, 120), (4, 4, 130)].map(|(at, timeline, lsn)| {
         StoredBackup {
             finished_at: minute(at),
@@ -96,4 +103,72 @@ fn a_cancelled_switchover_leaves_the_primary_in_place() {
     sim::walk::converge(&mut world).unwrap();
     assert_eq!((primary(&world), world.violation()), (before, None));
     assert_eq!(ask(&world, &OperatorAction::Cancel { id }).unwrap_err().reason, "too_late");
+}
+
+#[test]
+fn a_gap_ends_the_use_of_the_backups_before_it() {
+    let lineage = forked();
+    let at = |timeline, lsn| LogEnd { timeline: TimelineId(timeline), lsn: Lsn(lsn) };
+    let usable_without = |lost: (u32, u64)| {
+        let all = [(1, 40), (1, 80), (1, 120), (3, 120), (3, 160), (3, 200)].into_iter();
+        let segments = all
+            .filter(|it| *it != lost)
+            .map(|(timeline, end)| (TimelineId(timeline), Lsn(end)))
+            .collect();
+        let mut backups = [at(1, 50), at(3, 130)].map(|end| StoredBackup {
+            start: Some(end.lsn),
+            end: Some(end),
+            ..StoredBackup::default()
+        });
+        let expected = ExpectedWal {
+            lineage: &lineage,
+            restores: &[],
+            archived: Some(at(3, 200)),
+            segment_size: 40,
+        };
+        expected.mark_gaps(&StoredWal { segments, ..StoredWal::default() }, &mut backups);
+        backups.map(|it| GroupHistory::present(&lineage).unwrap().restores_from(&it))
+    };
+    assert_eq!([(1, 40), (1, 120)].map(usable_without), [[true, true]; 2]);
+    assert_eq!([(1, 80), (3, 120)].map(usable_without), [[false, true]; 2]);
+    assert_eq!([(3, 160), (3, 200)].map(usable_without), [[false, false]; 2]);
+}
+
+#[test]
+fn backups_after_a_change_of_the_version_do_not_count_for_the_retention() {
+    let kept = |clusters: &[u32]| {
+        let backups: Vec<_> =
+            clusters.iter().map(|it| FullBackup { cluster: *it, is_damaged: false }).collect();
+        to_keep(&backups, 2)
+    };
+    assert_eq!(kept(&[1, 1, 1]), 2);
+    assert_eq!(kept(&[1, 1, 2, 3, 3]), 4);
+    assert_eq!(kept(&[1, 2, 3, 3, 3]), 2);
+}
+
+#[test]
+fn a_standby_verifies_on_the_schedule() {
+    let world = healthy(3);
+    let (mut record, mut view) =
+        (GroupRecord::clone(&world.monitor.record), world.monitor.snapshot(world.now).view.clone());
+    record.settings.backups.verify = "@hourly".parse().ok();
+    for report in view.nodes.values_mut().filter_map(|it| it.report.as_mut()) {
+        let backups = BackupReport {
+            can_restore: true,
+            catalog: Some(vec![StoredBackup::default()]),
+            ..BackupReport::default()
+        };
+        report.archive =
+            Some(ArchiveView { backups: Some(Box::new(backups)), ..ArchiveView::default() });
+    }
+    for (time, tasks) in [(1, 0), (59, 0), (60, 1), (120, 1)] {
+        let now = fsm::Now { wall: minute(time), ..world.monitor.snapshot(world.now).now };
+        while let Some(decision) = fsm::rules::step(&GroupSnapshot::new(&record, &view, now), 0) {
+            record = decision.record;
+        }
+        let on_standbys = record
+            .tasks()
+            .filter(|it| it.task == ArchiveTask::Verify && it.node != primary(&world));
+        assert_eq!(on_standbys.count(), tasks, "{time}");
+    }
 }

@@ -9,7 +9,7 @@ mod idle;
 mod lease;
 mod returning;
 
-use crate::archive::{ArchiveClient, OpenGate, gate_facts};
+use crate::archive::{ArchiveClient, OpenGate};
 use crate::fencing::guard::LeaseGuard;
 use crate::fencing::watchdog::HostWatchdog;
 use crate::link::health::HealthFindings;
@@ -226,15 +226,14 @@ impl KeeperAgent {
         let in_force = self.spec_in_force(observed);
         self.hooks.note(&observed.view, self.node.persisted(), in_force.is_some());
         if let Some(archive) = &self.archive
-            && let Some(facts) = gate_facts(
+            && let Some(facts) = archive.gate_facts(
                 self.node.local(),
                 self.node.server(),
                 observed,
-                in_force,
                 self.node.job().is_some(),
             )
         {
-            archive.show(facts);
+            archive.show(facts, in_force);
         }
         if observed.view.server.is_some() && observed.view.fault.is_none() {
             self.node.observe_checksums().await;

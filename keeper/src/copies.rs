@@ -1,5 +1,5 @@
 //! Copies and rewinds run in the background and report progress. The old data directory is kept until a new copy is
-//! complete. `make` creates a copy, `check` verifies it before it replaces the old data.
+//! complete, if both fit. `make` creates a copy, `check` verifies it before it replaces the old data.
 
 pub mod begin;
 mod check;

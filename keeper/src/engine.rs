@@ -3,6 +3,7 @@
 pub mod call;
 pub(crate) mod catalog;
 pub mod error;
+pub(crate) mod files;
 
 use crate::failure::KeeperFailure;
 use crate::roles;
@@ -10,11 +11,28 @@ use postgres::instance::ServerInstance;
 use postgres::owner::SystemUser;
 use serde::{Deserialize, Serialize};
 use shared::api::ApiError;
-use shared::backup::BackupKind;
+use shared::backup::{BackupKind, StoredBackup};
 use std::path::{Path, PathBuf};
 
 /// Searched in PATH.
 const PGBACKREST: &str = "pgbackrest";
+/// A standby also has `archive_mode = always`; its gate pushes nothing. The second option is valid only with the first,
+/// which also keeps a backup from counting before its WAL is archived.
+const ANY_ARCHIVE_MODE: [&str; 2] = ["--archive-check", "--no-archive-mode-check"];
+/// In a data directory: WAL that was fetched ahead. No backup, clone or rewind copies a name with this prefix.
+pub(crate) const SPOOL: &str = "pgsql_tmp.pgtandem";
+
+/// Which older backups a new one removes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupExpiry {
+    None,
+    /// As the engine is configured.
+    Configured,
+    /// The same with a higher number of full ones.
+    Raised(u32),
+    /// All but so many full ones.
+    Keeps(u32),
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveConfig {
@@ -63,7 +81,8 @@ impl ArchiveConfig {
                 // Asynchronous archiving would push every ready file, not only the requested one. With a queue limit,
                 // pgBackRest reports dropped files as stored.
                 call.with(["--no-archive-async", "--reset-archive-push-queue-max"]);
-                call.with(["--no-archive-mode-check", "archive-push", path]);
+                call.with(ANY_ARCHIVE_MODE);
+                call.with(["archive-push", path]);
                 call
             }
             ArchiveEngine::Commands { push, .. } => shell(push, server, Some((path, file))),
@@ -81,6 +100,33 @@ impl ArchiveConfig {
                 call
             }
             ArchiveEngine::Commands { get, .. } => shell(get, server, Some((path, file))),
+        }
+    }
+
+    /// Fetches a segment, and the next ones in the background. Only its success counts: [`Self::get`] decides whether a
+    /// file is absent.
+    pub fn get_ahead(
+        &self,
+        server: &ArchivedServer<'_>,
+        file: &str,
+        path: &str,
+    ) -> Option<ArchiveCall> {
+        let (mut call, spool) = (self.pgbackrest(server.pgdata), server.pgdata.join(SPOOL));
+        call.with(["spool", "lock"].map(|what| format!("--{what}-path={}", spool.display())));
+        call.with([
+            "--archive-async",
+            "--process-max=4",
+            "--archive-get-queue-max=256MB",
+            "--log-level-file=off",
+        ]);
+        call.with(["archive-get", file, path]);
+        self.is_pgbackrest().then_some(call)
+    }
+
+    pub(crate) fn stanza(&self) -> Option<&str> {
+        match &self.engine {
+            ArchiveEngine::PgBackRest { stanza, .. } => Some(stanza),
+            ArchiveEngine::Commands { .. } => None,
         }
     }
 
@@ -103,40 +149,61 @@ impl ArchiveConfig {
         call
     }
 
-    /// Takes a backup of the running primary; `None` if no command is configured. `retention`: the full backups to keep.
+    /// Takes a backup of the running primary; `None` if no command is configured.
     pub fn backup(
         &self,
         server: &ArchivedServer<'_>,
         kind: BackupKind,
-        retention: Option<u32>,
+        repository: u32,
+        expiry: BackupExpiry,
     ) -> Option<ArchiveCall> {
         match &self.engine {
             ArchiveEngine::PgBackRest { .. } => {
                 let mut call = self.of_running(server);
                 call.with([format!("--type={}", type_of(kind))]);
-                if let Some(count) = retention {
-                    call.with(["--expire-auto", "--repo1-retention-full-type=count"]);
-                    call.with([format!("--repo1-retention-full={count}")]);
+                match expiry {
+                    BackupExpiry::None => call.with(["--no-expire-auto"]),
+                    BackupExpiry::Configured => {}
+                    BackupExpiry::Raised(count) => {
+                        call.with([format!("--repo{repository}-retention-full={count}")]);
+                    }
+                    BackupExpiry::Keeps(count) => {
+                        let option = format!("--repo{repository}-retention-full");
+                        call.with([
+                            "--expire-auto",
+                            &format!("{option}-type=count"),
+                            &format!("{option}={count}"),
+                        ]);
+                    }
                 }
-                // A standby also has `archive_mode = always`; its gate pushes nothing.
-                call.with(["--no-archive-mode-check", "--start-fast", "backup"]);
-                Some(call)
+                call.with(ANY_ARCHIVE_MODE);
+                call.with(["--start-fast", "backup"]);
+                Some(call.in_repository(Some(repository)))
             }
             ArchiveEngine::Commands { backup, .. } => {
                 let mut call = shell(backup.as_ref()?, server, None);
                 call.environment.push(("PGTANDEM_BACKUP_KIND".to_owned(), kind.to_string()));
-                let count = retention.map(|count| count.to_string()).unwrap_or_default();
+                let count = if let BackupExpiry::Keeps(count) = expiry {
+                    count.to_string()
+                } else {
+                    String::new()
+                };
                 call.environment.push(("PGTANDEM_BACKUP_RETENTION".to_owned(), count));
                 Some(call)
             }
         }
     }
 
-    /// Lets pgBackRest restore a backup, or its newest one, into an empty directory. The keeper removes the recovery
+    /// Lets pgBackRest restore a backup, or its newest one, reusing the files in the directory. The keeper removes the recovery
     /// settings afterwards; a type that writes none would leave out all of `postgresql.auto.conf`.
-    pub fn restore(&self, target: &Path, label: Option<&str>) -> ArchiveCall {
-        let mut call = self.pgbackrest(target);
-        call.with(label.map(|label| format!("--set={label}")));
+    pub fn restore(&self, target: &Path, backup: &StoredBackup) -> ArchiveCall {
+        let mut call = self.pgbackrest(target).in_repository(backup.repository);
+        call.with(backup.label.iter().map(|label| format!("--set={label}")));
+        // Since 2.55 it rejects a backup that the newest timeline does not continue.
+        call.with(["--target-timeline=current"]);
+        if target.join("PG_VERSION").exists() {
+            call.with(["--delta"]);
+        }
         call.with(["--log-level-console=detail", "--type=standby", "restore"]);
         call
     }
@@ -211,6 +278,12 @@ impl ArchiveCall {
         let mut command = user.command(&self.program);
         command.args(&self.arguments).envs(self.environment.iter().cloned());
         command
+    }
+
+    /// Limits pgBackRest to one repository.
+    pub(crate) fn in_repository(mut self, number: Option<u32>) -> Self {
+        self.with(number.map(|number| format!("--repo={number}")));
+        self
     }
 
     fn of(program: &str) -> Self {
@@ -464,11 +537,11 @@ mod tests {
         let line = |call: ArchiveCall| call.arguments.join(" ");
         assert_eq!(
             line(archive.push(&server, "pg_wal/1", "1")),
-            "--stanza=main --config=/etc/pgb.conf --pg1-path=/data --no-archive-async --reset-archive-push-queue-max --no-archive-mode-check archive-push pg_wal/1"
+            "--stanza=main --config=/etc/pgb.conf --pg1-path=/data --no-archive-async --reset-archive-push-queue-max --archive-check --no-archive-mode-check archive-push pg_wal/1"
         );
         assert_eq!(
-            line(archive.backup(&server, BackupKind::Full, None).unwrap()),
-            "--stanza=main --config=/etc/pgb.conf --pg1-path=/data --pg1-port=5433 --pg1-socket-path=/run --pg1-user=pgtandem_keeper --type=full --no-archive-mode-check --start-fast backup"
+            line(archive.backup(&server, BackupKind::Full, 2, BackupExpiry::Configured).unwrap()),
+            "--stanza=main --config=/etc/pgb.conf --pg1-path=/data --pg1-port=5433 --pg1-socket-path=/run --pg1-user=pgtandem_keeper --type=full --archive-check --no-archive-mode-check --start-fast backup --repo=2"
         );
     }
 }

@@ -4,7 +4,9 @@
 //! What must hold: until it is installed, the copy changes no file of the node, and it never writes to an archive. Not
 //! here: standbys that are made from a backup (`copies`).
 
+mod dropped;
 mod install;
+mod origin;
 mod replay;
 mod scratch;
 mod server;
@@ -14,6 +16,7 @@ pub(crate) use scratch::{CopyPurpose, ScratchCopy};
 use crate::disk::disk_in_task;
 use crate::engine::catalog;
 use crate::engine::error::ArchiveError;
+use crate::engine::files::StanzaFiles;
 use crate::options::create::{CopyMethod, MakesCopies as _};
 use crate::options::restore::BackupSource;
 use fsm::backups::{GroupHistory, starting_points};
@@ -39,6 +42,9 @@ const RESERVE: u64 = 1 << 30;
 pub enum RestoreError {
     #[error("the replay has not found {0}: the archived WAL lacks it, or has a gap before it{1}")]
     NotReached(RestoreTarget, String),
+    /// A replay that stops at this position has the same commits, and the database.
+    #[error("the replay has passed the start of DROP DATABASE {0} at {1}")]
+    PassedDrop(String, Lsn),
     /// Another backup may work.
     #[error("{0}")]
     Unusable(String),
@@ -55,6 +61,7 @@ impl RestoreError {
 }
 
 /// One restore.
+#[derive(Clone, Copy)]
 pub(crate) struct RestoreJob<'a> {
     pub(crate) source: &'a BackupSource,
     pub(crate) copy: &'a ScratchCopy,
@@ -68,7 +75,13 @@ pub(crate) struct RestoreJob<'a> {
     /// Up to where the archive is known to have had WAL.
     pub(crate) archived: Option<Lsn>,
     /// Statements that the keeper's role runs in the promoted copy.
-    pub(crate) sql: Option<String>,
+    pub(crate) sql: Option<&'a str>,
+    /// A replay that gets here has all commits up to the target time.
+    pub(crate) complete_at: Option<Lsn>,
+    /// The only repository to read; `None`: all.
+    pub(crate) repository: Option<u32>,
+    /// The node has given up its data, whose files the copy takes.
+    pub(crate) in_place: bool,
     /// Receives the present step.
     pub(crate) show: &'a (dyn Fn(String) + Sync),
 }
@@ -85,22 +98,29 @@ impl RestoreJob<'_> {
     /// Dropping the future ends all programs. The caller removes the copy, also after an error.
     pub(crate) async fn run(&self) -> Result<RestoredCopy, RestoreError> {
         tokio::select! {
-            restored = Box::pin(self.try_backups()) => restored,
+            restored = Box::pin(self.before_drops()) => restored,
             full = self.disk_fills() => Err(full),
         }
+    }
+
+    async fn before_drops(&self) -> Result<RestoredCopy, RestoreError> {
+        let job = Self { timeline: self.timeline_to_follow().await, ..*self };
+        let mut result = job.try_backups().await;
+        while let Err(RestoreError::PassedDrop(name, lsn)) = result {
+            tracing::info!("restoring again, up to the start of DROP DATABASE {name} at {lsn}");
+            result = RestoreJob { target: &RestoreTarget::Lsn(lsn), ..job }.try_backups().await;
+        }
+        result
     }
 
     async fn try_backups(&self) -> Result<RestoredCopy, RestoreError> {
         if self.source.command.is_some() {
             return self.begin_with(&StoredBackup::default()).await;
         }
-        let listed = catalog::read(&self.source.archive, &self.node().owner).await;
-        let mut listed = listed?;
-        listed
-            .retain(|it| it.end.zip(self.timeline).is_none_or(|(end, last)| end.timeline <= last));
-        let backups = starting_points(&listed, self.history, self.target);
+        let (archive, owner) = (&self.source.archive, &self.node().owner);
+        let mut backups = self.candidates(catalog::read(archive, owner).await?)?;
         let mut first = None;
-        for backup in backups.map_err(RestoreError::Other)? {
+        while let Some(backup) = &backups.pop() {
             let error = match self.begin_with(backup).await {
                 Err(error @ RestoreError::NotReached(RestoreTarget::Name(_), _)) => error,
                 // A verification is there to find that.
@@ -115,9 +135,29 @@ impl RestoreJob<'_> {
                 "cannot use backup {}: {error}",
                 backup.label.as_deref().unwrap_or_default()
             );
+            if first.is_none()
+                && matches!(error, RestoreError::Unusable(_))
+                && let Ok(files) = StanzaFiles::open(archive, owner).await
+                && let Ok(sizes) = files.backup_sizes().await
+            {
+                // A listing shows the other backups that need a lost file, without their transfer.
+                backups = self.candidates(files.info.backups(&sizes)).unwrap_or_default();
+                backups.retain(|it| it != backup);
+            }
             first.get_or_insert(error);
         }
         Err(first.unwrap_or_else(|| RestoreError::Other("there is no backup".to_owned())))
+    }
+
+    /// The best one comes last.
+    fn candidates(&self, mut listed: Vec<StoredBackup>) -> Result<Vec<StoredBackup>, RestoreError> {
+        listed
+            .retain(|it| it.end.zip(self.timeline).is_none_or(|(end, last)| end.timeline <= last));
+        listed.retain(|it| self.repository.is_none() || it.repository == self.repository);
+        let mut backups =
+            starting_points(&listed, self.history, self.target).map_err(RestoreError::Other)?;
+        backups.reverse();
+        Ok(backups.into_iter().cloned().collect())
     }
 
     async fn begin_with(&self, backup: &StoredBackup) -> Result<RestoredCopy, RestoreError> {
@@ -132,6 +172,12 @@ impl RestoreJob<'_> {
         disk_in_task(move || instance.data_dir.create(&instance.owner))
             .await
             .map_err(RestoreError::of)?;
+        if self.in_place {
+            let (copy, reuses) = (self.copy.clone(), self.source.command.is_none());
+            disk_in_task(move || copy.take_files_of_node(reuses))
+                .await
+                .map_err(RestoreError::of)?;
+        }
         let (method, command) = match &self.source.command {
             Some(text) => (CopyMethod::Command(text.clone()), self.own_command(text)?),
             None => (CopyMethod::PgBackRest, self.pgbackrest(backup).await?),
@@ -166,14 +212,21 @@ impl RestoreJob<'_> {
         let label = backup.label.as_deref().unwrap_or_default();
         let spaces = catalog::tablespaces(archive, owner, label).await?;
         let (need, free) = (backup.data_bytes.unwrap_or_default(), data_dir.free_bytes());
-        if let Some(free) = free.ok().filter(|free| spaces.is_empty() && *free < need) {
+        if let Some(free) =
+            free.ok().filter(|free| !self.in_place && spaces.is_empty() && *free < need)
+        {
             let (need, free, dir) =
                 (format_bytes(need), format_bytes(free), data_dir.path().display());
+            let advice = if self.copy.purpose == CopyPurpose::Restore {
+                ": free some space, or add --in-place"
+            } else {
+                ""
+            };
             return Err(RestoreError::Other(format!(
-                "the copy needs {need} in {dir}, and {free} are free"
+                "the copy needs {need} in {dir}, and {free} are free{advice}"
             )));
         }
-        let mut command = archive.restore(data_dir.path(), Some(label)).command(owner);
+        let mut command = archive.restore(data_dir.path(), backup).command(owner);
         for space in spaces {
             let dir = self.copy.make_tablespace(&space.destination).map_err(RestoreError::of)?;
             command.arg(format!("--tablespace-map={}={}", space.oid, dir.display()));

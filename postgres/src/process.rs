@@ -262,7 +262,10 @@ pub fn tools_on(data_dir: &Path) -> Vec<i32> {
             Some("pg_basebackup" | "pg_rewind" | "initdb") => about_it,
             Some("pgbackrest") => {
                 let target = format!("--pg1-path={}", data_dir.display());
-                [&target, "restore"].iter().all(|word| arguments.iter().any(|a| a == word))
+                let writes = |a: &OsString| {
+                    a == "restore" || a.to_string_lossy().starts_with("archive-get:")
+                };
+                arguments.contains(&target.into()) && arguments.iter().any(writes)
             }
             Some("postgres") => about_it && single,
             _ => false,

@@ -6,10 +6,12 @@
 //! What must hold: the result is the position that replay reaches, and all WAL before it is on disk. Not here: whether
 //! the log can still grow.
 
+mod marks;
 mod pages;
 mod records;
 mod torn;
 
+pub use marks::WalMark;
 pub use torn::TornRecord;
 
 use crate::control::ControlData;
@@ -19,6 +21,7 @@ use pages::WalPages;
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
 use std::io;
+use std::path::Path;
 
 /// Where a log ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +30,23 @@ pub struct LogExtent {
     pub end: Lsn,
     /// The end of the pages that an incomplete record after it fills, or else `end`. A standby may have received them.
     pub written: Lsn,
+}
+
+/// The marks of the records that begin in the segment at `start`, with their positions. Blocks on the disk.
+pub fn marks_in(
+    dir: &Path,
+    history: &ServerHistory,
+    start: Lsn,
+    segment_size: u64,
+) -> io::Result<Vec<(Lsn, WalMark)>> {
+    let (mut pages, mut marks) =
+        (WalPages::of_segment(dir, history, start.0, segment_size)?, Vec::new());
+    if let Some(first) = pages.record_from(start.0)? {
+        records::marks(&mut pages, first, Lsn(start.0 + segment_size), &mut |at, mark| {
+            marks.push((at, mark));
+        })?;
+    }
+    Ok(marks)
 }
 
 /// The WAL files of a data directory. All methods block on the disk.
@@ -73,7 +93,13 @@ impl WalFiles<'_> {
     pub fn dropped_tablespaces(&self) -> io::Result<Vec<u32>> {
         let (mut pages, redo) = (WalPages::new(*self), ControlFile::read(self.dir)?.redo);
         pages.last_segment(redo)?;
-        records::dropped_tablespaces(&mut pages, redo)
+        let mut dropped = Vec::new();
+        records::marks(&mut pages, redo, Lsn(u64::MAX), &mut |_, mark| {
+            if let WalMark::DropTablespace(oid) = mark {
+                dropped.push(oid);
+            }
+        })?;
+        Ok(dropped)
     }
 
     /// A restart point removes older segments after it has changed the control file. The log would seem to end there,

@@ -21,7 +21,7 @@ pub use access::{
     HttpsRequired, IssuedCertificate, TokenRole,
 };
 pub use action::{ActionScope, OperationOutcome, OperationResult, OperatorAction};
-pub use backups::{BackupList, BackupStatus, ListedBackup, TaskStatus};
+pub use backups::{BackupList, BackupStatus, ListedBackup, RepositoryStatus, TaskStatus};
 pub use explanation::{
     FailedCheck, GroupExplanation, GroupReadiness, OutageEstimate, PredictedOutcome, PredictedStep,
     Prediction, RankedNode, Succession,

@@ -9,6 +9,7 @@ pub use target::{InvalidTarget, RestoreTarget};
 use crate::Timestamp;
 use crate::history::ServerHistory;
 use crate::ids::TimelineId;
+use crate::lsn::Lsn;
 use crate::named::named;
 use crate::site::LogEnd;
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,99 @@ pub struct StoredBackup {
     pub data_bytes: Option<u64>,
     /// What it has added to the archive.
     pub stored_bytes: Option<u64>,
+    /// The number of its repository in pgBackRest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repository: Option<u32>,
+    /// Where its replay begins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<Lsn>,
+    /// Why it cannot be restored for this group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub defect: Option<BackupDefect>,
+    /// For each history that continues it, the end of the last segment that its repository lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lacks: Vec<LogEnd>,
+}
+
+/// What a listing of its repository shows of a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum BackupDefect {
+    /// Files of it, or of a backup that it depends on, are missing or short.
+    LostFiles,
+    /// It has another system identifier, as from before a major upgrade.
+    OtherCluster,
+}
+
+/// A span of time, with both ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct TimeSpan {
+    /// Its first moment.
+    pub from: Timestamp,
+    /// Its last moment.
+    pub until: Timestamp,
+}
+
+impl TimeSpan {
+    /// Whether the time is within it.
+    pub fn contains(self, time: Timestamp) -> bool {
+        (self.from..=self.until).contains(&time)
+    }
+}
+
+impl std::fmt::Display for TimeSpan {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // Rounded inwards, so that each shown second is within the span.
+        let from = self.until.min(self.from + crate::Span::nanoseconds(999_999_999));
+        write!(f, "{} to {}", from.format("%F %TZ"), self.until.format("%F %TZ"))
+    }
+}
+
+/// The WAL before a position has all commits up to a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ArchivedMoment {
+    /// The position.
+    pub lsn: Lsn,
+    /// The time.
+    pub at: Timestamp,
+}
+
+/// An archived record of `pg_create_restore_point`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RestorePoint {
+    /// Its name, which need not be unique.
+    pub name: String,
+    /// Where the record begins.
+    pub position: LogEnd,
+    /// When it was made.
+    pub at: Timestamp,
+}
+
+impl RestorePoint {
+    /// Keepers and the monitor keep so many.
+    const MOST_KEPT: usize = 50;
+
+    /// The newest points of both lists, oldest first.
+    pub fn merged(known: &[Self], more: &[Self]) -> Vec<Self> {
+        let mut all = [known, more].concat();
+        all.sort_by_key(|it| (it.at, it.position.lsn));
+        all.dedup_by_key(|it| (it.at, it.position.lsn));
+        all.split_off(all.len().saturating_sub(Self::MOST_KEPT))
+    }
+}
+
+/// An operator has let the primary discard WAL that it cannot archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct AcceptedGap {
+    /// When that was requested.
+    pub at: Timestamp,
+    /// When the archive worked again.
+    pub ended_at: Option<Timestamp>,
 }
 
 /// Differs for different lists.
@@ -73,6 +167,12 @@ pub enum ArchiveTask {
         from: TimelineId,
         /// The timeline that it begins there.
         onto: TimelineId,
+        /// A replay that gets here has all commits up to the target time, even if no later commit shows that.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        complete_at: Option<Lsn>,
+        /// The node gives up its own data first, to make room.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        in_place: bool,
     },
     /// Restores a copy, and lets clients write to it until the task is removed.
     Drill {
@@ -135,9 +235,21 @@ pub struct ArchiveAssignment {
     pub retention: Option<u32>,
     /// The newest restores of the group.
     pub restores: Vec<PastRestore>,
+    /// Its upgrades and their rollbacks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub version_changes: Vec<PastRestore>,
+    /// The repositories that have had backups. One of them without a stanza is lost or not mounted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repositories: Vec<u32>,
+    /// The last gap that an operator has accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gap: Option<AcceptedGap>,
+    /// The time of the newest restore point that the monitor has; only for the node that lists the backups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest_point: Option<Timestamp>,
 }
 
-/// A restore that was to set the group back.
+/// A restore that was to set the group back, or a change of its major version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PastRestore {
@@ -145,14 +257,18 @@ pub struct PastRestore {
     pub at: Timestamp,
     /// The group's timeline until then.
     pub left: TimelineId,
-    /// The timeline of the restored data.
+    /// The timeline of the restored data; `left` for a change of the version.
     pub onto: TimelineId,
+    /// How far the archive gets the data that were given up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archived: Option<ArchivedMoment>,
 }
 
 /// What a keeper can do with backups, and has done.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct BackupReport {
     /// It has a program that takes backups.
     pub can_back_up: bool,
@@ -167,6 +283,30 @@ pub struct BackupReport {
     /// When the newest segment that it has archived was last written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archived_at: Option<Timestamp>,
+    /// It can restore in place, and discard WAL for an accepted gap. Keepers of 0.3.0 cannot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub can_discard: bool,
+    /// It cannot read the archive.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unreadable: bool,
+    /// The repositories of pgBackRest, if it lists the backups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repositories: Vec<u32>,
+    /// When its last listing of their files began.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listed_at: Option<Timestamp>,
+    /// The highest timeline in the archive, if that is above its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub highest_timeline: Option<TimelineId>,
+    /// The restore points that it has archived and the monitor lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub points: Vec<RestorePoint>,
+    /// On a primary, the age of the oldest commit that is not archived.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unarchived_ms: Option<u64>,
+    /// It archives again after the gap that was accepted at this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resumed: Option<Timestamp>,
 }
 
 /// The result of the last `backup verify`.

@@ -305,6 +305,21 @@ impl Lineage {
         self.is_prefix(end, epoch).then_some(end)
     }
 
+    /// The timelines in the history of an epoch, newest first, each with the location where the history leaves it.
+    pub fn way(&self, epoch: Epoch) -> Vec<(TimelineId, Option<Lsn>)> {
+        let mut way = Vec::new();
+        let (mut next, mut limit) = (self.entry(epoch), None::<Lsn>);
+        while let Some(entry) = next {
+            way.push((entry.timeline, limit));
+            let Some(start) = entry.start else { break };
+            limit = Some(limit.map_or(start.lsn, |limit| limit.min(start.lsn)));
+            // A parent is always older, so the loop ends.
+            next =
+                start.parent.filter(|parent| *parent < entry.epoch).and_then(|it| self.entry(it));
+        }
+        way
+    }
+
     /// The first timeline in the history of an epoch. A major upgrade begins a history of its own.
     pub fn first_timeline_of(&self, epoch: Epoch) -> Option<TimelineId> {
         let mut entry = self.entry(epoch);

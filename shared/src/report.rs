@@ -200,6 +200,9 @@ pub struct ArchivedLog {
     pub segment: Option<ArchivedUpTo>,
     /// The newest timeline whose history file is stored.
     pub history: Option<TimelineId>,
+    /// Each timeline number up to this one has a history file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub all_histories: Option<TimelineId>,
 }
 
 /// The end of the archived WAL.

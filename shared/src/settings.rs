@@ -18,6 +18,7 @@ macro_rules! text_keys {
         $(FormationKey::$more |)* FormationKey::BackupFull
             | FormationKey::BackupIncremental
             | FormationKey::BackupRetention
+            | FormationKey::BackupVerify
             | FormationKey::Balancer
             | FormationKey::CertificateNames
             | FormationKey::ForgetAfter
@@ -79,6 +80,8 @@ macro_rules! timers {
                 BackupIncremental => "backup-incremental",
                 /// How many full backups are kept; none: as pgBackRest is configured
                 BackupRetention => "backup-retention",
+                /// When a standby restores the newest backup for a test, as for cron and in UTC
+                BackupVerify => "backup-verify",
                 /// Name and port of the load balancer, for certificates and connection strings
                 Balancer => "balancer",
                 /// Further names for the certificates of the nodes, separated by commas

@@ -49,6 +49,7 @@ pub fn on_group() -> Vec<NamedAction> {
         ("backup now", OperatorAction::Backup { kind: BackupKind::Full }),
         ("backup verify", OperatorAction::VerifyBackup { node: None }),
         ("accept archive", OperatorAction::AcceptArchive),
+        ("accept gap", OperatorAction::AcceptGap),
         ("cancel", OperatorAction::Cancel { id: None }),
     ];
     all.extend(create_application().map(|action| ("app create", action)));
@@ -62,7 +63,19 @@ pub fn on_data(timeline: TimelineId) -> Vec<NamedAction> {
         UpgradeOptions { to: 18, dry_run: false, max_outage_ms: 2000, drop_logical: false };
     vec![
         ("failover with loss", OperatorAction::Failover { allow_data_loss: true, fenced: false }),
-        ("restore", OperatorAction::Restore { target, timeline: None, dry_run: false }),
+        (
+            "restore",
+            OperatorAction::Restore { target, timeline: None, dry_run: false, in_place: false },
+        ),
+        (
+            "restore in place",
+            OperatorAction::Restore {
+                target: RestoreTarget::Latest,
+                timeline: Some(timeline),
+                dry_run: false,
+                in_place: true,
+            },
+        ),
         ("accept timeline", OperatorAction::AcceptTimeline { timeline, reason, fenced: false }),
         ("upgrade", OperatorAction::Upgrade { options, keep: None }),
         ("upgrade finish", OperatorAction::FinishUpgrade),

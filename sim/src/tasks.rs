@@ -6,7 +6,7 @@ use crate::node::{begin_copy, bring_copy};
 use crate::replay::SimReplay;
 use crate::world::SimWorld;
 use shared::application::ApplicationReport;
-use shared::backup::{ArchiveTask, BackupReport, TaskProgress};
+use shared::backup::{ArchiveTask, BackupReport, StoredBackup, TaskProgress};
 use shared::ids::NodeId;
 use shared::report::NodeReport;
 use std::collections::BTreeMap;
@@ -28,14 +28,21 @@ impl SimWorld {
         let done = |history| TaskProgress::Done { text: "done".to_owned(), history };
         let mut tasks = Vec::new();
         for (number, task) in archive.iter().flat_map(|it| &it.tasks) {
-            if machine.has_data() && self.random.one_in(REPORTS) {
+            let in_place = matches!(task, ArchiveTask::Restore { in_place: true, .. });
+            if machine.has_data() != in_place && self.random.one_in(REPORTS) {
                 completed.0.entry(*number).or_insert_with(|| copy_for(task, &machine.log, id));
             }
             let copy = completed.0.get(number);
             tasks.extend(copy.map(|it| (*number, done(it.as_ref().map(DiskLog::history)))));
         }
-        let backups =
-            BackupReport { can_back_up: true, can_restore: true, tasks, ..BackupReport::default() };
+        let backups = BackupReport {
+            can_back_up: true,
+            can_restore: true,
+            can_discard: true,
+            catalog: Some(vec![StoredBackup::default()]),
+            tasks,
+            ..BackupReport::default()
+        };
         report.archive.get_or_insert_default().backups = Some(Box::new(backups));
         let application = assignment.and_then(|it| it.application.as_deref());
         report.readiness.get_or_insert_default().application =

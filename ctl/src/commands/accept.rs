@@ -16,8 +16,13 @@ pub struct AcceptCommand {
 
 #[derive(Debug, clap::Subcommand)]
 enum AcceptSubject {
-    /// Lets this formation write to an archive that another one has used, which must be gone for good
+    /// Lets this formation write to an archive that another one has used, which must be gone for good, or to a new, empty one
     Archive {
+        #[command(flatten)]
+        wait: WaitOptions,
+    },
+    /// Discards WAL that cannot be archived, so that the disks do not fill up; a backup follows when the archive works again
+    Gap {
         #[command(flatten)]
         wait: WaitOptions,
     },
@@ -40,6 +45,7 @@ impl AcceptCommand {
     pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
         let (action, wait) = match self.what {
             AcceptSubject::Archive { wait } => (OperatorAction::AcceptArchive, wait),
+            AcceptSubject::Gap { wait } => (OperatorAction::AcceptGap, wait),
             AcceptSubject::Timeline { timeline, reason, fenced, wait } => (
                 OperatorAction::AcceptTimeline { timeline: TimelineId(timeline), reason, fenced },
                 wait,

@@ -7,8 +7,8 @@ use crate::operation::{LongWait, perform};
 use crate::output;
 use crate::text::{TextTable, bytes, duration, or_dash};
 use shared::Timestamp;
-use shared::api::{BackupList, BackupStatus, ListedBackup, OperatorAction};
-use shared::backup::BackupKind;
+use shared::api::{BackupList, BackupStatus, ListedBackup, OperatorAction, RepositoryStatus};
+use shared::backup::{BackupKind, StoredBackup};
 use shared::ids::NodeName;
 
 /// Takes, lists and tests backups
@@ -63,9 +63,16 @@ impl BackupCommand {
 
 /// The lines for `status`.
 pub fn summary(backups: &BackupStatus, now: Timestamp) -> Vec<String> {
-    let last = backups.age(now).zip(backups.span());
-    let last = last
-        .map_or_else(|| "none".to_owned(), |(age, span)| format!("{age}; restorable from {span}"));
+    let mut last = match (backups.age(now), backups.span()) {
+        (Some(age), Some(span)) => format!("{age}; restorable from {span}"),
+        (Some(age), None) => format!("{age}; no time is known to be restorable"),
+        (None, _) => "none".to_owned(),
+    };
+    last.extend(
+        backups
+            .unarchived_commit_ms
+            .map(|ms| format!("; oldest unarchived commit: {} ago", duration(ms.max(1000)))),
+    );
     let tasks = backups.tasks.iter();
     let tasks =
         tasks.map(|it| format!("operation {}: {} on {}: {}", it.id, it.kind, it.node, it.step));
@@ -82,6 +89,7 @@ fn render(list: &BackupList) -> String {
         "Timeline:LSN",
         "Data",
         "Stored",
+        "Repo",
         "",
     ]);
     for ListedBackup { backup, is_of_history } in &list.backups {
@@ -94,13 +102,22 @@ fn render(list: &BackupList) -> String {
             or_dash(backup.end.map(|end| format!("{}:{}", end.timeline, end.lsn))),
             or_dash(backup.data_bytes.map(bytes)),
             or_dash(backup.stored_bytes.map(bytes)),
-            if *is_of_history { "" } else { "not of the present history" }.to_owned(),
+            or_dash(backup.repository),
+            if *is_of_history { remark(backup) } else { "not of the present history" }.to_owned(),
         ]);
     }
     let status = &list.status;
     let mut lines = vec![table.render()];
     lines.extend(summary(status, chrono::Utc::now()));
+    lines.extend(
+        status.spans.iter().rev().skip(1).map(|span| format!("also restorable from {span}")),
+    );
+    if status.repositories.len() > 1 {
+        lines.extend(status.repositories.iter().map(of_repository));
+    }
+    lines.extend(status.listed_at.map(|at| format!("checked for missing files at {}", time(at))));
     lines.extend(status.next.iter().map(|(kind, at)| format!("next {kind} backup: {}", time(*at))));
+    lines.extend(status.next_verification.map(|at| format!("next verification: {}", time(at))));
     lines.extend(status.verification.as_ref().map(|last| {
         let result = if last.succeeded { "verified" } else { "verification failed" };
         format!("{result} at {}: {}", time(last.at), last.text)
@@ -109,4 +126,20 @@ fn render(list: &BackupList) -> String {
         status.failure.as_ref().map(|why| format!("warning: the last backup has failed: {why}")),
     );
     lines.join("\n")
+}
+
+fn remark(backup: &StoredBackup) -> &'static str {
+    if backup.defect.is_some() {
+        "has lost files"
+    } else if backup.lacks.is_empty() {
+        ""
+    } else {
+        "later WAL has a gap"
+    }
+}
+
+fn of_repository(repository: &RepositoryStatus) -> String {
+    let spans: Vec<_> = repository.spans.iter().map(ToString::to_string).collect();
+    let spans = if spans.is_empty() { "nothing to restore".to_owned() } else { spans.join(", ") };
+    format!("repo{}: {spans}", repository.number)
 }

@@ -27,6 +27,9 @@ pub struct RestoreCommand {
     /// Changes nothing: shows what would be done, or why the request would be rejected
     #[arg(long, conflicts_with = "no_wait")]
     dry_run: bool,
+    /// For disks without room for a second copy: overwrites the data of a standby, or of the only node, at once
+    #[arg(long)]
+    in_place: bool,
     /// Does not ask for a confirmation
     #[arg(long)]
     yes: bool,
@@ -56,8 +59,12 @@ impl RestoreCommand {
         let TargetOptions { to_time, to_lsn, to_name, .. } = self.target;
         let (target, timeline) =
             (to_time.or(to_lsn).or(to_name).unwrap_or_default(), self.timeline.map(TimelineId));
-        let action =
-            |dry_run| OperatorAction::Restore { target: target.clone(), timeline, dry_run };
+        let action = |dry_run| OperatorAction::Restore {
+            target: target.clone(),
+            timeline,
+            dry_run,
+            in_place: self.in_place,
+        };
         let plan = submit(
             &context.client()?,
             &context.formation,

@@ -4,7 +4,7 @@
   "certificate-names" (include "pgtandem.certificateNames" .)
   "cross-zone-sync" (ne .Values.zones.source "none" | toString) }}
 {{- with .Values.backup }}{{ if .s3.bucket }}
-{{- $settings = merge $settings (dict "backup-full" .full "backup-incremental" .incremental "backup-retention" .retention) }}
+{{- $settings = merge $settings (dict "backup-full" .full "backup-incremental" .incremental "backup-retention" .retention "backup-verify" (.verify | default "none")) }}
 {{- end }}{{ end }}
 {{- range $key, $value := .Values.formation }}{{ $_ := set $settings $key $value }}{{ end }}
 {{- .Files.Get "files/configure" }}

@@ -3,7 +3,7 @@
 use crate::backups::GroupHistory;
 use crate::group::GroupSnapshot;
 use crate::group::record::TaskRecord;
-use shared::api::{BackupList, BackupStatus, ListedBackup, TaskStatus};
+use shared::api::{BackupList, BackupStatus, ListedBackup, RepositoryStatus, TaskStatus};
 use shared::backup::{StoredBackup, TaskProgress};
 use shared::report::DataState;
 
@@ -19,17 +19,27 @@ pub(super) fn status(group: &GroupSnapshot<'_>) -> Option<BackupStatus> {
     let record = group.record;
     let archive = record.archive.as_ref()?;
     let own = archive.catalog.iter().filter(|backup| counts(group, backup));
-    let ends = own.map(|backup| backup.finished_at);
-    let last_backup_at = ends.clone().max();
-    let archived_at = group.ids().filter_map(|id| group.backup_report(id)?.archived_at).max();
+    let last_backup_at = own.map(|backup| backup.finished_at).max();
+    let spans = group.restorable();
+    let report = record.archiver().and_then(|id| group.backup_report(id));
+    let of_repository = |number: &u32| RepositoryStatus {
+        number: *number,
+        spans: group.restorable_in(Some(*number)),
+    };
     let mut next = archive.due.clone();
     if record.is_following() {
         next.clear();
     }
     Some(BackupStatus {
         last_backup_at,
-        restorable_from: ends.min(),
-        restorable_until: last_backup_at.and(last_backup_at.max(archived_at)),
+        restorable_from: spans.last().map(|span| span.from),
+        restorable_until: spans.last().map(|span| span.until),
+        spans,
+        repositories: report.iter().flat_map(|it| &it.repositories).map(of_repository).collect(),
+        listed_at: report.and_then(|it| it.listed_at),
+        unarchived_commit_ms: report.and_then(|it| it.unarchived_ms),
+        gap: archive.gap,
+        next_verification: archive.verify_due,
         next,
         failure: archive.failure.clone(),
         verification: archive.verification.clone(),
@@ -68,7 +78,30 @@ pub(super) fn warnings(group: &GroupSnapshot<'_>) -> Vec<String> {
     if let Some(failed) = archive.verification.as_ref().filter(|it| !it.succeeded) {
         warnings.push(format!("the last `pgtandem backup verify` has failed: {}", failed.text));
     }
+    if let Some(gap) = archive.open_gap() {
+        warnings.push(format!("WAL is discarded since {}, so no later commit can be restored: repair the archive, and archiving continues by itself", gap.at.format("%F %TZ")));
+    }
+    let report = record.archiver().and_then(|id| group.backup_report(id));
+    warnings.extend(
+        report.iter().flat_map(|it| &it.repositories).filter_map(|it| why_useless(group, *it)),
+    );
     warnings
+}
+
+/// Why a repository cannot restore the present data. A group without any backup is taking its first one.
+fn why_useless(group: &GroupSnapshot<'_>, repository: u32) -> Option<String> {
+    let history = GroupHistory::present(&group.record.lineage)?;
+    let all = group.record.archive.as_ref()?.catalog.iter().filter(|it| history.has(it));
+    all.clone().next()?;
+    let mut own = all.filter(|it| it.repository == Some(repository));
+    if own.clone().any(|it| history.restores_from(it)) {
+        return None;
+    }
+    let why = own.next_back().and_then(|it| history.loss_of(it));
+    let why = why.unwrap_or_else(|| format!("repo{repository} of the archive has no backup"));
+    Some(format!(
+        "{why}; the present data cannot be restored from it until the primary has taken another one"
+    ))
 }
 
 fn counts(group: &GroupSnapshot<'_>, backup: &StoredBackup) -> bool {

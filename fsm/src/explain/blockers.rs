@@ -25,6 +25,14 @@ pub fn blockers(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
         let missing = rebuild(group).err().unwrap_or_default().into_iter();
         return missing.map(|it| blocker(record, it.code, &it.nodes, it.text)).collect();
     }
+    if let Some(text) = super::kept::only_others_left(group) {
+        return vec![blocker(
+            record,
+            "not_enough_witnesses",
+            &record.primary.into_iter().collect(),
+            text,
+        )];
+    }
     if let Some(rollback) = upgrade::only_way_back(group) {
         return vec![rollback];
     }

@@ -1,7 +1,9 @@
 //! Data that wait for an operator.
 
-use shared::ids::NodeName;
+use crate::group::GroupSnapshot;
+use shared::ids::{NodeId, NodeName};
 use shared::report::KeptData;
+use std::collections::BTreeSet;
 
 pub(crate) fn describe(why: KeptData, name: &NodeName) -> String {
     let (cause, way_to_keep) = match why {
@@ -18,4 +20,16 @@ pub(crate) fn describe(why: KeptData, name: &NodeName) -> String {
     format!(
         "{cause} may have the only copy of acknowledged commits{way_to_keep}; save what you need, then discard its data with `pgtandem reinit {name}`"
     )
+}
+
+/// The way out if only nodes are left whose logs have no position in the group's history. No election can use these.
+pub(crate) fn only_others_left(group: &GroupSnapshot<'_>) -> Option<String> {
+    let living: BTreeSet<_> = group.ids().filter(|id| !group.is_dead(*id)).collect();
+    let is_outside = |id: &NodeId| {
+        group.kept_data(*id) == Some(KeptData::Newer)
+            && group.report(*id).is_some_and(|it| it.end.is_none())
+    };
+    (!living.is_empty() && living.iter().all(is_outside)).then(|| format!(
+        "the data of {} are not of this group's history, so no failover can use them: bring another node back, or see \"If a node has newer data\" in docs/start/adopt.md",
+        group.record.names_of(&living)))
 }

@@ -283,7 +283,9 @@ fn expiry(report: &NodeReport, now: Now) -> Option<String> {
 /// A node that was dropped and has joined again may have the longest log, but no proof that it is the group's.
 fn unchecked_log(group: &GroupSnapshot<'_>, id: NodeId, report: &NodeReport) -> Option<String> {
     let record = group.record;
-    let is_new = group.node(id)?.joined.is_some() && has_data(report);
+    let is_new = group.node(id)?.joined.is_some()
+        && has_data(report)
+        && super::kept::only_others_left(group).is_none();
     let is_stuck = record.primary != Some(id)
         && !record.lineage.0.is_empty()
         && !record.is_following()
@@ -335,7 +337,10 @@ fn reported_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth)
     warnings.extend(group.unprotected_delay(id));
     warnings.extend(unchecked_log(group, id, report));
     warnings.extend(damage(group, id));
-    warnings.extend(group.failed_conditions(id).into_iter().map(|failed| failed.text));
+    // Kept data take no part in a failover, and get no repair from the primary.
+    if group.kept_data(id).is_none() {
+        warnings.extend(group.failed_conditions(id).into_iter().map(|failed| failed.text));
+    }
     warnings.extend(group.further_rule(id));
     warnings.extend(expiry(report, group.now));
     warnings.extend(group.settings_warnings(id));

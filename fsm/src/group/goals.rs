@@ -147,6 +147,14 @@ fn archive_assignment(record: &GroupRecord, id: NodeId) -> Option<Box<ArchiveAss
         listed: (record.archiver() == Some(id)).then(|| digest(&archive.catalog)),
         retention: record.settings.backups.retention,
         restores: archive.restores.clone(),
+        version_changes: archive.version_changes.clone(),
+        repositories: archive.repositories().into_iter().collect(),
+        gap: archive.gap,
+        newest_point: if record.archiver() == Some(id) {
+            archive.points.last().map(|it| it.at)
+        } else {
+            None
+        },
     }))
 }
 

@@ -7,6 +7,7 @@
 
 use super::view::PersistedState;
 use serde::{Deserialize, Serialize};
+use shared::backup::ArchiveTask;
 use shared::goal::{Assignment, NodeGoal};
 use shared::history::{Lineage, ServerHistory};
 use shared::ids::{Epoch, NodeId, TimelineId};
@@ -177,6 +178,9 @@ pub fn may_push(context: &ArchiveContext<'_>, file: WalFile) -> ArchivePush {
                 ArchivePush::Forget(BEYOND)
             }
         },
+        WalFile::History(timeline) if Some(timeline) < context.archived.all_histories => {
+            ArchivePush::Forget(STORED)
+        }
         WalFile::History(timeline) => match standing(context, timeline, Lsn(0)) {
             SegmentStanding::Ours => ArchivePush::Store,
             SegmentStanding::Before => older(context, timeline, None),
@@ -317,6 +321,15 @@ pub fn is_of_history(assignment: &Assignment, file: WalFile) -> bool {
     }
 }
 
+/// Whether this node has to make room for the copy of a restore.
+pub fn restores_in_place(assignment: &Assignment) -> bool {
+    let mut tasks = assignment.archive.iter().flat_map(|archive| &archive.tasks);
+    tasks.any(|(id, task)| {
+        matches!(task, ArchiveTask::Restore { in_place: true, .. })
+            && *id != assignment.orders.restore
+    })
+}
+
 /// Whether the archive may be that of another active site.
 pub fn is_undeclared(persisted: &PersistedState) -> bool {
     persisted.assignment.site.as_ref().is_some_and(|site| site.is_undeclared)
@@ -376,7 +389,7 @@ fn standing(context: &ArchiveContext<'_>, timeline: TimelineId, end: Lsn) -> Seg
 
 /// The relation to the history of this epoch, whose start is known.
 fn standing_in(lineage: &Lineage, epoch: Epoch, timeline: TimelineId, end: Lsn) -> SegmentStanding {
-    match way(lineage, epoch).into_iter().find(|(passed, _)| *passed == timeline) {
+    match lineage.way(epoch).into_iter().find(|(passed, _)| *passed == timeline) {
         Some((_, Some(limit))) if end > limit => SegmentStanding::Beyond,
         Some(_) => SegmentStanding::Ours,
         None if lineage.0.first().is_some_and(|first| timeline < first.timeline) => {
@@ -387,24 +400,10 @@ fn standing_in(lineage: &Lineage, epoch: Epoch, timeline: TimelineId, end: Lsn) 
     }
 }
 
-/// The timelines in the history of an epoch, newest first, each with the location where the history leaves it.
-fn way(lineage: &Lineage, epoch: Epoch) -> Vec<(TimelineId, Option<Lsn>)> {
-    let mut way = Vec::new();
-    let (mut next, mut limit) = (lineage.entry(epoch), None::<Lsn>);
-    while let Some(entry) = next {
-        way.push((entry.timeline, limit));
-        let Some(start) = entry.start else { break };
-        limit = Some(limit.map_or(start.lsn, |limit| limit.min(start.lsn)));
-        // A parent is always older, so the loop ends.
-        next = start.parent.filter(|parent| *parent < entry.epoch).and_then(|it| lineage.entry(it));
-    }
-    way
-}
-
 /// The location where the group's history leaves a timeline.
 fn end_of(context: &ArchiveContext<'_>, timeline: TimelineId) -> Option<Lsn> {
     let assignment = &context.persisted.assignment;
-    let way = way(&assignment.lineage, assignment.epoch);
+    let way = assignment.lineage.way(assignment.epoch);
     way.into_iter().find(|(passed, _)| *passed == timeline)?.1
 }
 
@@ -438,8 +437,11 @@ pub fn is_late(view: &ArchiveView) -> bool {
 }
 
 fn is_history_stored(lineage: &Lineage, archived: ArchivedLog, timeline: TimelineId) -> bool {
+    if Some(timeline) <= archived.all_histories {
+        return true;
+    }
     let Some(newest) = archived.history else { return false };
-    let passes = |epoch| way(lineage, epoch).iter().any(|(passed, _)| *passed == timeline);
+    let passes = |epoch| lineage.way(epoch).iter().any(|(passed, _)| *passed == timeline);
     timeline <= newest
         && lineage.epoch_of(newest).is_some_and(|epoch| {
             passes(epoch) || lineage.0.first().is_some_and(|first| timeline < first.timeline)

@@ -58,10 +58,8 @@ impl PersistedState {
             return false;
         };
         if lineage.0.iter().any(|it| it.timeline == history.timeline && it.accepted.is_some()) {
-            // The operator has chosen another node on this timeline, maybe without knowing of this one.
-            let end =
-                view.established().and_then(|(_, end)| lineage.position_on(history.timeline, end));
-            return end.map_or(view.broken, |end| lineage.shared_part(end) != end);
+            // The operator has chosen another node. This one may have been promoted by itself, to the same number.
+            return true;
         }
         lineage.0.first().is_some_and(|first| first.start.is_some())
             && Some(history.timeline) >= lineage.first_in(history)

@@ -6,7 +6,7 @@ use super::view::{
     HookAnswer, LocalData, LocalView, PendingCommand, PersistedState, PostmasterState, ReplayStall,
     ServerFault, StopCheckpoint,
 };
-use super::{primary, seal, standby, upgrade};
+use super::{archive, primary, seal, standby, upgrade};
 use shared::goal::{self, NodeGoal};
 use shared::state::NodeState;
 
@@ -58,7 +58,7 @@ impl ServerFault {
 }
 
 fn for_goal(view: &LocalView, persisted: &PersistedState) -> NodePlan {
-    if let Some(plan) = ordered(view, persisted) {
+    if let Some(plan) = make_room(view, persisted).or_else(|| ordered(view, persisted)) {
         return plan;
     }
     let plan = upgrade::plan(view, persisted).unwrap_or_else(|| towards_goal(view, persisted));
@@ -91,6 +91,29 @@ fn towards_goal(view: &LocalView, persisted: &PersistedState) -> NodePlan {
             primary::be_primary(view, persisted, *timeline, spec)
         }
     }
+}
+
+/// For `restore --in-place`. During an election the data stay, since it may need them.
+fn make_room(view: &LocalView, persisted: &PersistedState) -> Option<NodePlan> {
+    let assignment = &persisted.assignment;
+    let follows = matches!(assignment.goal, NodeGoal::Follow { .. });
+    if !archive::restores_in_place(assignment) || !follows && assignment.members.len() > 1 {
+        return None;
+    }
+    if let Some(why) = persisted.why_kept(view) {
+        return Some(NodePlan::keeping(why));
+    }
+    let next = if view.data == LocalData::Rebuilding {
+        NextAction::wait("the restore")
+    } else if !view.heard {
+        // The restore may have ended while this keeper was down.
+        return None;
+    } else if view.process == PostmasterState::Stopped {
+        NextAction::Do(PlanStep::GiveUpData)
+    } else {
+        NextAction::Do(PlanStep::StopFast)
+    };
+    Some(NodePlan::new(if follows { NodeState::Catchingup } else { NodeState::Demoted }, next))
 }
 
 /// A one-shot command of an operator, if the goal allows it now.

@@ -1,11 +1,14 @@
 //! The part of a keeper's report on which the monitor's decisions depend. It is derived from the observed and the
 //! saved state, so that the keepers of the simulator report by the same rules.
 
+use super::archive::is_confirmed_primary;
 use super::primary::cannot_serve;
 use super::standby::{diverged_log, needs_primary};
 use super::step::NodePlan;
 use super::view::{LocalData, LocalView, PersistedState, PostmasterState, SyncProgress};
-use shared::report::{AcceptedAssignment, DataState, InForce, NodeReport, SavedState, SealedLog};
+use shared::report::{
+    AcceptedAssignment, DataState, InForce, NodeReport, SavedState, SealedLog, VerifiedPromotion,
+};
 use shared::upgrade::UpgradeReport;
 
 /// The report of a node. `measured` contains the fields that are not decided here: the numbers of the report, the
@@ -31,7 +34,7 @@ pub fn report(
         accepted: Some(AcceptedAssignment { order: assignment.order, epoch: assignment.epoch }),
         sealed: sealed_log(view, persisted),
         in_force: in_force(view, persisted),
-        promoted: if view.is_writable() { persisted.promoted.clone() } else { None },
+        promoted: if view.is_writable() { promotion(persisted) } else { None },
         failed: cannot_serve(view, persisted).map(str::to_owned).or(report.failed),
         diverged: diverged_log(view, persisted),
         behind: persisted.is_behind(view),
@@ -45,6 +48,14 @@ pub fn report(
         }),
         ..report
     }
+}
+
+/// The monitor needs the earlier timelines only until it has recorded the promotion. An old cluster has hundreds.
+fn promotion(persisted: &PersistedState) -> Option<VerifiedPromotion> {
+    let promoted = persisted.promoted.as_ref()?;
+    let ancestors =
+        if is_confirmed_primary(persisted) { Vec::new() } else { promoted.ancestors.clone() };
+    Some(VerifiedPromotion { ancestors, ..*promoted })
 }
 
 /// The seal is effective once no commit can be acknowledged any more: PostgreSQL is stopped, or is a standby whose log

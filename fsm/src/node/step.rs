@@ -43,6 +43,8 @@ pub enum PlanStep {
     Restore,
     /// Stop, and replace the data by the copy that a restore has prepared.
     InstallRestored,
+    /// Mark the data as lost, so that a restore can use their files and their space.
+    GiveUpData,
     /// Compare the local log with the primary's, byte by byte, as far as both exist.
     CompareLogs {
         /// The primary.
@@ -130,6 +132,7 @@ impl PlanStep {
             | Self::Clone { .. }
             | Self::Restore
             | Self::InstallRestored
+            | Self::GiveUpData
             | Self::CompareLogs { .. }
             | Self::CatchUp
             | Self::Rewind { .. }
@@ -160,6 +163,7 @@ impl PlanStep {
             Self::Clone { .. } => ("clone", StepKind::Copy),
             Self::Restore => ("restore", StepKind::Copy),
             Self::InstallRestored => ("install the restored copy", StepKind::Stop),
+            Self::GiveUpData => ("give up the data", StepKind::Stop),
             Self::CompareLogs { .. } => ("compare logs", StepKind::Other),
             Self::CatchUp => ("catch up from the archive", StepKind::Configure),
             Self::Rewind { .. } => ("rewind", StepKind::Copy),
@@ -306,6 +310,11 @@ pub const STEP_TABLE: &[StepRow] = &[
         "wait for the replay, stop (fast), assemble",
     ),
     row("follow, follow_archive", "the data are of another version", "clone, or restore"),
+    row(
+        "follow, or any of the only node",
+        "an operator asked for a restore in place",
+        "stop (fast), give up the data",
+    ),
     row("maintenance", "PostgreSQL is writable", "stop (immediate)"),
     row("seal", "PostgreSQL is writable and draining", "checkpoint before the stop, once"),
     row(

@@ -23,7 +23,7 @@ pub enum GroupActivity {
     Version,
     /// The group has had no primary yet.
     Forming,
-    /// An election, whoever has begun it.
+    /// An election, automatic or requested.
     Election,
     /// The elected node is being promoted.
     Promotion,

@@ -66,6 +66,12 @@ impl RequestContext<'_> {
             let message = format!("{name} is dead{kept}; --force drops it nevertheless");
             return Err(ApiError::about(ErrorReason::NodeIsDead, message, &[name]));
         }
+        if destroy && self.group.kept_data(id).is_some() {
+            let message = format!(
+                "{name} may have the only copy of acknowledged commits: drop it without --destroy, which leaves its data"
+            );
+            return Err(ApiError::about(ErrorReason::WouldLoseData, message, &[name]));
+        }
         let mut next = permit.begin(OperationKind::Drop, Some(id));
         order_destruction(&mut next, id, destroy);
         if is_primary {

@@ -118,6 +118,8 @@ fn has_ended(group: &GroupSnapshot<'_>, operation: &OperationRecord) -> Option<O
         (Done, "has left maintenance, and starts with its site")
     } else if group.replays_with_delay(id) {
         (Done, "replays with its delay again")
+    } else if group.kept_data(id).is_some() {
+        (Done, "has left maintenance, and its data wait for a decision; see `pgtandem status`")
     } else if !follows {
         return None;
     } else if group.record.is_following() {

@@ -3,6 +3,7 @@
 use super::conflicts::WantedWork;
 use super::context::{RequestContext, RequestReply, no_primary_yet};
 use super::ends::{OperationEnd, OperationFamily, all_followers_stream, is_settled};
+use crate::explain::kept::only_others_left;
 use crate::explain::{blockers, why_not_replaced};
 use crate::group::GroupSnapshot;
 use crate::group::eligibility::{Ineligible, NodeJob, has_data};
@@ -65,6 +66,9 @@ impl RequestContext<'_> {
     }
 
     pub(crate) fn fail_over_with_loss(&self, loss: LossAccepted) -> Result<RequestReply, ApiError> {
+        if let Some(why) = only_others_left(&self.group) {
+            return Err(ApiError::new(ErrorReason::NoCandidate, why));
+        }
         let record = self.group.record;
         let kind = OperationKind::Failover;
         if let Some(rollback) = crate::explain::upgrade::only_way_back(&self.group) {

@@ -3,6 +3,7 @@
 use super::conflicts::WantedWork;
 use super::context::{RequestContext, RequestReply};
 use super::ends::{OperationEnd, OperationFamily, Withdrawal, node_was_dropped, target};
+use crate::explain::kept;
 use crate::group::GroupSnapshot;
 use crate::group::eligibility::has_data;
 use crate::group::record::{EventNote, NodeRecord, OperationKind, OperationRecord};
@@ -126,6 +127,14 @@ fn end(group: &GroupSnapshot<'_>, operation: &OperationRecord) -> Option<Operati
     let name = &node.name;
     if group.is_dead(id) {
         return Some((OperationOutcome::Failed, format!("{name} has died meanwhile")));
+    }
+    if operation.kind == OperationKind::Restart
+        && let Some(why) = group.kept_data(id)
+    {
+        return Some((
+            OperationOutcome::Failed,
+            format!("{name} does not follow: {}", kept::describe(why, name)),
+        ));
     }
     let report = group.report(id)?;
     let copies = operation.kind == OperationKind::Reinit;

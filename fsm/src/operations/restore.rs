@@ -10,31 +10,38 @@ use crate::group::GroupSnapshot;
 use crate::group::record::{ArchiveRecord, GroupRecord, OperationRecord, TaskRecord};
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
 use shared::backup::{ArchiveTask, RestoreTarget};
-use shared::ids::TimelineId;
+use shared::ids::{NodeId, TimelineId};
 use shared::lsn::{LogPosition, Lsn};
-use shared::report::ArchiveWork;
 
 pub(super) const RESTORE: OperationFamily =
     OperationFamily { withdraw, ..OperationFamily::ending(end_of_restore) };
 
 const OTHER_VERSION: &str = "is of another major version, which only a new formation can restore: see docs/guides/major-upgrade.md";
 
+/// The options of `restore`.
+pub(crate) struct RestoreRequest<'a> {
+    pub(crate) target: &'a RestoreTarget,
+    pub(crate) timeline: Option<TimelineId>,
+    pub(crate) is_dry_run: bool,
+    pub(crate) in_place: bool,
+}
+
 impl RequestContext<'_> {
-    pub(crate) fn restore(
-        &self,
-        target: &RestoreTarget,
-        timeline: Option<TimelineId>,
-        is_dry_run: bool,
-    ) -> Result<RequestReply, ApiError> {
+    pub(crate) fn restore(&self, request: &RestoreRequest<'_>) -> Result<RequestReply, ApiError> {
+        let RestoreRequest { target, timeline, is_dry_run, in_place } = *request;
         let (group, record) = (&self.group, self.group.record);
         let archive = record.archive.as_ref().ok_or_else(no_archive)?;
         group.allows(WantedWork::Restore)?;
         let id = match record.primary.filter(|id| group.is_reporting(*id)) {
+            _ if in_place => self.discarder(self.node_to_overwrite()?)?,
             Some(primary) => self.restorer(primary)?,
             None => self.spare_node(None)?,
         };
         let history = self.history_of(archive, target, timeline)?;
         self.check_target(target, timeline)?;
+        if in_place {
+            self.check_archived(target, history)?;
+        }
         // A command may have older backups than the last one, which is the only one listed.
         let backup = if archive.catalog.iter().all(|backup| backup.label.is_none()) {
             None
@@ -53,20 +60,88 @@ impl RequestContext<'_> {
         let backup =
             backup.map_or_else(|| "a backup".to_owned(), |label| format!("backup {label}"));
         let sites = if record.site.is_some() { " at both sites" } else { "" };
-        let view = group.report(id).and_then(|report| report.archive.as_ref());
-        let fails =
-            view.is_some_and(|view| view.failing.iter().any(|it| it.work == ArchiveWork::Push));
+        let fails = group.fails_to_archive(id);
+        let place = if in_place {
+            "over its data, which are lost even if that fails"
+        } else {
+            "beside its data"
+        };
         let failing =
             if fails { ". Archiving fails, so the archive will not have them either" } else { "" };
         let plan = format!(
-            "restores {backup} beside its data, and replays timeline {} up to {target}. That copy then replaces the data of all nodes{sites}: all later commits are given up, also those that are made meanwhile{failing}",
+            "restores {backup} {place}, and replays timeline {} up to {target}. That copy then replaces the data of all nodes{sites}: all later commits are given up, also those that are made meanwhile{failing}",
             history.timeline
         );
         let free = TimelineId(record.highest_timeline.0.saturating_add(2));
         let onto = record.site.as_ref().map_or(free, |site| site.own_timeline(free));
-        let task = ArchiveTask::Restore { target: target.clone(), from: history.timeline, onto };
+        let task = ArchiveTask::Restore {
+            target: target.clone(),
+            from: history.timeline,
+            onto,
+            complete_at: self.complete_at(target, history),
+            in_place,
+        };
+        if let Some(why) = group.ambiguity_of(&task) {
+            return Err(ApiError::new(ErrorReason::NoBackup, why));
+        }
         let reply = self.order(task, id, &plan)?;
         Ok(if is_dry_run { self.already(format!("{} {plan}", record.name_of(id))) } else { reply })
+    }
+
+    /// A standby, so that the primary keeps the data if the restore fails.
+    fn node_to_overwrite(&self) -> Result<NodeId, ApiError> {
+        let (group, record) = (&self.group, self.group.record);
+        let follows = |id: &NodeId| {
+            record.primary != Some(*id)
+                && group.can_restore(*id)
+                && group.report(*id).is_some_and(|it| it.streaming)
+        };
+        match group.ids().filter(follows).min_by_key(|id| record.is_sync_member(*id)) {
+            Some(id) => Ok(id),
+            None if record.nodes.len() == 1 => self.spare_node(None),
+            None => {
+                let message = "--in-place overwrites a standby that streams, and there is none: repair one, or empty a node's data directory and restore without that option";
+                Err(ApiError::new(ErrorReason::NotReporting, message))
+            }
+        }
+    }
+
+    /// No data are given up for a target that the archive is not known to have.
+    fn check_archived(
+        &self,
+        target: &RestoreTarget,
+        history: GroupHistory<'_>,
+    ) -> Result<(), ApiError> {
+        let (group, spans) = (&self.group, self.group.restorable());
+        let is_shown = |time| spans.iter().any(|span| span.contains(time));
+        let is_archived = match target {
+            RestoreTarget::Time(time) => is_shown(*time),
+            RestoreTarget::Name(name) => {
+                group.points_named(name, history).iter().any(|it| is_shown(it.at))
+            }
+            RestoreTarget::Lsn(lsn) => {
+                let mut catalog = group.record.archive.iter().flat_map(|archive| &archive.catalog);
+                group.archived_moment().is_some_and(|it| *lsn < it.lsn && is_shown(it.at))
+                    && catalog.any(|it| {
+                        history.restores_from(it) && it.end.is_none_or(|end| end.lsn <= *lsn)
+                    })
+            }
+            RestoreTarget::Latest => !spans.is_empty(),
+        };
+        if is_archived {
+            return Ok(());
+        }
+        let message = format!(
+            "--in-place needs a target within the span of `pgtandem backup list`, and {target} is not; new commits get there within archive_timeout"
+        );
+        Err(ApiError::new(ErrorReason::NoBackup, message))
+    }
+
+    fn complete_at(&self, target: &RestoreTarget, history: GroupHistory<'_>) -> Option<Lsn> {
+        let RestoreTarget::Time(time) = target else { return None };
+        let era =
+            self.group.era_at(*time).filter(|era| era.history.timeline == history.timeline)?;
+        era.archived.filter(|it| *time <= it.at).map(|it| it.lsn)
     }
 
     /// A time before an earlier restore means the data that the group had then.
@@ -77,9 +152,12 @@ impl RequestContext<'_> {
         given: Option<TimelineId>,
     ) -> Result<GroupHistory<'_>, ApiError> {
         let lineage = &self.group.record.lineage;
-        let mut restores = archive.restores.iter();
+        let mut restores = archive
+            .history_ends()
+            .into_iter()
+            .filter(|it| GroupHistory::left_by(lineage, it).is_some());
         let later =
-            restores.find(|it| matches!(target, RestoreTarget::Time(time) if *time < it.at));
+            restores.find(|it| matches!(target, RestoreTarget::Time(time) if *time <= it.at));
         let Some(timeline) = given.or(later.map(|restore| restore.left)) else {
             return GroupHistory::present(lineage).ok_or_else(no_primary_yet);
         };

@@ -3,10 +3,13 @@
 use super::context::{RequestContext, RequestReply};
 use crate::group::record::EventNote;
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
-use shared::backup::{ArchiveTask, BackupKind, BackupReport};
+use shared::backup::{AcceptedGap, ArchiveTask, BackupKind, BackupReport};
 use shared::event::EventKind;
 use shared::ids::{NodeId, NodeName};
 use std::mem::discriminant;
+
+/// If WAL has waited so long, the archive hangs or is too slow.
+const STALLED_MS: u64 = 10_000;
 
 /// The error for a group whose keepers have reported no archive.
 pub fn no_archive() -> ApiError {
@@ -27,6 +30,36 @@ impl RequestContext<'_> {
         let primary = self.serving_primary()?;
         self.abilities(primary)?;
         self.order(ArchiveTask::Claim, primary, "makes this group the owner of the archive")
+    }
+
+    pub(crate) fn accept_gap(&self) -> Result<RequestReply, ApiError> {
+        let (group, primary) = (&self.group, self.serving_primary()?);
+        self.discarder(primary)?;
+        let mut next = group.record.clone();
+        let archive = next.archive.as_mut().ok_or_else(no_archive)?;
+        if archive.open_gap().is_some() {
+            return Ok(self.already("WAL is already discarded until the archive works again"));
+        }
+        let waits_ms = group.report(primary).and_then(|it| it.archive.as_ref()?.oldest_ms);
+        if !group.fails_to_archive(primary) && waits_ms < Some(STALLED_MS) {
+            return Ok(self.already("archiving works, so no WAL is discarded"));
+        }
+        archive.gap = Some(AcceptedGap { at: group.now.wall, ended_at: None });
+        let last = group
+            .archived_moment()
+            .map(|it| format!(" after {} ({})", it.at.format("%F %TZ"), it.lsn));
+        let reason = format!(
+            "the archive gets a gap{}: WAL is discarded until it works again, and then the primary takes a backup",
+            last.unwrap_or_default()
+        );
+        Ok(self.done(next, EventNote::new(EventKind::Backup, "operator", reason).about(primary)))
+    }
+
+    pub(super) fn discarder(&self, id: NodeId) -> Result<NodeId, ApiError> {
+        if !self.abilities(id)?.can_discard {
+            return Err(self.lacks(id, "is of an earlier release: upgrade it first"));
+        }
+        Ok(id)
     }
 
     pub(crate) fn verify_backup(&self, node: Option<&NodeName>) -> Result<RequestReply, ApiError> {
@@ -101,20 +134,10 @@ impl RequestContext<'_> {
 
     /// The named node, or else the one whose load matters least.
     pub(super) fn spare_node(&self, name: Option<&NodeName>) -> Result<NodeId, ApiError> {
-        if let Some(name) = name {
-            return self.restorer(self.named(name)?.0);
-        }
-        let (group, record) = (&self.group, self.group.record);
-        let rank = |id: &NodeId| {
-            let runs = group.report(*id).is_some_and(|report| report.postgres.running);
-            (
-                self.restorer(*id).is_ok(),
-                runs,
-                record.archiver() != Some(*id),
-                !record.is_sync_member(*id),
-            )
-        };
-        self.restorer(group.ids().max_by_key(rank).ok_or_else(no_archive)?)
+        self.restorer(match name {
+            Some(name) => self.named(name)?.0,
+            None => self.group.spare_node().ok_or_else(no_archive)?,
+        })
     }
 
     pub(super) fn restorer(&self, id: NodeId) -> Result<NodeId, ApiError> {

@@ -13,7 +13,7 @@ use serde_json::json;
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
 use shared::event::EventKind;
 use shared::history::HistorySegment;
-use shared::ids::TimelineId;
+use shared::ids::{NodeId, TimelineId};
 
 /// The limit for the operator's reason, which is stored in an event.
 const LONGEST_REASON: usize = 500;
@@ -33,7 +33,19 @@ impl RequestContext<'_> {
         }
         let record = self.group.record;
         let present = record.present_timeline().map(|entry| entry.timeline);
-        if present == Some(timeline) && record.phase == GroupPhase::Serving {
+        let is_kept_on = |id: &NodeId| {
+            self.group.kept_data(*id).is_some()
+                && self.group.report(*id).is_some_and(|it| it.postgres.timeline == Some(timeline))
+        };
+        if present == Some(timeline)
+            && let Some(id) = self.group.ids().find(is_kept_on)
+        {
+            let message = format!(
+                "the group has a timeline {timeline} of its own, so it cannot accept that of {}; see \"If a node has newer data\" in docs/start/adopt.md",
+                record.name_of(id)
+            );
+            return Err(ApiError::about(ErrorReason::IsKnown, message, &[]));
+        } else if present == Some(timeline) && record.phase == GroupPhase::Serving {
             return Ok(self.already(format!("timeline {timeline} is the group's present one")));
         }
         if let Some(reply) = self.is_being_accepted(timeline, loss) {

@@ -230,6 +230,7 @@ impl RequestContext<'_> {
         };
         let mut next = begin(&permit.begin(kind, Some(id)), election);
         next.change_system(upgrade.old_system);
+        group.end_era(&mut next);
         next.set_kept_in_service(upgrade.kept, true);
         let standbys =
             || next.eligible_standbys_below(Some(id)).filter(|it| group.is_reporting(*it));

@@ -34,7 +34,13 @@ pub(super) fn restore_settings(next: &mut GroupRecord, state: &RecoveredState<'_
     });
     next.archive = state.newest.archive.as_ref().map(|archive| {
         let (owner, restores) = (archive.owner.clone(), archive.restores.clone());
-        Box::new(ArchiveRecord { owner, restores, ..ArchiveRecord::default() })
+        Box::new(ArchiveRecord {
+            owner,
+            restores,
+            gap: archive.gap,
+            version_changes: archive.version_changes.clone(),
+            ..ArchiveRecord::default()
+        })
     });
     next.next_node = next.next_node.max(backup.next_node);
     if !backup.paused {

@@ -193,6 +193,9 @@ impl RequestContext<'_> {
             let kept: Vec<_> =
                 after.schedules().filter(|new| before.schedules().any(|old| old == *new)).collect();
             archive.due.retain(|kind, _| kept.iter().any(|(same, _)| same == kind));
+            if before.verify != after.verify {
+                archive.verify_due = None;
+            }
         }
         if !force {
             self.keeps_writing(

@@ -1,11 +1,12 @@
 //! The archive's owner, the list of backups, their schedule, and the end of tasks.
 
 use super::{RuleChange, RuleContext};
+use crate::backups::GroupHistory;
 use crate::group::GroupSnapshot;
 use crate::group::record::{ArchiveRecord, TaskRecord};
 use shared::Span;
 use shared::api::OperationOutcome;
-use shared::backup::{ArchiveTask, BackupVerification, TaskProgress};
+use shared::backup::{AcceptedGap, ArchiveTask, BackupVerification, StoredBackup, TaskProgress};
 use shared::event::EventKind;
 
 /// The pause after a scheduled backup has failed. The next time of its schedule may be in a week.
@@ -44,7 +45,76 @@ pub(super) fn backups_listed(context: &RuleContext<'_>) -> Option<RuleChange> {
             format!("the newest backup in the archive is of {}", last.finished_at.format("%F %TZ"))
         },
     );
+    let is_new = |it: &&StoredBackup| !known.contains(it);
+    let loss = listed
+        .iter()
+        .rev()
+        .filter(is_new)
+        .find_map(|it| GroupHistory::present(&record.lineage)?.loss_of(it));
+    let notes =
+        [reason].into_iter().chain(loss).map(|it| context.note(EventKind::Backup, it)).collect();
+    Some(RuleChange { next, notes })
+}
+
+/// Records what else the primary has found in the archive, or has stored there.
+pub(super) fn archive_observed(context: &RuleContext<'_>) -> Option<RuleChange> {
+    let (group, record) = (&context.group, context.group.record);
+    let (archive, report) = (record.archive.as_ref()?, group.backup_report(record.primary?)?);
+    let mut next;
+    let reason = if let Some(timeline) =
+        report.highest_timeline.filter(|it| *it > record.highest_timeline)
+    {
+        next = record.clone();
+        next.highest_timeline = timeline;
+        format!(
+            "the archive has timeline {timeline} of another server, such as a test restore; promotions use higher numbers"
+        )
+    } else if let Some(gap) = archive.open_gap().filter(|gap| report.resumed == Some(gap.at)) {
+        next = record.clone();
+        next.archive.as_mut()?.gap = Some(AcceptedGap { ended_at: Some(group.now.wall), ..gap });
+        "the archive works again; times after its gap can be restored from the next backup"
+            .to_owned()
+    } else if !report.points.is_empty() && group.restore_points() != archive.points {
+        next = record.clone();
+        next.archive.as_mut()?.points = group.restore_points();
+        let newest = report.points.last()?;
+        format!("the restore point {:?} at {} is archived", newest.name, newest.position.lsn)
+    } else {
+        return None;
+    };
     Some(RuleChange { next, notes: vec![context.note(EventKind::Backup, reason)] })
+}
+
+/// Waits for a running backup, and for a standby unless the group has only one node.
+pub(super) fn verification_due(context: &RuleContext<'_>) -> Option<RuleChange> {
+    let (group, record, now) = (&context.group, context.group.record, context.group.now.wall);
+    let (archive, schedule) = (record.archive.as_ref()?, record.settings.backups.verify.as_ref()?);
+    let at = schedule.next_after(now)?;
+    // A later time comes from a clock that was ahead.
+    let node = match archive.verify_due.filter(|due| *due <= at) {
+        Some(due) if now < due || !archive.tasks.is_empty() || archive.catalog.is_empty() => {
+            return None;
+        }
+        Some(_) => {
+            let is_spare = |id| record.primary != Some(id) || record.nodes.len() == 1;
+            Some(group.spare_node().filter(|id| group.can_restore(*id) && is_spare(*id))?)
+        }
+        None => None,
+    };
+    let mut next = record.clone();
+    next.archive.as_mut()?.verify_due = Some(at);
+    let note = if let Some(node) = node {
+        next.begin_task(ArchiveTask::Verify, node, group.now).is_scheduled = true;
+        let reason =
+            format!("{} restores the newest backup for the scheduled test", record.name_of(node));
+        context.note(EventKind::Backup, reason).about(node)
+    } else {
+        context.note(
+            EventKind::Backup,
+            format!("the next backup verify is due at {}", at.format("%F %TZ")),
+        )
+    };
+    Some(RuleChange { next, notes: vec![note] })
 }
 
 /// Times that have passed without a primary, or during another backup, cause one backup afterwards.
@@ -129,6 +199,9 @@ fn end_of(group: &GroupSnapshot<'_>, task: &TaskRecord) -> Option<Result<String,
     if restores && task.is_ready {
         // It ends with its operation.
         return None;
+    }
+    if let Some(why) = group.ambiguity_of(&task.task) {
+        return Some(Err(why));
     }
     match group.progress_of(task) {
         Some(TaskProgress::Failed { text }) => return Some(Err(text.clone())),

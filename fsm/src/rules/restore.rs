@@ -13,7 +13,7 @@ use crate::operations::permit::OperationPermit;
 use crate::operations::restore::restore_of;
 use serde_json::json;
 use shared::api::OperationOutcome;
-use shared::backup::{PastRestore, TaskProgress};
+use shared::backup::{ArchivedMoment, PastRestore, TaskProgress};
 use shared::event::EventKind;
 use shared::ids::TimelineId;
 use shared::size::format_bytes;
@@ -27,6 +27,9 @@ pub(super) fn prepared(context: &RuleContext<'_>) -> Option<RuleChange> {
     let TaskProgress::Done { text, history: Some(history) } = group.progress_of(task)? else {
         return None;
     };
+    if group.ambiguity_of(&task.task).is_some() {
+        return None;
+    }
     let permit = group.permit(WantedWork::Restore).ok()?;
     if history.timeline != onto || record.lineage.strays(history).is_none() {
         let reason = "the restored data are not of this group's history; nothing was changed";
@@ -77,11 +80,27 @@ fn with_election(
     let archive = next.archive.as_mut()?;
     archive.tasks.iter_mut().find(|it| it.id == task.id)?.is_ready = true;
     let left = record.present_timeline()?.timeline;
-    archive.restores.push(PastRestore { at: group.now.wall, left, onto });
+    archive.restores.push(PastRestore {
+        at: group.now.wall,
+        left,
+        onto,
+        archived: archived_before(group, task),
+    });
     if archive.restores.len() > RESTORES_KEPT {
         archive.restores.remove(0);
     }
     Some(next)
+}
+
+/// A primary that installs the copy archives the rest of its WAL first.
+fn archived_before(group: &GroupSnapshot<'_>, task: &TaskRecord) -> Option<ArchivedMoment> {
+    let archives = group.record.primary == Some(task.node)
+        && group.is_writable()
+        && !group.fails_to_archive(task.node);
+    match group.end_of_log(task.node) {
+        Some(end) if archives => Some(ArchivedMoment { lsn: end.lsn, at: group.now.wall }),
+        Some(_) | None => group.archived_moment(),
+    }
 }
 
 /// The operator of the other site has set it back, so the nodes here give up their later WAL too.

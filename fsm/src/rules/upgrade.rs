@@ -215,6 +215,7 @@ pub(super) fn decided(context: &RuleContext<'_>) -> Option<RuleChange> {
         .0
         .push(LineageEntry { start, ..LineageEntry::reserved(next.epoch, upgrade.timeline) });
     next.take_new_version();
+    group.end_era(&mut next);
     let is_ready = |id: &NodeId| upgrade.kept != Some(*id) && group.is_ready_for(upgrade, *id);
     let ready = record.names_of(&group.ids().filter(is_ready).collect());
     let reason = format!(

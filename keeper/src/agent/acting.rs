@@ -9,6 +9,7 @@ use crate::node::steps;
 use crate::server::facts::NodeObservation;
 use fsm::Millis;
 use fsm::node::delay::{SHORT_WAIT_MS, StepDelay, StepSituation};
+use fsm::node::view::PersistedState;
 use fsm::node::{AwaitedEvent, NextAction, NodePlan, PlanStep, StepKind};
 use shared::report::StepView;
 use std::time::Duration;
@@ -145,7 +146,9 @@ impl KeeperAgent {
         }
         // Another restore can then return to the commits that this one gives up.
         // Likewise for the last commits before an upgrade.
-        if matches!(step, PlanStep::InstallRestored | PlanStep::Convert { .. })
+        let is_primary = self.node.persisted().is_some_and(PersistedState::is_primary);
+        if (matches!(step, PlanStep::InstallRestored | PlanStep::Convert { .. })
+            || is_primary && *step == PlanStep::GiveUpData)
             && self.node.server().running().is_none()
             && !self.node.local().state().rebuilding
         {

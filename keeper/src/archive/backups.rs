@@ -1,24 +1,23 @@
-//! Takes and lists backups. One follows each promotion, in the background; the plan of the node does not wait for it.
+//! Takes backups. One follows each promotion, and each loss in a repository, in the background; the plan of the node
+//! does not wait for it. These expire nothing.
 //!
 //! The confirmed primary takes it after the first checkpoint since the promotion. Before that, the control file names
 //! the old timeline, and pgBackRest fails (docs/reference/archive.md). A failed backup is retried after increasing
 //! delays. It is cancelled if the node is no longer allowed to take it.
 
 use super::condition::FailingWork;
-use super::direct;
 use super::gate::{ArchiveGate, GateFacts, passfile};
-use super::probe::{self, list};
-use crate::disk::disk_in_task;
+use super::survey::survey;
+use super::{probe, stanza};
+use crate::engine::catalog::{StanzaInfo, configured_retention};
 use crate::engine::error::ArchiveError;
-use crate::engine::{ArchiveCall, ArchivedServer, catalog, server};
-use crate::roles::KEEPER;
+use crate::engine::{BackupExpiry, server};
+use fsm::backups::GroupHistory;
+use fsm::backups::retention::to_keep;
 use fsm::node::archive::{is_confirmed_primary, is_undeclared};
-use postgres::conninfo::write_passfile;
-use postgres::transfer::RunningTransfer;
 use shared::backoff::RetryDelays;
-use shared::backup::{BackupKind, StoredBackup};
+use shared::backup::{BackupDefect, BackupKind, StoredBackup};
 use shared::ids::Epoch;
-use shared::site::DeclaredTerm;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -27,32 +26,48 @@ const RETRY: RetryDelays = RetryDelays::from_millis(2000, 600_000);
 
 /// Runs until the keeper ends.
 pub async fn take(gate: Arc<ArchiveGate>) {
-    let mut facts = gate.facts.clone();
+    let (mut facts, mut condition) = (gate.facts.clone(), gate.condition.subscribe());
+    // A repository that a backup has not helped gets no further one unasked.
+    let mut hopeless = Vec::new();
     loop {
-        let due = {
-            let facts = facts.borrow_and_update();
-            facts.as_ref().and_then(|facts| due(&gate, facts))
-        };
-        if let Some(epoch) = due {
-            tokio::select! {
-                () = retry(&gate, epoch) => {}
-                () = over(&gate, epoch) => {
-                    tracing::warn!("cancelled the backup of epoch {epoch}: this node is no longer the primary");
-                    gate.condition.send_modify(|condition| condition.backup = None);
+        let epoch = facts.borrow_and_update().as_ref().and_then(|facts| ready_epoch(&gate, facts));
+        if let Some(epoch) = epoch {
+            let (sound, lacking) = by_soundness(&gate);
+            hopeless.retain(|it| lacking.contains(it));
+            let is_first = condition.borrow_and_update().known.backed_up < epoch;
+            if is_first || lacking != hopeless {
+                tokio::select! {
+                    () = retry(&gate, epoch, if is_first { Vec::new() } else { sound }) => { hopeless = by_soundness(&gate).1; hopeless.retain(|it| lacking.contains(it)); }
+                    () = over(&gate, epoch) => {
+                        tracing::warn!("cancelled the backup of epoch {epoch}: this node is no longer the primary");
+                        gate.condition.send_modify(|condition| condition.backup = None);
+                    }
                 }
             }
         }
-        if facts.changed().await.is_err() {
-            return;
+        tokio::select! {
+            changed = facts.changed() => if changed.is_err() { return },
+            _ = condition.changed() => {}
         }
     }
 }
 
-/// The epoch for which a backup is due.
-fn due(gate: &ArchiveGate, facts: &GateFacts) -> Option<Epoch> {
-    let epoch = facts.persisted.assignment.epoch;
-    let can = can_be_backed_up(gate, facts) && facts.in_force.is_some();
-    (can && gate.condition.borrow().known.backed_up < epoch).then_some(epoch)
+fn ready_epoch(gate: &ArchiveGate, facts: &GateFacts) -> Option<Epoch> {
+    let can =
+        can_be_backed_up(gate, facts) && facts.in_force.is_some() && gate.open_gap().is_none();
+    can.then_some(facts.persisted.assignment.epoch)
+}
+
+/// The repositories from which the present data can be restored, and the others.
+fn by_soundness(gate: &ArchiveGate) -> (Vec<u32>, Vec<u32>) {
+    let lineage = gate.facts.borrow().as_ref().map(|it| it.persisted.assignment.lineage.clone());
+    let (history, condition) =
+        (lineage.as_ref().and_then(GroupHistory::present), gate.condition.borrow());
+    condition.repositories.iter().partition(|number| {
+        let mut own =
+            condition.catalog.iter().flatten().filter(|it| it.repository == Some(**number));
+        history.is_none_or(|history| own.any(|it| history.restores_from(it)))
+    })
 }
 
 fn can_be_backed_up(gate: &ArchiveGate, facts: &GateFacts) -> bool {
@@ -70,17 +85,24 @@ pub(super) async fn over(gate: &ArchiveGate, epoch: Epoch) {
     drop(facts.wait_for(|facts| !goes_on(facts)).await);
 }
 
-async fn retry(gate: &ArchiveGate, epoch: Epoch) {
+/// `done`: the repositories that need no backup.
+async fn retry(gate: &ArchiveGate, epoch: Epoch, mut done: Vec<u32>) {
+    let is_first = gate.condition.borrow().known.backed_up < epoch;
+    let which = if is_first {
+        format!("after the promotion to epoch {epoch}")
+    } else {
+        "for a repository without a usable one".to_owned()
+    };
     let mut failures = 0;
     loop {
         let began = Instant::now();
-        match back_up(gate, BackupKind::Incremental).await {
+        match back_up(gate, None, &mut done).await {
             Ok(taken) => {
                 let ms = began.elapsed().as_millis();
                 if taken {
                     tracing::info!(
                         duration_ms = ms,
-                        "the backup after the promotion to epoch {epoch} is complete after {ms} ms"
+                        "the backup {which} is complete after {ms} ms"
                     );
                 }
                 gate.condition.send_modify(|condition| {
@@ -94,9 +116,7 @@ async fn retry(gate: &ArchiveGate, epoch: Epoch) {
                 return;
             }
             Err(why) => {
-                let text = format!(
-                    "the backup after the promotion to epoch {epoch} failed, retrying: {why}"
-                );
+                let text = format!("the backup {which} failed, retrying: {why}");
                 let before = gate.condition.borrow().backup.clone();
                 if before.as_ref().is_none_or(|before| before.error != text) {
                     tracing::warn!("{text}");
@@ -105,103 +125,110 @@ async fn retry(gate: &ArchiveGate, epoch: Epoch) {
                 gate.condition.send_modify(|condition| condition.backup = Some(failure));
             }
         }
-        tokio::time::sleep(RETRY.next(&mut failures)).await;
+        let mut condition = gate.condition.subscribe();
+        let recovers = async {
+            drop(condition.wait_for(|it| it.probe.is_some() || it.push.is_some()).await);
+            drop(condition.wait_for(|it| it.probe.is_none() && it.push.is_none()).await);
+        };
+        drop(tokio::time::timeout(RETRY.next(&mut failures), recovers).await);
     }
 }
 
-/// Takes a backup. Returns whether there is a program for it.
-pub(super) async fn back_up(gate: &ArchiveGate, kind: BackupKind) -> Result<bool, ArchiveError> {
+/// Takes a backup into each repository that is not in `done`, and adds it there. `requested` is `None` for one that
+/// neither an operator nor the schedule has asked for. Returns whether there is a program for it.
+pub(super) async fn back_up(
+    gate: &ArchiveGate,
+    requested: Option<BackupKind>,
+    done: &mut Vec<u32>,
+) -> Result<bool, ArchiveError> {
     let is_ready =
         |facts: &Option<GateFacts>| facts.as_ref().is_some_and(|it| can_be_backed_up(gate, it));
     drop(gate.facts.clone().wait_for(is_ready).await);
     let _backing_up = gate.backing_up.lock().await;
-    let password = gate.passwords.borrow().first().map(|set| set.keeper.clone());
-    let path = passfile(&gate.state_dir);
-    if let Some(password) = password {
-        let (path, owner) = (path.clone(), gate.owner.clone());
-        let write = move || write_passfile(&path, (KEEPER, &password), &[], &owner);
-        disk_in_task(write).await?;
+    stanza::check_known(gate).await?;
+    stanza::prepare(gate).await?;
+    if !gate.archive.takes_backups() {
+        return Ok(false);
+    } else if gate.open_gap().is_some() {
+        return Err(ArchiveError::OpenGap);
     }
-    let instance = gate.instance();
-    let server = server(&instance, &path);
-    let prepared = gate.archive.prepare_backup(&server);
-    if let Some(prepare) = &prepared {
-        follow_upgrade(gate, &server).await?;
-        run(gate, prepare, "stanza-create").await?;
-    }
-    let retention = gate.orders.borrow().as_ref().and_then(|orders| orders.assigned.retention);
-    let Some(backup) = gate.archive.backup(&server, kind, retention) else { return Ok(false) };
     // The declaration needs the stanza, so that comes first.
     let is_declared =
         |facts: &Option<GateFacts>| facts.as_ref().is_some_and(|it| !is_undeclared(&it.persisted));
     drop(gate.facts.clone().wait_for(is_declared).await);
     // A backup also expires earlier ones.
     probe::check_owner(gate).await?;
-    let started_at = chrono::Utc::now();
-    run(gate, &backup, "the backup").await?;
     if !gate.archive.is_pgbackrest() {
+        let started_at = chrono::Utc::now();
+        let expiry = requested.and(retention(gate)).map_or(BackupExpiry::None, BackupExpiry::Keeps);
+        run(gate, requested.unwrap_or(BackupKind::Incremental), 1, expiry).await?;
         let taken =
             StoredBackup { started_at, finished_at: chrono::Utc::now(), ..StoredBackup::default() };
         gate.condition.send_modify(|condition| condition.catalog = Some(vec![taken]));
-    } else if let Err(why) = list(gate).await {
+        return Ok(true);
+    }
+    let (info, mut result) = (StanzaInfo::read(&gate.archive, &gate.owner).await?, Ok(true));
+    let due: Vec<_> = info.repositories().into_iter().filter(|it| !done.contains(it)).collect();
+    for repository in due {
+        match into_repository(gate, &info, repository, requested).await {
+            Ok(()) => done.push(repository),
+            Err(error) => result = result.and(Err(error)),
+        }
+    }
+    if let Err(why) = survey(gate).await {
         tracing::warn!("{why}");
     }
-    Ok(true)
+    result
 }
 
-/// After an upgrade or its rollback, the stanza still names the group's former cluster. Any other one is not replaced.
-async fn follow_upgrade(
+async fn into_repository(
     gate: &ArchiveGate,
-    server: &ArchivedServer<'_>,
+    info: &StanzaInfo,
+    repository: u32,
+    requested: Option<BackupKind>,
 ) -> Result<(), ArchiveError> {
-    let Some(assignment) = gate.persisted().map(|known| known.assignment) else { return Ok(()) };
-    let versions = &assignment.versions;
-    if versions.former_systems.is_empty() {
+    let known = gate.condition.borrow().catalog.clone().unwrap_or_default();
+    let newest = known.iter().rfind(|it| it.repository == Some(repository));
+    // Any other kind would depend on the lost files.
+    let is_damaged = newest.is_some_and(|it| it.defect == Some(BackupDefect::LostFiles));
+    let kind =
+        if is_damaged { BackupKind::Full } else { requested.unwrap_or(BackupKind::Incremental) };
+    if requested.is_none() {
+        return run(gate, kind, repository, BackupExpiry::None).await;
+    }
+    let full = info.full_backups(repository, &known, kind == BackupKind::Full);
+    let all = u32::try_from(full.len()).unwrap_or_default();
+    let expiry = match retention(gate) {
+        Some(wanted) if repository == 1 => BackupExpiry::Keeps(to_keep(&full, wanted)),
+        _ if to_keep(&full, all) == all => BackupExpiry::Configured,
+        _ => configured_retention(&gate.archive, &gate.owner, repository)
+            .await?
+            .map_or(BackupExpiry::Configured, |wanted| {
+                BackupExpiry::Raised(to_keep(&full, wanted))
+            }),
+    };
+    run(gate, kind, repository, expiry).await
+}
+
+fn retention(gate: &ArchiveGate) -> Option<u32> {
+    gate.orders.borrow().as_ref()?.assigned.retention
+}
+
+async fn run(
+    gate: &ArchiveGate,
+    kind: BackupKind,
+    repository: u32,
+    expiry: BackupExpiry,
+) -> Result<(), ArchiveError> {
+    let (instance, passfile) = (gate.instance(), passfile(&gate.state_dir));
+    let Some(call) = gate.archive.backup(&server(&instance, &passfile), kind, repository, expiry)
+    else {
         return Ok(());
-    }
-    // A new archive has no stanza yet.
-    let system = catalog::system(&gate.archive, &gate.owner).await.ok().flatten();
-    let is_former = system.is_some_and(|system| versions.former_systems.contains(&system));
-    if is_former {
-        run(gate, &gate.archive.upgrade_stanza(server), "stanza-upgrade").await?;
-    }
-    // pgBackRest hides the files of the former cluster, and with them the declaration of this turn.
-    let turn =
-        assignment.site.as_ref().and_then(|site| Some((site.number, site.terms.of(site.number)?)));
-    if let Some((number, turn)) = turn
-        && (is_former || versions.upgrade.is_some() && turn.lease_ms.is_none())
-    {
-        direct::store(gate, &DeclaredTerm::file(turn.term, number), serde_json::to_vec(turn)?)
-            .await?;
-    }
-    Ok(())
-}
-
-/// Runs a command without a time limit; dropping the future ends it. Errors omit the command, which may contain a
-/// password.
-async fn run(gate: &ArchiveGate, call: &ArchiveCall, what: &str) -> Result<(), ArchiveError> {
-    let mut command = call.command(&gate.owner);
-    command.current_dir(gate.data_dir.path());
-    let begun = RunningTransfer::start(command, what, |_| None);
-    match begun.map_err(|error| ArchiveError::NoProgram(error, call.program.clone()))?.wait().await
-    {
-        Ok(_) => Ok(()),
-        Err(error) if needs_repository_host(&error.to_string()) => {
-            Err(ArchiveError::RepositoryHost(error))
-        }
-        Err(error) => Err(ArchiveError::Backup(error)),
-    }
-}
-
-fn needs_repository_host(output: &str) -> bool {
-    output.contains("must be run on the repository host")
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_error_of_a_repository_host_names_the_version_that_helps() {
-        let error = "ERROR: [072]: backup command must be run on the repository host";
-        assert!(super::needs_repository_host(error));
-    }
+    };
+    let what = if repository == 1 {
+        "the backup".to_owned()
+    } else {
+        format!("the backup into repo{repository}")
+    };
+    stanza::run(gate, &call, &what).await
 }

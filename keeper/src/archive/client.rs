@@ -3,7 +3,7 @@
 use super::condition::{self, ArchiveCondition, ArchiveMemory, MemoryFile};
 use super::gate::{self, ArchiveGate, GateError, GateFacts};
 use super::sites::{self, SiteKnowledge};
-use super::{backups, final_wal, history_files, probe, tasks};
+use super::{accepted_gap, backlog, backups, final_wal, history_files, probe, survey, tasks};
 use crate::engine::ArchiveConfig;
 use crate::fencing::guard::LeaseGuard;
 use crate::link::state::LinkState;
@@ -13,6 +13,7 @@ use crate::roles;
 use crate::server::LocalServer;
 use crate::server::facts::NodeObservation;
 use fsm::Millis;
+use fsm::node::archive::restores_in_place;
 use shared::backup::{BackupReport, digest};
 use shared::lsn::Lsn;
 use shared::report::{ArchiveView, NodeReadiness, ReadyCondition};
@@ -99,6 +100,9 @@ impl OpenGate {
         tokio::spawn(sites::run_loop(Arc::clone(&gate), known));
         tokio::spawn(backups::take(Arc::clone(&gate)));
         tokio::spawn(probe::run_loop(Arc::clone(&gate)));
+        tokio::spawn(survey::run_loop(Arc::clone(&gate)));
+        tokio::spawn(backlog::run_loop(Arc::clone(&gate)));
+        tokio::spawn(accepted_gap::run_loop(Arc::clone(&gate)));
         tasks::spawn(&gate);
         ArchiveClient { gate, facts, condition: seen, sites, asked: None }
     }
@@ -112,6 +116,11 @@ impl ArchiveClient {
     /// The state for the report.
     pub fn view(&self) -> ArchiveView {
         let listed = self.gate.orders.borrow().as_ref().and_then(|orders| orders.assigned.listed);
+        let newest_point =
+            self.gate.orders.borrow().as_ref().and_then(|it| it.assigned.newest_point);
+        let age = |at| {
+            u64::try_from(chrono::Utc::now().signed_duration_since(at).num_milliseconds()).ok()
+        };
         let condition = self.condition.borrow();
         let catalog = condition.catalog.as_ref();
         let backups = BackupReport {
@@ -122,6 +131,19 @@ impl ArchiveClient {
                 .cloned(),
             tasks: condition.tasks.clone().into_iter().collect(),
             archived_at: condition.known.archived_at,
+            can_discard: true,
+            is_unreadable: condition.is_unreadable,
+            repositories: condition.repositories.clone(),
+            listed_at: condition.listed_at,
+            highest_timeline: condition.highest_timeline,
+            points: condition
+                .points
+                .iter()
+                .filter(|it| listed.is_some() && Some(it.at) > newest_point)
+                .cloned()
+                .collect(),
+            unarchived_ms: condition.unarchived_since.and_then(age),
+            resumed: condition.known.resumed,
         };
         ArchiveView { backups: Some(Box::new(backups)), ..condition.view() }
     }
@@ -130,7 +152,7 @@ impl ArchiveClient {
     pub fn add_to(&self, readiness: &mut NodeReadiness) {
         if self.gate.orders.borrow().is_some() {
             let condition = self.condition.borrow();
-            readiness.checked = readiness.checked.min(condition.checked);
+            readiness.checked = readiness.checked.min(condition.checked).min(condition.surveyed);
             readiness
                 .failed
                 .extend(condition.probe.as_ref().map(|why| ReadyCondition::Archive.fails(why)));
@@ -163,8 +185,53 @@ impl ArchiveClient {
         drop(self.sites.changed().await);
     }
 
+    /// What the gate needs of an observation.
+    pub fn gate_facts(
+        &self,
+        local: &LocalMember,
+        server: &LocalServer,
+        observed: &NodeObservation,
+        is_copying: bool,
+    ) -> Option<GateFacts> {
+        let persisted = local.persisted()?.clone();
+        // The control file is not read during a rewind, which fetches WAL.
+        let known = self.facts.borrow().as_ref().map(|facts| facts.segment_size);
+        let segment_size = server.control().map(|control| control.wal_segment_size).or(known)?;
+        let streaming = observed.walsenders.iter().filter(|sender| sender.state == "streaming");
+        let flushed = streaming
+            .filter_map(|it| Some((roles::member_of(&it.application_name)?, it.flush_lsn?)));
+        let server = observed.view.server.as_ref().filter(|server| !server.in_recovery);
+        let is_replayed = persisted.log.is_restored() || observed.view.file.restore;
+        Some(GateFacts {
+            has_made_room: local.state().rebuilding
+                && !is_copying
+                && restores_in_place(&persisted.assignment),
+            persisted,
+            in_force: None,
+            flushed: flushed.collect::<Vec<(_, Lsn)>>(),
+            history: server.map(|server| server.history.clone()),
+            checkpointed: observed.is_checkpointed,
+            segment_size,
+            rebuilding: local.state().rebuilding || is_copying,
+            is_replay_stalled: observed.view.stall.ms >= STALLED_MS,
+            restores: observed.view.file.restore || is_copying,
+            position: observed
+                .postgres
+                .timeline
+                .zip(observed.postgres.lsn)
+                .map(|(timeline, lsn)| LogEnd { timeline, lsn }),
+            ends_at: ends_at(observed),
+            replayed: if local.follows_archive() && is_replayed {
+                observed.view.history().cloned()
+            } else {
+                None
+            },
+        })
+    }
+
     /// Passes the last observation to the gate.
-    pub fn show(&self, facts: GateFacts) {
+    pub fn show(&self, mut facts: GateFacts, in_force: Option<SyncSpec>) {
+        facts.in_force = facts.history.as_ref().and(in_force);
         self.facts.send_if_modified(|before| {
             let facts = Some(facts);
             let changed = *before != facts;
@@ -181,45 +248,6 @@ impl ArchiveClient {
         }
         due
     }
-}
-
-/// What the gate needs of an observation.
-pub fn gate_facts(
-    local: &LocalMember,
-    server: &LocalServer,
-    observed: &NodeObservation,
-    in_force: Option<SyncSpec>,
-    is_copying: bool,
-) -> Option<GateFacts> {
-    let persisted = local.persisted()?.clone();
-    let segment_size = server.control()?.wal_segment_size;
-    let streaming = observed.walsenders.iter().filter(|sender| sender.state == "streaming");
-    let flushed =
-        streaming.filter_map(|it| Some((roles::member_of(&it.application_name)?, it.flush_lsn?)));
-    let server = observed.view.server.as_ref().filter(|server| !server.in_recovery);
-    let is_replayed = persisted.log.is_restored() || observed.view.file.restore;
-    Some(GateFacts {
-        persisted,
-        in_force: if server.is_some() { in_force } else { None },
-        flushed: flushed.collect::<Vec<(_, Lsn)>>(),
-        history: server.map(|server| server.history.clone()),
-        checkpointed: observed.is_checkpointed,
-        segment_size,
-        rebuilding: local.state().rebuilding || is_copying,
-        is_replay_stalled: observed.view.stall.ms >= STALLED_MS,
-        restores: observed.view.file.restore || is_copying,
-        position: observed
-            .postgres
-            .timeline
-            .zip(observed.postgres.lsn)
-            .map(|(timeline, lsn)| LogEnd { timeline, lsn }),
-        ends_at: ends_at(observed),
-        replayed: if local.follows_archive() && is_replayed {
-            observed.view.history().cloned()
-        } else {
-            None
-        },
-    })
 }
 
 fn ends_at(observed: &NodeObservation) -> Option<LogEnd> {

@@ -11,12 +11,14 @@ use fsm::node::sites::DeclaredTimeline;
 use postgres::owner::SystemUser;
 use serde::{Deserialize, Serialize};
 use shared::Timestamp;
-use shared::backup::{StoredBackup, TaskProgress};
-use shared::ids::Epoch;
+use shared::backup::{RestorePoint, StoredBackup, TaskProgress};
+use shared::ids::{Epoch, TimelineId};
 use shared::report::{ArchiveFailure, ArchiveView, ArchiveWork, ArchivedLog, ArchivedUpTo};
 use shared::site::SiteTerms;
+use shared::span::format_ms;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 
 /// The stored state of the archive, in the state directory.
@@ -40,6 +42,12 @@ pub struct ArchiveMemory {
     /// When the newest segment that this node has stored was last written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archived_at: Option<Timestamp>,
+    /// The stanza of the last successful probe.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stanza: Option<String>,
+    /// The last accepted gap after which this node has archived again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resumed: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,6 +86,28 @@ pub struct ArchiveCondition {
     pub checked: Option<u64>,
     /// The backups, if this node lists them.
     pub catalog: Option<Vec<StoredBackup>>,
+    /// The repositories of pgBackRest, likewise.
+    pub repositories: Vec<u32>,
+    /// When the last complete listing of their files began.
+    pub listed_at: Option<Timestamp>,
+    /// Set if their files cannot be listed.
+    pub survey: Option<FailingWork>,
+    /// The newest `pgtandem check` that need not wait for a listing.
+    pub surveyed: Option<u64>,
+    /// The last probe could not read the archive.
+    pub is_unreadable: bool,
+    /// The highest timeline in the archive, if that is of another server.
+    pub highest_timeline: Option<TimelineId>,
+    /// The segments that were stored before PostgreSQL has requested that.
+    pub stored_ahead: Vec<String>,
+    /// The newest restore points in the segments that this process has stored.
+    pub points: Vec<RestorePoint>,
+    /// The time of the oldest commit of a primary that is not archived.
+    pub unarchived_since: Option<Timestamp>,
+    /// When the waiting files will have filled their disk, from now.
+    pub full_in: Option<Duration>,
+    /// The last segment that was discarded for an accepted gap.
+    pub discarded: Option<String>,
     /// The assigned tasks, by id.
     pub tasks: BTreeMap<u64, TaskProgress>,
 }
@@ -105,7 +135,7 @@ impl ArchiveCondition {
             (ArchiveWork::Get, self.get.as_ref()),
             // They usually have one cause.
             (ArchiveWork::Get, self.sites.values().next()),
-            (ArchiveWork::Backup, self.backup.as_ref()),
+            (ArchiveWork::Backup, self.backup.as_ref().or(self.survey.as_ref())),
         ]
     }
 
@@ -137,12 +167,19 @@ impl ArchiveCondition {
                 view.oldest_ms.unwrap_or_default() / 1000
             )
         });
+        let is_stuck = late.is_some() || self.push.is_some() || self.unowned.is_some();
+        let full = if is_stuck { self.full_in } else { None }.map(|time| format!("at the present rate, WAL that waits for the archive fills the disk in about {}: repair the archive, or run `pgtandem accept gap`", format_ms(time.as_secs().saturating_mul(1000))));
         let failures = self.failures().into_iter().filter_map(|(_, failure)| failure);
         // The result of the probe is reported as a failed condition.
         let is_new =
             |error: &String| self.probe.as_ref().is_none_or(|known| !error.contains(known));
         let failures = failures.map(|failure| failure.error.clone()).filter(is_new);
-        failures.chain(self.gap.clone()).chain(self.expired.clone()).chain(late).collect()
+        failures
+            .chain(self.gap.clone())
+            .chain(self.expired.clone())
+            .chain(late)
+            .chain(full)
+            .collect()
     }
 }
 
@@ -183,6 +220,7 @@ pub(super) fn newest(one: ArchivedLog, other: ArchivedLog) -> ArchivedLog {
     ArchivedLog {
         segment: both.into_iter().flatten().max_by_key(place),
         history: one.history.max(other.history),
+        all_histories: one.all_histories.max(other.all_histories),
     }
 }
 

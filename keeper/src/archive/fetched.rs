@@ -7,6 +7,8 @@ use fsm::Millis;
 pub struct FetchedSegments {
     /// The number of restored segments.
     pub delivered: u64,
+    /// The same since the last one that was missing.
+    pub in_a_row: u64,
     /// A segment is being fetched.
     pub busy: bool,
     /// Since when no segment was found.
@@ -26,13 +28,17 @@ pub struct FetchedSegments {
 impl FetchedSegments {
     /// A segment was restored.
     pub(crate) fn has_come(&mut self) {
-        *self =
-            Self { delivered: self.delivered + 1, dead_ends: self.dead_ends, ..Self::default() };
+        *self = Self {
+            delivered: self.delivered + 1,
+            in_a_row: self.in_a_row + 1,
+            dead_ends: self.dead_ends,
+            ..Self::default()
+        };
     }
 
     /// No segment was restored: the archive does not have it, or it failed.
     pub(crate) fn has_not(&mut self, fails: bool, now: Millis) {
-        self.busy = false;
+        (self.busy, self.in_a_row) = (false, 0);
         if self.fails != fails {
             self.no_since = None;
         }

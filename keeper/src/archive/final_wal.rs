@@ -46,6 +46,7 @@ pub(super) async fn store_after_stop(gate: &ArchiveGate) -> Result<(), ArchiveEr
     crate::disk::disk_in_task(mark).await?;
     let lsn = Lsn(end.lsn.0 - end.lsn.0.checked_rem(facts.segment_size).unwrap_or_default());
     gate.record_archived(LogEnd { lsn, ..end }).await;
+    gate.remember(|known| known.archived_at = Some(chrono::Utc::now())).await;
     Ok(())
 }
 

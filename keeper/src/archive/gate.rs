@@ -4,21 +4,22 @@
 //! What must hold: only `fsm::node::archive` permits a call, and only while a client of the gate waits for it. A file
 //! counts as stored only if the engine or another keeper has reported it.
 
-use super::condition::{ArchiveCondition, ArchiveMemory, FailingWork, MemoryFile, newest};
+use super::condition::{ArchiveCondition, ArchiveMemory, MemoryFile, newest};
+use super::contents;
 use super::protocol::{
     ArchiveQuestion, ArchiveReply, ArchiveVerb, HOLD, LINE_LIMIT, StoreComparison, socket,
 };
 use super::queue;
-use crate::clock;
-use crate::engine::call::ArchiveOutcome;
-use crate::engine::{ArchiveConfig, server};
+use crate::engine::call::{ArchiveOutcome, end_engines_of};
+use crate::engine::{ArchiveCall, ArchiveConfig, server};
 use crate::fencing::guard::LeaseGuard;
+use crate::limits::SQL_LIMIT;
 use crate::link::state::LinkState;
 use crate::options::restore::BackupSource;
-use crate::roles::KnownPasswords;
+use crate::roles::{self, KnownPasswords};
 use crate::state::file::StateError;
 use fsm::node::archive::{
-    ArchiveContext, ArchiveGet, ArchivePush, WalFile, is_after, may_get, may_push, on_conflict,
+    ArchiveContext, ArchiveGet, ArchivePush, SegmentRange, WalFile, may_get, may_push, on_conflict,
 };
 use fsm::node::sites::limit_by_terms;
 use fsm::node::view::PersistedState;
@@ -28,12 +29,14 @@ use postgres::instance::ServerInstance;
 use postgres::owner::SystemUser;
 use postgres::pidfile::PidStatus;
 use postgres::postmaster::Postmaster;
+use postgres::segment;
+use postgres::session::{PostgresSession, SessionError};
 use shared::backup::ArchiveAssignment;
 use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
 use shared::ids::{NodeId, TimelineId};
 use shared::lsn::Lsn;
-use shared::report::{ArchivedLog, ArchivedUpTo};
+use shared::report::ArchivedLog;
 use shared::site::LogEnd;
 use shared::spec::SyncSpec;
 use std::io;
@@ -51,8 +54,10 @@ const QUESTION_LIMIT: Duration = Duration::from_secs(5);
 /// How often a waiting request is checked again without an event: no event reports that the server is stopped from
 /// outside pgtandem.
 const POLL: Duration = Duration::from_millis(250);
-/// How often the waiting files are counted.
-const COUNT_AGAIN: Duration = Duration::from_secs(2);
+/// So many waiting segments are pushed together. Each call spends most of its time on round trips.
+const PUSHED_TOGETHER: u64 = 8;
+/// After so many segments in a row a server is catching up, and the next ones are fetched ahead.
+const CATCHES_UP: u64 = 2;
 /// The archive's version of a file that is about to be stored, in the state directory.
 const FOUND: &str = "archive.found";
 /// The size of `sun_path` without its last byte (unix(7)).
@@ -75,6 +80,8 @@ pub struct GateFacts {
     pub segment_size: u64,
     /// A rewind or a copy is running.
     pub rebuilding: bool,
+    /// The data are given up for a restore in place.
+    pub has_made_room: bool,
     /// An election or the commits wait for a replay that stands still. That of `DROP DATABASE` waits for the archiver.
     pub is_replay_stalled: bool,
     /// The server has a `restore_command`.
@@ -157,9 +164,13 @@ impl ArchiveGate {
         running.unwrap_or_else(|| self.configured.borrow().clone())
     }
 
+    pub(super) async fn session(&self) -> Result<PostgresSession, SessionError> {
+        let target = roles::keeper_at(&self.instance(), &self.passwords.borrow());
+        PostgresSession::connect(&target, SQL_LIMIT).await
+    }
+
     /// Runs until the keeper ends.
     pub async fn run(self: Arc<Self>, listener: UnixListener) {
-        tokio::spawn(Arc::clone(&self).count());
         tokio::spawn(Arc::clone(&self).follow());
         loop {
             match listener.accept().await {
@@ -200,16 +211,41 @@ impl ArchiveGate {
         let mut text = serde_json::to_vec(&reply)?;
         text.push(b'\n');
         stream.get_mut().write_all(&text).await?;
-        if matches!(reply, ArchiveReply::Run { .. }) {
-            // No limit: the engine has its own, and ends with the archiver.
-            let link_state =
-                read_line(&mut stream).await.and_then(|line| Ok(serde_json::from_str(&line)?));
-            if link_state.is_err() {
+        if let ArchiveReply::Run { later, .. } = reply {
+            let mut pushed: Vec<_> = later.into_iter().map(|(name, _)| name).collect();
+            pushed.extend((question.verb == ArchiveVerb::Push).then(|| question.file.clone()));
+            let (outcome, ()) = tokio::join!(
+                self.outcome(&question, &mut stream),
+                contents::find_points(self, pushed)
+            );
+            if outcome.is_err() {
                 self.record_fetched(&question, None);
             }
-            self.take(&question, &link_state?).await;
+            self.take(&question, &outcome?).await;
         }
         Ok(())
+    }
+
+    /// No limit: the engine has its own, and ends with the archiver. An accepted gap ends a push that hangs.
+    async fn outcome(
+        &self,
+        question: &ArchiveQuestion,
+        stream: &mut BufReader<UnixStream>,
+    ) -> io::Result<ArchiveOutcome> {
+        let (client, pushes) =
+            (stream.get_ref().peer_cred()?.pid(), question.verb == ArchiveVerb::Push);
+        let line = tokio::select! {
+            line = read_line(stream) => line?,
+            _ = self.gap_opens(), if pushes => {
+                client.into_iter().for_each(end_engines_of);
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+        };
+        let outcome: ArchiveOutcome = serde_json::from_str(&line)?;
+        if pushes && outcome.code == Some(0) {
+            self.condition.send_modify(|it| it.stored_ahead.clone_from(&outcome.also_stored));
+        }
+        Ok(outcome)
     }
 
     /// Permits a request as soon as possible; rejects it after a time limit.
@@ -247,6 +283,19 @@ impl ArchiveGate {
         let context = self.context(&facts, stopping, question.bytes == 0);
         match question.verb {
             ArchiveVerb::Push => match may_push(&context, file) {
+                ArchivePush::Store if self.open_gap().is_some() => {
+                    self.discard(&question.file, file).await;
+                    (ArchiveReply::Done { why: "an operator has accepted a gap".to_owned() }, true)
+                }
+                ArchivePush::Store
+                    if self.condition.borrow().stored_ahead.contains(&question.file) =>
+                {
+                    self.record_stored(question).await;
+                    (
+                        ArchiveReply::Done { why: "it was stored with an earlier one".to_owned() },
+                        true,
+                    )
+                }
                 ArchivePush::Store if !self.condition.borrow().owner.admits(&facts.persisted) => {
                     (no("the archive is not known to belong to this group"), false)
                 }
@@ -316,7 +365,7 @@ impl ArchiveGate {
     }
 
     /// The newest log that any source reports as archived.
-    fn archived(&self) -> ArchivedLog {
+    pub(super) fn archived(&self) -> ArchivedLog {
         let link_state = self.link_state.borrow().answer.as_ref().map(|answer| answer.archived);
         let own = self.condition.borrow().known.archived;
         newest(own, link_state.unwrap_or_default())
@@ -347,7 +396,31 @@ impl ArchiveGate {
             let get = self.archive.get(&server, &question.file, &path.display().to_string());
             StoreComparison { get, path, on_conflict: on_conflict(&facts.persisted, file) }
         });
-        ArchiveReply::Run { call, bytes: None, comparison }
+        let later = if let WalFile::Segment(range) = file {
+            self.pushes_after(range, facts)
+        } else {
+            Vec::new()
+        };
+        ArchiveReply::Run { call, bytes: None, comparison, later, ahead: None }
+    }
+
+    /// The next segments that wait and may be stored too. Commands of an operator get one file after the other.
+    fn pushes_after(&self, first: SegmentRange, facts: &GateFacts) -> Vec<(String, ArchiveCall)> {
+        if !self.archive.is_pgbackrest() || self.condition.borrow().push.is_some() {
+            return Vec::new();
+        }
+        let (instance, passfile, size) =
+            (self.instance(), passfile(&self.state_dir), facts.segment_size);
+        let context = self.context(facts, false, false);
+        let push = |number| {
+            let name = segment::name(first.timeline, Lsn(first.start.0 + number * size), size);
+            let is_due = may_push(&context, WalFile::parse(&name, size)?) == ArchivePush::Store
+                && queue::is_waiting(&self.data_dir, &name);
+            let call =
+                self.archive.push(&server(&instance, &passfile), &format!("pg_wal/{name}"), &name);
+            is_due.then_some((name, call))
+        };
+        (1..PUSHED_TOGETHER).map_while(push).collect()
     }
 
     fn to_get(&self, question: &ArchiveQuestion, facts: &GateFacts) -> ArchiveReply {
@@ -356,133 +429,22 @@ impl ArchiveGate {
         let instance = self.instance();
         let server = server(&instance, &passfile);
         let call = self.archive.get(&server, &question.file, &question.path);
-        ArchiveReply::Run { call, bytes, comparison: None }
-    }
-
-    /// Stores a rejection. A permitted request is stored later, when its engine has ended.
-    fn record_reply(&self, question: &ArchiveQuestion, reply: &ArchiveReply) {
-        if question.verb == ArchiveVerb::Get && !is_segment(&question.file) {
-            self.condition.send_modify(|condition| condition.fetched.asks_for_history());
+        // A rewind reads backwards.
+        let catches_up = bytes.is_some()
+            && !facts.rebuilding
+            && self.condition.borrow().fetched.in_a_row >= CATCHES_UP;
+        let ahead = if catches_up {
+            self.archive.get_ahead(&server, &question.file, &question.path)
+        } else {
+            None
+        };
+        ArchiveReply::Run {
+            call,
+            bytes,
+            comparison: None,
+            later: Vec::new(),
+            ahead: ahead.map(Box::new),
         }
-        match reply {
-            ArchiveReply::Run { .. } if is_fetch(question) => {
-                self.condition.send_modify(|condition| condition.fetched.busy = true);
-            }
-            ArchiveReply::No { .. } => self.record_fetched(question, Some(1)),
-            ArchiveReply::Run { .. } | ArchiveReply::Done { .. } | ArchiveReply::Leave => {}
-        }
-        let tries = matches!(reply, ArchiveReply::Run { .. });
-        if question.verb == ArchiveVerb::Push && !tries && self.condition.borrow().push.is_some() {
-            // The failure is from the time as the primary; another node archives since then.
-            self.condition.send_modify(|condition| condition.push = None);
-        }
-    }
-
-    fn record_fetched(&self, question: &ArchiveQuestion, code: Option<i32>) {
-        if !is_fetch(question) {
-            return;
-        }
-        self.condition.send_modify(|condition| match code {
-            Some(0) => condition.fetched.has_come(),
-            Some(1) => condition.fetched.has_not(false, clock::now()),
-            Some(_) | None => condition.fetched.has_not(true, clock::now()),
-        });
-    }
-
-    async fn take(&self, question: &ArchiveQuestion, outcome: &ArchiveOutcome) {
-        self.record_fetched(question, outcome.code);
-        if is_fetch(question) && outcome.code == Some(0) {
-            self.condition.send_modify(|condition| {
-                (condition.given, condition.expired) = (Some(question.file.clone()), None);
-            });
-            self.record_found(question).await;
-        }
-        let absent = question.verb == ArchiveVerb::Get && outcome.code == Some(1);
-        let problem = (outcome.code != Some(0) && !absent).then(|| outcome.problem(question));
-        let is_well = problem.is_none();
-        self.condition.send_modify(|condition| {
-            let place = match question.verb {
-                ArchiveVerb::Push => &mut condition.push,
-                ArchiveVerb::Get => &mut condition.get,
-            };
-            match (&problem, place.is_some()) {
-                (Some(problem), false) => tracing::warn!("{problem}"),
-                (None, true) => tracing::info!("{} works again", question.verb.word()),
-                (Some(_), true) | (None, false) => {}
-            }
-            *place = problem.map(|error| FailingWork::again(place.as_ref(), error));
-        });
-        if outcome.left_out {
-            tracing::info!(
-                "{} was not archived and is skipped: {}",
-                question.file,
-                outcome.message
-            );
-        }
-        if is_well && question.verb == ArchiveVerb::Push {
-            self.record_stored(question).await;
-        }
-    }
-
-    /// A standby cluster learns from what it fetches how far the archive is.
-    async fn record_found(&self, question: &ArchiveQuestion) {
-        let Some(facts) = self.facts.borrow().clone() else { return };
-        let follows = matches!(facts.persisted.assignment.goal, NodeGoal::FollowArchive { .. });
-        if let Some(WalFile::Segment(it)) = WalFile::parse(&question.file, facts.segment_size)
-            && follows
-        {
-            self.record_archived(LogEnd { timeline: it.timeline, lsn: it.end }).await;
-        }
-    }
-
-    /// The archive has the log up to here.
-    pub async fn record_archived(&self, end: LogEnd) {
-        let segment = Some(ArchivedUpTo { timeline: end.timeline, end: end.lsn });
-        let found = ArchivedLog { segment, history: None };
-        let before = self.condition.borrow().known.archived;
-        if newest(before, found) != before {
-            self.remember(|known| known.archived = newest(known.archived, found)).await;
-        }
-    }
-
-    async fn record_stored(&self, question: &ArchiveQuestion) {
-        let Some(facts) = self.facts.borrow().clone() else { return };
-        match WalFile::parse(&question.file, facts.segment_size) {
-            Some(WalFile::Segment(it)) => {
-                let assignment = &facts.persisted.assignment;
-                let before = self.condition.borrow().known.stored_in;
-                // Later segments are archived in order, even if one result was lost.
-                let is_first = before < assignment.epoch;
-                if is_first && !is_after(&assignment.lineage, self.archived(), it) {
-                    self.record_gap(&question.file);
-                }
-                let segment = Some(ArchivedUpTo { timeline: it.timeline, end: it.end });
-                let stored = ArchivedLog { segment, history: None };
-                let file = self.data_dir.wal_dir().join(&question.file);
-                let written = tokio::fs::metadata(file).await.and_then(|file| file.modified());
-                self.remember(|known| {
-                    known.archived_at = written.ok().map(Into::into).or(known.archived_at);
-                    known.archived = newest(known.archived, stored);
-                    known.stored_in = known.stored_in.max(assignment.epoch);
-                })
-                .await;
-            }
-            Some(WalFile::History(timeline)) => {
-                let stored = ArchivedLog { segment: None, history: Some(timeline) };
-                self.remember(|known| known.archived = newest(known.archived, stored)).await;
-            }
-            Some(WalFile::Partial(_) | WalFile::Backup(_)) | None => {}
-        }
-    }
-
-    /// A node that was copied while archiving failed lacks the WAL from before its copy. If the primary that had this
-    /// WAL is gone, the archive will never get it.
-    fn record_gap(&self, file: &str) {
-        let text = format!(
-            "the archive has a gap between the last segment known to be stored and {file}: restores need a newer backup"
-        );
-        tracing::warn!("{text}");
-        self.condition.send_modify(|condition| condition.gap = Some(text));
     }
 
     /// Changes the state and stores it on disk.
@@ -513,28 +475,6 @@ impl ArchiveGate {
             self.orders.send_replace(orders);
         }
     }
-
-    /// Counts the waiting files until the keeper ends.
-    async fn count(self: Arc<Self>) {
-        loop {
-            let dir = self.data_dir.clone();
-            let found = tokio::task::spawn_blocking(move || queue::observe(&dir)).await;
-            // Before the cluster is created, the directory does not exist.
-            let queue = found.ok().and_then(Result::ok).unwrap_or_default();
-            let restores = self.facts.borrow().as_ref().is_some_and(|facts| facts.restores);
-            self.condition.send_if_modified(|condition| {
-                // The missing file is no longer requested.
-                let is_over = condition.get.is_some() && !restores;
-                if is_over {
-                    condition.get = None;
-                }
-                let changed = condition.queue != queue;
-                condition.queue = queue;
-                changed || is_over
-            });
-            tokio::time::sleep(COUNT_AGAIN).await;
-        }
-    }
 }
 
 /// The password file of the keeper's role, for engines that take backups.
@@ -542,12 +482,7 @@ pub fn passfile(state_dir: &Path) -> PathBuf {
     state_dir.join("archive.pgpass")
 }
 
-/// Whether this requests the next segment for recovery.
-fn is_fetch(question: &ArchiveQuestion) -> bool {
-    question.verb == ArchiveVerb::Get && is_segment(&question.file)
-}
-
-fn is_segment(file: &str) -> bool {
+pub(super) fn is_segment(file: &str) -> bool {
     !file.contains('.')
 }
 

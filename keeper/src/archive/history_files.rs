@@ -13,12 +13,14 @@ use super::gate::{ArchiveGate, GateFacts};
 use super::{direct, queue};
 use crate::disk::disk_in_task;
 use crate::engine::error::ArchiveError;
-use fsm::node::archive::is_confirmed_primary;
+use fsm::node::archive::{WalFile, is_confirmed_primary, is_of_history};
+use fsm::node::owner::ArchiveOwner;
 use postgres::timelines::{history_before, history_file};
 use shared::backoff::RetryDelays;
 use shared::goal::Assignment;
 use shared::history::Lineage;
 use shared::ids::{Epoch, TimelineId};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The first and the longest delay between two attempts. It is short, so that an archive that works again gets the
@@ -61,24 +63,57 @@ fn due(gate: &ArchiveGate, facts: &GateFacts) -> Option<DueHistoryFiles> {
     }
     let assignment = &facts.persisted.assignment;
     let own = facts.history.as_ref()?.timeline;
-    let earlier = missing(own, assignment);
+    let earlier = missing(gate, own, assignment);
     Some(DueHistoryFiles { epoch: assignment.epoch, own, earlier })
 }
 
 async fn store_all(gate: &ArchiveGate, due: &DueHistoryFiles) {
-    if due.earlier.is_empty() {
+    if !has_own_file(gate, due.own) {
         return;
     }
     // A restore must not select a skipped timeline as the newest. So the history file of the present timeline is
     // stored first, and the one that closes the gap to older timelines last.
     own_is_stored(gate, due.own).await;
-    for timeline in due.earlier.iter().rev() {
+    // Its mark may be from another archive, or from an accepted gap.
+    let is_doubtful = gate.archived().history != Some(due.own) || due.earlier.is_empty();
+    for timeline in is_doubtful.then_some(&due.own).into_iter().chain(due.earlier.iter().rev()) {
         let mut failures = 0;
         while let Err(why) = store(gate, due.own, *timeline).await {
             record_failure(gate, format!("{} is not archived: {why}", history_file(*timeline)));
             tokio::time::sleep(RETRY.next(&mut failures)).await;
         }
     }
+    gate.remember(|known| known.archived.all_histories = Some(due.own)).await;
+}
+
+/// The first timeline of a cluster has none.
+fn has_own_file(gate: &ArchiveGate, own: TimelineId) -> bool {
+    gate.data_dir.wal_dir().join(history_file(own)).metadata().is_ok_and(|it| it.len() > 0)
+}
+
+/// Stores the files from `oldest` on that a repository lacks: it has lost them, or was added later.
+pub(super) async fn store_lost(
+    gate: &ArchiveGate,
+    facts: &GateFacts,
+    oldest: TimelineId,
+    stored: &BTreeSet<TimelineId>,
+) -> Result<(), ArchiveError> {
+    let Assignment { lineage, epoch, .. } = &facts.persisted.assignment;
+    let Some(own) = facts.history.as_ref().map(|it| it.timeline) else { return Ok(()) };
+    if gate.condition.borrow().histories_stored != Some(*epoch) || !has_own_file(gate, own) {
+        return Ok(());
+    }
+    // This node does not have the true file of a timeline that was given up.
+    let is_known = |timeline: &TimelineId| {
+        is_of_history(&facts.persisted.assignment, WalFile::History(*timeline))
+            || !lineage.0.iter().any(|it| it.timeline == *timeline && it.start.is_some())
+    };
+    let all = earlier(own, lineage, Some(oldest)).into_iter().chain([own]).rev();
+    let lost: Vec<_> = all.filter(|it| !stored.contains(it)).filter(is_known).collect();
+    for timeline in lost {
+        store(gate, own, timeline).await?;
+    }
+    Ok(())
 }
 
 /// Stores the files that are still missing when the turn of a site ends. The other site would not find the newest
@@ -92,7 +127,7 @@ pub(super) async fn complete(
     if gate.condition.borrow().histories_stored == Some(assignment.epoch) {
         return Ok(());
     }
-    for timeline in missing(own, assignment).into_iter().rev() {
+    for timeline in missing(gate, own, assignment).into_iter().rev() {
         store(gate, own, timeline).await?;
     }
     Ok(())
@@ -113,7 +148,8 @@ async fn own_is_stored(gate: &ArchiveGate, timeline: TimelineId) {
         known >= Some(timeline) || queue::is_done(&gate.data_dir, &name)
     };
     let mut condition = gate.condition.subscribe();
-    drop(condition.wait_for(|condition| is_stored(condition.known.archived.history)).await);
+    let admits = |owner: &ArchiveOwner| gate.persisted().is_some_and(|it| owner.admits(&it));
+    drop(condition.wait_for(|it| admits(&it.owner) && is_stored(it.known.archived.history)).await);
 }
 
 fn record_failure(gate: &ArchiveGate, text: String) {
@@ -139,16 +175,20 @@ async fn store(
         history_before(&own.map_err(|error| ArchiveError::cannot("prepare it", error))?, timeline);
     let name = history_file(timeline);
     match direct::fetch(gate, &name).await? {
-        Some(found) if found != text.as_bytes() => Ok(()),
+        Some(found) if found != text.as_bytes() && !gate.archive.is_pgbackrest() => Ok(()),
         // The same contents are pushed again: one of several repositories may lack them.
-        Some(_) | None => direct::store(gate, &name, text.into_bytes()).await,
+        found => direct::store(gate, &name, found.unwrap_or_else(|| text.into_bytes())).await,
     }
 }
 
 /// The timelines before the present one whose history files may be missing.
-fn missing(own: TimelineId, assignment: &Assignment) -> Vec<TimelineId> {
+fn missing(gate: &ArchiveGate, own: TimelineId, assignment: &Assignment) -> Vec<TimelineId> {
     let ended = assignment.site.as_ref().and_then(|site| site.terms.end());
-    earlier(own, &assignment.lineage, ended.map(|end| end.timeline))
+    earlier(
+        own,
+        &assignment.lineage,
+        ended.map(|end| end.timeline).max(gate.archived().all_histories),
+    )
 }
 
 /// The timeline IDs between the group's first timeline and the present one. Where a site has ended its turn, the archive

@@ -4,7 +4,7 @@
 use super::condition::FailingWork;
 use super::direct;
 use super::gate::ArchiveGate;
-use crate::engine::catalog;
+use super::stanza;
 use crate::engine::error::ArchiveError;
 use fsm::node::archive::{is_confirmed_primary, is_undeclared};
 use fsm::node::owner::ArchiveOwner;
@@ -35,40 +35,60 @@ pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
     loop {
         let occasion = occasion_of(&gate);
         let check = gate.orders.borrow().as_ref().and_then(|orders| orders.check);
-        let result = probe(&gate).await.map_err(|error| error.to_string());
+        let mut result = probe(&gate).await;
+        let mut is_unreadable = false;
+        if result.is_err() {
+            is_unreadable =
+                direct::fetch(&gate, NO_FILE).await.is_err_and(|error| !error.is_partly_read());
+            if let Err(lost @ ArchiveError::LostRepository(_)) = stanza::check_known(&gate).await {
+                result = Err(lost);
+            }
+        }
+        let result = result.map_err(|error| error.to_string());
         failures = if result.is_ok() { 0 } else { LASTING.min(failures + 1) };
         gate.condition.send_modify(|condition| {
             let is_due =
                 failures == LASTING || condition.checked != check || condition.probe.is_some();
             condition.probe = if is_due { result.err() } else { None };
-            condition.checked = check;
+            (condition.checked, condition.is_unreadable) = (check, is_due && is_unreadable);
         });
         let pause = if failures == 0 { INTERVAL } else { RETRY.after(failures) };
-        let (mut facts, mut orders) = (gate.facts.clone(), gate.orders.subscribe());
-        let changes = async {
-            while occasion_of(&gate) == occasion {
-                tokio::select! {
-                    Ok(()) = facts.changed() => {}
-                    _ = orders.changed() => {}
-                }
-            }
-        };
-        drop(tokio::time::timeout(pause, changes).await);
+        drop(tokio::time::timeout(pause, next_occasion(&gate, occasion)).await);
     }
 }
 
-/// What causes a probe at once if it changes.
-fn occasion_of(gate: &ArchiveGate) -> impl PartialEq + use<> {
-    let role = gate.facts.borrow().as_ref().map(|facts| {
-        let assignment = &facts.persisted.assignment;
-        let names = (assignment.archive.is_some(), assignment.site.is_some());
-        (names, writes(&facts.persisted), facts.rebuilding)
-    });
-    let orders = gate.orders.borrow();
-    (role, orders.as_ref().map(|orders| (orders.check, orders.assigned.listed.is_some())))
+/// What causes a probe and a listing at once if it changes: the role of this node, and the monitor's orders.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct ProbeOccasion(Option<[bool; 4]>, Option<(Option<u64>, bool)>);
+
+pub(super) async fn next_occasion(gate: &ArchiveGate, before: ProbeOccasion) {
+    let (mut facts, mut orders) = (gate.facts.clone(), gate.orders.subscribe());
+    while occasion_of(gate) == before {
+        tokio::select! {
+            Ok(()) = facts.changed() => {}
+            _ = orders.changed() => {}
+        }
+    }
 }
 
-fn writes(persisted: &PersistedState) -> bool {
+pub(super) fn occasion_of(gate: &ArchiveGate) -> ProbeOccasion {
+    let role = gate.facts.borrow().as_ref().map(|facts| {
+        let assignment = &facts.persisted.assignment;
+        [
+            assignment.archive.is_some(),
+            assignment.site.is_some(),
+            writes(&facts.persisted),
+            facts.rebuilding,
+        ]
+    });
+    let orders = gate.orders.borrow();
+    ProbeOccasion(
+        role,
+        orders.as_ref().map(|orders| (orders.check, orders.assigned.listed.is_some())),
+    )
+}
+
+pub(super) fn writes(persisted: &PersistedState) -> bool {
     is_confirmed_primary(persisted) && !is_undeclared(persisted)
 }
 
@@ -89,7 +109,11 @@ async fn probe(gate: &ArchiveGate) -> Result<(), ArchiveError> {
         let file = format!("pgtandem.beat.probe.{number}.{}", persisted.own.unwrap_or_default());
         store_checked(gate, &file, &chrono::Utc::now().to_rfc3339()).await?;
     }
-    list(gate).await
+    let stanza = gate.archive.stanza().map(str::to_owned);
+    if gate.condition.borrow().known.stanza != stanza {
+        gate.remember(|known| known.stanza = stanza).await;
+    }
+    Ok(())
 }
 
 /// Reads whose archive it is, and fails if it is not this group's. The primary names its group there.
@@ -184,16 +208,4 @@ async fn store_checked(gate: &ArchiveGate, file: &str, line: &str) -> Result<(),
         return Ok(());
     }
     Err(ArchiveError::StaleRead(file.to_owned()))
-}
-
-/// Reads the list of backups, if this node reports it. Commands have none.
-pub(super) async fn list(gate: &ArchiveGate) -> Result<(), ArchiveError> {
-    let _listing = gate.listing.lock().await;
-    if gate.orders.borrow().as_ref().is_none_or(|orders| orders.assigned.listed.is_none()) {
-        gate.condition.send_modify(|condition| condition.catalog = None);
-    } else if gate.archive.is_pgbackrest() {
-        let listed = catalog::shortened(catalog::read(&gate.archive, &gate.owner).await?);
-        gate.condition.send_modify(|condition| condition.catalog = Some(listed));
-    }
-    Ok(())
 }

@@ -67,6 +67,12 @@ pub(crate) enum ArchiveReply {
         /// The comparison that is needed before a push.
         #[serde(default)]
         comparison: Option<StoreComparison>,
+        /// The pushes of later segments, by name, that run at the same time.
+        #[serde(default)]
+        later: Vec<(String, ArchiveCall)>,
+        /// A faster get that is tried first.
+        #[serde(default)]
+        ahead: Option<Box<ArchiveCall>>,
     },
     /// Nothing has to be done, and the request succeeds.
     Done { why: String },

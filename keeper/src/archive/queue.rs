@@ -59,6 +59,11 @@ pub fn is_done(dir: &DataDir, file: &str) -> bool {
     status_dir(dir).join(format!("{file}.{DONE}")).exists()
 }
 
+/// Whether a file waits. Reads one directory entry.
+pub fn is_waiting(dir: &DataDir, file: &str) -> bool {
+    status_dir(dir).join(format!("{file}.{READY}")).exists()
+}
+
 /// Marks a file as ready to archive if it exists and has no status file. Blocks on the disk.
 pub fn ask_about(dir: &DataDir, file: &str, owner: &SystemUser) -> io::Result<()> {
     let mark = status_dir(dir).join(format!("{file}.{READY}"));

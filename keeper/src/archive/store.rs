@@ -21,6 +21,29 @@ pub(crate) fn store(
     conflict.unwrap_or_else(|| call::run(push, call::limit(question.bytes)))
 }
 
+/// Pushes the later segments while `first` runs. PostgreSQL requests them afterwards, so a failure is only repeated.
+pub(crate) fn store_beside(
+    later: &[(String, ArchiveCall)],
+    bytes: u64,
+    first: impl FnOnce() -> ArchiveOutcome,
+) -> ArchiveOutcome {
+    std::thread::scope(|scope| {
+        let running: Vec<_> = later
+            .iter()
+            .map(|(name, push)| {
+                scope.spawn(move || {
+                    (call::run(push, call::limit(bytes)).code == Some(0)).then(|| name.clone())
+                })
+            })
+            .collect();
+        let outcome = first();
+        ArchiveOutcome {
+            also_stored: running.into_iter().filter_map(|it| it.join().ok()?).collect(),
+            ..outcome
+        }
+    })
+}
+
 impl StoreComparison {
     /// The result if the file must not be pushed.
     fn conflict(&self, question: &ArchiveQuestion) -> Option<ArchiveOutcome> {
@@ -46,9 +69,12 @@ impl StoreComparison {
     fn differs(&self) -> ArchiveOutcome {
         let message = "the archive has a file with this name and different contents".to_owned();
         match self.on_conflict {
-            OnConflict::LeaveOut => {
-                ArchiveOutcome { code: Some(0), message, left_out: true, is_partly_read: false }
-            }
+            OnConflict::LeaveOut => ArchiveOutcome {
+                code: Some(0),
+                message,
+                left_out: true,
+                ..ArchiveOutcome::default()
+            },
             OnConflict::Report => ArchiveOutcome { message, ..ArchiveOutcome::default() },
         }
     }

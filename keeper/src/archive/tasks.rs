@@ -2,14 +2,14 @@
 //! restarts begins it again.
 
 use super::gate::{ArchiveGate, ArchiveOrders};
-use super::{backups, probe};
+use super::{backups, probe, stanza, survey};
+use crate::engine::catalog::StanzaInfo;
 use crate::engine::error::ArchiveError;
-use crate::limits::SQL_LIMIT;
 use crate::restore::{CopyPurpose, RestoreError, RestoreJob, RestoredCopy, ScratchCopy};
 use crate::roles;
 use fsm::backups::GroupHistory;
 use fsm::node::archive::is_confirmed_primary;
-use postgres::session::{PostgresSession, SessionError};
+use postgres::session::SessionError;
 use shared::backup::{ArchiveAssignment, ArchiveTask, RestoreTarget, TaskProgress};
 use shared::goal::Assignment;
 use std::sync::Arc;
@@ -114,7 +114,7 @@ impl RunningTask<'_> {
             ArchiveTask::Backup { kind } => {
                 self.show(format!("taking a backup ({kind})"));
                 let began = Instant::now();
-                backups::back_up(gate, *kind).await?;
+                backups::back_up(gate, Some(*kind), &mut Vec::new()).await?;
                 let newest = gate
                     .condition
                     .borrow()
@@ -126,14 +126,12 @@ impl RunningTask<'_> {
                 self.done(format!("{name} is complete after {} s", began.elapsed().as_secs()));
             }
             ArchiveTask::Claim => {
+                stanza::prepare(gate).await?;
                 probe::claim(gate, &assigned.owner).await?;
+                survey::survey(gate).await?;
                 self.done(format!("the archive belongs to this group ({})", assigned.owner));
             }
-            ArchiveTask::Verify => {
-                let restored = self.restore(&gate.copy_for(CopyPurpose::Verify), task).await?;
-                remove_copy(gate, Some(CopyPurpose::Verify)).await;
-                self.done(restored.text);
-            }
+            ArchiveTask::Verify => self.verify().await?,
             ArchiveTask::Restore { .. } => {
                 let (copy, mark) =
                     (gate.copy_for(CopyPurpose::Restore), mark_of(&assigned, self.id));
@@ -141,7 +139,7 @@ impl RunningTask<'_> {
                     if let Some(complete) = copy.of_task(&mark).await {
                         complete.result
                     } else {
-                        let restored = self.restore(&copy, task).await?;
+                        let restored = self.restore(&copy, task, None).await?;
                         copy.mark(mark, restored.clone()).await.map_err(ArchiveError::Disk)?;
                         restored
                     };
@@ -149,7 +147,7 @@ impl RunningTask<'_> {
             }
             ArchiveTask::Drill { port } => {
                 let copy = gate.copy_for(CopyPurpose::Drill);
-                let restored = self.restore(&copy, task).await?;
+                let restored = self.restore(&copy, task, None).await?;
                 let server = copy.open(*port).await?;
                 let own = gate.persisted().and_then(|known| assignment.member(known.own?));
                 let host = own.map_or("localhost", |own| &own.host);
@@ -160,21 +158,57 @@ impl RunningTask<'_> {
         Ok(())
     }
 
+    /// Each repository must do without the others.
+    async fn verify(&self) -> Result<(), TaskError> {
+        let (gate, mut results) = (self.gate, Vec::new());
+        let mut repositories = vec![None];
+        if gate.source.as_ref().is_some_and(|it| it.command.is_none()) {
+            let all = StanzaInfo::read(&gate.archive, &gate.owner).await?.repositories();
+            if all.len() > 1 {
+                repositories = all.into_iter().map(Some).collect();
+            }
+        }
+        for repository in repositories {
+            let name = repository.map(|number| format!("repo{number}: ")).unwrap_or_default();
+            match self
+                .restore(&gate.copy_for(CopyPurpose::Verify), &ArchiveTask::Verify, repository)
+                .await
+            {
+                Ok(restored) => results.push(name + &restored.text),
+                Err(error) => return Err(RestoreError::Other(format!("{name}{error}")).into()),
+            }
+        }
+        remove_copy(gate, Some(CopyPurpose::Verify)).await;
+        self.done(results.join(". "));
+        Ok(())
+    }
+
     async fn restore(
         &self,
         copy: &ScratchCopy,
         task: &ArchiveTask,
+        repository: Option<u32>,
     ) -> Result<RestoredCopy, TaskError> {
         let (gate, assignment) = (self.gate, self.assignment()?);
         let source = gate.source.as_ref().ok_or(TaskError::NoProgram)?;
-        if gate.persisted().is_some_and(|known| is_confirmed_primary(&known))
+        let in_place = matches!(task, ArchiveTask::Restore { in_place: true, .. });
+        if in_place {
+            self.show("waiting until the node has stopped".to_owned());
+            drop(
+                gate.facts
+                    .clone()
+                    .wait_for(|facts| facts.as_ref().is_some_and(|it| it.has_made_room))
+                    .await,
+            );
+        } else if gate.persisted().is_some_and(|known| is_confirmed_primary(&known))
             && let Err(error) = self.archive_newest().await
         {
             tracing::warn!("restoring without the newest WAL: {error}");
         }
         let mut history = GroupHistory::present(&assignment.lineage).ok_or(TaskError::NoData)?;
-        let (mut stop, mut timeline) = (&RestoreTarget::Latest, None);
-        if let ArchiveTask::Restore { target, from, onto } = task {
+        let (mut stop, mut timeline, mut complete) = (&RestoreTarget::Latest, None, None);
+        if let ArchiveTask::Restore { target, from, onto, complete_at, .. } = task {
+            complete = *complete_at;
             (stop, history.timeline, timeline) = (target, *from, Some(*onto));
         }
         let archived = gate.condition.borrow().known.archived.segment;
@@ -188,7 +222,10 @@ impl RunningTask<'_> {
             history: Some(history),
             onto: timeline,
             archived: archived.filter(|it| it.timeline == history.timeline).map(|it| it.end),
-            sql,
+            sql: sql.as_deref(),
+            complete_at: complete,
+            repository,
+            in_place,
             show: &|step| self.show(step),
         };
         Ok(job.run().await?)
@@ -197,8 +234,7 @@ impl RunningTask<'_> {
     /// The target may be in the present segment, and a replay finds a time only by a later commit.
     async fn archive_newest(&self) -> Result<(), SessionError> {
         self.show("waiting until the newest WAL is archived".to_owned());
-        let target = roles::keeper_at(&self.gate.instance(), &self.gate.passwords.borrow());
-        let session = PostgresSession::connect(&target, SQL_LIMIT).await?;
+        let session = self.gate.session().await?;
         session.write_record().await?;
         let wanted = Some((session.current_timeline().await?, session.flush_lsn().await?));
         session.switch_wal().await?;

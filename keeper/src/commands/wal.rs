@@ -74,8 +74,9 @@ pub(crate) fn push(options: &PushOptions) -> Result<ExitCode, ApiError> {
     };
     let mut keeper = AskedKeeper::reach(&options.gate.state_dir)?;
     match keeper.ask(&question)? {
-        ArchiveReply::Run { call, bytes: _, comparison } => {
-            let outcome = store::store(&question, &call, comparison.as_ref());
+        ArchiveReply::Run { call, comparison, later, .. } => {
+            let first = || store::store(&question, &call, comparison.as_ref());
+            let outcome = store::store_beside(&later, question.bytes, first);
             keeper.tell(&outcome);
             match outcome.code {
                 Some(0) => Ok(ExitCode::SUCCESS),
@@ -104,9 +105,19 @@ pub(crate) fn get(options: &GetOptions) -> Result<ExitCode, ApiError> {
     };
     let mut keeper = AskedKeeper::reach(&options.gate.state_dir)?;
     match keeper.ask(&question)? {
-        ArchiveReply::Run { call, bytes, comparison: _ } => {
-            let outcome = call::run(&call, call::limit(bytes.unwrap_or_default()));
-            let outcome = delivered(outcome, &options.path, bytes);
+        ArchiveReply::Run { call, bytes, ahead, .. } => {
+            let fetch = |call| {
+                delivered(
+                    call::run(call, call::limit(bytes.unwrap_or_default())),
+                    &options.path,
+                    bytes,
+                )
+            };
+            let outcome = ahead
+                .as_deref()
+                .map(fetch)
+                .filter(|it| it.code == Some(0))
+                .unwrap_or_else(|| fetch(&call));
             keeper.tell(&outcome);
             match outcome.code {
                 Some(0) => Ok(ExitCode::SUCCESS),

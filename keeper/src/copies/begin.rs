@@ -1,8 +1,8 @@
 //! Prepares a clone, a restore or a rewind, and starts it.
 
 use super::disk_space::{
-    check_space_to_clone, check_space_to_rewind, claim_tablespaces, claim_wal_dir, is_copy_faster,
-    outside_wal_dir, own_tablespaces,
+    check_space_to_rewind, claim_tablespaces, claim_wal_dir, fits_twice, is_copy_faster,
+    needs_own_space, outside_wal_dir, own_tablespaces,
 };
 use super::error::CopyError;
 use super::job::{BackgroundJob, JobResult, begin_job};
@@ -27,6 +27,7 @@ use postgres::rewind::{self, EarlyWal, RewindOptions, RewindResult};
 use postgres::session::PostgresSession;
 use postgres::transfer::TransferProgress;
 use postgres::{storage, upgrade};
+use shared::backup::StoredBackup;
 use shared::goal::CopyOrigin;
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
@@ -34,7 +35,7 @@ use std::path::Path;
 use tokio::sync::watch;
 
 /// Starts a new copy. An empty data directory is filled in place; otherwise the copy is made beside the old data
-/// and replaces it when it is complete.
+/// and replaces it when it is complete, if the disk has room for both.
 pub async fn begin_clone(
     local: &mut LocalMember,
     server: &mut LocalServer,
@@ -48,7 +49,7 @@ pub async fn begin_clone(
     let tablespaces = upstream.tablespaces().await?;
     let own = || disk(|| super::disk_space::tree_size(&server.instance().data_dir.join("base")));
     let bytes = upstream.data_size().await?.unwrap_or_else(own);
-    check_space_to_clone(local, server, &upstream, bytes, &tablespaces).await?;
+    let in_place = needs_own_space(local, server, &upstream, bytes, &tablespaces).await?;
     claim_tablespaces(local, server, &tablespaces)?;
     discarded::keep(local, server)?;
     server.stop_for_new_data().await?;
@@ -84,6 +85,7 @@ pub async fn begin_clone(
         expected,
         primary: Some(primary.subscribe()),
         bytes,
+        in_place,
         max_wait: local.config().create_replica_timeout,
         bin_dir: local.config().bin_dir.clone(),
         own_files: saved_files(local),
@@ -136,6 +138,7 @@ pub async fn begin_restore(
         expected: check::ExpectedCopy::of_archive(local.assignment()?, major_version(server)?),
         primary: None,
         bytes: 0,
+        in_place: !disk(|| fits_twice(&server.instance().data_dir)),
         max_wait: local.config().create_replica_timeout,
         bin_dir: local.config().bin_dir.clone(),
         own_files: saved_files(local),
@@ -282,7 +285,7 @@ fn copy_request(
         options,
         archive: local.config().archive.clone(),
         environment,
-        backup: None,
+        backup: StoredBackup::default(),
     })
 }
 

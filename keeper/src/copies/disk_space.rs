@@ -20,8 +20,31 @@ pub(super) const MARGIN: u64 = 64 << 20;
 /// So much WAL is transferred in the time that a copy needs for its thousand files.
 const QUICK_REWIND: u64 = 96 << 20;
 
-/// A copy is made beside the old data, so it needs its full size.
-pub(super) async fn check_space_to_clone(
+/// Whether a copy fits only in the place of the old data. Fails if it does not fit there either.
+pub(super) async fn needs_own_space(
+    local: &LocalMember,
+    server: &LocalServer,
+    upstream: &PostgresSession,
+    data: u64,
+    tablespaces: &[OutsideTablespace],
+) -> Result<bool, StepError> {
+    match check_space_to_clone(local, server, upstream, data, tablespaces).await {
+        Err(StepError::NoSpace { .. }) => {}
+        fits => return fits.map(|()| false),
+    }
+    let own = disk(|| data_dirs(server).iter().map(|dir| tree_size(dir.path())).sum());
+    check_space_to_clone(local, server, upstream, data.saturating_sub(own), tablespaces)
+        .await
+        .map(|()| true)
+}
+
+/// Blocks on the disk.
+pub(super) fn fits_twice(dir: &DataDir) -> bool {
+    dir.free_bytes().ok().is_none_or(|free| free >= tree_size(&dir.join("base")) + MARGIN)
+}
+
+/// Whether this much data and its WAL fit beside the old data.
+async fn check_space_to_clone(
     local: &LocalMember,
     server: &LocalServer,
     upstream: &PostgresSession,

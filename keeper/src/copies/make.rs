@@ -1,7 +1,7 @@
 //! Makes a copy: tries each method until one has produced a valid copy.
 //!
 //! What must hold: if a program makes no progress, it is ended together with its child processes, and its result is
-//! not used. The old data directory stays until the new one has been checked.
+//! not used. The old data directory stays until the new one has been checked, if the disk has room for both.
 
 use super::check::{self, ExpectedCopy};
 use super::error::CopyError;
@@ -23,6 +23,7 @@ use postgres::session::primary::OutsideTablespace;
 use postgres::session::{PostgresSession, SessionTarget};
 use postgres::transfer::{RunningTransfer, TransferProgress};
 use postgres::{durable, storage};
+use shared::backup::StoredBackup;
 use shared::history::Lineage;
 use shared::ids::Epoch;
 use std::path::{Path, PathBuf};
@@ -50,6 +51,8 @@ pub(super) struct CopyTask {
     pub(super) primary: Option<watch::Receiver<SessionTarget>>,
     /// The estimated size.
     pub(super) bytes: u64,
+    /// The disk has no room for both copies.
+    pub(super) in_place: bool,
     /// How long a method may make no progress.
     pub(super) max_wait: Duration,
     pub(super) own_files: SavedFiles,
@@ -80,10 +83,19 @@ impl CopyTask {
 
     async fn by(&mut self, way: &CopyMethod, shown: &ShownProgress) -> Result<(), CopyError> {
         let path = self.data_dir.place();
-        let empty = matches!(
-            self.data_dir.contents(),
-            DirectoryContents::Missing | DirectoryContents::Empty
-        );
+        if self.in_place {
+            tracing::info!(
+                "the disk has no room for two copies, so the new one replaces the old data at once"
+            );
+            remove(&beside(&path, "new")).await?;
+            let (dir, reuses) = (path.clone(), *way == CopyMethod::PgBackRest);
+            disk_in_task(move || clear(&dir, reuses)).await?;
+        }
+        let empty = self.in_place
+            || matches!(
+                self.data_dir.contents(),
+                DirectoryContents::Missing | DirectoryContents::Empty
+            );
         let target = if empty { path.clone() } else { beside(&path, "new") };
         if !empty {
             remove(&target).await?;
@@ -99,7 +111,7 @@ impl CopyTask {
         .await?;
         tracing::info!("making a copy by {}", way.name());
         if *way == CopyMethod::PgBackRest {
-            self.request.backup = self.newest_backup().await;
+            self.request.backup = self.newest_backup().await.unwrap_or_default();
         }
         self.fill(way, shown).await?;
         self.use_programs_of_backup().await;
@@ -134,13 +146,13 @@ impl CopyTask {
 
     /// The archive's newest backup may be of data that were given up, or of another cluster. A standby cluster may know
     /// no history yet.
-    async fn newest_backup(&self) -> Option<String> {
+    async fn newest_backup(&self) -> Option<StoredBackup> {
         let history = GroupHistory {
             lineage: &self.lineage,
             timeline: self.lineage.entry(self.epoch)?.timeline,
         };
         let listed = catalog::read(self.request.archive.as_ref()?, &self.request.copy.owner).await;
-        listed.ok()?.into_iter().rfind(|backup| history.has(backup))?.label
+        listed.ok()?.into_iter().rfind(|backup| history.has(backup))
     }
 
     /// Runs the program as long as it makes progress.
@@ -269,6 +281,14 @@ fn make_way(old: &DataDir, request: &CopyRequest) -> std::io::Result<()> {
         durable::create_dir(dir, 0o700, owner).map_err(std::io::Error::other)?;
     }
     Ok(())
+}
+
+/// Empties a data directory. pgBackRest `reuses` the relation files that its backup has too.
+fn clear(dir: &Path, reuses: bool) -> std::io::Result<()> {
+    let reuses = reuses && dir.join("PG_VERSION").exists();
+    let stays = |path: &PathBuf| reuses && (path.ends_with("base") || path.ends_with("PG_VERSION"));
+    let paths = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| !stays(path)).try_for_each(|path| durable::remove_tree(&path))
 }
 
 fn swap(data: &Path, new: &Path, old: &Path) -> std::io::Result<()> {

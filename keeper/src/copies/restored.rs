@@ -62,6 +62,16 @@ pub async fn install_restored(
     Ok(())
 }
 
+/// The task of the restore takes the files afterwards.
+pub async fn give_up_data(
+    local: &mut LocalMember,
+    server: &mut LocalServer,
+) -> Result<(), StepError> {
+    server.stop_for_new_data().await?;
+    keep_unarchived(local, server)?;
+    begin_rebuilding(local, server, None)
+}
+
 /// Begins the data of a new group with a backup. They are adopted afterwards like any existing cluster.
 pub fn begin_from_origin(
     local: &LocalMember,
@@ -148,6 +158,9 @@ async fn make(
         onto: None,
         archived: None,
         sql: None,
+        complete_at: None,
+        repository: None,
+        in_place: false,
         show: &show,
     };
     let restored = job.run().await?;

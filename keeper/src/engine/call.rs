@@ -21,6 +21,8 @@ const LIMIT: Duration = Duration::from_mins(1);
 const SLOWEST: u64 = 100_000;
 /// How long an engine may take to end after SIGTERM.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
+/// Of `wal-g wal-fetch`, which exits with 1 at an error.
+const WAL_G_ABSENT: i32 = 74;
 /// How many lines and bytes of an engine's output are kept.
 const KEPT: (usize, usize) = (5, 2000);
 
@@ -81,6 +83,12 @@ pub(crate) fn outcome(output: &Output) -> ArchiveOutcome {
     }
     let message = message.get(from..).unwrap_or_default();
     match output.status.code() {
+        Some(WAL_G_ABSENT) => ArchiveOutcome {
+            code: Some(WAL_G_ABSENT),
+            ..failure(format!(
+                "{message} (WAL-G needs a wrapper for its exit codes: see docs/guides/backups.md)"
+            ))
+        },
         Some(code) => ArchiveOutcome { code: Some(code), ..failure(message.to_owned()) },
         None => failure(format!("it was terminated ({}) {message}", output.status)),
     }
@@ -96,10 +104,19 @@ fn is_about_repository(line: &str) -> bool {
         .any(|(number, _)| number.parse::<u32>().is_ok())
 }
 
+/// Ends the engines that this client of the gate has started.
+pub(crate) fn end_engines_of(client: i32) {
+    signal_all(descendants_of(client).into_iter().rev(), Signal::KILL);
+}
+
 /// Ends the child processes first: after the engine has ended, they can no longer be assigned to it.
 fn end(pid: u32, signal: Signal) {
     let Ok(pid) = i32::try_from(pid) else { return };
-    for pid in descendants_of(pid).into_iter().rev().chain([pid]) {
+    signal_all(descendants_of(pid).into_iter().rev().chain([pid]), signal);
+}
+
+fn signal_all(pids: impl Iterator<Item = i32>, signal: Signal) {
+    for pid in pids {
         let held = Pid::from_raw(pid).map(|pid| pidfd_open(pid, PidfdFlags::empty()));
         if let Some(Ok(held)) = held {
             // The process may have ended already.
@@ -118,6 +135,9 @@ pub(crate) struct ArchiveOutcome {
     /// The archive has a different file with this name, and the local one is not needed.
     #[serde(default)]
     pub(crate) left_out: bool,
+    /// The later segments that were stored together with it.
+    #[serde(default)]
+    pub(crate) also_stored: Vec<String>,
     /// Some repositories cannot be read, and the others lack the file.
     #[serde(skip)]
     pub(crate) is_partly_read: bool,

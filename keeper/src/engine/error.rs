@@ -25,6 +25,10 @@ pub enum ArchiveError {
         "the archive belongs to another group ({0}), so nothing is stored there: restart the keepers with another stanza or directory, or without an archive; if that group is gone for good, run `pgtandem accept archive`"
     )]
     OtherOwner(String),
+    #[error(
+        "repo{0} had backups of this group, but has no stanza on this host, so nothing is stored there: mount it, or correct its path; if it is a new, empty one, run `pgtandem accept archive`"
+    )]
+    LostRepository(u32),
     #[error("site {site} has written to this archive within the last {minutes} minutes")]
     InUse { site: String, minutes: i64 },
     #[error(
@@ -49,6 +53,8 @@ pub enum ArchiveError {
     RepositoryHost(#[source] TransferError),
     #[error("{0}: {1} is missing or cannot be run")]
     NoProgram(#[source] TransferError, String),
+    #[error("WAL is discarded until the archive works again, and a backup follows then")]
+    OpenGap,
     #[error("the keeper is starting")]
     Starting,
     #[error(transparent)]

@@ -2,7 +2,7 @@
 
 use super::LocalNode;
 use crate::copies::begin::{begin_clone, begin_restore, begin_rewind};
-use crate::copies::restored::install_restored;
+use crate::copies::restored::{give_up_data, install_restored};
 use crate::error::StepError;
 use crate::lifecycle::create::{adopt, initialise};
 use crate::lifecycle::promote::{confirm_promotion, promote};
@@ -29,6 +29,7 @@ pub(crate) fn limit(step: &PlanStep) -> Option<Duration> {
         | PlanStep::Clone { .. }
         | PlanStep::Restore
         | PlanStep::InstallRestored
+        | PlanStep::GiveUpData
         | PlanStep::Rewind { .. }
         | PlanStep::Adopt
         | PlanStep::Convert { .. }
@@ -83,6 +84,7 @@ impl LocalNode {
                 self.copies.run(server, job);
                 Ok(())
             }
+            PlanStep::GiveUpData => give_up_data(local, server).await,
             PlanStep::InstallRestored => install_restored(local, server, pgconfig).await,
             PlanStep::CompareLogs { with } => {
                 self.comparison.compare_logs(local, server, *with).await

@@ -11,6 +11,7 @@ use postgres::conninfo::CopySource;
 use postgres::instance::ServerInstance;
 use postgres::transfer::{ProgressReader, TransferProgress, parse_progress};
 use shared::api::ApiError;
+use shared::backup::StoredBackup;
 use std::fmt;
 use std::time::Duration;
 use tokio::process::Command;
@@ -28,8 +29,8 @@ pub struct CopyRequest {
     pub options: BackupOptions,
     /// The archive with the backups.
     pub archive: Option<ArchiveConfig>,
-    /// The label of the backup that pgBackRest restores; `None`: its newest.
-    pub backup: Option<String>,
+    /// What pgBackRest restores; without a label, its newest backup.
+    pub backup: StoredBackup,
     /// Environment variables for a command.
     pub environment: Vec<(&'static str, String)>,
 }
@@ -99,7 +100,7 @@ impl MakesCopies for CopyMethod {
                 Some(backup::command(&request.copy, source, &request.options))
             }
             Self::PgBackRest => {
-                let call = request.archive.as_ref()?.restore(target, request.backup.as_deref());
+                let call = request.archive.as_ref()?.restore(target, &request.backup);
                 Some(call.command(&request.copy.owner))
             }
             Self::Command(text) => {

@@ -130,6 +130,12 @@ pub fn render(
         config.set("restore_command", if file.restore { restore } else { String::new() });
     }
     given.write(&mut config);
+    let is_set =
+        config.setting("archive_timeout").is_some() || own.get("archive_timeout").is_some();
+    if local.config().archive.is_some() && !is_set {
+        // Otherwise a commit may wait for days until its segment is full.
+        config.set("archive_timeout", "60s");
+    }
     neighbours::write(&mut config, own, assignment, file.spec.as_ref(), given);
     if is_sealed_standby(local, file) {
         for (name, value) in SEALED {

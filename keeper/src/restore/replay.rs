@@ -3,17 +3,20 @@
 use super::server::CopyServer;
 use super::{CopyPurpose, RestoreError, RestoreJob};
 use crate::auto_conf;
-use crate::engine::{self, quoted};
+use crate::disk::disk_in_task;
+use crate::engine::{self, ArchiveCall, quoted};
 use crate::limits::LONGEST_STOP;
 use crate::roles::{self, superuser};
 use postgres::datadir::DirectoryContents;
 use postgres::instance::ServerInstance;
 use postgres::postmaster::ServerSignal;
-use postgres::{durable, timelines};
+use postgres::{durable, process, timelines};
 use shared::backup::RestoreTarget;
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
+use shared::lsn::Lsn;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const REPLAYING: &[&str] = &[
     // Its first segments are kept for the archive.
@@ -54,25 +57,8 @@ impl RestoreJob<'_> {
         self.copy
             .allow_tablespaces(self.copy.purpose == CopyPurpose::NewGroup)
             .map_err(RestoreError::of)?;
-        let server = CopyServer::start(copy, self.settings().await).await?;
-        let is_ready = server.becomes_ready(|file| (self.show)(format!("replaying {file}"))).await;
-        let log = server.log().await;
-        let last = log.lines().find_map(|line| line.split_once("transaction was at log time "));
-        let last_commit =
-            last.map(|(_, time)| format!("; the last commit is of {time}")).unwrap_or_default();
-        if log.contains("recovery ended before configured recovery target") {
-            return Err(RestoreError::NotReached(self.target.clone(), last_commit));
-        } else if let Some((before, _)) = log.split_once(" for Tablespace/CREATE")
-            && !is_ready
-            && self.history.is_some()
-        {
-            let lsn = before.rsplit(' ').next().unwrap_or_default();
-            return Err(RestoreError::Other(format!(
-                "the replay of a new tablespace at {lsn} would write into that of this node. `pgtandem restore --to-lsn {lsn}` stops before it; for later states take a new backup, or restore as a new group on other hosts"
-            )));
-        } else if !is_ready {
-            return Err(server.failure().await);
-        }
+        let (server, mut last_commit) = self.promoted_server().await?;
+        let invalid = self.invalid_databases().await;
         if let Some(sql) = &self.sql {
             superuser::run(copy, roles::KEEPER, "postgres", sql).await.map_err(RestoreError::of)?;
         }
@@ -81,19 +67,80 @@ impl RestoreJob<'_> {
         let written = timelines::own_history(&copy.data_dir, &control).map_err(RestoreError::of)?;
         let history = fsm::backups::up_to_fork(&written);
         // PostgreSQL takes a missing segment for the end of the archive.
-        let is_short = |end: &_| {
-            shared::lsn::Lsn::bytes_since(*end, history.start()) >= control.wal_segment_size
-        };
+        let is_short =
+            |end: &_| Lsn::bytes_since(*end, history.start()) >= control.wal_segment_size;
         if let Some(end) = self.archived.filter(is_short)
             && *self.target == RestoreTarget::Latest
         {
             let rest = format!(": the replay has ended at {}{last_commit}", history.start());
             return Err(RestoreError::NotReached(RestoreTarget::Lsn(end), rest));
         }
+        let checked = self.check_drops(&invalid, &history, control.wal_segment_size).await;
+        self.remove_spool().await?;
+        last_commit += &checked?;
         // An adoption would take the access rules of this server from there.
         durable::remove(&copy.data_dir.join("postmaster.opts")).map_err(RestoreError::of)?;
         write_history(copy, &history).map_err(RestoreError::of)?;
         Ok((history, last_commit))
+    }
+
+    /// Also returns a clause with the time of the last commit.
+    async fn promoted_server(&self) -> Result<(CopyServer, String), RestoreError> {
+        let (copy, show) =
+            (&self.copy.instance, |file: &str| (self.show)(format!("replaying {file}")));
+        let mut server = CopyServer::start(copy, self.settings(self.target).await).await?;
+        let mut is_ready = server.becomes_ready(show).await;
+        let log = server.log().await;
+        let after = |text| log.lines().find_map(|line| Some(line.split_once(text)?.1));
+        let last = after("transaction was at log time ");
+        let last_commit =
+            last.map(|time| format!("; the last commit is of {time}")).unwrap_or_default();
+        if log.contains("recovery ended before configured recovery target") {
+            // PostgreSQL recognises a time only by a later commit.
+            match after("redo done at ").and_then(|rest| rest.split(' ').next()?.parse().ok()) {
+                Some(record) if self.is_complete(record).await => {
+                    let mut settings = self.settings(&RestoreTarget::Lsn(record)).await;
+                    settings.push("recovery_target_inclusive=on".to_owned());
+                    server = CopyServer::start(copy, settings).await?;
+                    is_ready = server.becomes_ready(show).await;
+                }
+                Some(_) | None => {
+                    return Err(RestoreError::NotReached(self.target.clone(), last_commit));
+                }
+            }
+        }
+        if is_ready {
+            return Ok((server, last_commit));
+        } else if let Some((before, _)) = log.split_once(" for Tablespace/CREATE")
+            && self.history.is_some()
+        {
+            let lsn = before.rsplit(' ').next().unwrap_or_default();
+            return Err(RestoreError::Other(format!(
+                "the replay of a new tablespace at {lsn} would write into that of this node. `pgtandem restore --to-lsn {lsn}` stops before it; for later states take a new backup, or restore as a new group on other hosts"
+            )));
+        }
+        Err(server.failure().await)
+    }
+
+    /// Whether a replay whose last record begins here has all commits up to the target time.
+    async fn is_complete(&self, record: Lsn) -> bool {
+        let RestoreTarget::Time(time) = self.target else { return false };
+        let Ok(control) = self.copy.instance.control_data().await else { return false };
+        let size = control.wal_segment_size;
+        let end = if self.history.is_some() {
+            self.complete_at
+        } else {
+            self.end_of_source(*time, size).await
+        };
+        end.is_some_and(|end| end.0 <= (record.0 + 1).next_multiple_of(size))
+    }
+
+    async fn remove_spool(&self) -> Result<(), RestoreError> {
+        let dir = self.copy.instance.data_dir.clone();
+        process::end_tools_on(dir.path(), Duration::ZERO).await;
+        disk_in_task(move || durable::remove_tree(&dir.join(engine::SPOOL)))
+            .await
+            .map_err(RestoreError::of)
     }
 
     fn check_files(&self) -> Result<(), RestoreError> {
@@ -145,20 +192,33 @@ impl RestoreJob<'_> {
     fn fetch_script(&self) -> String {
         let (file, path) = ("\u{1}", "\u{2}");
         let server = engine::server(&self.copy.instance, Path::new("/dev/null"));
-        let call = self.source.archive.get(&server, file, path);
-        let variables = call.environment.iter().map(|(name, value)| format!("{name}={value}"));
-        let words = variables.chain([call.program.clone()]).chain(call.arguments.clone());
-        let words: Vec<_> =
-            words.map(|word| format!("'{}'", word.replace('\'', r"'\''"))).collect();
-        let line = words.join(" ").replace(file, "'\"$1\"'").replace(path, "'\"$2\"'");
+        let line_of = |call: ArchiveCall| {
+            let call = call.in_repository(self.repository);
+            let variables = call.environment.iter().map(|(name, value)| format!("{name}={value}"));
+            let words = variables.chain([call.program.clone()]).chain(call.arguments.clone());
+            let words: Vec<_> =
+                words.map(|word| format!("'{}'", word.replace('\'', r"'\''"))).collect();
+            words.join(" ").replace(file, "'\"$1\"'").replace(path, "'\"$2\"'")
+        };
+        let line = line_of(self.source.archive.get(&server, file, path));
+        let ahead = self.source.archive.get_ahead(&server, file, path).map(line_of);
+        let ahead = ahead
+            .map(|it| format!("case $1 in *.*) ;; *) env {it} && exit 0; esac\n"))
+            .unwrap_or_default();
         format!(
-            "for pause in 0 1 2 4 8 16; do\n  sleep $pause\n  env {line}\n  code=$?\n  [ $code -le 1 ] && exit $code\ndone\nexit 200\n"
+            "{ahead}for pause in 0 1 2 4 8 16; do\n  sleep $pause\n  env {line}\n  code=$?\n  [ $code -le 1 ] && exit $code\ndone\nexit 200\n"
         )
     }
 
-    async fn settings(&self) -> Vec<String> {
+    async fn settings(&self, target: &RestoreTarget) -> Vec<String> {
         let mut settings: Vec<_> = REPLAYING.iter().map(|it| (*it).to_owned()).collect();
-        let timeline = self.timeline.map_or_else(|| "latest".to_owned(), |it| it.to_string());
+        let own = self.copy.instance.control_data().await.ok().map(|control| control.timeline);
+        let timeline = match self.timeline {
+            None => "latest".to_owned(),
+            // A number needs its history file, which an adopted server may lack.
+            Some(timeline) if Some(timeline) == own => "current".to_owned(),
+            Some(timeline) => timeline.to_string(),
+        };
         for name in LIMITS {
             // The node may have no data.
             settings
@@ -168,11 +228,11 @@ impl RestoreJob<'_> {
             format!("hba_file={}", self.file("hba").display()),
             format!("restore_command=/bin/sh {} %f %p", quoted(&self.file("sh"))),
             format!("recovery_target_timeline={timeline}"),
-            format!("recovery_target_inclusive={}", !matches!(self.target, RestoreTarget::Lsn(_))),
+            format!("recovery_target_inclusive={}", !matches!(target, RestoreTarget::Lsn(_))),
         ]);
-        settings.extend(match self.target {
+        settings.extend(match target {
             RestoreTarget::Latest => None,
-            RestoreTarget::Time(_) => Some(format!("recovery_target_time={}", self.target)),
+            RestoreTarget::Time(_) => Some(format!("recovery_target_time={target}")),
             RestoreTarget::Lsn(lsn) => Some(format!("recovery_target_lsn={lsn}")),
             RestoreTarget::Name(name) => Some(format!("recovery_target_name={name}")),
         });

@@ -83,6 +83,17 @@ impl ScratchCopy {
         Ok(dir)
     }
 
+    /// Moves the relation files of the node's given-up data into the copy, where pgBackRest keeps those that the backup
+    /// has too; or else removes them. Blocks on the disk.
+    pub(super) fn take_files_of_node(&self, reuses: bool) -> io::Result<()> {
+        let (own, old) = (&self.instance.data_dir, &self.node.data_dir);
+        postgres::upgrade::empty_tablespaces(old)?;
+        if reuses && fs::rename(old.join("base"), own.join("base")).is_ok() {
+            durable::copy(&old.join("PG_VERSION"), &own.join("PG_VERSION"), &self.node.owner)?;
+        }
+        remove_tree(&old.join("base"))
+    }
+
     /// Whether its server can add a tablespace.
     pub(super) fn allow_tablespaces(&self, is_allowed: bool) -> io::Result<()> {
         let dir = self.instance.data_dir.join("pg_tblspc");

@@ -14,6 +14,9 @@ const ATTEMPTS: usize = 3;
 /// Before each attempt. The first commits of the applications come first.
 const PAUSE: Duration = Duration::from_secs(2);
 
+/// For one table with all its partitions.
+const LONGEST_ANALYSIS: Duration = Duration::from_hours(24);
+
 impl JobContext {
     pub(super) async fn analyze(self, major: u32) -> JobResult {
         let mut warnings = Vec::new();
@@ -25,10 +28,7 @@ impl JobContext {
                 vec![format!("extensions are not updated: {}", error.in_full())]
             });
             if let Err(error) = self.collect_statistics(major).await {
-                warnings.push(format!(
-                    "run `vacuumdb --all --analyze-only`, since {}",
-                    error.in_full()
-                ));
+                warnings.push(format!("run ANALYZE in each database, since {}", error.in_full()));
             }
             if warnings.is_empty() {
                 break;
@@ -63,6 +63,11 @@ impl JobContext {
             // pg_upgrade has kept all statistics but the extended ones.
             command.arg("--missing-stats-only");
         }
-        Ok(run_shown(command, PostgresProgram::Vacuumdb, &|step| self.show(step)).await?)
+        run_shown(command, PostgresProgram::Vacuumdb, &|step| self.show(step)).await?;
+        for database in self.session("postgres").await?.all_databases().await? {
+            self.show(&format!("analyzing the partitioned tables of {database}"));
+            self.session(&database).await?.analyze_partitioned(LONGEST_ANALYSIS).await?;
+        }
+        Ok(())
     }
 }

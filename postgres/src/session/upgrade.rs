@@ -103,6 +103,20 @@ impl PostgresSession {
         Ok(failed)
     }
 
+    /// Analyzes the partitioned tables of this database that lack statistics. Neither vacuumdb nor autovacuum does.
+    pub async fn analyze_partitioned(&self, limit: Duration) -> Result<(), SessionError> {
+        // A partitioned partition is analyzed with its root.
+        let sql = "SELECT DISTINCT format('ANALYZE %s', pg_catalog.pg_partition_root(c.oid)) FROM pg_catalog.pg_class c \
+                   WHERE relkind = 'p' AND relpersistence <> 't' \
+                   AND (NOT EXISTS (SELECT FROM pg_catalog.pg_statistic WHERE starelid = c.oid) \
+                   OR EXISTS (SELECT FROM pg_catalog.pg_statistic_ext WHERE stxrelid = c.oid))";
+        for statement in self.texts("list the partitioned tables", sql, &[]).await? {
+            let sql = format!("SET statement_timeout = 0; SET lock_timeout = 0; {statement}");
+            self.execute_as("analyze a partitioned table", &sql, limit).await?;
+        }
+        Ok(())
+    }
+
     async fn texts(
         &self,
         what: &'static str,

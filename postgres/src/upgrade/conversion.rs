@@ -182,7 +182,7 @@ impl ClusterConversion {
                 Some(cause) => format!(
                     "{error}: {cause}; change, drop or install what it names (its logs are in {kept})"
                 ),
-                None => error,
+                None => format!("{error} (its logs are in {kept})"),
             }));
         }
         remove_tree(&logs)?;

@@ -50,7 +50,12 @@ pub async fn run_shown(
         return Ok(());
     }
     let errors = last_lines(&String::from_utf8_lossy(&output.stderr), MOST_LINES);
-    let cause = if errors.is_empty() { failure_in(&text) } else { errors };
+    // pg_upgrade explains on its standard output; the other one may have only a warning of the shell or a library.
+    let explains = errors.is_empty() || program == PostgresProgram::PgUpgrade;
+    let killed = output.status.code().is_none().then(|| output.status.to_string());
+    let parts = [explains.then(|| failure_in(&text)), Some(errors), killed];
+    let cause =
+        parts.into_iter().flatten().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ");
     let text = format!("{program} failed: {cause}");
     Err(UpgradeError::Obstacle(text.trim_end_matches([':', ' ']).to_owned()))
 }
@@ -110,15 +115,22 @@ fn error_in(line: &str) -> Option<&str> {
         // `N; CATALOG OID KIND NAME OWNER`
         return object.trim().splitn(4, ' ').nth(3).and_then(|it| Some(it.rsplit_once(' ')?.0));
     }
-    if let Some(at) = line.find("unrecognized configuration parameter") {
+    let signs = [
+        "unrecognized configuration parameter",
+        "terminated by signal",
+        "You might need to increase",
+    ];
+    if let Some(at) = signs.iter().find_map(|sign| line.find(sign)) {
         return line.get(at..);
     }
-    let (_, cause) = line.split_once("ERROR:").or_else(|| line.split_once("FATAL:"))?;
-    cause
-        .trim()
-        .split(" at character ")
-        .next()
-        .filter(|it| !it.contains("the database system is") && !it.contains(STOPPED))
+    let (_, cause) = ["ERROR:", "FATAL:", "PANIC:", ": error:"]
+        .iter()
+        .find_map(|level| line.split_once(level))?;
+    cause.trim().split(" at character ").next().filter(|it| {
+        !it.contains("Command was")
+            && !it.contains("the database system is")
+            && !it.contains(STOPPED)
+    })
 }
 
 fn files_in(dir: &Path) -> Vec<PathBuf> {
@@ -149,6 +161,27 @@ mod tests {
             error_in("pg_restore: from TOC entry 214; 1259 16384 VIEW old_view postgres"),
             Some("VIEW old_view")
         );
+    }
+
+    #[test]
+    fn causes_outside_sql_are_named() {
+        for (line, cause) in [
+            (
+                "pg_dump: error: could not write to output file: No space left",
+                "could not write to output file: No space left",
+            ),
+            (
+                "[7] LOG:  server process (PID 8) was terminated by signal 9: Killed",
+                "terminated by signal 9: Killed",
+            ),
+            (
+                "HINT:  You might need to increase max_locks_per_transaction.",
+                "You might need to increase max_locks_per_transaction.",
+            ),
+            ("[7] PANIC:  could not write to file", "could not write to file"),
+        ] {
+            assert_eq!(error_in(line), Some(cause));
+        }
     }
 
     proptest::proptest! {

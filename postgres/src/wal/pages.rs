@@ -3,18 +3,22 @@
 
 use super::WalFiles;
 use crate::segment;
+use shared::history::ServerHistory;
 use shared::ids::TimelineId;
 use shared::lsn::Lsn;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
 
 /// A log may have more segments than a process may have open files.
 const MOST_OPEN: usize = 64;
 /// `SizeOfXLogShortPHD`, and `SizeOfXLogLongPHD` for the first page of a segment.
 const SHORT_HEADER: u64 = 24;
 const LONG_HEADER: u64 = 40;
+/// The offset of `xlp_xlog_blcksz`.
+const PAGE_SIZE_AT: u64 = 36;
 /// `XLP_FIRST_IS_CONTRECORD`.
 const CONTINUES: u16 = 1;
 /// `XLP_FIRST_IS_OVERWRITE_CONTRECORD`.
@@ -49,6 +53,11 @@ impl WalPage {
         self.start + self.header
     }
 
+    /// At or after its end if an earlier record fills it.
+    fn first_record(&self) -> u64 {
+        self.first() + u64::from(self.continued.unwrap_or(0)).next_multiple_of(ALIGNMENT)
+    }
+
     pub(super) fn end(&self) -> u64 {
         self.start + length(&self.bytes)
     }
@@ -71,7 +80,10 @@ pub(super) fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> 
 
 #[derive(Debug)]
 pub(super) struct WalPages<'a> {
-    files: WalFiles<'a>,
+    dir: PathBuf,
+    history: &'a ServerHistory,
+    segment_size: u64,
+    page_size: u64,
     /// The timeline of each segment, by its start.
     timelines: BTreeMap<u64, TimelineId>,
     /// The segments whose records were read.
@@ -80,17 +92,64 @@ pub(super) struct WalPages<'a> {
 
 impl<'a> WalPages<'a> {
     pub(super) fn new(files: WalFiles<'a>) -> Self {
-        Self { files, timelines: BTreeMap::new(), open: BTreeMap::new() }
+        let WalFiles { dir, control, history } = files;
+        Self {
+            dir: dir.wal_dir(),
+            history,
+            segment_size: control.wal_segment_size,
+            page_size: control.wal_block_size,
+            timelines: BTreeMap::new(),
+            open: BTreeMap::new(),
+        }
+    }
+
+    /// One segment in any directory, and the next one for the end of its last record.
+    pub(super) fn of_segment(
+        dir: &Path,
+        history: &'a ServerHistory,
+        start: u64,
+        segment_size: u64,
+    ) -> io::Result<Self> {
+        let timeline_of = |start: u64| history.timeline_at(Lsn(start + segment_size));
+        let file =
+            File::open(dir.join(segment::name(timeline_of(start), Lsn(start), segment_size)))?;
+        let mut bytes = [0; 4];
+        file.read_exact_at(&mut bytes, PAGE_SIZE_AT)?;
+        let page_size = u64::from(u32::from_ne_bytes(bytes));
+        if !page_size.is_power_of_two() || !(LONG_HEADER..segment_size).contains(&page_size) {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let timelines = [start, start + segment_size].map(|it| (it, timeline_of(it))).into();
+        Ok(Self {
+            dir: dir.to_owned(),
+            history,
+            segment_size,
+            page_size,
+            timelines,
+            open: [(start, file)].into(),
+        })
+    }
+
+    /// The first record that begins on this page or a later one.
+    pub(super) fn record_from(&mut self, mut start: u64) -> io::Result<Option<Lsn>> {
+        while let Some(page) = self.page(start)? {
+            if page.first_record() < page.end() {
+                return Ok(Some(Lsn(page.first_record())));
+            }
+            start = page.end();
+        }
+        Ok(None)
     }
 
     pub(super) fn segment_size(&self) -> u64 {
-        self.files.control.wal_segment_size
+        self.segment_size
     }
 
     /// Finds the segments that follow each other from `first` on, and returns the start of the last one. No other
     /// segment is read afterwards.
     pub(super) fn last_segment(&mut self, first: Lsn) -> io::Result<Option<Lsn>> {
-        *self = Self::new(self.files);
+        self.timelines.clear();
+        self.open.clear();
         let mut start = first.0 - first.0 % self.segment_size();
         while let Some((timeline, file)) = self.newest_file(start)? {
             if self.read(&file, start)?.is_none() {
@@ -104,7 +163,7 @@ impl<'a> WalPages<'a> {
 
     /// The first segment of a timeline begins with a copy of its parent's. Later files of the parent do not count.
     fn newest_file(&self, start: u64) -> io::Result<Option<(TimelineId, File)>> {
-        let history = self.files.history;
+        let history = self.history;
         let oldest = self.timelines.last_key_value().map(|(_, timeline)| *timeline);
         let newest = history.timeline_at(Lsn(start + self.segment_size()));
         let all = history.ancestors.iter().map(|it| it.timeline).chain([history.timeline]);
@@ -118,14 +177,14 @@ impl<'a> WalPages<'a> {
 
     fn file(&self, timeline: TimelineId, start: u64) -> io::Result<Option<File>> {
         let name = segment::name(timeline, Lsn(start), self.segment_size());
-        match File::open(self.files.dir.wal_dir().join(name)) {
+        match File::open(self.dir.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             opened => opened.map(Some),
         }
     }
 
     fn read(&self, file: &File, start: u64) -> io::Result<Option<WalPage>> {
-        let size = usize::try_from(self.files.control.wal_block_size).map_err(io::Error::other)?;
+        let size = usize::try_from(self.page_size).map_err(io::Error::other)?;
         let (mut bytes, offset) = (vec![0; size], start % self.segment_size());
         match file.read_exact_at(&mut bytes, offset) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -149,7 +208,7 @@ impl<'a> WalPages<'a> {
             self.open.insert(segment, file);
         }
         let Some(file) = self.open.get(&segment) else { return Ok(None) };
-        self.read(file, at - at % self.files.control.wal_block_size)
+        self.read(file, at - at % self.page_size)
     }
 
     /// A record is complete if another one begins after it.
@@ -161,12 +220,11 @@ impl<'a> WalPages<'a> {
     /// The start of a record before `written`, up to which the log is known to be written. Later bytes may be remains
     /// of a recycled segment, which only their link to the record before them shows.
     fn record_before(&mut self, written: Lsn, redo: Lsn) -> io::Result<Lsn> {
-        let size = self.files.control.wal_block_size;
+        let size = self.page_size;
         let mut start = written.0.saturating_sub(1) / size * size;
         while start > redo.0 {
             if let Some(page) = self.page(start)? {
-                let continued = u64::from(page.continued.unwrap_or(0));
-                let record = page.first() + continued.next_multiple_of(ALIGNMENT);
+                let record = page.first_record();
                 if record < page.end().min(written.0) {
                     return Ok(Lsn(record));
                 }

@@ -1,7 +1,8 @@
 //! Follows the records of a log by their lengths, links and checksums, like `XLogDecodeNextRecord` in `xlogreader.c`.
-//! Their header, `XLogRecord` in `xlogrecord.h`, is the same in all supported versions. Only that of `DROP TABLESPACE` is decoded further.
+//! Their header, `XLogRecord` in `xlogrecord.h`, is the same in all supported versions. `marks` decodes a few kinds further.
 
 use super::LogExtent;
+use super::marks::{MarkDecoder, WalMark, decoder};
 use super::pages::{ALIGNMENT, WalPage, WalPages, field, length};
 use shared::lsn::Lsn;
 use std::io;
@@ -14,8 +15,6 @@ const MANAGER: usize = 17;
 const CHECKSUM: usize = 20;
 /// `RM_XLOG_ID` and `XLOG_SWITCH`: the rest of the segment belongs to this record.
 const SWITCH: (u8, u8) = (0, 0x40);
-/// `RM_TBLSPC_ID` and `XLOG_TBLSPC_DROP`: the record ends with the OID.
-const DROP_TABLESPACE: (u8, u8) = (5, 0x10);
 
 /// Reads from the record at `start` to the end of the log. `None` if there is no record, or the log reaches `limit`.
 pub(super) fn read_to_end(
@@ -26,11 +25,16 @@ pub(super) fn read_to_end(
     RecordReader::new(pages).read_to_end(start, limit)
 }
 
-/// The OIDs of the tablespaces that the log drops from `start` on.
-pub(super) fn dropped_tablespaces(pages: &mut WalPages<'_>, start: Lsn) -> io::Result<Vec<u32>> {
-    let mut reader = RecordReader::new(pages);
-    reader.read_to_end(start, Lsn(u64::MAX))?;
-    Ok(reader.dropped)
+/// The marks of the records from `start` on that begin before `limit`, each with the start of its record.
+pub(super) fn marks(
+    pages: &mut WalPages<'_>,
+    start: Lsn,
+    limit: Lsn,
+    each: &mut dyn FnMut(Lsn, WalMark),
+) -> io::Result<()> {
+    RecordReader { each: Some(each), ..RecordReader::new(pages) }
+        .read_to_end(start, limit)
+        .map(drop)
 }
 
 enum NextRecord {
@@ -50,12 +54,12 @@ struct RecordReader<'a, 'b> {
     page: Option<WalPage>,
     /// The start of the last valid record.
     previous: Option<u64>,
-    dropped: Vec<u32>,
+    each: Option<&'a mut dyn FnMut(Lsn, WalMark)>,
 }
 
 impl<'a, 'b> RecordReader<'a, 'b> {
     fn new(pages: &'a mut WalPages<'b>) -> Self {
-        Self { pages, page: None, previous: None, dropped: Vec::new() }
+        Self { pages, page: None, previous: None, each: None }
     }
 
     fn read_to_end(&mut self, start: Lsn, limit: Lsn) -> io::Result<Option<LogExtent>> {
@@ -105,7 +109,11 @@ impl<'a, 'b> RecordReader<'a, 'b> {
             return Ok(nothing);
         }
         self.previous = Some(start);
-        self.dropped.extend(record.data.last_chunk().copied().map(u32::from_ne_bytes));
+        if let Some(each) = &mut self.each
+            && let Some(mark) = record.decoder().and_then(|decode| decode(&record.data))
+        {
+            each(Lsn(start), mark);
+        }
         let unit = if record.is(SWITCH) { self.pages.segment_size() } else { ALIGNMENT };
         Ok(NextRecord::EndsAt(at.next_multiple_of(unit)))
     }
@@ -114,7 +122,7 @@ impl<'a, 'b> RecordReader<'a, 'b> {
 /// A record of which some pages have been read. A record can have a gigabyte, so only its header is kept.
 struct PartialRecord {
     header: Vec<u8>,
-    /// Empty unless it drops a tablespace.
+    /// Empty unless it may be a mark.
     data: Vec<u8>,
     /// Of the bytes after the header.
     checksum: u32,
@@ -136,7 +144,7 @@ impl PartialRecord {
         let (own, _) = bytes.split_at(self.left.min(bytes.len()));
         let (header, data) = own.split_at((HEADER - self.header.len()).min(own.len()));
         self.header.extend_from_slice(header);
-        if self.is(DROP_TABLESPACE) {
+        if self.decoder().is_some() {
             self.data.extend_from_slice(data);
         }
         self.checksum = crc32c::crc32c_append(self.checksum, data);
@@ -150,6 +158,10 @@ impl PartialRecord {
         let checksum = crc32c::crc32c_append(self.checksum, covered);
         (previous.is_none() || link == previous)
             && field(&self.header, CHECKSUM).map(u32::from_ne_bytes) == Some(checksum)
+    }
+
+    fn decoder(&self) -> Option<MarkDecoder> {
+        decoder(*self.header.get(MANAGER)?, *self.header.get(INFO)?)
     }
 
     fn is(&self, wanted: (u8, u8)) -> bool {

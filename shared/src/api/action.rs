@@ -191,7 +191,12 @@ pub enum OperatorAction {
         /// Only describes what would be done.
         #[serde(default)]
         dry_run: bool,
+        /// A standby, or the only node, gives up its data first to make room.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        in_place: bool,
     },
+    /// Lets the primary discard WAL until the archive works again.
+    AcceptGap,
     /// Makes this group the owner of its archive, which another group has used.
     AcceptArchive,
     /// Upgrades PostgreSQL to a new major version.
@@ -292,9 +297,10 @@ impl OperatorAction {
             | Self::EndDrill
             | Self::VerifyBackup { .. }
             | Self::Cancel { .. } => (Operator, Nodes),
-            Self::AcceptTimeline { .. } | Self::AcceptArchive | Self::CreateApplication { .. } => {
-                (Admin, Primary)
-            }
+            Self::AcceptTimeline { .. }
+            | Self::AcceptArchive
+            | Self::AcceptGap
+            | Self::CreateApplication { .. } => (Admin, Primary),
             Self::Failover { allow_data_loss, .. } => (admin_if(*allow_data_loss), Primary),
             Self::Restore { dry_run, .. } => (admin_if(!dry_run), Primary),
             Self::Upgrade { options, .. } => (admin_if(!options.dry_run), Nodes),

@@ -1,7 +1,7 @@
 //! The backups of a group, as operators see them.
 
 use crate::Timestamp;
-use crate::backup::{BackupKind, BackupVerification, StoredBackup};
+use crate::backup::{AcceptedGap, BackupKind, BackupVerification, StoredBackup, TimeSpan};
 use crate::ids::NodeName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -13,10 +13,22 @@ use std::collections::BTreeMap;
 pub struct BackupStatus {
     /// The end of the newest backup of the group's history.
     pub last_backup_at: Option<Timestamp>,
-    /// The earliest time that can be restored.
+    /// The start of the last of `spans`.
     pub restorable_from: Option<Timestamp>,
     /// The latest time that can be restored without the primary.
     pub restorable_until: Option<Timestamp>,
+    /// The times that can be restored from each repository that has backups, oldest first.
+    pub spans: Vec<TimeSpan>,
+    /// The same for each repository of pgBackRest by itself.
+    pub repositories: Vec<RepositoryStatus>,
+    /// When their files were last listed; never with archive commands.
+    pub listed_at: Option<Timestamp>,
+    /// The age of the oldest commit that is not archived.
+    pub unarchived_commit_ms: Option<u64>,
+    /// The last `accept gap`.
+    pub gap: Option<AcceptedGap>,
+    /// When the next scheduled `backup verify` begins.
+    pub next_verification: Option<Timestamp>,
     /// When the next scheduled backups begin.
     pub next: BTreeMap<BackupKind, Timestamp>,
     /// Why the last requested or scheduled backup has failed.
@@ -25,6 +37,16 @@ pub struct BackupStatus {
     pub verification: Option<BackupVerification>,
     /// The running backups, restores and drills.
     pub tasks: Vec<TaskStatus>,
+}
+
+/// A repository of pgBackRest.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RepositoryStatus {
+    /// As in `repo1`.
+    pub number: u32,
+    /// The times that can be restored from it, oldest first.
+    pub spans: Vec<TimeSpan>,
 }
 
 /// A running task.
@@ -68,8 +90,7 @@ pub struct ListedBackup {
 impl BackupStatus {
     /// The span that can be restored, for display.
     pub fn span(&self) -> Option<String> {
-        let time = |time: Timestamp| time.format("%Y-%m-%d %H:%M:%SZ");
-        Some(format!("{} to {}", time(self.restorable_from?), time(self.restorable_until?)))
+        Some(TimeSpan { from: self.restorable_from?, until: self.restorable_until? }.to_string())
     }
 
     /// The age of the last backup, for display.

@@ -21,6 +21,9 @@ pub struct BackupSettings {
     pub incremental: Option<BackupSchedule>,
     /// How many full backups are kept; `None`: as pgBackRest is configured.
     pub retention: Option<u32>,
+    /// The times of `backup verify`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verify: Option<BackupSchedule>,
 }
 
 /// Times in the syntax of cron, in UTC.
@@ -66,8 +69,12 @@ impl FromStr for BackupSchedule {
 
 impl BackupSettings {
     /// The keys of these settings.
-    pub const KEYS: [FormationKey; 3] =
-        [FormationKey::BackupFull, FormationKey::BackupIncremental, FormationKey::BackupRetention];
+    pub const KEYS: [FormationKey; 4] = [
+        FormationKey::BackupFull,
+        FormationKey::BackupIncremental,
+        FormationKey::BackupRetention,
+        FormationKey::BackupVerify,
+    ];
 
     /// Whether none is set.
     pub fn is_default(&self) -> bool {
@@ -84,7 +91,7 @@ impl BackupSettings {
     pub fn get(&self, key: FormationKey) -> Option<String> {
         let text = |schedule: &Option<BackupSchedule>| Some(schedule.as_ref()?.0.clone());
         let retention = self.retention.map(|count| count.to_string());
-        let values = [text(&self.full), text(&self.incremental), retention];
+        let values = [text(&self.full), text(&self.incremental), retention, text(&self.verify)];
         let (_, value) = Self::KEYS.into_iter().zip(values).find(|(known, _)| *known == key)?;
         Some(value.unwrap_or_else(|| "none".to_owned()))
     }
@@ -96,6 +103,8 @@ impl BackupSettings {
             self.full = value.map(str::parse).transpose()?;
         } else if key == FormationKey::BackupIncremental {
             self.incremental = value.map(str::parse).transpose()?;
+        } else if key == FormationKey::BackupVerify {
+            self.verify = value.map(str::parse).transpose()?;
         } else {
             let count = |text: &str| {
                 let count = text.parse().ok().filter(|count| (1..=MOST_KEPT).contains(count));

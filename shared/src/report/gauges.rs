@@ -46,6 +46,13 @@ impl NodeReport {
             let (files, age) = (Some(archive.waiting), Some(archive.oldest_ms.unwrap_or(0) / 1000));
             add("archive_waiting_files", "WAL files waiting to be archived.", None, files);
             add("archive_oldest_seconds", "Age of the oldest of these files.", None, age);
+            let age = archive.backups.as_ref().map(|it| it.unarchived_ms.unwrap_or(0) / 1000);
+            add(
+                "unarchived_commit_seconds",
+                "Age of the oldest commit that is not archived.",
+                None,
+                age,
+            );
         }
         all
     }

@@ -53,7 +53,8 @@ impl SimWorld {
             }
             PlanStep::Set(_) => self.change_sync(id, step),
             PlanStep::InstallRestored => self.install_restored(id),
-            PlanStep::Initialise
+            PlanStep::GiveUpData
+            | PlanStep::Initialise
             | PlanStep::Adopt
             | PlanStep::Configure(_)
             | PlanStep::StartStandby
@@ -225,6 +226,7 @@ pub fn apply(
         }
         // The copy is in the world, see `crate::tasks`.
         PlanStep::InstallRestored => view.due = None,
+        PlanStep::GiveUpData => begin_copy(view, persisted),
         PlanStep::Promote { timeline } => promote(view, *timeline),
         PlanStep::ConfirmPromotion => {
             let assignment = &persisted.assignment;
@@ -264,6 +266,7 @@ pub(crate) fn is_visible(step: &PlanStep) -> bool {
         | PlanStep::Clone { .. }
         | PlanStep::Restore
         | PlanStep::InstallRestored
+        | PlanStep::GiveUpData
         | PlanStep::Rewind { .. }
         | PlanStep::Promote { .. }
         | PlanStep::Block

@@ -35,6 +35,8 @@ pub struct BackupRepository {
     is_double: bool,
     /// The repository is in a bucket.
     s3: Option<S3Server>,
+    /// Further lines of each configuration.
+    more: String,
 }
 
 /// An S3 server with one bucket. It ends when this is dropped.
@@ -46,7 +48,7 @@ struct S3Server {
 }
 
 impl S3Server {
-    fn start(dir: &Path) -> Result<Self> {
+    fn start(dir: &Path, delay_ms: u32) -> Result<Self> {
         let authority = CertificateAuthority::new(dir.to_owned(), "s3-authority")?;
         // pgBackRest accepts only certificates with a host name.
         let own = authority.sign("s3", "subjectAltName=DNS:localhost")?;
@@ -55,6 +57,7 @@ impl S3Server {
         let mut process = Command::new("python3")
             .env("PYTHONPATH", "/opt/pgtandem-test/clients/s3")
             .env("PYTHONDONTWRITEBYTECODE", "1")
+            .env("DELAY_MS", delay_ms.to_string())
             .args([&program, &own.file, &own.key])
             .arg(BUCKET)
             .stdout(Stdio::piped())
@@ -83,7 +86,7 @@ impl BackupRepository {
         for name in ["repo", "second", "log", "lock"] {
             directory(&dir.path().join(name))?;
         }
-        Ok(Self { dir, is_double: false, s3: None })
+        Ok(Self { dir, is_double: false, s3: None, more: "compress-type=none\n".to_owned() })
     }
 
     /// Creates two repositories, of which the first can fail.
@@ -93,9 +96,71 @@ impl BackupRepository {
 
     /// Creates an empty repository in a bucket of an S3 server.
     pub fn on_s3() -> Result<Self> {
+        Self::on_distant_s3(0)
+    }
+
+    /// The same with a delay for each request.
+    pub fn on_distant_s3(delay_ms: u32) -> Result<Self> {
         let repository = Self::new()?;
-        let server = S3Server::start(repository.dir.path())?;
+        let server = S3Server::start(repository.dir.path(), delay_ms)?;
         Ok(Self { s3: Some(server), ..repository })
+    }
+
+    /// With few and small files, and these further lines in each configuration.
+    #[must_use]
+    pub fn compact(self, lines: &str) -> Self {
+        let second = if self.is_double { "repo2-bundle=y\n" } else { "" };
+        Self { more: format!("compress-type=lz4\nrepo1-bundle=y\n{second}{lines}\n"), ..self }
+    }
+
+    /// The directory of the first or the second repository.
+    pub fn path(&self, number: u32) -> PathBuf {
+        self.dir.path().join(if number == 1 { "repo" } else { "second" })
+    }
+
+    /// Leaves an empty directory in the place of the first repository, until [`Self::mount`].
+    pub fn unmount(&self) -> Result<()> {
+        fs::rename(self.path(1), self.dir.path().join("unmounted"))?;
+        directory(&self.path(1))
+    }
+
+    /// Fails if a stanza was created meanwhile.
+    pub fn mount(&self) -> Result<()> {
+        ensure!(
+            !self.path(1).join("archive/main/archive.info").exists(),
+            "a second repository was begun"
+        );
+        fs::remove_dir_all(self.path(1))?;
+        Ok(fs::rename(self.dir.path().join("unmounted"), self.path(1))?)
+    }
+
+    /// The files of a repository whose paths contain this text, in order.
+    pub fn find(&self, number: u32, text: &str) -> Result<Vec<PathBuf>> {
+        let pattern = format!("*{text}*");
+        let found = Command::new("find")
+            .arg(self.path(number))
+            .args(["-type", "f", "-path", &pattern])
+            .output()?;
+        let paths: BTreeSet<_> =
+            String::from_utf8(found.stdout)?.lines().map(PathBuf::from).collect();
+        Ok(paths.into_iter().collect())
+    }
+
+    /// The keeper's arguments for a new group that reads only one repository.
+    pub fn source(&self, number: u32) -> Result<Vec<String>> {
+        let (path, config) = (self.path(number), self.config("source"));
+        let locks = self.dir.path().join("lock/source");
+        fs::write(
+            &config,
+            format!(
+                "[global]\nrepo1-path={}\nlock-path={}\nlog-level-file=off\n",
+                path.display(),
+                locks.display()
+            ),
+        )?;
+        Ok(["--restore-stanza", STANZA, "--restore-config", &config.display().to_string()]
+            .map(str::to_owned)
+            .into())
     }
 
     /// The keeper's options for the node with this number.
@@ -134,10 +199,11 @@ impl BackupRepository {
         let at = |what: &str| self.dir.path().join(what).display().to_string();
         let repo = if self.s3.is_some() { Path::new("/hippo") } else { repo };
         let mut text = format!(
-            "[global]\nrepo1-path={}\nrepo1-retention-full=9\nlog-path={}\nlock-path={}\ncompress-type=none\n",
+            "[global]\nrepo1-path={}\nrepo1-retention-full=9\nlog-path={}\nlock-path={}\n{}",
             repo.display(),
             at("log"),
             at(&format!("lock/{name}")),
+            self.more,
         );
         if let Some(S3Server { port, certificate, .. }) = &self.s3 {
             text += &format!(

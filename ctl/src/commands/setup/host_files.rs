@@ -8,7 +8,7 @@ use shared::ids::{InvalidName, NodeName};
 pub const KEEPER: &str = "etc/pgtandem/keeper.toml";
 pub const SECRETS: &str = "etc/pgtandem/monitor-secrets";
 const PGBACKREST: &str = "etc/pgtandem/pgbackrest.conf";
-const SCHEDULES: &str = "backup-full = \"0 1 * * 0\"\nbackup-incremental = \"0 1 * * 1-6\"\n";
+const SCHEDULES: &str = "backup-full = \"0 1 * * 0\"\nbackup-incremental = \"0 1 * * 1-6\"\nbackup-verify = \"0 4 * * 0\"\n";
 
 pub struct HostFile {
     /// Below the root directory.

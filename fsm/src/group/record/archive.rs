@@ -6,9 +6,12 @@ use crate::Now;
 use serde::{Deserialize, Serialize};
 use shared::Timestamp;
 use shared::api::{OperationOutcome, OperationResult};
-use shared::backup::{ArchiveTask, BackupKind, BackupVerification, PastRestore, StoredBackup};
+use shared::backup::{
+    AcceptedGap, ArchiveTask, BackupKind, BackupVerification, PastRestore, RestorePoint,
+    StoredBackup,
+};
 use shared::ids::{Epoch, NodeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What the record has of the archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -28,6 +31,41 @@ pub struct ArchiveRecord {
     pub verification: Option<BackupVerification>,
     /// The newest restores, oldest first.
     pub restores: Vec<PastRestore>,
+    /// When the next scheduled `backup verify` is due.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verify_due: Option<Timestamp>,
+    /// Upgrades and their rollbacks, oldest first. Each ends a history, as a restore does.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub version_changes: Vec<PastRestore>,
+    /// The newest restore points, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub points: Vec<RestorePoint>,
+    /// The last `accept gap`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gap: Option<AcceptedGap>,
+}
+
+impl ArchiveRecord {
+    /// The repositories of pgBackRest that have backups. Keepers of 0.3.0 use only the first.
+    pub(crate) fn repositories(&self) -> BTreeSet<u32> {
+        self.catalog
+            .iter()
+            .filter(|it| it.label.is_some())
+            .map(|it| it.repository.unwrap_or(1))
+            .collect()
+    }
+
+    /// The restores and the changes of the version, oldest first.
+    pub(crate) fn history_ends(&self) -> Vec<PastRestore> {
+        let mut all = [&self.restores[..], &self.version_changes].concat();
+        all.sort_by_key(|it| it.at);
+        all
+    }
+
+    /// The accepted gap, as long as WAL is discarded.
+    pub(crate) fn open_gap(&self) -> Option<AcceptedGap> {
+        self.gap.filter(|gap| gap.ended_at.is_none())
+    }
 }
 
 /// A task that has not ended.

@@ -46,6 +46,12 @@ const WRONG_SQL: &[&str] = &[
     "ERROR:  unrecognized configuration parameter",
 ];
 
+/// Warnings of a keeper after which it copies all data. The test would pass by that copy.
+const FALLBACKS: &[&str] = &["rewind failed", "cannot make a copy by pgbackrest"];
+
+/// A transfer whose source has gone away is no finding.
+const LOST_SOURCE: &[&str] = &["connection", "SSL SYSCALL"];
+
 /// The unexpected error lines of a log.
 pub fn unexpected(path: &Path, also: &[ExpectedLine]) -> Result<Vec<String>> {
     let bytes = fs::read(path)?;
@@ -61,13 +67,14 @@ pub fn damage(path: &Path) -> Result<Vec<String>> {
 
 fn unexpected_in(text: &str, also: &[ExpectedLine]) -> Vec<String> {
     // Most logs have none of these, and one search of the whole text is faster than one of each line.
-    let signs = [" ERROR ", "panicked at"].iter().chain(DAMAGE).chain(WRONG_SQL);
+    let signs = [" ERROR ", "panicked at"].iter().chain(DAMAGE).chain(WRONG_SQL).chain(FALLBACKS);
     let signs: Vec<_> = signs.filter(|sign| text.contains(**sign)).collect();
     let is_error = |line: &&str| signs.iter().any(|sign| line.contains(**sign));
     // An error of PostgreSQL in a log record of one of pgtandem's programs: that record's level counts.
     let is_quoted = |line: &&str| {
         let level = line.split_whitespace().nth(1).unwrap_or_default();
-        ["TRACE", "DEBUG", "INFO", "WARN"].contains(&level)
+        let has = |texts: &[&str]| texts.iter().any(|text| line.contains(text));
+        ["TRACE", "DEBUG", "INFO", "WARN"].contains(&level) && (!has(FALLBACKS) || has(LOST_SOURCE))
     };
     let is_expected = |line: &&str| {
         let mut matching = also.iter().filter(|it| line.contains(it.text));
@@ -112,6 +119,7 @@ mod tests {
             "2026-01-02T03:04:05.000006Z ERROR keeper: node1 cannot run Postgres",
             "2026-01-02 03:04:05.678 UTC [12] PANIC:  could not write to file",
             "2026-01-02 03:04:05.678 UTC [12] a@b ERROR:  column \"synced\" does not exist",
+            "2026-01-02T03:04:05.000006Z  WARN keeper: rewind failed: could not restore file",
             "thread 'main' panicked at src/main.rs:1:1:",
         ] {
             assert_eq!(unexpected_in(&format!("{fine}\n{line}\n"), &[]), [line]);

@@ -1,5 +1,6 @@
 //! Existing clusters are adopted.
 
+use crate::archive::backup_commands::fails;
 use anyhow::{Context as _, Result, ensure};
 use shared::api::NodeStatus;
 use tests::harness::sandbox::give_to_postgres;
@@ -92,8 +93,7 @@ fn waits(node: &NodeStatus) -> bool {
         && node.warnings.concat().contains("newer data")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_former_primary_with_commits_after_the_fork_is_kept() -> Result<()> {
+async fn with_kept_former_primary() -> Result<TestCluster> {
     let cluster = TestCluster::builder().nodes(2).starting(&[]).start().await?;
     let (former, promoted) = (cluster.node("node1")?, cluster.node("node2")?);
     fail_over_by_hand(former, promoted).await?;
@@ -104,7 +104,68 @@ async fn a_former_primary_with_commits_after_the_fork_is_kept() -> Result<()> {
     cluster.settled().await?;
     former.start_keeper()?;
     cluster.wait_for_node("node1", "the wait for an operator", waits).await?;
+    Ok(cluster)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_kept_node_that_is_left_alone_continues_as_a_new_formation() -> Result<()> {
+    let cluster = with_kept_former_primary().await?;
+    let kept = cluster.node("node1")?;
+    cluster.node("node2")?.kill_all()?;
+    cluster
+        .wait_until("the way out", |it| format!("{it:?}").contains("no failover can use them"))
+        .await?;
+    fails(&cluster, &["failover", "--allow-data-loss"], "no failover can use them").await?;
+    kept.stop_keeper().await?;
+    std::fs::remove_file(kept.pgdata().join("standby.signal"))?;
+    let new = TestCluster::builder().nodes(1).starting(&[]).start().await?;
+    std::fs::rename(kept.pgdata(), new.node("node1")?.pgdata())?;
+    new.start_nodes().await?;
+    new.primary().await?.sql().await?.run("insert into late default values").await?;
+    new.pass()?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_node_with_the_accepted_number_is_kept() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(3).starting(&[]).start().await?;
+    let [older, newer, second] = cluster.nodes() else { anyhow::bail!("not three nodes") };
+    fail_over_by_hand(older, newer).await?;
+    older.start_by_hand()?;
+    older.sql_by_hand("postgres", &["select pg_drop_replication_slot('by_hand')"])?;
+    second.follow_by_hand(older)?;
+    older.stop_by_hand()?;
+    second.sql_by_hand(
+        "postgres",
+        &["select pg_promote()", "set synchronous_commit = local", "create table own ()"],
+    )?;
+    second.stop_by_hand()?;
+    newer.start_by_hand()?;
+    newer.sql_by_hand(
+        "postgres",
+        &["select pg_logical_emit_message(false, '', repeat('x', 64 << 20))"],
+    )?;
+    newer.stop_by_hand()?;
+    older.start_keeper()?;
+    cluster.settled().await?;
+    newer.start_keeper()?;
+    cluster.wait_for_node("node2", "the wait for an operator", waits).await?;
+    cluster.perform(&["accept", "timeline", "2", "--reason", "it is newer"]).await?;
+    second.start_keeper()?;
+    cluster.wait_for_node("node3", "the wait for an operator", waits).await?;
+    second.sql().await?.run("table own").await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_primary_with_commits_after_the_fork_is_kept() -> Result<()> {
+    let cluster = with_kept_former_primary().await?;
+    let former = cluster.node("node1")?;
     former.sql().await?.run("table late").await?;
+    fails(&cluster, &["drop", "node", "node1", "--destroy"], "only copy").await?;
+    fails(&cluster, &["restart", "node1"], "only copy").await?;
+    cluster.perform(&["maintenance", "on", "node1"]).await?;
+    cluster.perform(&["maintenance", "off", "node1"]).await?;
     cluster.perform(&["reinit", "node1"]).await?;
     former.sql().await?.run("table paid").await?;
     cluster.pass()

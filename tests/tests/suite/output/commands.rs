@@ -102,6 +102,7 @@ const ROWS: &[CommandRow] = &[
     row("pgtandem backup list", Elsewhere("backup_commands"), "", ("", 3)),
     row("pgtandem backup verify", Elsewhere("backup_commands"), "", ("--node node9", 1)),
     row("pgtandem restore", Elsewhere("restores"), "", ("--to-time yesterday", 1)),
+    row("pgtandem accept gap", Elsewhere("dead_archive"), "", ("", 3)),
     row("pgtandem accept archive", Elsewhere("restores"), "", ("", 3)),
     row("pgtandem site switchover", Elsewhere("site_commands"), "", ("", 3)),
     row("pgtandem site shutdown", Elsewhere("site_commands"), "", ("", 3)),

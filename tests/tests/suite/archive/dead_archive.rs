@@ -1,0 +1,87 @@
+//! What waits for the archive, and `pgtandem accept gap`.
+
+use crate::archive::backup_commands::{listed, with_backup};
+use crate::archive::complete_archive::{fill, has_all, nothing_waits};
+use crate::data::set_back::warns;
+use anyhow::{Result, ensure};
+use shared::api::{BackupStatus, GroupStatus};
+use tests::harness::TestCluster;
+use tests::harness::repository::{ArchiveDirectory, BackupRepository};
+
+async fn shows(
+    cluster: &TestCluster,
+    what: &str,
+    holds: impl Fn(&BackupStatus) -> bool,
+) -> Result<()> {
+    cluster
+        .wait_until(what, |it: &GroupStatus| it.backups.as_deref().is_some_and(&holds))
+        .await
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_accepted_gap_frees_the_disks_and_ends_with_a_backup() -> Result<()> {
+    let repository = BackupRepository::new()?.compact("");
+    let cluster = with_backup(&repository, 2).await?;
+    let primary = cluster.primary().await?;
+    let sql = primary.sql().await?;
+    ensure!(sql.value::<String>("show archive_timeout", &[]).await? == "1min");
+    cluster.perform(&["accept", "gap"]).await?;
+    ensure!(listed(&cluster).await?.status.gap.is_none(), "archiving works");
+    repository.unmount()?;
+    fill(primary, 3).await?;
+    shows(&cluster, "a waiting commit", |it| it.unarchived_commit_ms > Some(1000)).await?;
+    ensure!(
+        cluster.monitor().metrics().await?.sum("node_unarchived_commit_seconds", "") > Some(0.0)
+    );
+    warns(cluster.monitor(), "fills the disk in about").await?;
+    cluster.perform(&["accept", "gap"]).await?;
+    nothing_waits(&cluster).await?;
+    sql.run("select 'no restart'").await?;
+    cluster.perform(&["switchover"]).await?;
+    fill(cluster.primary().await?, 2).await?;
+    warns(cluster.monitor(), "WAL is discarded since").await?;
+    let back = Some(chrono::Utc::now());
+    repository.mount()?;
+    shows(&cluster, "a span after the gap", |it| {
+        it.restorable_from > back && it.gap.is_some_and(|gap| gap.ended_at > back)
+    })
+    .await?;
+    shows(&cluster, "no waiting commit", |it| it.unarchived_commit_ms.is_none()).await?;
+    cluster.perform(&["backup", "verify"]).await?;
+    nothing_waits(&cluster).await?;
+    cluster.checks().without_workload().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_repository_is_replaced_by_the_operator() -> Result<()> {
+    let repository = BackupRepository::new()?.compact("");
+    let cluster = with_backup(&repository, 1).await?;
+    repository.unmount()?;
+    let names = fill(cluster.primary().await?, 12).await?;
+    cluster.pgtandem(&["check"]).await?;
+    shows(&cluster, "no span", |it| it.spans.is_empty()).await?;
+    cluster.perform(&["accept", "archive"]).await?;
+    shows(&cluster, "a span", |it| !it.spans.is_empty()).await?;
+    has_all("the backlog", || repository.files(), &names).await?;
+    cluster.checks().without_workload().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_history_files_are_not_stored_again() -> Result<()> {
+    let archive = ArchiveDirectory::new()?;
+    let cluster =
+        TestCluster::builder().node(archive.options()).node(archive.options()).start().await?;
+    let mut calls = Vec::new();
+    for timeline in [2, 4, 6, 8] {
+        cluster.perform(&["switchover"]).await?;
+        cluster.settled().await?;
+        has_all("the last history file", || archive.files(), &[format!("{timeline:08X}.history")])
+            .await?;
+        fill(cluster.primary().await?, 1).await?;
+        nothing_waits(&cluster).await?;
+        calls.push(archive.calls("00000002.history")?);
+    }
+    ensure!(calls[1] == calls[3], "{calls:?}");
+    cluster.checks().without_workload().await
+}

@@ -1,0 +1,171 @@
+//! What can happen to a cluster and its repositories.
+
+use super::{DrawnHistory, rows_of};
+use crate::archive::backup_commands::listed;
+use crate::archive::complete_archive::fill;
+use crate::data::set_back::warns;
+use crate::operations::readdressing::port_of;
+use anyhow::{Context as _, Result};
+use tests::harness::ports::TestPort;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HistoryEvent {
+    Switchover,
+    Failover,
+    Backup,
+    Expiry,
+    Verify,
+    Restore,
+    RestoreElsewhere,
+    BackAndForth,
+    DroppedDatabase,
+    UpgradeAndRollback,
+    NewPort,
+    LostSegment,
+    LostBackupFile,
+    Unmounted,
+}
+
+impl HistoryEvent {
+    pub const ALL: &[Self] = &[
+        Self::Switchover,
+        Self::Failover,
+        Self::Backup,
+        Self::Expiry,
+        Self::Verify,
+        Self::Restore,
+        Self::Restore,
+        Self::RestoreElsewhere,
+        Self::BackAndForth,
+        Self::DroppedDatabase,
+        Self::UpgradeAndRollback,
+        Self::NewPort,
+        Self::LostSegment,
+        Self::LostBackupFile,
+        Self::Unmounted,
+    ];
+
+    /// Whether the first span may begin later afterwards.
+    pub fn may_shorten(self) -> bool {
+        matches!(self, Self::Expiry | Self::LostSegment | Self::LostBackupFile)
+    }
+
+    pub(super) async fn happen(self, history: &mut DrawnHistory) -> Result<()> {
+        let (cluster, status) = (&history.cluster, listed(&history.cluster).await?.status);
+        let repository = history.random.pick(&status.repositories).context("no repository")?;
+        match self {
+            Self::Switchover => cluster.perform(&["switchover"]).await.map(drop),
+            Self::Failover => {
+                let primary = cluster.primary().await?;
+                primary.kill_all()?;
+                cluster.settled().await?;
+                primary.start_keeper()
+            }
+            Self::Backup => {
+                let kind =
+                    history.random.pick(&["differential", "incremental"]).context("no kind")?;
+                cluster.perform(&["backup", "now", "--kind", kind]).await.map(drop)
+            }
+            Self::Expiry => {
+                let kept = 1 + usize::from(history.random.one_in(2));
+                history.keep(&kept.to_string()).await?;
+                cluster.perform(&["backup", "now", "--kind", "full"]).await?;
+                history.keep("none").await
+            }
+            Self::Verify => cluster.perform(&["backup", "verify"]).await.map(drop),
+            Self::Restore => {
+                let (time, quiet) = history.draw_time(&status.spans)?;
+                history.restore_to(&time, &quiet.rows).await
+            }
+            Self::RestoreElsewhere => {
+                history.restore_elsewhere(repository.number, &repository.spans).await
+            }
+            Self::BackAndForth => history.go_back_and_forth().await,
+            Self::DroppedDatabase => history.undo_drop().await,
+            Self::UpgradeAndRollback => history.upgrade_and_roll_back().await,
+            Self::NewPort => history.back_up_at_another_port().await,
+            Self::LostSegment | Self::LostBackupFile => {
+                let part = if self == Self::LostSegment { "/archive/*/0000" } else { "/bundle/" };
+                let file = history
+                    .random
+                    .pick(&history.repository.find(repository.number, part)?)
+                    .context("no file")?;
+                println!("    {}", file.display());
+                Ok(std::fs::remove_file(file)?)
+            }
+            Self::Unmounted => {
+                history.repository.unmount()?;
+                cluster.perform(&["switchover"]).await?;
+                history.write().await?;
+                fill(history.cluster.primary().await?, 2).await?;
+                warns(history.cluster.monitor(), "has no stanza on this host").await?;
+                history.repository.mount()
+            }
+        }
+    }
+}
+
+impl DrawnHistory {
+    async fn keep(&self, backups: &str) -> Result<()> {
+        self.cluster.perform(&["set", "formation", "backup-retention", backups]).await.map(drop)
+    }
+
+    async fn now(&self) -> Result<(String, String)> {
+        Ok((chrono::Utc::now().to_rfc3339(), rows_of(&self.cluster).await?))
+    }
+
+    /// The second restore begins with a backup that the first one has given up.
+    async fn go_back_and_forth(&mut self) -> Result<()> {
+        let early = self.now().await?;
+        self.write().await?;
+        self.cluster.perform(&["backup", "now"]).await?;
+        self.shown().await?;
+        let late = self.now().await?;
+        self.restore_to(&early.0, &early.1).await?;
+        self.shown().await?;
+        self.restore_to(&late.0, &late.1).await
+    }
+
+    async fn undo_drop(&mut self) -> Result<()> {
+        let (sql, name) =
+            (self.cluster.primary().await?.sql().await?, format!("d{}", self.times.len()));
+        self.end_quiet();
+        sql.run(&format!("create database {name}")).await?;
+        self.begin_quiet().await?;
+        let (time, rows) = self.now().await?;
+        self.end_quiet();
+        sql.run(&format!("drop database {name}")).await?;
+        self.restore_to(&time, &rows).await
+    }
+
+    /// With a retention that any further full backup would exceed.
+    async fn upgrade_and_roll_back(&mut self) -> Result<()> {
+        let backups = listed(&self.cluster).await?.backups.into_iter().map(|it| it.backup);
+        let full = backups.filter(|it| {
+            it.repository == Some(1) && it.kind == Some(shared::backup::BackupKind::Full)
+        });
+        self.keep(&full.count().to_string()).await?;
+        self.leave_timeline().await?;
+        self.cluster.perform(&["upgrade", "--to", "16"]).await?;
+        self.cluster.backed_up().await?;
+        self.write().await?;
+        self.end_quiet();
+        self.cluster.perform(&["upgrade", "rollback", "--allow-data-loss"]).await?;
+        self.cluster.has_version(15).await?;
+        self.begin_quiet().await?;
+        self.cluster.backed_up().await?;
+        self.cluster.perform(&["backup", "now"]).await?;
+        self.keep("none").await
+    }
+
+    async fn back_up_at_another_port(&self) -> Result<()> {
+        let (node, other) = (self.cluster.primary().await?, TestPort::take()?);
+        for port in [other.number(), node.port()] {
+            self.cluster.perform(&["set", "node", node.name(), "port", &port.to_string()]).await?;
+            port_of(node, port).await?;
+            self.cluster.settled().await?;
+            self.cluster.perform(&["backup", "now"]).await?;
+        }
+        Ok(())
+    }
+}

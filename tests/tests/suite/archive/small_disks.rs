@@ -1,0 +1,72 @@
+//! Nodes whose disks have no room for a second copy.
+
+use crate::archive::backup_commands::fails;
+use crate::archive::complete_archive::fill;
+use crate::archive::restores::rows_and_time;
+use crate::two_sites::site_turns::write;
+use crate::two_sites::sites::have_rows;
+use anyhow::{Result, ensure};
+use tests::harness::TestCluster;
+use tests::harness::repository::BackupRepository;
+
+/// Returns a time with ten of twenty rows. The disks have room for half of the data.
+async fn nearly_full(
+    repository: &BackupRepository,
+    methods: &[&str],
+) -> Result<(TestCluster, String)> {
+    let mut builder = TestCluster::builder().untraced();
+    for (number, method) in (1..).zip(methods) {
+        let mut options = repository.options(number)?;
+        options.arguments.push(format!("--create-replica={method}"));
+        builder = builder.node(options).on_volume(1200);
+    }
+    let cluster = builder.starting(&[1]).start().await?;
+    cluster.backed_up().await?;
+    let sql = cluster.primary().await?.sql().await?;
+    sql.run("create table large with (fillfactor = 10) as select repeat('x', 500) from generate_series(1, 45000)").await?;
+    cluster.perform(&["backup", "now"]).await?;
+    cluster.nodes().iter().skip(1).try_for_each(tests::harness::ClusterNode::start_keeper)?;
+    let end =
+        cluster.settled().await?.backups.unwrap_or_default().last_backup_at.unwrap_or_default();
+    sql.wait_until(&format!("select now() > '{end}'")).await?;
+    let time = rows_and_time(&cluster, 1).await?;
+    write(&cluster, 11).await?;
+    let now = Some(chrono::Utc::now());
+    fill(cluster.primary().await?, 2).await?;
+    cluster
+        .wait_until("the rows in the archive", |it| {
+            it.backups.as_ref().is_some_and(|it| it.restorable_until > now)
+        })
+        .await?;
+    cluster.nodes().iter().try_for_each(|node| node.volume()?.fill_but(300 << 20))?;
+    Ok((cluster, time))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standbys_are_copied_and_restored_in_place() -> Result<()> {
+    let repository = BackupRepository::new()?.compact("");
+    let (cluster, time) =
+        nearly_full(&repository, &["basebackup", "basebackup", "pgbackrest"]).await?;
+    for name in ["node2", "node3"] {
+        cluster.perform(&["reinit", name]).await?;
+        cluster.settled().await?;
+        ensure!(cluster.node(name)?.keeper_log()?.contains("no room for two copies"));
+    }
+    have_rows(&cluster, 20).await?;
+    cluster.perform(&["restore", "--to-time", &time, "--in-place", "--yes"]).await?;
+    cluster.settled().await?;
+    have_rows(&cluster, 10).await?;
+    cluster.checks().without_workload().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_node_is_restored_in_place() -> Result<()> {
+    let repository = BackupRepository::new()?.compact("");
+    let (cluster, time) = nearly_full(&repository, &["basebackup"]).await?;
+    fails(&cluster, &["restore", "--to-time", &time, "--yes"], "add --in-place").await?;
+    fails(&cluster, &["restore", "--to-lsn", "FF/0", "--in-place", "--yes"], "within the span")
+        .await?;
+    cluster.perform(&["restore", "--to-time", &time, "--in-place", "--yes"]).await?;
+    have_rows(&cluster, 10).await?;
+    cluster.checks().without_workload().await
+}
