@@ -60,9 +60,14 @@ pub(super) fn warnings(group: &GroupSnapshot<'_>) -> Vec<String> {
         warnings.push("without new full backups nothing expires: run `pgtandem set formation backup-full @weekly`".to_owned());
     }
     let Some(archive) = &record.archive else { return warnings };
-    let is_lost =
-        |id| group.is_dead(id) || group.report(id).is_some_and(|it| it.data == DataState::Empty);
+    let is_lost = |id| {
+        group.is_dead(id)
+            || group
+                .report(id)
+                .is_some_and(|it| matches!(it.data, DataState::Empty | DataState::Rebuilding))
+    };
     if !archive.catalog.is_empty()
+        && archive.tasks.is_empty()
         && !record.is_following()
         && group.ids().all(is_lost)
         && group.ids().any(|id| group.is_reporting(id))

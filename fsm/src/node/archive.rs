@@ -324,10 +324,7 @@ pub fn is_of_history(assignment: &Assignment, file: WalFile) -> bool {
 /// Whether this node has to make room for the copy of a restore.
 pub fn restores_in_place(assignment: &Assignment) -> bool {
     let mut tasks = assignment.archive.iter().flat_map(|archive| &archive.tasks);
-    tasks.any(|(id, task)| {
-        matches!(task, ArchiveTask::Restore { in_place: true, .. })
-            && *id != assignment.orders.restore
-    })
+    tasks.any(|(_, task)| matches!(task, ArchiveTask::Restore { in_place: true, .. }))
 }
 
 /// Whether the archive may be that of another active site.

@@ -13,7 +13,7 @@ use crate::operations::permit::OperationPermit;
 use crate::operations::restore::restore_of;
 use serde_json::json;
 use shared::api::OperationOutcome;
-use shared::backup::{ArchivedMoment, PastRestore, TaskProgress};
+use shared::backup::{ArchiveTask, ArchivedMoment, PastRestore, TaskProgress};
 use shared::event::EventKind;
 use shared::ids::TimelineId;
 use shared::size::format_bytes;
@@ -78,7 +78,12 @@ fn with_election(
     next.highest_timeline = next.highest_timeline.max(onto);
     next.nodes.get_mut(&task.node)?.orders.restore = task.id;
     let archive = next.archive.as_mut()?;
-    archive.tasks.iter_mut().find(|it| it.id == task.id)?.is_ready = true;
+    let ready = archive.tasks.iter_mut().find(|it| it.id == task.id)?;
+    ready.is_ready = true;
+    if let ArchiveTask::Restore { in_place, .. } = &mut ready.task {
+        // The next data of its node are the restored ones.
+        *in_place = false;
+    }
     let left = record.present_timeline()?.timeline;
     archive.restores.push(PastRestore {
         at: group.now.wall,

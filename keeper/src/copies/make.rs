@@ -288,7 +288,9 @@ fn clear(dir: &Path, reuses: bool) -> std::io::Result<()> {
     let reuses = reuses && dir.join("PG_VERSION").exists();
     let stays = |path: &PathBuf| reuses && (path.ends_with("base") || path.ends_with("PG_VERSION"));
     let paths = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    paths.filter(|path| !stays(path)).try_for_each(|path| durable::remove_tree(&path))
+    paths.filter(|path| !stays(path)).try_for_each(|path| {
+        if path.is_dir() { durable::remove_tree(&path) } else { std::fs::remove_file(path) }
+    })
 }
 
 fn swap(data: &Path, new: &Path, old: &Path) -> std::io::Result<()> {
