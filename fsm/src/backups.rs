@@ -4,6 +4,7 @@
 pub mod gaps;
 pub mod retention;
 
+use shared::Timestamp;
 use shared::backup::{BackupDefect, BackupKind, PastRestore, RestoreTarget, StoredBackup};
 use shared::history::{HistorySegment, Lineage, ServerHistory};
 use shared::ids::TimelineId;
@@ -45,6 +46,10 @@ impl<'a> GroupHistory<'a> {
         let (label, repository) = (backup.label.as_ref()?, backup.repository?);
         if !self.has(backup) {
             return None;
+        } else if backup.defect == Some(BackupDefect::FailedTest) {
+            return Some(format!(
+                "repo{repository} of the archive has failed its test, so backup {label} does not count"
+            ));
         } else if backup.defect == Some(BackupDefect::LostFiles) {
             return Some(format!(
                 "repo{repository} of the archive has lost files that backup {label} needs"
@@ -83,6 +88,15 @@ impl<'a> GroupHistory<'a> {
     /// The history that a restore has given up; `None` if its copy was not elected.
     pub(crate) fn left_by(lineage: &'a Lineage, restore: &PastRestore) -> Option<Self> {
         lineage.epoch_of(restore.onto).map(|_| Self { lineage, timeline: restore.left })
+    }
+}
+
+/// Marks the backups of a repository, oldest first, up to the first full one after a test that has failed.
+pub fn mark_untrusted(backups: &mut [StoredBackup], failed_at: Timestamp) {
+    let is_older =
+        |it: &&mut StoredBackup| it.kind != Some(BackupKind::Full) || it.finished_at <= failed_at;
+    for backup in backups.iter_mut().take_while(is_older) {
+        backup.defect.get_or_insert(BackupDefect::FailedTest);
     }
 }
 

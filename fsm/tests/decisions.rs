@@ -89,6 +89,8 @@ fn decisions_are_sound() {
         "sync-overridden",
         "logins",
         "repaired",
+        "verification-due",
+        "archive-observed",
         "application-done",
         "upgrade-given-up",
         "upgrade-rehearsed",

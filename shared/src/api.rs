@@ -45,7 +45,7 @@ use crate::ids::{
     TimelineId,
 };
 use crate::lsn::Lsn;
-use crate::report::{ArchiveWork, Lease, StepView};
+use crate::report::{ArchiveWork, KeptData, Lease, StepView};
 use crate::state::NodeState;
 use serde::{Deserialize, Serialize};
 
@@ -291,6 +291,9 @@ pub struct NodeStatus {
     pub slot_name: Option<String>,
     /// operator, shutdown or upgrade.
     pub maintenance_cause: Option<MaintenanceCause>,
+    /// Why its data wait for an operator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept: Option<KeptData>,
     /// The cluster's identity.
     pub system_identifier: Option<SystemIdentifier>,
     /// Whether its WAL has diverged from the group's history.

@@ -60,13 +60,22 @@ pub struct StoredBackup {
     pub lacks: Vec<LogEnd>,
 }
 
-/// What a listing of its repository shows of a backup.
+impl StoredBackup {
+    /// Whether a later backup must not depend on it.
+    pub fn is_damaged(&self) -> bool {
+        matches!(self.defect, Some(BackupDefect::LostFiles | BackupDefect::FailedTest))
+    }
+}
+
+/// What a listing or a test has shown of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum BackupDefect {
     /// Files of it, or of a backup that it depends on, are missing or short.
     LostFiles,
+    /// `backup verify` has found damage in its repository, and it depends on files from before that.
+    FailedTest,
     /// It has another system identifier, as from before a major upgrade.
     OtherCluster,
 }
@@ -241,6 +250,9 @@ pub struct ArchiveAssignment {
     /// The repositories that have had backups. One of them without a stanza is lost or not mounted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repositories: Vec<u32>,
+    /// For each repository, when `backup verify` has last found damage.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_tests: Vec<(u32, Timestamp)>,
     /// The last gap that an operator has accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap: Option<AcceptedGap>,
@@ -286,6 +298,9 @@ pub struct BackupReport {
     /// It can restore in place, and discard WAL for an accepted gap. Keepers of 0.3.0 cannot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_discard: bool,
+    /// The id of its last `backup verify` that has found damage, and the repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_test: Option<(u64, u32)>,
     /// It cannot read the archive.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unreadable: bool,

@@ -166,6 +166,9 @@ pub struct NodeReport {
     /// Why only an operator may discard its data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<KeptData>,
+    /// It has joined with data that are not compared with the primary's yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unchecked: bool,
     /// The `recovery_min_apply_delay` in the operator's files of this node, unless it is 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_delay_ms: Option<u64>,
@@ -334,6 +337,7 @@ impl NodeReport {
             upgrade: None,
             service: None,
             kept: None,
+            is_unchecked: false,
             own_delay_ms: None,
         }
     }

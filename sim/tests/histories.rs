@@ -213,7 +213,7 @@ fn newer_data_that_a_node_has_joined_with_are_kept() {
 }
 
 #[test]
-fn a_node_that_joins_with_more_of_an_accepted_timeline_is_kept() {
+fn a_node_that_joins_on_an_accepted_timeline_is_kept() {
     for has_more in [false, true] {
         let (mut world, _, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
         let (b, c) = (standbys[0], standbys[1]);
@@ -233,7 +233,7 @@ fn a_node_that_joins_with_more_of_an_accepted_timeline_is_kept() {
         turns_until(&mut world, |world| serves(world, b));
         world.restart(c);
         turns_until(&mut world, |_| false);
-        assert_eq!(world.machines.get(c).unwrap().log == log, has_more);
+        assert_eq!(world.machines.get(c).unwrap().log, log);
     }
 }
 

@@ -8,7 +8,7 @@ use crate::output;
 use crate::text::{TextTable, bytes, duration, or_dash};
 use shared::Timestamp;
 use shared::api::{BackupList, BackupStatus, ListedBackup, OperatorAction, RepositoryStatus};
-use shared::backup::{BackupKind, StoredBackup};
+use shared::backup::{BackupDefect, BackupKind, StoredBackup};
 use shared::ids::NodeName;
 
 /// Takes, lists and tests backups
@@ -129,7 +129,9 @@ fn render(list: &BackupList) -> String {
 }
 
 fn remark(backup: &StoredBackup) -> &'static str {
-    if backup.defect.is_some() {
+    if backup.defect == Some(BackupDefect::FailedTest) {
+        "not trusted after a failed test"
+    } else if backup.defect.is_some() {
         "has lost files"
     } else if backup.lacks.is_empty() {
         ""

@@ -7,7 +7,7 @@ use crate::operation::{self, WaitOptions};
 use shared::api::{HealthLevel, OperatorAction};
 use shared::ids::NodeName;
 
-/// Replaces the data of a standby by a new copy; the old data stay until the copy is complete
+/// Replaces the data of a standby by a new copy; the old data stay until the copy is complete, if both fit
 #[derive(Debug, clap::Args)]
 pub struct ReinitCommand {
     /// The standby
@@ -38,6 +38,11 @@ async fn standbys(context: &CommandContext) -> Result<Vec<NodeName>, CommandFail
     for node in status.nodes.iter().filter(|node| status.primary.as_ref() != Some(&node.name)) {
         if node.health == HealthLevel::Bad || node.maintenance_cause.is_some() {
             crate::output::note(&format!("skipping {}: it is down or in maintenance", node.name));
+        } else if node.kept.is_some() && status.standby_cluster.is_none() {
+            crate::output::note(&format!(
+                "skipping {0}: it may have the only copy of commits; `pgtandem reinit {0}` discards them",
+                node.name
+            ));
         } else {
             names.push(node.name.clone());
         }

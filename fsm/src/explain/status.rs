@@ -143,6 +143,7 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
         sync_state: sync_state(group, id, node),
         application_name: id.application_name(),
         slot_name: (record.primary != Some(id)).then(|| id.admission_slot(node.admission)),
+        kept: group.kept_data(id),
         maintenance_cause: maintenance_cause(group, id),
         system_identifier: group.system_of(id),
         diverged: postgres.timeline.map(|timeline| record.lineage.epoch_of(timeline).is_none()),

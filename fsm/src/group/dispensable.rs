@@ -14,7 +14,7 @@ impl GroupSnapshot<'_> {
         if let Some(why) = record.quarantine().map(ToOwned::to_owned).or(record.standstill()) {
             return Some(why);
         }
-        if self.kept_data(id).is_some() {
+        if self.may_have_only_copy(id) {
             return Some("it may have commits that the primary lacks".to_owned());
         }
         let is_elsewhere = match record.phase {
@@ -30,6 +30,11 @@ impl GroupSnapshot<'_> {
             "no other node serves as the primary, so its disk may have the only copy of a commit"
                 .to_owned()
         })
+    }
+
+    /// Its data are kept, or it has joined with data that are not compared yet.
+    pub(crate) fn may_have_only_copy(&self, id: NodeId) -> bool {
+        self.kept_data(id).is_some() || self.report(id).is_some_and(|it| it.is_unchecked)
     }
 
     /// Why only an operator may discard the data of this node. The record has it for a node that does not report.

@@ -149,6 +149,7 @@ fn archive_assignment(record: &GroupRecord, id: NodeId) -> Option<Box<ArchiveAss
         restores: archive.restores.clone(),
         version_changes: archive.version_changes.clone(),
         repositories: archive.repositories().into_iter().collect(),
+        failed_tests: archive.failed_tests.clone(),
         gap: archive.gap,
         newest_point: if record.archiver() == Some(id) {
             archive.points.last().map(|it| it.at)

@@ -321,6 +321,14 @@ pub fn is_of_history(assignment: &Assignment, file: WalFile) -> bool {
     }
 }
 
+/// The timeline of this former primary, if a restore gives it up. Its last WAL lets another restore undo that.
+pub fn left_by_restore(persisted: &PersistedState) -> Option<TimelineId> {
+    let assignment = &persisted.assignment;
+    let restore = assignment.archive.as_ref()?.restores.last()?;
+    let proceeds = persisted.is_promoted() || assignment.lineage.epoch_of(restore.onto).is_some();
+    (proceeds && persisted.promoted.as_ref()?.timeline == restore.left).then_some(restore.left)
+}
+
 /// Whether this node has to make room for the copy of a restore.
 pub fn restores_in_place(assignment: &Assignment) -> bool {
     let mut tasks = assignment.archive.iter().flat_map(|archive| &archive.tasks);

@@ -6,6 +6,7 @@ use super::primary::cannot_serve;
 use super::standby::{diverged_log, needs_primary};
 use super::step::NodePlan;
 use super::view::{LocalData, LocalView, PersistedState, PostmasterState, SyncProgress};
+use shared::goal::NodeGoal;
 use shared::report::{
     AcceptedAssignment, DataState, InForce, NodeReport, SavedState, SealedLog, VerifiedPromotion,
 };
@@ -39,6 +40,8 @@ pub fn report(
         diverged: diverged_log(view, persisted),
         behind: persisted.is_behind(view),
         kept: persisted.why_kept(view),
+        is_unchecked: persisted.log.is_brought()
+            && matches!(assignment.goal, NodeGoal::Follow { .. }),
         end: persisted.reported_end(view),
         upgrade: report.upgrade.map(|measured| {
             Box::new(UpgradeReport {

@@ -36,7 +36,9 @@ impl ReplayStall {
 /// The steps to a running standby that connects to no upstream and has replayed its log; `None` if that is reached.
 pub(super) fn sealed_standby(view: &LocalView, state: NodeState) -> Option<NodePlan> {
     let next = if lacks_roles(view) {
-        NextAction::wait("pgtandem's roles, which come from the server that it follows")
+        NextAction::wait(
+            "pgtandem's roles, which come from the server that it follows; if that one is gone, stop PostgreSQL on this node",
+        )
     } else if !view.file_is(None) {
         NextAction::Do(PlanStep::Configure(ManagedFile::SEALED))
     } else {

@@ -66,7 +66,7 @@ impl RequestContext<'_> {
             let message = format!("{name} is dead{kept}; --force drops it nevertheless");
             return Err(ApiError::about(ErrorReason::NodeIsDead, message, &[name]));
         }
-        if destroy && self.group.kept_data(id).is_some() {
+        if destroy && self.group.may_have_only_copy(id) {
             let message = format!(
                 "{name} may have the only copy of acknowledged commits: drop it without --destroy, which leaves its data"
             );

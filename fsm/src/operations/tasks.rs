@@ -42,12 +42,12 @@ impl RequestContext<'_> {
         }
         let waits_ms = group.report(primary).and_then(|it| it.archive.as_ref()?.oldest_ms);
         if !group.fails_to_archive(primary) && waits_ms < Some(STALLED_MS) {
-            return Ok(self.already("archiving works, so no WAL is discarded"));
+            return Ok(self.already(
+                "nothing was changed: archiving has not failed, and no WAL has waited for 10 s",
+            ));
         }
         archive.gap = Some(AcceptedGap { at: group.now.wall, ended_at: None });
-        let last = group
-            .archived_moment()
-            .map(|it| format!(" after {} ({})", it.at.format("%F %TZ"), it.lsn));
+        let last = group.archived_moment().map(|it| format!(" after {}", it.at.format("%F %TZ")));
         let reason = format!(
             "the archive gets a gap{}: WAL is discarded until it works again, and then the primary takes a backup",
             last.unwrap_or_default()

@@ -38,6 +38,7 @@ pub(super) fn restore_settings(next: &mut GroupRecord, state: &RecoveredState<'_
             owner,
             restores,
             gap: archive.gap,
+            failed_tests: archive.failed_tests.clone(),
             version_changes: archive.version_changes.clone(),
             ..ArchiveRecord::default()
         })

@@ -173,6 +173,16 @@ pub(super) fn task_done(context: &RuleContext<'_>) -> Option<RuleChange> {
             }
         }
         ArchiveTask::Verify => {
+            // If a new full backup has not helped, further ones would only fill the repository.
+            let is_first = archive.verification.as_ref().is_none_or(|it| it.succeeded);
+            if let Some((id, repository)) =
+                group.backup_report(task.node).and_then(|it| it.failed_test)
+                && id == task.id
+                && is_first
+            {
+                archive.failed_tests.retain(|(other, _)| *other != repository);
+                archive.failed_tests.push((repository, now.wall));
+            }
             let ms = (now.wall - task.requested_at).num_milliseconds();
             archive.verification = Some(BackupVerification {
                 at: now.wall,

@@ -67,9 +67,16 @@ fn with_election(
     onto: TimelineId,
 ) -> Option<GroupRecord> {
     let (record, kind) = (group.record, OperationKind::Restore);
+    // Commits may wait for the standby that has made room.
+    let runs = |id| {
+        id != task.node
+            && group.is_reporting(id)
+            && group.report(id).is_some_and(|it| it.postgres.running)
+    };
+    let drains = group.is_writable() || record.primary.is_some_and(runs);
     let election = ElectionState {
         preferred: Some(task.node),
-        stage: if group.is_writable() { ElectionStage::Draining } else { ElectionStage::Sealing },
+        stage: if drains { ElectionStage::Draining } else { ElectionStage::Sealing },
         kind: ElectionKind::OnTimeline(onto, LossAccepted { fenced: false }),
         ..ElectionState::because(kind.name())
     };

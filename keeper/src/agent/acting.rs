@@ -8,6 +8,7 @@ use crate::limits::LONGEST_STEP;
 use crate::node::steps;
 use crate::server::facts::NodeObservation;
 use fsm::Millis;
+use fsm::node::archive::left_by_restore;
 use fsm::node::delay::{SHORT_WAIT_MS, StepDelay, StepSituation};
 use fsm::node::view::PersistedState;
 use fsm::node::{AwaitedEvent, NextAction, NodePlan, PlanStep, StepKind};
@@ -147,7 +148,9 @@ impl KeeperAgent {
         // Another restore can then return to the commits that this one gives up.
         // Likewise for the last commits before an upgrade.
         let is_primary = self.node.persisted().is_some_and(PersistedState::is_primary);
+        let is_left = self.node.persisted().and_then(left_by_restore).is_some();
         if (matches!(step, PlanStep::InstallRestored | PlanStep::Convert { .. })
+            || is_left
             || is_primary && *step == PlanStep::GiveUpData)
             && self.node.server().running().is_none()
             && !self.node.local().state().rebuilding

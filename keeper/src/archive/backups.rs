@@ -16,7 +16,7 @@ use fsm::backups::GroupHistory;
 use fsm::backups::retention::to_keep;
 use fsm::node::archive::{is_confirmed_primary, is_undeclared};
 use shared::backoff::RetryDelays;
-use shared::backup::{BackupDefect, BackupKind, StoredBackup};
+use shared::backup::{BackupKind, StoredBackup};
 use shared::ids::Epoch;
 use std::sync::Arc;
 use std::time::Instant;
@@ -190,7 +190,7 @@ async fn into_repository(
     let known = gate.condition.borrow().catalog.clone().unwrap_or_default();
     let newest = known.iter().rfind(|it| it.repository == Some(repository));
     // Any other kind would depend on the lost files.
-    let is_damaged = newest.is_some_and(|it| it.defect == Some(BackupDefect::LostFiles));
+    let is_damaged = newest.is_some_and(StoredBackup::is_damaged);
     let kind =
         if is_damaged { BackupKind::Full } else { requested.unwrap_or(BackupKind::Incremental) };
     if requested.is_none() {

@@ -75,6 +75,7 @@ impl OpenGate {
             orders: watch::Sender::new(None),
             passwords: local.watch_passwords(),
             source: BackupSource::of(&self.archive, &local.config().create_replica),
+            has_made_room: watch::Sender::new(false),
             backing_up: Mutex::default(),
             listing: Mutex::default(),
             naming: Mutex::default(),
@@ -135,6 +136,7 @@ impl ArchiveClient {
             is_unreadable: condition.is_unreadable,
             repositories: condition.repositories.clone(),
             listed_at: condition.listed_at,
+            failed_test: condition.failed_test,
             highest_timeline: condition.highest_timeline,
             points: condition
                 .points
@@ -194,6 +196,9 @@ impl ArchiveClient {
         is_copying: bool,
     ) -> Option<GateFacts> {
         let persisted = local.persisted()?.clone();
+        self.gate.has_made_room.send_replace(
+            local.state().rebuilding && !is_copying && restores_in_place(&persisted.assignment),
+        );
         // The control file is not read during a rewind, which fetches WAL.
         let known = self.facts.borrow().as_ref().map(|facts| facts.segment_size);
         let segment_size = server.control().map(|control| control.wal_segment_size).or(known)?;
@@ -203,9 +208,6 @@ impl ArchiveClient {
         let server = observed.view.server.as_ref().filter(|server| !server.in_recovery);
         let is_replayed = persisted.log.is_restored() || observed.view.file.restore;
         Some(GateFacts {
-            has_made_room: local.state().rebuilding
-                && !is_copying
-                && restores_in_place(&persisted.assignment),
             persisted,
             in_force: None,
             flushed: flushed.collect::<Vec<(_, Lsn)>>(),

@@ -24,6 +24,9 @@ use tokio::sync::{Mutex, watch};
 /// The stored state of the archive, in the state directory.
 const FILE: &str = "archive.json";
 
+/// A listing that fails for so long is reported. It fails in a new archive until the primary has created its stanza.
+const UNLISTED_MS: u64 = 60_000;
+
 /// The part of the archive's state that survives a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -94,6 +97,8 @@ pub struct ArchiveCondition {
     pub survey: Option<FailingWork>,
     /// The newest `pgtandem check` that need not wait for a listing.
     pub surveyed: Option<u64>,
+    /// The last `backup verify` that has found damage, and the repository.
+    pub failed_test: Option<(u64, u32)>,
     /// The last probe could not read the archive.
     pub is_unreadable: bool,
     /// The highest timeline in the archive, if that is of another server.
@@ -135,7 +140,7 @@ impl ArchiveCondition {
             (ArchiveWork::Get, self.get.as_ref()),
             // They usually have one cause.
             (ArchiveWork::Get, self.sites.values().next()),
-            (ArchiveWork::Backup, self.backup.as_ref().or(self.survey.as_ref())),
+            (ArchiveWork::Backup, self.backup.as_ref()),
         ]
     }
 
@@ -167,6 +172,11 @@ impl ArchiveCondition {
                 view.oldest_ms.unwrap_or_default() / 1000
             )
         });
+        let unlisted = self
+            .survey
+            .as_ref()
+            .filter(|it| clock::now().since(it.since) >= UNLISTED_MS)
+            .map(|it| it.error.clone());
         let is_stuck = late.is_some() || self.push.is_some() || self.unowned.is_some();
         let full = if is_stuck { self.full_in } else { None }.map(|time| format!("at the present rate, WAL that waits for the archive fills the disk in about {}: repair the archive, or run `pgtandem accept gap`", format_ms(time.as_secs().saturating_mul(1000))));
         let failures = self.failures().into_iter().filter_map(|(_, failure)| failure);
@@ -179,6 +189,7 @@ impl ArchiveCondition {
             .chain(self.expired.clone())
             .chain(late)
             .chain(full)
+            .chain(unlisted)
             .collect()
     }
 }

@@ -5,7 +5,7 @@
 use super::gate::{ArchiveGate, GateFacts};
 use super::{direct, history_files, queue};
 use crate::engine::error::ArchiveError;
-use fsm::node::archive::{WalFile, is_of_history};
+use fsm::node::archive::{WalFile, is_of_history, left_by_restore};
 use postgres::segment;
 use shared::lsn::Lsn;
 use shared::site::LogEnd;
@@ -88,7 +88,9 @@ async fn store_last(
 
 fn is_needed(facts: &GateFacts, name: &str) -> bool {
     let file = WalFile::parse(name, facts.segment_size);
-    file.is_some_and(|file| is_of_history(&facts.persisted.assignment, file))
+    let left = left_by_restore(&facts.persisted);
+    matches!(file, Some(WalFile::Segment(it)) if Some(it.timeline) == left)
+        || file.is_some_and(|file| is_of_history(&facts.persisted.assignment, file))
 }
 
 /// The segment with zeros from this byte on. A recycled segment has old records there.

@@ -80,8 +80,6 @@ pub struct GateFacts {
     pub segment_size: u64,
     /// A rewind or a copy is running.
     pub rebuilding: bool,
-    /// The data are given up for a restore in place.
-    pub has_made_room: bool,
     /// An election or the commits wait for a replay that stands still. That of `DROP DATABASE` waits for the archiver.
     pub is_replay_stalled: bool,
     /// The server has a `restore_command`.
@@ -116,6 +114,8 @@ pub struct ArchiveGate {
     pub passwords: KnownPasswords,
     /// `None` if this keeper cannot restore backups.
     pub source: Option<BackupSource>,
+    /// The data are given up for a restore in place. There may be no control file, and so no facts.
+    pub has_made_room: watch::Sender<bool>,
     /// Held during a backup.
     pub backing_up: Mutex<()>,
     /// Held while the backups are listed, so that an older list never replaces a newer one.

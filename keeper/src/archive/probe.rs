@@ -9,6 +9,7 @@ use crate::engine::error::ArchiveError;
 use fsm::node::archive::{is_confirmed_primary, is_undeclared};
 use fsm::node::owner::ArchiveOwner;
 use fsm::node::view::PersistedState;
+use shared::Timestamp;
 use shared::backoff::RetryDelays;
 use shared::ids::SiteTerm;
 use shared::site::{DeclaredTerm, SiteBeat, SiteNumber};
@@ -40,9 +41,7 @@ pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
         if result.is_err() {
             is_unreadable =
                 direct::fetch(&gate, NO_FILE).await.is_err_and(|error| !error.is_partly_read());
-            if let Err(lost @ ArchiveError::LostRepository(_)) = stanza::check_known(&gate).await {
-                result = Err(lost);
-            }
+            result = stanza::why_missing(&gate).await.map_or(result, Err);
         }
         let result = result.map_err(|error| error.to_string());
         failures = if result.is_ok() { 0 } else { LASTING.min(failures + 1) };
@@ -59,7 +58,7 @@ pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
 
 /// What causes a probe and a listing at once if it changes: the role of this node, and the monitor's orders.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) struct ProbeOccasion(Option<[bool; 4]>, Option<(Option<u64>, bool)>);
+pub(super) struct ProbeOccasion(Option<[bool; 4]>, Option<(Option<u64>, bool, Option<Timestamp>)>);
 
 pub(super) async fn next_occasion(gate: &ArchiveGate, before: ProbeOccasion) {
     let (mut facts, mut orders) = (gate.facts.clone(), gate.orders.subscribe());
@@ -84,7 +83,13 @@ pub(super) fn occasion_of(gate: &ArchiveGate) -> ProbeOccasion {
     let orders = gate.orders.borrow();
     ProbeOccasion(
         role,
-        orders.as_ref().map(|orders| (orders.check, orders.assigned.listed.is_some())),
+        orders.as_ref().map(|orders| {
+            (
+                orders.check,
+                orders.assigned.listed.is_some(),
+                orders.assigned.failed_tests.last().map(|(_, at)| *at),
+            )
+        }),
     )
 }
 

@@ -31,6 +31,20 @@ pub(super) async fn check_known(gate: &ArchiveGate) -> Result<(), ArchiveError> 
         .map_or(Ok(()), |it| Err(ArchiveError::LostRepository(*it)))
 }
 
+/// The cause of a failure, if that is a repository without the stanza.
+pub(super) async fn why_missing(gate: &ArchiveGate) -> Option<ArchiveError> {
+    gate.archive.stanza()?;
+    gate.persisted()?.assignment.archive?.repositories.first()?;
+    if let Err(lost @ ArchiveError::LostRepository(_)) = check_known(gate).await {
+        return Some(lost);
+    }
+    let info = StanzaInfo::read(&gate.archive, &gate.owner).await.ok()?;
+    info.repositories()
+        .into_iter()
+        .find(|it| info.is_missing_in(*it))
+        .map(ArchiveError::NewRepository)
+}
+
 /// Writes the password file for the engine, and creates the stanza where it is missing.
 pub(super) async fn prepare(gate: &ArchiveGate) -> Result<(), ArchiveError> {
     let password = gate.passwords.borrow().first().map(|set| set.keeper.clone());

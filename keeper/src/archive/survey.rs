@@ -8,6 +8,7 @@ use crate::engine::catalog;
 use crate::engine::error::ArchiveError;
 use crate::engine::files::{FOREIGN_TIMELINE, ListedWal, StanzaFiles};
 use fsm::backups::gaps::ExpectedWal;
+use fsm::backups::mark_untrusted;
 use postgres::timelines::history_file;
 use shared::backup::StoredBackup;
 use shared::ids::TimelineId;
@@ -26,7 +27,6 @@ const CHECK_WAITS: Duration = Duration::from_secs(5);
 
 /// Runs until the keeper ends.
 pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
-    let mut has_failed = false;
     loop {
         let (occasion, began) = (probe::occasion_of(&gate), Instant::now());
         let check = gate.orders.borrow().as_ref().and_then(|orders| orders.check);
@@ -39,14 +39,14 @@ pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
             Err(_) => listing.await,
         };
         gate.condition.send_modify(|it| {
-            // A new archive fails until the primary has created its stanza, and the probe reports most causes.
-            let error = if has_failed && it.probe.is_none() { result.as_ref().err() } else { None };
+            // The probe reports most causes.
+            let error = if it.probe.is_none() { result.as_ref().err() } else { None };
             it.survey =
                 error.map(|error| FailingWork::again(it.survey.as_ref(), error.to_string()));
             it.surveyed = check;
         });
-        has_failed = result.is_err();
-        let pause = if has_failed { RETRY } else { INTERVAL.max(began.elapsed() * PAUSE_FACTOR) };
+        let pause =
+            if result.is_err() { RETRY } else { INTERVAL.max(began.elapsed() * PAUSE_FACTOR) };
         drop(tokio::time::timeout(pause, probe::next_occasion(&gate, occasion)).await);
     }
 }
@@ -80,6 +80,9 @@ pub(super) async fn survey(gate: &ArchiveGate) -> Result<(), ArchiveError> {
         let mut own: Vec<_> =
             all.iter().filter(|it| it.repository == Some(repository)).cloned().collect();
         expected.mark_gaps(&wal.stored, &mut own);
+        if let Some((_, at)) = assigned.failed_tests.iter().find(|(it, _)| *it == repository) {
+            mark_untrusted(&mut own, *at);
+        }
         repaired = repaired.and(check_timelines(gate, &wal, &own).await);
         backups.extend(own);
     }

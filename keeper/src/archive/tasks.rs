@@ -175,7 +175,18 @@ impl RunningTask<'_> {
                 .await
             {
                 Ok(restored) => results.push(name + &restored.text),
-                Err(error) => return Err(RestoreError::Other(format!("{name}{error}")).into()),
+                Err(error) => {
+                    let is_damage = matches!(
+                        error,
+                        TaskError::Restore(
+                            RestoreError::Unusable(_) | RestoreError::NotReached(..)
+                        )
+                    );
+                    gate.condition.send_modify(|it| {
+                        it.failed_test = is_damage.then_some((self.id, repository.unwrap_or(1)))
+                    });
+                    return Err(RestoreError::Other(format!("{name}{error}")).into());
+                }
             }
         }
         remove_copy(gate, Some(CopyPurpose::Verify)).await;
@@ -194,12 +205,7 @@ impl RunningTask<'_> {
         let in_place = matches!(task, ArchiveTask::Restore { in_place: true, .. });
         if in_place {
             self.show("waiting until the node has stopped".to_owned());
-            drop(
-                gate.facts
-                    .clone()
-                    .wait_for(|facts| facts.as_ref().is_some_and(|it| it.has_made_room))
-                    .await,
-            );
+            drop(gate.has_made_room.subscribe().wait_for(|it| *it).await);
         } else if gate.persisted().is_some_and(|known| is_confirmed_primary(&known))
             && let Err(error) = self.archive_newest().await
         {

@@ -68,7 +68,9 @@ pub async fn give_up_data(
     server: &mut LocalServer,
 ) -> Result<(), StepError> {
     server.stop_for_new_data().await?;
-    keep_unarchived(local, server)?;
+    if local.persisted().is_some_and(|it| it.promoted.is_some()) {
+        keep_unarchived(local, server)?;
+    }
     begin_rebuilding(local, server, None)
 }
 

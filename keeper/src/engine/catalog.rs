@@ -176,9 +176,8 @@ impl StanzaInfo {
         known: &[StoredBackup],
         adds: bool,
     ) -> Vec<FullBackup> {
-        let damaged = known.iter().filter(|it| {
-            it.repository == Some(repository) && it.defect == Some(BackupDefect::LostFiles)
-        });
+        let damaged =
+            known.iter().filter(|it| it.repository == Some(repository) && it.is_damaged());
         let own = self
             .backup
             .iter()

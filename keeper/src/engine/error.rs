@@ -29,6 +29,8 @@ pub enum ArchiveError {
         "repo{0} had backups of this group, but has no stanza on this host, so nothing is stored there: mount it, or correct its path; if it is a new, empty one, run `pgtandem accept archive`"
     )]
     LostRepository(u32),
+    #[error("repo{0} has no stanza yet, so no WAL is archived: `pgtandem backup now` creates it")]
+    NewRepository(u32),
     #[error("site {site} has written to this archive within the last {minutes} minutes")]
     InUse { site: String, minutes: i64 },
     #[error(

@@ -137,8 +137,13 @@ pub fn brought_log(server: &LocalServer) -> Option<BroughtLog> {
     disk(|| {
         let has_slots =
             std::fs::read_dir(dir.join("pg_replslot")).is_ok_and(|mut it| it.next().is_some());
-        let origin =
-            if has_slots || dir.is_standby() { BroughtLog::Replicated } else { BroughtLog::Alone };
+        let mut wal = std::fs::read_dir(dir.wal_dir()).into_iter().flatten().flatten();
+        let was_promoted = wal.any(|it| it.path().extension().is_some_and(|it| it == "history"));
+        let origin = if has_slots || was_promoted || dir.is_standby() {
+            BroughtLog::Replicated
+        } else {
+            BroughtLog::Alone
+        };
         matches!(dir.contents(), DirectoryContents::Cluster { .. }).then_some(origin)
     })
 }

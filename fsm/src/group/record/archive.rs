@@ -40,6 +40,9 @@ pub struct ArchiveRecord {
     /// The newest restore points, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub points: Vec<RestorePoint>,
+    /// For each repository, when `backup verify` has last found damage.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_tests: Vec<(u32, Timestamp)>,
     /// The last `accept gap`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap: Option<AcceptedGap>,

@@ -35,7 +35,7 @@ pub struct LogTrust {
 pub enum BroughtLog {
     /// A server without replication, such as one from the same machine template as the primary.
     Alone,
-    /// A standby, or a server with replication slots.
+    /// A standby, a former one, or a server with replication slots.
     Replicated,
 }
 

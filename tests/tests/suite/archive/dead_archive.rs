@@ -1,6 +1,6 @@
 //! What waits for the archive, and `pgtandem accept gap`.
 
-use crate::archive::backup_commands::{listed, with_backup};
+use crate::archive::backup_commands::{fails, listed, with_backup};
 use crate::archive::complete_archive::{fill, has_all, nothing_waits};
 use crate::data::set_back::warns;
 use anyhow::{Result, ensure};
@@ -83,5 +83,22 @@ async fn old_history_files_are_not_stored_again() -> Result<()> {
         calls.push(archive.calls("00000002.history")?);
     }
     ensure!(calls[1] == calls[3], "{calls:?}");
+    cluster.checks().without_workload().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_that_a_verification_finds_ends_the_span() -> Result<()> {
+    let repository = BackupRepository::new()?.compact("");
+    let cluster = with_backup(&repository, 1).await?;
+    cluster.perform(&["backup", "now"]).await?;
+    let file = &repository.find(1, "F/bundle/")?[0];
+    std::fs::write(file, vec![0; std::fs::read(file)?.len()])?;
+    let before = listed(&cluster).await?.status.last_backup_at;
+    fails(&cluster, &["backup", "verify"], "cannot restore").await?;
+    shows(&cluster, "a span from a new backup", |it| it.restorable_from > before).await?;
+    cluster.perform(&["backup", "verify"]).await?;
+    repository.add_empty("node1")?;
+    fails(&cluster, &["check"], "repo2 has no stanza yet").await?;
+    cluster.perform(&["backup", "now"]).await?;
     cluster.checks().without_workload().await
 }

@@ -53,9 +53,18 @@ async fn standbys_are_copied_and_restored_in_place() -> Result<()> {
         ensure!(cluster.node(name)?.keeper_log()?.contains("no room for two copies"));
     }
     have_rows(&cluster, 20).await?;
+    write(&cluster, 21).await?;
+    let last: String = cluster
+        .primary()
+        .await?
+        .sql()
+        .await?
+        .value("select pg_walfile_name(pg_current_wal_lsn())", &[])
+        .await?;
     cluster.perform(&["restore", "--to-time", &time, "--in-place", "--yes"]).await?;
     cluster.settled().await?;
     have_rows(&cluster, 10).await?;
+    ensure!(repository.files()?.contains(&last), "the restore cannot be undone");
     cluster.checks().without_workload().await
 }
 
@@ -67,6 +76,14 @@ async fn the_only_node_is_restored_in_place() -> Result<()> {
     fails(&cluster, &["restore", "--to-lsn", "FF/0", "--in-place", "--yes"], "within the span")
         .await?;
     cluster.perform(&["restore", "--to-time", &time, "--in-place", "--yes"]).await?;
+    have_rows(&cluster, 10).await?;
+    let node = cluster.primary().await?;
+    cluster.backed_up().await?;
+    node.kill_all()?;
+    std::fs::remove_dir_all(node.pgdata())?;
+    node.start_keeper()?;
+    crate::data::set_back::warns(cluster.monitor(), "--to-latest").await?;
+    cluster.perform(&["restore", "--to-latest", "--in-place", "--yes"]).await?;
     have_rows(&cluster, 10).await?;
     cluster.checks().without_workload().await
 }

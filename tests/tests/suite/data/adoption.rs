@@ -127,6 +127,52 @@ async fn a_kept_node_that_is_left_alone_continues_as_a_new_formation() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_that_was_promoted_at_the_same_position_is_kept() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(3).starting(&[]).start().await?;
+    let [older, first, second] = cluster.nodes() else { anyhow::bail!("not three nodes") };
+    existing(older).await?;
+    first.follow_by_hand(older)?;
+    first.stop_by_hand()?;
+    older.sql().await?.wait_until("select not active from pg_replication_slots").await?;
+    older.sql_by_hand(
+        "postgres",
+        &[
+            "select pg_create_physical_replication_slot('other', true)",
+            "select pg_drop_replication_slot('by_hand')",
+        ],
+    )?;
+    second.follow_by_hand(older)?;
+    first.start_by_hand()?;
+    first.sql_by_hand(
+        "postgres",
+        &["alter system set primary_slot_name = other", "select pg_reload_conf()"],
+    )?;
+    older
+        .sql()
+        .await?
+        .wait_until("select count(*) = 2 from pg_stat_replication where state = 'streaming'")
+        .await?;
+    older.stop_by_hand()?;
+    first.sql_by_hand("postgres", &["select pg_promote()", "create table more as table legacy"])?;
+    first.start_keeper()?;
+    cluster.settled().await?;
+    second.start_keeper()?;
+    let lacks_roles =
+        |it: &NodeStatus| it.step.as_ref().is_some_and(|it| it.name.contains("stop PostgreSQL"));
+    cluster.wait_for_node("node3", "the wait for its upstream", lacks_roles).await?;
+    fails(&cluster, &["drop", "node", "node3", "--destroy"], "only copy").await?;
+    second.stop_keeper().await?;
+    cluster.perform(&["drop", "node", "node3", "--force"]).await?;
+    std::fs::remove_dir_all(second.state_dir())?;
+    second.sql_by_hand("postgres", &["select pg_promote()", "create table own ()"])?;
+    second.stop_by_hand()?;
+    second.start_keeper()?;
+    cluster.wait_for_node("node3", "the wait for an operator", waits).await?;
+    second.sql().await?.run("table own").await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_node_with_the_accepted_number_is_kept() -> Result<()> {
     let cluster = TestCluster::builder().nodes(3).starting(&[]).start().await?;
     let [older, newer, second] = cluster.nodes() else { anyhow::bail!("not three nodes") };
@@ -163,6 +209,7 @@ async fn a_former_primary_with_commits_after_the_fork_is_kept() -> Result<()> {
     let former = cluster.node("node1")?;
     former.sql().await?.run("table late").await?;
     fails(&cluster, &["drop", "node", "node1", "--destroy"], "only copy").await?;
+    fails(&cluster, &["reinit", "--all"], "no standby").await?;
     fails(&cluster, &["restart", "node1"], "only copy").await?;
     cluster.perform(&["maintenance", "on", "node1"]).await?;
     cluster.perform(&["maintenance", "off", "node1"]).await?;
