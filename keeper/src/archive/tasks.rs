@@ -183,7 +183,7 @@ impl RunningTask<'_> {
                         )
                     );
                     gate.condition.send_modify(|it| {
-                        it.failed_test = is_damage.then_some((self.id, repository.unwrap_or(1)))
+                        it.failed_test = is_damage.then_some((self.id, repository.unwrap_or(1)));
                     });
                     return Err(RestoreError::Other(format!("{name}{error}")).into());
                 }

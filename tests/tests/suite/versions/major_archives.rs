@@ -93,7 +93,7 @@ async fn an_archive_of_commands_continues_in_its_directory() -> Result<()> {
         with_backup(|_| archive.options_with_backups()?.with_versions(&MAJORS), 2).await?;
     rows_and_time(&cluster, 1).await?;
     let partitioned = "create table whole (a int, b int) partition by range (a); create table part partition of whole default; \
-                       insert into whole select i, i % 7 from generate_series(1, 1000) i; create statistics on a, b from whole";
+                       insert into whole select i, i % 7 from generate_series(1, 1000) i; create statistics s on a, b from whole";
     cluster.primary().await?.sql().await?.run(partitioned).await?;
     cluster.perform(&["upgrade", "--to", "16"]).await?;
     cluster.has_version(16).await?;
