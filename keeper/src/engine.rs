@@ -89,6 +89,22 @@ impl ArchiveConfig {
         }
     }
 
+    /// Stores the files that are marked as ready in `dir`, which is laid out like `pg_wal`. This is the worker of the
+    /// asynchronous mode, in the foreground. Also returns the directory where it leaves `NAME.ok` for each stored file.
+    pub fn push_all(&self, pgdata: &Path, dir: &Path) -> Option<(ArchiveCall, PathBuf)> {
+        let mut call = self.pgbackrest(pgdata);
+        call.with(["spool", "lock"].map(|what| format!("--{what}-path={}", dir.display())));
+        call.with([
+            "--archive-async",
+            "--process-max=8",
+            "--reset-archive-push-queue-max",
+            "--log-level-file=off",
+        ]);
+        call.with(ANY_ARCHIVE_MODE);
+        call.with(["archive-push:async", &dir.display().to_string()]);
+        Some((call, dir.join("archive").join(self.stanza()?).join("out")))
+    }
+
     /// Fetches a file from the archive.
     pub fn get(&self, server: &ArchivedServer<'_>, file: &str, path: &str) -> ArchiveCall {
         match &self.engine {

@@ -150,6 +150,7 @@ fn belongs_to_wal(name: &str) -> bool {
         ]
         .contains(&name)
         || name.starts_with("xlogtemp.")
+        || name.starts_with("pgsql_tmp.")
         || name.ends_with(durable::TEMPORARY)
 }
 

@@ -19,7 +19,7 @@ def application(environment, respond):
     return moto(environment, respond)
 
 
-server = Server((address[0] if address else "127.0.0.1", 0), application)
+server = Server((address[0] if address else "127.0.0.1", 0), application, request_queue_size=128)
 server.ssl_adapter = BuiltinSSLAdapter(certificate, key)
 server.prepare()
 print(server.bind_addr[1], flush=True)

@@ -1,7 +1,7 @@
 //! Observes the WAL that waits for the archive.
 
 use super::contents::UnarchivedCommit;
-use super::gate::ArchiveGate;
+use super::gate::{ArchiveGate, BATCH};
 use super::queue::{self, ArchiveQueue};
 use crate::disk::disk_in_task;
 use crate::engine::SPOOL;
@@ -29,6 +29,10 @@ pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
             }
             // Before the cluster is created, the directory does not exist.
             let queue = queue::observe(&dir).unwrap_or_default();
+            if queue.waiting == 0 && dir.wal_dir().join(BATCH).exists() {
+                // A push was killed.
+                drop(durable::remove_tree(&dir.wal_dir().join(BATCH)));
+            }
             (
                 queue,
                 storage::free_space_in(dir.wal_dir())

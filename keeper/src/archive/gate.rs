@@ -7,11 +7,12 @@
 use super::condition::{ArchiveCondition, ArchiveMemory, MemoryFile, newest};
 use super::contents;
 use super::protocol::{
-    ArchiveQuestion, ArchiveReply, ArchiveVerb, HOLD, LINE_LIMIT, StoreComparison, socket,
+    ArchiveQuestion, ArchiveReply, ArchiveVerb, HOLD, LINE_LIMIT, PushBatch, StoreComparison,
+    socket,
 };
 use super::queue;
 use crate::engine::call::{ArchiveOutcome, end_engines_of};
-use crate::engine::{ArchiveCall, ArchiveConfig, server};
+use crate::engine::{ArchiveConfig, server};
 use crate::fencing::guard::LeaseGuard;
 use crate::limits::SQL_LIMIT;
 use crate::link::state::LinkState;
@@ -54,8 +55,10 @@ const QUESTION_LIMIT: Duration = Duration::from_secs(5);
 /// How often a waiting request is checked again without an event: no event reports that the server is stopped from
 /// outside pgtandem.
 const POLL: Duration = Duration::from_millis(250);
-/// So many waiting segments are pushed together. Each call spends most of its time on round trips.
-const PUSHED_TOGETHER: u64 = 8;
+/// So many waiting segments are pushed together at least, and at most.
+const PUSHED_TOGETHER: (usize, u64) = (3, 64);
+/// Hard links to them, in `pg_wal`. No backup, clone or rewind copies a name with this prefix.
+pub(super) const BATCH: &str = "pgsql_tmp.pgtandem-push";
 /// After so many segments in a row a server is catching up, and the next ones are fetched ahead.
 const CATCHES_UP: u64 = 2;
 /// The archive's version of a file that is about to be stored, in the state directory.
@@ -211,9 +214,9 @@ impl ArchiveGate {
         let mut text = serde_json::to_vec(&reply)?;
         text.push(b'\n');
         stream.get_mut().write_all(&text).await?;
-        if let ArchiveReply::Run { later, .. } = reply {
-            let mut pushed: Vec<_> = later.into_iter().map(|(name, _)| name).collect();
-            pushed.extend((question.verb == ArchiveVerb::Push).then(|| question.file.clone()));
+        if let ArchiveReply::Run { batch, .. } = reply {
+            let alone = (question.verb == ArchiveVerb::Push).then(|| question.file.clone());
+            let pushed = batch.map_or_else(|| Vec::from_iter(alone), |batch| batch.files);
             let (outcome, ()) = tokio::join!(
                 self.outcome(&question, &mut stream),
                 contents::find_points(self, pushed)
@@ -396,31 +399,27 @@ impl ArchiveGate {
             let get = self.archive.get(&server, &question.file, &path.display().to_string());
             StoreComparison { get, path, on_conflict: on_conflict(&facts.persisted, file) }
         });
-        let later = if let WalFile::Segment(range) = file {
-            self.pushes_after(range, facts)
-        } else {
-            Vec::new()
-        };
-        ArchiveReply::Run { call, bytes: None, comparison, later, ahead: None }
+        let batch =
+            if let WalFile::Segment(range) = file { self.batch_from(range, facts) } else { None };
+        ArchiveReply::Run { call, bytes: None, comparison, batch: batch.map(Box::new), ahead: None }
     }
 
-    /// The next segments that wait and may be stored too. Commands of an operator get one file after the other.
-    fn pushes_after(&self, first: SegmentRange, facts: &GateFacts) -> Vec<(String, ArchiveCall)> {
-        if !self.archive.is_pgbackrest() || self.condition.borrow().push.is_some() {
-            return Vec::new();
-        }
-        let (instance, passfile, size) =
-            (self.instance(), passfile(&self.state_dir), facts.segment_size);
+    /// The segments from `first` on that wait and may be stored. Commands of an operator get one file after the other.
+    fn batch_from(&self, first: SegmentRange, facts: &GateFacts) -> Option<PushBatch> {
+        let ((least, most), size, dir) =
+            (PUSHED_TOGETHER, facts.segment_size, self.data_dir.wal_dir().join(BATCH));
+        let (call, results) = self.archive.push_all(self.data_dir.path(), &dir)?;
         let context = self.context(facts, false, false);
-        let push = |number| {
-            let name = segment::name(first.timeline, Lsn(first.start.0 + number * size), size);
-            let is_due = may_push(&context, WalFile::parse(&name, size)?) == ArchivePush::Store
-                && queue::is_waiting(&self.data_dir, &name);
-            let call =
-                self.archive.push(&server(&instance, &passfile), &format!("pg_wal/{name}"), &name);
-            is_due.then_some((name, call))
+        let is_due = |name: &String| {
+            WalFile::parse(name, size)
+                .is_some_and(|file| may_push(&context, file) == ArchivePush::Store)
+                && queue::is_waiting(&self.data_dir, name)
         };
-        (1..PUSHED_TOGETHER).map_while(push).collect()
+        let names = (0..most)
+            .map(|number| segment::name(first.timeline, Lsn(first.start.0 + number * size), size));
+        let files: Vec<_> = names.take_while(is_due).collect();
+        let works = self.condition.borrow().push.is_none();
+        (works && files.len() >= least).then_some(PushBatch { files, dir, call, results })
     }
 
     fn to_get(&self, question: &ArchiveQuestion, facts: &GateFacts) -> ArchiveReply {
@@ -438,13 +437,7 @@ impl ArchiveGate {
         } else {
             None
         };
-        ArchiveReply::Run {
-            call,
-            bytes,
-            comparison: None,
-            later: Vec::new(),
-            ahead: ahead.map(Box::new),
-        }
+        ArchiveReply::Run { call, bytes, comparison: None, batch: None, ahead: ahead.map(Box::new) }
     }
 
     /// Changes the state and stores it on disk.

@@ -67,9 +67,9 @@ pub(crate) enum ArchiveReply {
         /// The comparison that is needed before a push.
         #[serde(default)]
         comparison: Option<StoreComparison>,
-        /// The pushes of later segments, by name, that run at the same time.
+        /// A faster push that is tried first.
         #[serde(default)]
-        later: Vec<(String, ArchiveCall)>,
+        batch: Option<Box<PushBatch>>,
         /// A faster get that is tried first.
         #[serde(default)]
         ahead: Option<Box<ArchiveCall>>,
@@ -101,4 +101,16 @@ pub(crate) struct StoreComparison {
     pub(crate) path: PathBuf,
     /// What to do if the contents differ.
     pub(crate) on_conflict: OnConflict,
+}
+
+/// Segments that are pushed together.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PushBatch {
+    /// The requested one, and the next ones that may be stored too.
+    pub(crate) files: Vec<String>,
+    /// Gets links to them, so that the engine sees no other file.
+    pub(crate) dir: PathBuf,
+    pub(crate) call: ArchiveCall,
+    /// Where the engine confirms each file.
+    pub(crate) results: PathBuf,
 }

@@ -109,7 +109,14 @@ impl ArchiveGate {
                 let before = self.condition.borrow().known.stored_in;
                 // Later segments are archived in order, even if one result was lost.
                 let is_first = before < assignment.epoch;
-                if is_first && !is_after(&assignment.lineage, self.archived(), it) {
+                let is_later = self
+                    .condition
+                    .borrow()
+                    .stored_ahead
+                    .iter()
+                    .skip(1)
+                    .any(|it| *it == question.file);
+                if is_first && !is_later && !is_after(&assignment.lineage, self.archived(), it) {
                     self.record_gap(&question.file);
                 }
                 let segment = Some(ArchivedUpTo { timeline: it.timeline, end: it.end });
@@ -119,7 +126,12 @@ impl ArchiveGate {
                 // That of an earlier timeline may have been received or copied long after its last commit.
                 let is_own = assignment.lineage.epoch_of(it.timeline) == Some(assignment.epoch);
                 self.remember(|known| {
-                    if is_own && let Ok(at) = written {
+                    // The result of a batch may be recorded after those of its later segments.
+                    let is_last = newest(known.archived, stored).segment == segment;
+                    if is_own
+                        && is_last
+                        && let Ok(at) = written
+                    {
                         known.archived_at = Some(at.into());
                     }
                     known.archived = newest(known.archived, stored);

@@ -2,7 +2,7 @@
 //! all other files, pgBackRest replaces the existing file or rejects a partial segment forever, so these are compared
 //! first.
 
-use super::protocol::{ArchiveQuestion, StoreComparison};
+use super::protocol::{ArchiveQuestion, PushBatch, StoreComparison};
 use crate::engine::ArchiveCall;
 use crate::engine::call::{self, ArchiveOutcome};
 use fsm::node::archive::OnConflict;
@@ -21,27 +21,35 @@ pub(crate) fn store(
     conflict.unwrap_or_else(|| call::run(push, call::limit(question.bytes)))
 }
 
-/// Pushes the later segments while `first` runs. PostgreSQL requests them afterwards, so a failure is only repeated.
-pub(crate) fn store_beside(
-    later: &[(String, ArchiveCall)],
-    bytes: u64,
-    first: impl FnOnce() -> ArchiveOutcome,
-) -> ArchiveOutcome {
-    std::thread::scope(|scope| {
-        let running: Vec<_> = later
-            .iter()
-            .map(|(name, push)| {
-                scope.spawn(move || {
-                    (call::run(push, call::limit(bytes)).code == Some(0)).then(|| name.clone())
-                })
-            })
-            .collect();
-        let outcome = first();
-        ArchiveOutcome {
-            also_stored: running.into_iter().filter_map(|it| it.join().ok()?).collect(),
-            ..outcome
+impl PushBatch {
+    /// `None` unless the requested segment was stored. A push of that one alone then names the cause.
+    pub(crate) fn store(&self, question: &ArchiveQuestion) -> Option<ArchiveOutcome> {
+        self.link(Path::new(&question.path)).ok()?;
+        let ended = call::run(&self.call, call::limit(question.bytes));
+        let is_stored = |name: &&String| self.results.join(format!("{name}.ok")).exists();
+        let also_stored: Vec<_> = self.files.iter().take_while(is_stored).cloned().collect();
+        if also_stored.is_empty() {
+            tracing::warn!("cannot push several segments together: {}", ended.message);
         }
-    })
+        // The next batch begins with that too.
+        drop(fs::remove_dir_all(&self.dir));
+        (!also_stored.is_empty()).then(|| ArchiveOutcome {
+            code: Some(0),
+            also_stored,
+            ..ArchiveOutcome::default()
+        })
+    }
+
+    fn link(&self, first: &Path) -> io::Result<()> {
+        let marks = self.dir.join("archive_status");
+        postgres::durable::remove_tree(&self.dir)?;
+        fs::create_dir_all(&marks)?;
+        fs::create_dir_all(&self.results)?;
+        self.files.iter().try_for_each(|name| {
+            fs::hard_link(first.with_file_name(name), self.dir.join(name))?;
+            fs::write(marks.join(format!("{name}.ready")), "")
+        })
+    }
 }
 
 impl StoreComparison {

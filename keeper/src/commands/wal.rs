@@ -74,9 +74,9 @@ pub(crate) fn push(options: &PushOptions) -> Result<ExitCode, ApiError> {
     };
     let mut keeper = AskedKeeper::reach(&options.gate.state_dir)?;
     match keeper.ask(&question)? {
-        ArchiveReply::Run { call, comparison, later, .. } => {
-            let first = || store::store(&question, &call, comparison.as_ref());
-            let outcome = store::store_beside(&later, question.bytes, first);
+        ArchiveReply::Run { call, comparison, batch, .. } => {
+            let alone = || store::store(&question, &call, comparison.as_ref());
+            let outcome = batch.and_then(|batch| batch.store(&question)).unwrap_or_else(alone);
             keeper.tell(&outcome);
             match outcome.code {
                 Some(0) => Ok(ExitCode::SUCCESS),

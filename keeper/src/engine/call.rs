@@ -135,7 +135,7 @@ pub(crate) struct ArchiveOutcome {
     /// The archive has a different file with this name, and the local one is not needed.
     #[serde(default)]
     pub(crate) left_out: bool,
-    /// The later segments that were stored together with it.
+    /// The segments that a batch has stored.
     #[serde(default)]
     pub(crate) also_stored: Vec<String>,
     /// Some repositories cannot be read, and the others lack the file.

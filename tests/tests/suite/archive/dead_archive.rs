@@ -64,6 +64,16 @@ async fn a_lost_repository_is_replaced_by_the_operator() -> Result<()> {
     cluster.perform(&["accept", "archive"]).await?;
     shows(&cluster, "a span", |it| !it.spans.is_empty()).await?;
     has_all("the backlog", || repository.files(), &names).await?;
+    let (node, command) = (cluster.primary().await?, "alter system set archive_command = ''");
+    let (sql, log) = (node.sql().await?, node.state_dir().join("postgres.log"));
+    let before = std::fs::read_to_string(&log)?.matches("cannot push several").count();
+    sql.run(command).await?;
+    sql.run("select pg_reload_conf()").await?;
+    let names = fill(node, 6).await?;
+    sql.run("alter system reset archive_command").await?;
+    sql.run("select pg_reload_conf()").await?;
+    has_all("a batch", || repository.files(), &names).await?;
+    ensure!(std::fs::read_to_string(&log)?.matches("cannot push several").count() == before);
     cluster.checks().without_workload().await
 }
 
