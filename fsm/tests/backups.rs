@@ -172,3 +172,17 @@ fn a_standby_verifies_on_the_schedule() {
         assert_eq!(on_standbys.count(), tasks, "{time}");
     }
 }
+
+/// The digest of the list must stay the same too, since a keeper of that release compares it.
+#[test]
+fn the_fields_of_0_3_0_are_stored_unchanged() {
+    let stored = r#"{"owner":"default-1","catalog":[{"label":"20261228-112541F","kind":"full",
+        "started_at":"2026-12-28T11:25:41Z","finished_at":"2026-12-28T11:25:49Z",
+        "end":{"timeline":1,"lsn":"0/628EF80"},"data_bytes":23018683,"stored_bytes":4536720}],
+        "tasks":[{"id":2,"task":{"task":"restore","target":"latest","from":5,"onto":7},"node":1,
+        "requested_at":"2026-12-28T12:10:00Z","epoch":3,"is_scheduled":false,"is_ready":false}],
+        "due":{"full":"2027-01-03T01:00:00Z"},"failure":null,"verification":null,
+        "restores":[{"at":"2026-12-28T12:00:00Z","left":1,"onto":3}]}"#;
+    let record: fsm::group::record::ArchiveRecord = serde_json::from_str(stored).unwrap();
+    assert_eq!(serde_json::to_string(&record).unwrap(), stored.replace(char::is_whitespace, ""));
+}

@@ -88,7 +88,7 @@ impl RequestContext<'_> {
         Ok(if is_dry_run { self.already(format!("{} {plan}", record.name_of(id))) } else { reply })
     }
 
-    /// A standby, so that the primary keeps the data if the restore fails.
+    /// A standby, so that the primary keeps the data if the restore fails. A delayed one may still have the lost rows.
     fn node_to_overwrite(&self) -> Result<NodeId, ApiError> {
         let (group, record) = (&self.group, self.group.record);
         let follows = |id: &NodeId| {
@@ -96,7 +96,11 @@ impl RequestContext<'_> {
                 && group.can_restore(*id)
                 && group.report(*id).is_some_and(|it| it.streaming)
         };
-        match group.ids().filter(follows).min_by_key(|id| record.is_sync_member(*id)) {
+        match group
+            .ids()
+            .filter(follows)
+            .min_by_key(|id| (record.is_delayed(*id), record.is_sync_member(*id)))
+        {
             Some(id) => Ok(id),
             None if record.nodes.len() == 1 => self.spare_node(None),
             None => {
