@@ -76,6 +76,7 @@ async fn the_schedule_follows_the_primary_and_old_backups_expire() -> Result<()>
     let metrics = cluster.monitor().metrics().await?;
     ensure!(metrics.sum("group_backup_timestamp_seconds", "") > Some(0.0));
     ensure!(metrics.sum("group_backup_next_timestamp_seconds", "") > Some(0.0));
+    ensure!(metrics.sum("group_restorable_from_timestamp_seconds", "") > Some(0.0));
     ensure!(metrics.sum("group_backup_failed", "") == Some(0.0));
     cluster.checks().logs_only()
 }

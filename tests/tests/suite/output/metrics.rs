@@ -15,11 +15,13 @@ const OCCASIONAL: &[&str] = &[
     "group_backup_next_timestamp_seconds",
     "group_backup_failed",
     "group_backup_verify_failed",
+    "group_restorable_from_timestamp_seconds",
     "group_site_lag_bytes",
     "group_site_silent_seconds",
     "node_archive_oldest_seconds",
     "node_copy_done_bytes",
     "node_copy_size_bytes",
+    "node_unarchived_commit_seconds",
 ];
 
 fn deployed(name: &str) -> PathBuf {
