@@ -72,6 +72,14 @@ pub enum AgentEnd {
     DiskLost,
 }
 
+/// What the keeper does or waits for.
+#[derive(Clone, Debug)]
+pub struct ShownStep {
+    pub view: StepView,
+    /// It is a stop before which load balancers send no new connections.
+    pub is_announced_stop: bool,
+}
+
 /// The agent's ends of the channels to the other tasks.
 #[derive(Debug)]
 pub struct AgentChannels {
@@ -84,7 +92,7 @@ pub struct AgentChannels {
     /// The start of the last observation. The REST interface uses it to detect a hanging keeper.
     pub observed_at: watch::Sender<Millis>,
     /// The step that is running, for the status.
-    pub step: watch::Sender<Option<StepView>>,
+    pub step: watch::Sender<Option<ShownStep>>,
     /// Free space on the disks of the node.
     pub disks: watch::Receiver<Vec<FreeSpace>>,
     /// Whether PostgreSQL accepts new sessions.

@@ -16,6 +16,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 
+use crate::agent::ShownStep;
 use crate::certificate::NodeCertificate;
 use crate::fencing::guard::LeaseGuard;
 use crate::link::health::HealthFindings;
@@ -31,7 +32,6 @@ use axum::routing::{MethodRouter, get};
 use axum::{Extension, Json, Router};
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
-use fsm::node::delay::ANNOUNCED_STOPS;
 use net::server::{
     ClientConnection, ConnectedClient, ConnectionLimits, ServerCertificate, WebServer,
 };
@@ -41,7 +41,7 @@ use role::RequestedRole;
 use serde_json::json;
 use shared::api::KeeperProcess;
 use shared::ids::NodeId;
-use shared::report::{NodeReport, StepView};
+use shared::report::NodeReport;
 use snapshot::NodeSnapshot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ pub struct RestInterface {
     /// When the agent started the observation for this report.
     pub observed_at: watch::Receiver<Millis>,
     /// The step that is running.
-    pub step: watch::Receiver<Option<StepView>>,
+    pub step: watch::Receiver<Option<ShownStep>>,
     /// The running postmaster; also `None` while it is being stopped.
     pub postmaster: watch::Receiver<Option<Postmaster>>,
     /// Whether PostgreSQL and its storage answer.
@@ -88,10 +88,8 @@ impl RestInterface {
             attachment: latest(&self.attachment).beside(&self.given.0, self.given.1.as_ref()),
             passwords: self.passwords.clone(),
             certificate: latest(&self.certificate),
-            step_limit_ms: step.as_ref().and_then(|step| step.limit_ms),
-            is_about_to_stop: step
-                .as_ref()
-                .is_some_and(|step| ANNOUNCED_STOPS.iter().any(|stop| stop.name() == step.name)),
+            step_limit_ms: step.as_ref().and_then(|step| step.view.limit_ms),
+            is_about_to_stop: step.is_some_and(|step| step.is_announced_stop),
             balancer_checks: self.balancer_checks.clone(),
             observed_at: latest(&self.observed_at),
             now: clock::now(),

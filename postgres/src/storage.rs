@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 
 /// The file for test writes. Base backups and `pg_rewind` skip files with this prefix (`PG_TEMP_FILE_PREFIX`).
 const PROBE: &str = "pgsql_tmp.pgtandem-probe";
+/// In a WAL directory outside the data directory: the files of the version before an upgrade, until they are deleted.
+pub(crate) const FORMER_WAL: &str = "pgtandem-former";
 /// One page, which is overwritten in place, so that a full disk causes no error.
 const PAGE: [u8; 8192] = [0; 8192];
 /// Not 0, since files that are replaced free one now and then.
@@ -140,15 +142,8 @@ fn belongs_to_wal(name: &str) -> bool {
     let digits = name.bytes().take_while(u8::is_ascii_hexdigit).count();
     digits == 24
         || (digits == 8 && name.ends_with(".history"))
-        || [
-            "archive_status",
-            "summaries",
-            "RECOVERYXLOG",
-            "RECOVERYHISTORY",
-            PROBE,
-            crate::upgrade::FORMER_WAL,
-        ]
-        .contains(&name)
+        || ["archive_status", "summaries", "RECOVERYXLOG", "RECOVERYHISTORY", PROBE, FORMER_WAL]
+            .contains(&name)
         || name.starts_with("xlogtemp.")
         || name.starts_with("pgsql_tmp.")
         || name.ends_with(durable::TEMPORARY)

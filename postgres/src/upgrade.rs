@@ -25,9 +25,6 @@ use std::{fs, io};
 /// In the data directory, where the other nodes can read it through the server.
 pub const PACKAGE: &str = "pgtandem.package";
 
-/// In a WAL directory outside the data directory: the files of the old version, until they are deleted.
-pub(crate) const FORMER_WAL: &str = "pgtandem-former";
-
 /// In the new directory, once it is complete.
 const READY: &str = "pgtandem.ready";
 
@@ -140,7 +137,7 @@ impl UpgradeDirs {
 
     /// Deletes what is left of the old version after a switch. Blocks on the disk.
     pub fn discard_former(&self) -> io::Result<()> {
-        remove_tree(&self.data.wal_dir().join(FORMER_WAL))?;
+        remove_tree(&self.data.wal_dir().join(storage::FORMER_WAL))?;
         self.remove_other_version(&self.former)
     }
 

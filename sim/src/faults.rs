@@ -361,7 +361,7 @@ impl SimWorld {
             machine.view.data = LocalData::Empty;
             machine.log = crate::log::DiskLog::new(id);
             machine.slots.clear();
-            machine.upgrade = crate::upgrade::SimUpgrade::default();
+            machine.upgrade = crate::machine::SimUpgrade::default();
             machine.wal_from = 0;
             machine.server = ServerMemory::default();
             if with_state {

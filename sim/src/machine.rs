@@ -15,7 +15,21 @@ use shared::lsn::Lsn;
 use shared::report::ReportAnswer;
 use shared::site::SiteReport;
 use shared::spec::SyncSpec;
+use shared::upgrade::UpgradePackage;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// What a host has of an upgrade.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct SimUpgrade {
+    /// The upgrade that the keeper process works on.
+    pub(crate) of: Option<u64>,
+    /// When the primary has rehearsed.
+    pub(crate) prepared_at: u64,
+    /// The complete data of the new version; durable.
+    pub(crate) ready: Option<Box<(UpgradePackage, DiskLog)>>,
+    /// The standby was stopped cleanly with this many records, all replayed; durable.
+    pub(crate) shut_down_with: Option<usize>,
+}
 
 /// A host.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -72,7 +86,7 @@ pub struct SimMachine {
     /// What its keeper has read and done for its site.
     pub site: Option<SiteReport>,
     /// Its part in an upgrade.
-    pub upgrade: crate::upgrade::SimUpgrade,
+    pub upgrade: SimUpgrade,
 }
 
 /// The clocks of a host, derived from the simulated time.
@@ -363,7 +377,7 @@ impl SimMachine {
             asked: None,
             from_backup: false,
             site: None,
-            upgrade: crate::upgrade::SimUpgrade::default(),
+            upgrade: SimUpgrade::default(),
         }
     }
 

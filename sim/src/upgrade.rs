@@ -2,7 +2,6 @@
 //! log, as far as they have reached the disk. An operator upgrades, finishes and rolls back.
 
 use crate::ledger::BrokenPromise;
-use crate::log::DiskLog;
 use crate::machine::SimMachine;
 use crate::node::{SYSTEM, switch_version};
 use crate::world::{Mutation, SimWorld};
@@ -17,19 +16,6 @@ use shared::upgrade::{
 
 /// Shorter than a keeper waits, like all times here.
 const LONGEST_PREPARED_MS: u64 = 2000;
-
-/// What a host has of an upgrade.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct SimUpgrade {
-    /// The upgrade that the keeper process works on.
-    of: Option<u64>,
-    /// When the primary has rehearsed.
-    prepared_at: u64,
-    /// The complete data of the new version; durable.
-    ready: Option<Box<(UpgradePackage, DiskLog)>>,
-    /// The standby was stopped cleanly with this many records, all replayed; durable.
-    pub(crate) shut_down_with: Option<usize>,
-}
 
 /// A request of an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,6 @@
 //! Carries out a plan: its step, with a delay after failures, or the work of a node that has reached its goal.
 
+use super::ShownStep;
 use super::{KeeperAgent, StopMode};
 use crate::backoff::is_heavy;
 use crate::clock;
@@ -9,6 +10,7 @@ use crate::node::steps;
 use crate::server::facts::NodeObservation;
 use fsm::Millis;
 use fsm::node::archive::left_by_restore;
+use fsm::node::delay::ANNOUNCED_STOPS;
 use fsm::node::delay::{SHORT_WAIT_MS, StepDelay, StepSituation};
 use fsm::node::view::PersistedState;
 use fsm::node::{AwaitedEvent, NextAction, NodePlan, PlanStep, StepKind};
@@ -243,24 +245,17 @@ impl KeeperAgent {
     /// Shows what the keeper waits for, or a long step and its progress.
     pub(super) fn show_step(&self, name: &str, progress: Option<(u64, u64)>, since: Millis) {
         let (name, elapsed_ms) = (name.to_owned(), clock::now().since(since));
-        self.channels.step.send_replace(Some(StepView {
-            name,
-            progress,
-            elapsed_ms,
-            limit_ms: None,
-        }));
+        let view = StepView { name, progress, elapsed_ms, limit_ms: None };
+        self.channels.step.send_replace(Some(ShownStep { view, is_announced_stop: false }));
     }
 
     /// Shows the step that the keeper carries out.
     fn show_work(&self, step: &PlanStep, since: Millis) {
         let (name, elapsed_ms) = (step.name().to_owned(), clock::now().since(since));
         let limit_ms = steps::limit(step).and_then(|limit| u64::try_from(limit.as_millis()).ok());
-        self.channels.step.send_replace(Some(StepView {
-            name,
-            progress: None,
-            elapsed_ms,
-            limit_ms,
-        }));
+        let view = StepView { name, progress: None, elapsed_ms, limit_ms };
+        let is_announced_stop = ANNOUNCED_STOPS.contains(step);
+        self.channels.step.send_replace(Some(ShownStep { view, is_announced_stop }));
     }
 
     fn postpones(&mut self, step: &PlanStep, observed: &NodeObservation) -> bool {

@@ -39,7 +39,7 @@ impl KeeperAgent {
             step: if plan.next == NextAction::Reached {
                 None
             } else {
-                self.channels.step.borrow().clone()
+                self.channels.step.borrow().as_ref().map(|step| step.view.clone())
             },
             warnings: self.warnings(),
             archive: self.archive.as_ref().map(ArchiveClient::view),

@@ -1,8 +1,9 @@
 //! Puts the new data in the place of the old ones. Each part can be repeated after a crash. All functions block on
 //! the disk.
 
-use super::{FORMER_WAL, READY, SWITCHING, UpgradeDirs, UpgradeError};
+use super::{READY, SWITCHING, UpgradeDirs, UpgradeError};
 use crate::durable::{self, remove_tree};
+use crate::storage::FORMER_WAL;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::Path;
 use std::{fs, io};

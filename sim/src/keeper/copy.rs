@@ -27,7 +27,7 @@ impl SimWorld {
             machine.server = ServerMemory::default();
             (machine.replay_stuck, machine.replay) = (false, SimReplay::default());
             begin_copy(&mut machine.view, persisted);
-            machine.upgrade = crate::upgrade::SimUpgrade::default();
+            machine.upgrade = crate::machine::SimUpgrade::default();
             if let Some(lsn) = end
                 && !rewind
                 && !skips_check
