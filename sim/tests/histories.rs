@@ -3,7 +3,7 @@
 
 use crate::takeovers::{formed, serves, turns_until};
 use fsm::group::GroupRecord;
-use fsm::node::view::{BroughtLog, LogEvent, LogTrust};
+use fsm::node::view::{LogEvent, LogTrust};
 use shared::api::OperatorAction;
 use shared::ids::NodeId;
 use shared::report::KeptData;
@@ -190,9 +190,7 @@ fn a_monitor_that_was_down_hears_the_standbys_before_a_primary_returns() {
 /// C54: another tool has promoted the node and acknowledged a commit there, before the keepers were started.
 #[test]
 fn newer_data_that_a_node_has_joined_with_are_kept() {
-    for (event, is_kept) in
-        [(LogEvent::RanUnwatched, false), (LogEvent::Joined(BroughtLog::Alone), true)]
-    {
+    for (event, is_kept) in [(LogEvent::RanUnwatched, false), (LogEvent::Joined, true)] {
         let (mut world, _, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
         let b = standbys[0];
         world.promote_by_hand(b);
@@ -225,7 +223,7 @@ fn a_node_that_joins_on_an_accepted_timeline_is_kept() {
         }
         world.machines.get_mut(c).unwrap().log = log.clone();
         for id in [b, c] {
-            world.record_event(id, LogEvent::Joined(BroughtLog::Replicated));
+            world.record_event(id, LogEvent::Joined);
         }
         turns_until(&mut world, |_| false);
         let (timeline, reason) = (log.timeline(), "it is newer".to_owned());
@@ -237,21 +235,46 @@ fn a_node_that_joins_on_an_accepted_timeline_is_kept() {
     }
 }
 
-/// The adopted primary is an old copy, and has written past the end of its former standby.
+/// C54: the adopted primary is an old copy, and has written past the end of the other node. It may have removed that WAL.
 #[test]
-fn a_standby_that_joins_with_other_records_is_kept() {
-    for origin in [BroughtLog::Alone, BroughtLog::Replicated] {
+fn a_node_that_joins_with_other_records_is_kept() {
+    for (is_removed, why) in [(false, KeptData::Newer), (true, KeptData::Unproven)] {
         let (mut world, a, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
         let b = standbys[0];
         world.crash_host(b);
         world.machines.get_mut(b).unwrap().log.push_own(b);
         let log = world.machines.get(b).unwrap().log.clone();
         commit(&mut world, a);
-        world.record_event(b, LogEvent::Joined(origin));
+        if is_removed {
+            let primary = world.machines.get_mut(a).unwrap();
+            primary.wal_from = primary.log.records().len();
+        }
+        world.record_event(b, LogEvent::Joined);
         world.restart(b);
         turns_until(&mut world, |_| false);
-        assert_eq!(world.machines.get(b).unwrap().log == log, origin == BroughtLog::Replicated);
+        assert_eq!(world.machines.get(b).unwrap().log, log);
+        assert_eq!(world.monitor.record.nodes[&b].kept, Some(why));
+
+        let node = world.monitor.record.nodes[&b].name.clone();
+        world.ask(&OperatorAction::Reinit { node });
+        walk::converge(&mut world).unwrap();
+        assert_eq!(world.monitor.record.nodes[&b].kept, None);
     }
+}
+
+/// C54: the former primary has served by itself after a failover, and joins as a new node.
+#[test]
+fn a_node_that_joins_with_records_after_a_failover_is_kept() {
+    let (mut world, a, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
+    world.crash_host(a);
+    turns_until(&mut world, |world| standbys.iter().any(|id| serves(world, *id)));
+    world.machines.get_mut(a).unwrap().log.push_own(a);
+    let log = world.machines.get(a).unwrap().log.clone();
+    world.record_event(a, LogEvent::Joined);
+    world.restart(a);
+    turns_until(&mut world, |_| false);
+    assert_eq!(world.machines.get(a).unwrap().log, log);
+    assert_eq!(world.monitor.record.nodes[&a].kept, Some(KeptData::Newer));
 }
 
 /// C55: the monitor has restarted, and the node does not report to it.
@@ -280,7 +303,7 @@ fn an_accepted_loss_keeps_the_commits_of_a_node_that_has_joined_again() {
     commit(&mut world, a);
     let last = *world.machines.get(a).unwrap().log.records().last().unwrap();
     world.crash_host(a);
-    world.record_event(c, LogEvent::Joined(BroughtLog::Alone));
+    world.record_event(c, LogEvent::Joined);
     let record = world.monitor.record_mut();
     record.nodes.get_mut(&c).unwrap().joined = Some(record.revision.next());
     world.restart(b);

@@ -15,6 +15,10 @@ pub(crate) fn describe(why: KeptData, name: &NodeName) -> String {
             "it has joined with WAL that the adopted primary lacks, and",
             "; to continue with them, see \"If a node has newer data\" in docs/start/adopt.md",
         ),
+        KeptData::Unproven => (
+            "it has joined with data that do not start, or whose WAL the primary no longer has for a comparison, and",
+            "",
+        ),
         KeptData::OtherSite => ("it has WAL that the other site lacks, and", ""),
     };
     format!(
@@ -26,7 +30,7 @@ pub(crate) fn describe(why: KeptData, name: &NodeName) -> String {
 pub(crate) fn only_others_left(group: &GroupSnapshot<'_>) -> Option<String> {
     let living: BTreeSet<_> = group.ids().filter(|id| !group.is_dead(*id)).collect();
     let is_outside = |id: &NodeId| {
-        group.kept_data(*id) == Some(KeptData::Newer)
+        matches!(group.kept_data(*id), Some(KeptData::Newer | KeptData::Unproven))
             && group.report(*id).is_some_and(|it| it.end.is_none())
     };
     (!living.is_empty() && living.iter().all(is_outside)).then(|| format!(

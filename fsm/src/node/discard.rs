@@ -10,16 +10,22 @@ use shared::report::KeptData;
 impl PersistedState {
     /// Why this node may have the only copy of an acknowledged commit. Only an operator discards its data then.
     pub fn why_kept(&self, view: &LocalView) -> Option<KeptData> {
-        let (log, assignment) = (&self.log, &self.assignment);
-        if matches!(assignment.goal, NodeGoal::FollowArchive { .. }) {
+        if matches!(self.assignment.goal, NodeGoal::FollowArchive { .. }) {
             return self.has_left_other_site(view).then_some(KeptData::OtherSite);
         }
-        if matches!(assignment.goal, NodeGoal::Primary { .. }) {
+        let why = self.why_kept_at_rest()?;
+        Some(if why == KeptData::Unproven && self.is_later(view) { KeptData::Newer } else { why })
+    }
+
+    /// The part of [`Self::why_kept`] that the stored state answers, for a node whose keeper does not run.
+    pub fn why_kept_at_rest(&self) -> Option<KeptData> {
+        let (log, assignment) = (&self.log, &self.assignment);
+        if matches!(assignment.goal, NodeGoal::Primary { .. } | NodeGoal::FollowArchive { .. }) {
             return None;
         }
         let is_contradicted = log.proof() == LogProof::Contradicted;
-        if log.is_brought() && (is_contradicted || self.is_later(view)) {
-            return Some(KeptData::Newer);
+        if log.is_brought() {
+            return Some(if is_contradicted { KeptData::Newer } else { KeptData::Unproven });
         }
         let is_lost = log.acknowledged().is_some_and(|own| assignment.lineage.has_lost(own));
         (is_lost || is_contradicted).then_some(KeptData::OtherHistory)

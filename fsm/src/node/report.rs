@@ -8,7 +8,8 @@ use super::step::NodePlan;
 use super::view::{LocalData, LocalView, PersistedState, PostmasterState, SyncProgress};
 use shared::goal::NodeGoal;
 use shared::report::{
-    AcceptedAssignment, DataState, InForce, NodeReport, SavedState, SealedLog, VerifiedPromotion,
+    AcceptedAssignment, DataState, InForce, KeptData, NodeReport, SavedState, SealedLog,
+    VerifiedPromotion,
 };
 use shared::upgrade::UpgradeReport;
 
@@ -30,7 +31,10 @@ pub fn report(
         ..measured
     };
     let Some(persisted) = persisted else { return report };
-    let assignment = &persisted.assignment;
+    let (assignment, why_kept) = (&persisted.assignment, persisted.why_kept(view));
+    // Its comparison may still succeed, so no operator is needed yet.
+    let is_unchecked =
+        why_kept == Some(KeptData::Unproven) && *plan != NodePlan::keeping(KeptData::Unproven);
     NodeReport {
         accepted: Some(AcceptedAssignment { order: assignment.order, epoch: assignment.epoch }),
         sealed: sealed_log(view, persisted),
@@ -39,9 +43,8 @@ pub fn report(
         failed: cannot_serve(view, persisted).map(str::to_owned).or(report.failed),
         diverged: diverged_log(view, persisted),
         behind: persisted.is_behind(view),
-        kept: persisted.why_kept(view),
-        is_unchecked: persisted.log.is_brought()
-            && matches!(assignment.goal, NodeGoal::Follow { .. }),
+        kept: if is_unchecked { None } else { why_kept },
+        is_unchecked: is_unchecked && matches!(assignment.goal, NodeGoal::Follow { .. }),
         end: persisted.reported_end(view),
         upgrade: report.upgrade.map(|measured| {
             Box::new(UpgradeReport {

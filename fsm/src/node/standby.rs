@@ -88,7 +88,10 @@ pub(super) fn follow(
         LocalData::Unusable => return NodePlan::wait(state, "a data directory that can be used"),
         LocalData::Present { .. } => {}
     }
-    if let Some(why) = persisted.why_kept(view) {
+    // An unproven log first continues to its comparison. The plan allows no copy in place of that.
+    if let Some(why) = persisted.why_kept(view)
+        && (why != KeptData::Unproven || persisted.log.proof() == LogProof::Refuted)
+    {
         // It runs, so that an operator can read its rows.
         return sealed_standby(view, state).unwrap_or(NodePlan::keeping(why));
     }

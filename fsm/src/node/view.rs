@@ -4,7 +4,7 @@ mod progress;
 mod trust;
 
 pub use progress::{HookAnswer, LogEnd, ReplayStall};
-pub use trust::{BroughtLog, LogDifference, LogEvent, LogProof, LogTrust, ProvenAdmission};
+pub use trust::{LogDifference, LogEvent, LogProof, LogTrust, ProvenAdmission};
 
 use serde::{Deserialize, Serialize};
 use shared::goal::{Assignment, NodeGoal, PendingCommands};

@@ -50,8 +50,11 @@ pub(super) fn forgotten(context: &RuleContext<'_>) -> Option<RuleChange> {
 /// The operator has chosen the size of the group, so the default of `number-sync-standbys` may follow it.
 fn surplus(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
     let count = group.record.settings.platform.node_count?;
-    let stays =
-        |it: &NodeId| group.is_reporting(*it) && group.report(*it).is_some_and(|r| !r.leaving);
+    let stays = |it: &NodeId| {
+        group.is_reporting(*it)
+            && group.report(*it).is_some_and(|r| !r.leaving)
+            && !group.may_have_only_copy(*it)
+    };
     let is_surplus = group.is_dead(id) && group.ids().filter(stays).count() >= count;
     (is_surplus && leaves_enough(group, id, 0))
         .then(|| format!("it is dead, and the group has its node-count of {count} without it"))

@@ -1,9 +1,10 @@
 //! Stores what the monitor and the operator have sent, before the keeper acts on it.
 
 use super::KeeperAgent;
-use crate::integrity::continuity::brought_log;
+use crate::disk::disk;
 use crate::pgconfig::inherited::disown_for;
 use fsm::node::view::{LogEvent, OutOfOrder, PersistedState};
+use postgres::datadir::DirectoryContents;
 
 impl KeeperAgent {
     /// Stores the configured monitor and whether the lease is suspended. An operator suspends the lease if the
@@ -62,11 +63,12 @@ impl KeeperAgent {
                     return tracing::error!("cannot carry out the assignment: {}", error.in_full());
                 }
                 next.own = Some(self.node.local().id());
+                let dir = &self.node.server().instance().data_dir;
                 if self.node.persisted().is_none()
-                    && let Some(origin) = brought_log(self.node.server())
+                    && matches!(disk(|| dir.contents()), DirectoryContents::Cluster { .. })
                 {
                     let former = self.node.local().state().former_log;
-                    next.record(former.map_or(LogEvent::Joined(origin), LogEvent::Rejoined));
+                    next.record(former.map_or(LogEvent::Joined, LogEvent::Rejoined));
                 }
                 let (goal, epoch) = (next.assignment.goal_state, next.assignment.epoch);
                 let before = self.node.persisted().map(|p| p.assignment.goal_state);

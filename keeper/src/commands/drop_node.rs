@@ -151,6 +151,13 @@ fn may_destroy(
     identity: &NodeIdentity,
     monitor: Option<&ReachableMonitor>,
 ) -> Result<(), ApiError> {
+    let mut nodes = monitor.iter().flat_map(|monitor| &monitor.status.nodes);
+    if state.persisted.as_ref().is_some_and(|it| it.why_kept_at_rest().is_some())
+        || nodes.any(|node| node.id == identity.node_id && node.kept.is_some())
+    {
+        let message = "nothing was destroyed: this node may have the only copy of acknowledged commits; drop it without --destroy, which leaves its data";
+        return Err(KeeperFailure::MayBeNeeded.error(message));
+    }
     let Some(status) = monitor.map(|monitor| &monitor.status) else {
         let alone = |persisted: &fsm::node::view::PersistedState| {
             persisted.assignment.members.iter().all(|member| member.id == identity.node_id)

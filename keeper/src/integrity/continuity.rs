@@ -9,9 +9,8 @@ use crate::server::LocalServer;
 use crate::state::file::StateError;
 use fsm::node::LocalData;
 use fsm::node::continuity::{FoundData, LastServer, LogContinuity, LogLandmark, ServerProcess};
-use fsm::node::view::{BroughtLog, LocalView, LogProof};
+use fsm::node::view::{LocalView, LogProof};
 use postgres::control_file::{ControlFile, short_hash};
-use postgres::datadir::DirectoryContents;
 use postgres::pidfile::PidFile;
 use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
@@ -129,23 +128,6 @@ impl ContinuityWatch {
             (FollowedServer::None | FollowedServer::Server(_), _) => false,
         }
     }
-}
-
-/// What a node without an assignment has in its data directory, if that is a cluster.
-pub fn brought_log(server: &LocalServer) -> Option<BroughtLog> {
-    let dir = &server.instance().data_dir;
-    disk(|| {
-        let has_slots =
-            std::fs::read_dir(dir.join("pg_replslot")).is_ok_and(|mut it| it.next().is_some());
-        let mut wal = std::fs::read_dir(dir.wal_dir()).into_iter().flatten().flatten();
-        let was_promoted = wal.any(|it| it.path().extension().is_some_and(|it| it == "history"));
-        let origin = if has_slots || was_promoted || dir.is_standby() {
-            BroughtLog::Replicated
-        } else {
-            BroughtLog::Alone
-        };
-        matches!(dir.contents(), DirectoryContents::Cluster { .. }).then_some(origin)
-    })
 }
 
 /// Detects a standby that was promoted outside pgtandem. Its log then differs from the primary's under the same

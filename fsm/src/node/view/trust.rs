@@ -25,18 +25,8 @@ pub struct LogTrust {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     acknowledged: Option<LogPosition>,
     /// The node has joined with this log, and it is not proved yet. Another tool may have acknowledged its commits.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    brought: Option<BroughtLog>,
-}
-
-/// Where the log comes from that a node has joined with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BroughtLog {
-    /// A server without replication, such as one from the same machine template as the primary.
-    Alone,
-    /// A standby, a former one, or a server with replication slots.
-    Replicated,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_brought: bool,
 }
 
 /// Whether the log up to its end is known to be the group's. Only then does its position say what the node has, since
@@ -70,7 +60,7 @@ pub struct ProvenAdmission {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogEvent {
     /// The node has joined with data.
-    Joined(BroughtLog),
+    Joined,
     /// The same with data of which this was known under a former membership.
     Rejoined(LogTrust),
     /// A copy, a rewind or a new version replaces it.
@@ -135,16 +125,16 @@ impl LogTrust {
     }
 
     pub(crate) fn is_brought(&self) -> bool {
-        self.brought.is_some()
+        self.is_brought
     }
 
     pub(super) fn apply(&mut self, event: LogEvent, assignment: &Assignment) {
         match event {
-            LogEvent::Joined(origin) => {
-                *self = Self { proof: LogProof::Pending, brought: Some(origin), ..Self::default() };
+            LogEvent::Joined => {
+                *self = Self { proof: LogProof::Pending, is_brought: true, ..Self::default() };
             }
-            LogEvent::Rejoined(Self { proof, acknowledged, brought, .. }) => {
-                *self = Self { proof, acknowledged, brought, ..Self::default() };
+            LogEvent::Rejoined(Self { proof, acknowledged, is_brought, .. }) => {
+                *self = Self { proof, acknowledged, is_brought, ..Self::default() };
                 self.doubt();
             }
             LogEvent::CopyBegun { min_position } => {
@@ -154,8 +144,14 @@ impl LogTrust {
             LogEvent::Restored => (self.admitted, self.restored) = (None, true),
             LogEvent::OtherWal => self.restored = false,
             LogEvent::Fetching => self.admitted = None,
+            // Another tool, or a server by itself, may have acknowledged what follows the fork.
+            LogEvent::Matched(end)
+                if self.is_brought && assignment.lineage.shared_part(end) != end =>
+            {
+                self.proof = LogProof::Contradicted;
+            }
             LogEvent::Matched(end) => {
-                (self.proof, self.brought) = (LogProof::Proven, None);
+                (self.proof, self.is_brought) = (LogProof::Proven, false);
                 // What follows the fork was not compared, so the log has no position until it was rewound.
                 if assignment.lineage.shared_part(end) != end {
                     let start = LogPosition { epoch: assignment.epoch, lsn: Lsn(0) };
@@ -168,7 +164,7 @@ impl LogTrust {
             }
             LogEvent::Acknowledged(position) => self.acknowledged = Some(position),
             LogEvent::Promoted => {
-                (self.admitted, self.proof, self.brought) = (None, LogProof::Proven, None);
+                (self.admitted, self.proof, self.is_brought) = (None, LogProof::Proven, false);
             }
             LogEvent::RanUnwatched => self.doubt(),
         }
@@ -193,10 +189,7 @@ impl LogTrust {
             (LogProof::Proven, Longer) if self.restored => LogProof::Proven,
             // Any other proven log came from a primary, which was set back since (C40).
             (LogProof::Proven, Longer | OtherRecords) if !self.restored => LogProof::Contradicted,
-            (LogProof::Pending, Longer) if self.is_brought() => LogProof::Contradicted,
-            (LogProof::Pending, OtherRecords) if self.brought == Some(BroughtLog::Replicated) => {
-                LogProof::Contradicted
-            }
+            (LogProof::Pending, Longer | OtherRecords) if self.is_brought => LogProof::Contradicted,
             (LogProof::Contradicted, _) => LogProof::Contradicted,
             (_, Longer | OtherRecords | Unknown) => LogProof::Refuted,
         }

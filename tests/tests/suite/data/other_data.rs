@@ -1,7 +1,9 @@
 //! Data that was changed outside pgtandem: copies of one machine, servers that ran without their keeper, restored
 //! snapshots (rules 11 and 19 of docs/internals/safety.md).
 
+use crate::operations::drops::drop_here;
 use anyhow::{Context as _, Result, ensure};
+use shared::api::NodeStatus;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -56,19 +58,51 @@ async fn template(cluster: &TestCluster) -> Result<(&ClusterNode, &ClusterNode)>
     Ok((first, second))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn copies_of_one_machine_that_were_written_to() -> Result<()> {
+/// Either copy may be the one that the application has used.
+async fn a_written_copy_waits(is_wal_removed: bool, warning: &str) -> Result<()> {
     let cluster = TestCluster::builder().nodes(2).starting(&[]).start().await?;
     let (first, second) = template(&cluster).await?;
     for node in [first, second] {
         write_by_hand(node, &format!("insert into t values ('{}')", node.name())).await?;
     }
+    if is_wal_removed {
+        first.start_by_hand()?;
+        let next = ["create table filler ()", "drop table filler", "select pg_switch_wal()"];
+        first.sql_by_hand("postgres", &[&next[..], &next, &["checkpoint"]].concat())?;
+        first.stop_by_hand()?;
+    }
     first.start_keeper()?;
     cluster.settled().await?;
     second.start_keeper()?;
+    let waits = |node: &NodeStatus| {
+        node.step.as_ref().is_some_and(|step| step.name.contains("operator"))
+            && node.warnings.concat().contains(warning)
+    };
+    cluster.wait_for_node("node2", warning, waits).await?;
+    second.stop_keeper().await?;
+    let (code, refusal) = drop_here(second, &["--destroy"]).await?;
+    ensure!(code != 0 && refusal.contains("only copy"), "{refusal}");
+    second.start_keeper()?;
+    eventually("its rows", DEADLINE, async || {
+        Ok(rows(second).await.map_err(|error| error.to_string()))
+    })
+    .await?;
+    cluster.wait_for_node("node2", warning, waits).await?;
+    ensure!(rows(second).await? == "both,node2", "{}", rows(second).await?);
+    cluster.perform(&["reinit", "node2"]).await?;
     cluster.settled().await?;
     ensure!(rows(second).await? == "both,node1", "{}", rows(second).await?);
     cluster.checks().without_workload().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_of_one_machine_that_were_written_to() -> Result<()> {
+    a_written_copy_waits(false, "WAL that the adopted primary lacks").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_that_can_no_longer_be_compared() -> Result<()> {
+    a_written_copy_waits(true, "no longer has for a comparison").await
 }
 
 /// Data that already exists must not be copied again.

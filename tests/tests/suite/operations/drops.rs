@@ -93,7 +93,7 @@ async fn a_dead_primary(cluster: &TestCluster) -> Result<()> {
 }
 
 /// Runs `pgtandem-keeper drop` on the node itself, with its keeper's options.
-async fn drop_here(node: &ClusterNode, more: &[&str]) -> Result<(i32, String)> {
+pub async fn drop_here(node: &ClusterNode, more: &[&str]) -> Result<(i32, String)> {
     let started = node.keeper_command()?;
     let mut command = tokio::process::Command::new(started.get_program());
     command.arg("drop").args(started.get_args().filter(|word| *word != "run")).args(more);
