@@ -361,6 +361,8 @@ warning: node3: its clock is 3 s behind
         assert!(text.contains("0 B    2048 MB  read-only   ok      secondary"), "{text}");
         let step = "node1: the replay of its WAL, 1024 MB of 3072 MB, about 12 s left, for 6 s";
         assert!(text.contains(step), "{text}");
+        status.nodes[0].replay_delay_ms = Some(3_600_000);
+        assert!(!render(&status).contains("s left"));
     }
 
     #[test]

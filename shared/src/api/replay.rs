@@ -73,9 +73,9 @@ impl NodeReport {
 }
 
 impl NodeStatus {
-    /// The time left, such as `about 12 s left`, if its step is a replay.
+    /// The time left, such as `about 12 s left`, if its step is a replay without a delay.
     pub fn step_time_left(&self) -> Option<String> {
-        if !self.step.as_ref()?.is_replay() {
+        if !self.step.as_ref()?.is_replay() || self.replay_delay_ms > Some(0) {
             return None;
         }
         Some(format!("{} left", about(self.replay?.ms?)))
