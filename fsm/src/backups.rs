@@ -86,9 +86,18 @@ impl<'a> GroupHistory<'a> {
     }
 
     /// The history that a restore has given up; `None` if its copy was not elected.
-    pub(crate) fn left_by(lineage: &'a Lineage, restore: &PastRestore) -> Option<Self> {
+    pub fn left_by(lineage: &'a Lineage, restore: &PastRestore) -> Option<Self> {
         lineage.epoch_of(restore.onto).map(|_| Self { lineage, timeline: restore.left })
     }
+}
+
+/// The last timeline of the history that had the target time, if one of `ends`, oldest first, has given it up since.
+pub fn timeline_left_after(
+    ends: impl IntoIterator<Item = PastRestore>,
+    target: &RestoreTarget,
+) -> Option<TimelineId> {
+    let RestoreTarget::Time(time) = target else { return None };
+    ends.into_iter().find(|it| *time <= it.at).map(|it| it.left)
 }
 
 /// Marks the backups of a repository, oldest first, up to the first full one after a test that has failed.

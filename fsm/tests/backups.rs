@@ -4,10 +4,13 @@ use crate::group::{ask, healthy, name, primary, standbys};
 use fsm::backups::gaps::{ExpectedWal, StoredWal};
 use fsm::backups::retention::{FullBackup, to_keep};
 use fsm::backups::{GroupHistory, starting_points, up_to_fork};
+use fsm::group::record::TaskRecord;
 use fsm::group::{GroupRecord, GroupSnapshot};
+use fsm::requests::RequestReply;
 use shared::api::OperatorAction;
 use shared::backup::{
-    ArchiveTask, BackupKind, BackupReport, RestoreTarget, StoredBackup, TaskProgress,
+    AcceptedGap, ArchiveTask, BackupKind, BackupReport, PastRestore, RestoreTarget, StoredBackup,
+    TaskProgress, TimeSpan,
 };
 use shared::history::{EpochStart, Lineage, LineageEntry, ServerHistory};
 use shared::ids::{Epoch, TimelineId};
@@ -171,6 +174,110 @@ fn a_standby_verifies_on_the_schedule() {
             .filter(|it| it.task == ArchiveTask::Verify && it.node != primary(&world));
         assert_eq!(on_standbys.count(), tasks, "{time}");
     }
+}
+
+#[test]
+fn the_plan_of_a_restore_says_if_its_time_is_in_a_gap() {
+    let accept_gap = |record: &mut GroupRecord| {
+        let gap = AcceptedGap { at: minute(50), ended_at: Some(minute(90)) };
+        record.archive.as_mut().unwrap().gap = Some(gap);
+    };
+    with_backups(accept_gap, |group| {
+        for (time, is_doubted) in [(60, true), (100, false), (150, false)] {
+            let target = RestoreTarget::Time(minute(time));
+            let action =
+                OperatorAction::Restore { target, timeline: None, dry_run: true, in_place: false };
+            let plan = format!("{:?}", fsm::requests::apply(group, &action).unwrap());
+            assert_eq!(plan.contains("outside the spans"), is_doubted, "{plan}");
+        }
+    });
+}
+
+#[test]
+fn damage_in_a_repository_counts_after_a_failed_test_of_another() {
+    with_backups(
+        |_| (),
+        |group| {
+            let (mut record, mut view) = (group.record.clone(), group.view.clone());
+            for repository in [1, 2] {
+                let now = fsm::Now { wall: minute(200 + i64::from(repository)), ..group.now };
+                let reply = fsm::requests::apply(
+                    &GroupSnapshot::new(&record, &view, now),
+                    &OperatorAction::VerifyBackup { node: None },
+                );
+                let Ok(RequestReply::Decided(decision, _)) = reply else { panic!("{reply:?}") };
+                record = decision.record;
+                let task = record.tasks().next().unwrap().clone();
+                let report = view.nodes.get_mut(&task.node).unwrap().report.as_mut().unwrap();
+                let backups = report.archive.as_mut().unwrap().backups.as_mut().unwrap();
+                backups.tasks =
+                    vec![(task.id, TaskProgress::Failed { text: "damaged".to_owned() })];
+                backups.failed_test = Some((task.id, repository));
+                while let Some(decision) =
+                    fsm::rules::step(&GroupSnapshot::new(&record, &view, now), 0)
+                {
+                    record = decision.record;
+                }
+            }
+            assert_eq!(record.archive.unwrap().failed_tests, [(1, minute(201)), (2, minute(202))]);
+        },
+    );
+}
+
+#[test]
+fn a_node_that_restores_in_place_takes_no_other_order() {
+    let world = healthy(3);
+    let id = standbys(&world)[0];
+    let begin = |record: &mut GroupRecord| {
+        let (target, from, onto) = (RestoreTarget::Latest, TimelineId(1), TimelineId(3));
+        record.archive.as_mut().unwrap().tasks.push(TaskRecord {
+            id: 9,
+            task: ArchiveTask::Restore { target, from, onto, complete_at: None, in_place: true },
+            node: id,
+            requested_at: minute(150),
+            epoch: record.epoch,
+            is_scheduled: false,
+            is_ready: false,
+        });
+    };
+    with_backups(begin, |group| {
+        let node = group.record.nodes[&id].name.clone();
+        for action in
+            [OperatorAction::Restart { node: node.clone() }, OperatorAction::Reinit { node }]
+        {
+            let refusal = fsm::requests::apply(group, &action).unwrap_err();
+            assert!(refusal.message.contains("`pgtandem cancel 9`"), "{refusal:?}");
+        }
+    });
+}
+
+/// A group with a backup at minute 1 and one at minute 100.
+fn with_backups(change: impl FnOnce(&mut GroupRecord), ask: impl FnOnce(&GroupSnapshot<'_>)) {
+    let world = healthy(3);
+    let snapshot = world.monitor.snapshot(world.now);
+    let (mut record, mut view) = (snapshot.record.clone(), snapshot.view.clone());
+    for report in view.nodes.values_mut().filter_map(|it| it.report.as_mut()) {
+        let backups = Some(Box::new(BackupReport { can_restore: true, ..BackupReport::default() }));
+        report.archive = Some(ArchiveView { backups, ..ArchiveView::default() });
+    }
+    let backup = |at| StoredBackup { finished_at: minute(at), ..StoredBackup::default() };
+    record.archive.get_or_insert_default().catalog = vec![backup(1), backup(100)];
+    change(&mut record);
+    ask(&GroupSnapshot::new(&record, &view, fsm::Now { wall: minute(200), ..snapshot.now }));
+}
+
+#[test]
+fn no_time_is_shown_before_the_oldest_of_a_full_list_of_restores() {
+    let restore = |record: &mut GroupRecord| {
+        let timeline = GroupHistory::present(&record.lineage).unwrap().timeline;
+        let at =
+            |at| PastRestore { at: minute(at), left: timeline, onto: timeline, archived: None };
+        record.archive.as_mut().unwrap().restores = (10..26).map(at).collect();
+    };
+    with_backups(restore, |group| {
+        let spans = fsm::explain::backups::list(group).unwrap().status.spans;
+        assert_eq!(spans, [TimeSpan { from: minute(10), until: minute(100) }]);
+    });
 }
 
 /// The digest of the list must stay the same too, since a keeper of that release compares it.

@@ -20,6 +20,7 @@ use crate::engine::files::StanzaFiles;
 use crate::options::create::{CopyMethod, MakesCopies as _};
 use crate::options::restore::BackupSource;
 use fsm::backups::{GroupHistory, starting_points};
+use origin::ReplayCourse;
 use postgres::instance::ServerInstance;
 use postgres::storage;
 use postgres::transfer::RunningTransfer;
@@ -104,21 +105,23 @@ impl RestoreJob<'_> {
     }
 
     async fn before_drops(&self) -> Result<RestoredCopy, RestoreError> {
-        let job = Self { timeline: self.timeline_to_follow().await, ..*self };
-        let mut result = job.try_backups().await;
+        let course = self.course().await?;
+        let job = Self { timeline: course.timeline, ..*self };
+        let mut result = job.try_backups(&course).await;
         while let Err(RestoreError::PassedDrop(name, lsn)) = result {
             tracing::info!("restoring again, up to the start of DROP DATABASE {name} at {lsn}");
-            result = RestoreJob { target: &RestoreTarget::Lsn(lsn), ..job }.try_backups().await;
+            result =
+                RestoreJob { target: &RestoreTarget::Lsn(lsn), ..job }.try_backups(&course).await;
         }
         result
     }
 
-    async fn try_backups(&self) -> Result<RestoredCopy, RestoreError> {
+    async fn try_backups(&self, course: &ReplayCourse) -> Result<RestoredCopy, RestoreError> {
         if self.source.command.is_some() {
             return self.begin_with(&StoredBackup::default()).await;
         }
         let (archive, owner) = (&self.source.archive, &self.node().owner);
-        let mut backups = self.candidates(catalog::read(archive, owner).await?)?;
+        let mut backups = self.candidates(course, catalog::read(archive, owner).await?)?;
         let mut first = None;
         while let Some(backup) = &backups.pop() {
             let error = match self.begin_with(backup).await {
@@ -141,7 +144,7 @@ impl RestoreJob<'_> {
                 && let Ok(sizes) = files.backup_sizes().await
             {
                 // A listing shows the other backups that need a lost file, without their transfer.
-                backups = self.candidates(files.info.backups(&sizes)).unwrap_or_default();
+                backups = self.candidates(course, files.info.backups(&sizes)).unwrap_or_default();
                 backups.retain(|it| it != backup);
             }
             first.get_or_insert(error);
@@ -150,9 +153,12 @@ impl RestoreJob<'_> {
     }
 
     /// The best one comes last.
-    fn candidates(&self, mut listed: Vec<StoredBackup>) -> Result<Vec<StoredBackup>, RestoreError> {
-        listed
-            .retain(|it| it.end.zip(self.timeline).is_none_or(|(end, last)| end.timeline <= last));
+    fn candidates(
+        &self,
+        course: &ReplayCourse,
+        mut listed: Vec<StoredBackup>,
+    ) -> Result<Vec<StoredBackup>, RestoreError> {
+        listed.retain(|it| course.continues(it));
         listed.retain(|it| self.repository.is_none() || it.repository == self.repository);
         let mut backups =
             starting_points(&listed, self.history, self.target).map_err(RestoreError::Other)?;

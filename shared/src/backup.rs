@@ -307,6 +307,9 @@ pub struct BackupReport {
     /// The repositories of pgBackRest, if it lists the backups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repositories: Vec<u32>,
+    /// Those that its last listing could not read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unlisted: Vec<u32>,
     /// When its last listing of their files began.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listed_at: Option<Timestamp>,

@@ -6,6 +6,7 @@ use crate::group::record::TaskRecord;
 use shared::api::{BackupList, BackupStatus, ListedBackup, RepositoryStatus, TaskStatus};
 use shared::backup::{StoredBackup, TaskProgress};
 use shared::report::DataState;
+use std::collections::BTreeSet;
 
 /// All listed backups; `None` for a group without an archive.
 pub fn list(group: &GroupSnapshot<'_>) -> Option<BackupList> {
@@ -22,6 +23,10 @@ pub(super) fn status(group: &GroupSnapshot<'_>) -> Option<BackupStatus> {
     let last_backup_at = own.map(|backup| backup.finished_at).max();
     let spans = group.restorable();
     let report = record.archiver().and_then(|id| group.backup_report(id));
+    // A keeper names its repositories only after it has listed them all.
+    let mut repositories: BTreeSet<_> =
+        archive.catalog.iter().filter_map(|it| it.repository).collect();
+    repositories.extend(report.iter().flat_map(|it| &it.repositories));
     let of_repository = |number: &u32| RepositoryStatus {
         number: *number,
         spans: group.restorable_in(Some(*number)),
@@ -35,7 +40,7 @@ pub(super) fn status(group: &GroupSnapshot<'_>) -> Option<BackupStatus> {
         restorable_from: spans.last().map(|span| span.from),
         restorable_until: spans.last().map(|span| span.until),
         spans,
-        repositories: report.iter().flat_map(|it| &it.repositories).map(of_repository).collect(),
+        repositories: repositories.iter().map(of_repository).collect(),
         listed_at: report.and_then(|it| it.listed_at),
         unarchived_commit_ms: report.and_then(|it| it.unarchived_ms),
         gap: archive.gap,

@@ -56,7 +56,10 @@ impl<'a> GroupSnapshot<'a> {
         let Some(archive) = &self.record.archive else { return Vec::new() };
         let reports =
             self.ids().filter(|id| self.is_reporting(*id)).filter_map(|id| self.backup_report(id));
-        if reports.map(|it| it.is_unreadable).min() == Some(true) {
+        let listing = self.record.archiver().and_then(|id| self.backup_report(id));
+        let is_unlisted =
+            listing.zip(repository).is_some_and(|(it, own)| it.unlisted.contains(&own));
+        if is_unlisted || reports.map(|it| it.is_unreadable).min() == Some(true) {
             return Vec::new();
         }
         let mut spans: Vec<TimeSpan> = Vec::new();
@@ -86,7 +89,9 @@ impl<'a> GroupSnapshot<'a> {
 
     /// Oldest first, without those of another major version.
     fn eras(&self) -> Vec<HistoryEra<'a>> {
-        let (lineage, mut from) = (&self.record.lineage, Timestamp::MIN_UTC);
+        let lineage = &self.record.lineage;
+        let known_from = self.record.archive.as_deref().and_then(ArchiveRecord::known_from);
+        let mut from = known_from.unwrap_or(Timestamp::MIN_UTC);
         let restores = self.record.archive.iter().flat_map(|archive| archive.history_ends());
         let left = restores
             .filter_map(|it| Some((GroupHistory::left_by(lineage, &it)?, it.at, it.archived)));
@@ -97,7 +102,7 @@ impl<'a> GroupSnapshot<'a> {
             if !lineage.is_of_other_version(history.timeline, self.record.epoch) {
                 eras.push(HistoryEra { history, span: TimeSpan { from, until }, archived });
             }
-            from = until;
+            from = from.max(until);
         }
         eras
     }

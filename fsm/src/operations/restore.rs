@@ -5,7 +5,7 @@ use super::context::{RequestContext, RequestReply, no_primary_yet};
 use super::ends::{OperationEnd, OperationFamily};
 use super::tasks::no_archive;
 use super::timeline::withdraw;
-use crate::backups::{GroupHistory, starting_points};
+use crate::backups::{GroupHistory, starting_points, timeline_left_after};
 use crate::group::GroupSnapshot;
 use crate::group::record::{ArchiveRecord, GroupRecord, OperationRecord, TaskRecord};
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
@@ -68,8 +68,9 @@ impl RequestContext<'_> {
         };
         let failing =
             if fails { ". Archiving fails, so the archive will not have them either" } else { "" };
+        let doubt = self.doubt_of(target);
         let plan = format!(
-            "restores {backup} {place}, and replays timeline {} up to {target}. That copy then replaces the data of all nodes{sites}: all later commits are given up, also those that are made meanwhile{failing}",
+            "restores {backup} {place}, and replays timeline {} up to {target}. That copy then replaces the data of all nodes{sites}: all later commits are given up, also those that are made meanwhile{failing}{doubt}",
             history.timeline
         );
         let free = TimelineId(record.highest_timeline.0.saturating_add(2));
@@ -86,6 +87,19 @@ impl RequestContext<'_> {
         }
         let reply = self.order(task, id, &plan)?;
         Ok(if is_dry_run { self.already(format!("{} {plan}", record.name_of(id))) } else { reply })
+    }
+
+    /// A time after the last span is usual: its WAL is archived first.
+    fn doubt_of(&self, target: &RestoreTarget) -> &'static str {
+        let (RestoreTarget::Time(time), spans) = (target, self.group.restorable()) else {
+            return "";
+        };
+        if spans.iter().any(|it| it.contains(*time))
+            || spans.last().is_some_and(|it| it.until < *time)
+        {
+            return "";
+        }
+        ". This time is outside the spans of `pgtandem backup list`, so the archive may lack WAL for it; the restore then fails and changes nothing"
     }
 
     /// A standby, so that the primary keeps the data if the restore fails. A delayed one may still have the lost rows.
@@ -156,13 +170,19 @@ impl RequestContext<'_> {
         given: Option<TimelineId>,
     ) -> Result<GroupHistory<'_>, ApiError> {
         let lineage = &self.group.record.lineage;
-        let mut restores = archive
+        if let (RestoreTarget::Time(time), None) = (target, given)
+            && Some(*time) < archive.known_from()
+        {
+            let message = format!(
+                "too many restores have followed {target} to know its history: name that with --timeline, see `pgtandem timelines`"
+            );
+            return Err(ApiError::new(ErrorReason::UnknownTimeline, message));
+        }
+        let restores = archive
             .history_ends()
             .into_iter()
             .filter(|it| GroupHistory::left_by(lineage, it).is_some());
-        let later =
-            restores.find(|it| matches!(target, RestoreTarget::Time(time) if *time <= it.at));
-        let Some(timeline) = given.or(later.map(|restore| restore.left)) else {
+        let Some(timeline) = given.or(timeline_left_after(restores, target)) else {
             return GroupHistory::present(lineage).ok_or_else(no_primary_yet);
         };
         if !lineage.0.iter().any(|entry| entry.timeline == timeline && entry.start.is_some()) {

@@ -18,9 +18,6 @@ use shared::event::EventKind;
 use shared::ids::TimelineId;
 use shared::size::format_bytes;
 
-/// So many restores are kept for later ones, and for the other site.
-const RESTORES_KEPT: usize = 16;
-
 pub(super) fn prepared(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (group, record) = (&context.group, context.group.record);
     let (task, onto) = restore_of(record).filter(|(task, _)| !task.is_ready)?;
@@ -92,15 +89,12 @@ fn with_election(
         *in_place = false;
     }
     let left = record.present_timeline()?.timeline;
-    archive.restores.push(PastRestore {
+    archive.add_restore(PastRestore {
         at: group.now.wall,
         left,
         onto,
         archived: archived_before(group, task),
     });
-    if archive.restores.len() > RESTORES_KEPT {
-        archive.restores.remove(0);
-    }
     Some(next)
 }
 

@@ -38,7 +38,7 @@ pub async fn take(gate: Arc<ArchiveGate>) {
             if is_first || lacking != hopeless {
                 tokio::select! {
                     () = retry(&gate, epoch, if is_first { Vec::new() } else { sound }) => { hopeless = by_soundness(&gate).1; hopeless.retain(|it| lacking.contains(it)); }
-                    () = over(&gate, epoch) => {
+                    () = gate.epoch_ends(epoch) => {
                         tracing::warn!("cancelled the backup of epoch {epoch}: this node is no longer the primary");
                         gate.condition.send_modify(|condition| condition.backup = None);
                     }
@@ -72,17 +72,6 @@ fn by_soundness(gate: &ArchiveGate) -> (Vec<u32>, Vec<u32>) {
 
 fn can_be_backed_up(gate: &ArchiveGate, facts: &GateFacts) -> bool {
     is_confirmed_primary(&facts.persisted) && facts.checkpointed && gate.lease.serves()
-}
-
-/// Waits until this node is no longer the primary of the epoch.
-pub(super) async fn over(gate: &ArchiveGate, epoch: Epoch) {
-    let mut facts = gate.facts.clone();
-    let goes_on = |facts: &Option<GateFacts>| {
-        facts.as_ref().is_some_and(|facts| {
-            facts.persisted.assignment.epoch == epoch && is_confirmed_primary(&facts.persisted)
-        })
-    };
-    drop(facts.wait_for(|facts| !goes_on(facts)).await);
 }
 
 /// `done`: the repositories that need no backup.

@@ -135,6 +135,7 @@ impl ArchiveClient {
             can_discard: true,
             is_unreadable: condition.is_unreadable,
             repositories: condition.repositories.clone(),
+            unlisted: condition.unlisted.clone(),
             listed_at: condition.listed_at,
             failed_test: condition.failed_test,
             highest_timeline: condition.highest_timeline,

@@ -91,6 +91,8 @@ pub struct ArchiveCondition {
     pub catalog: Option<Vec<StoredBackup>>,
     /// The repositories of pgBackRest, likewise.
     pub repositories: Vec<u32>,
+    /// Those that the last listing could not read.
+    pub unlisted: Vec<u32>,
     /// When the last complete listing of their files began.
     pub listed_at: Option<Timestamp>,
     /// Set if their files cannot be listed.

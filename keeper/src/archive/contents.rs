@@ -12,28 +12,34 @@ use shared::site::LogEnd;
 
 /// pgBackRest makes one with each backup.
 const OF_PGBACKREST: &str = "pgBackRest Archive Check";
+/// A bulk load fills many segments before its commit. The search must be faster than that.
+const SEARCHED_AT_ONCE: usize = 8;
 
-/// Records the restore points of files that are being pushed.
-pub(super) async fn find_points(gate: &ArchiveGate, files: Vec<String>) {
-    let Some(size) = gate.facts.borrow().as_ref().map(|facts| facts.segment_size) else { return };
-    for name in files {
-        let Some(WalFile::Segment(range)) = WalFile::parse(&name, size) else { continue };
-        let history = ServerHistory { ancestors: Vec::new(), timeline: range.timeline };
-        let marks = read(gate, history, range.start, size).await.unwrap_or_default();
-        // The first segment of a timeline begins with records of its parent.
-        let own = gate.facts.borrow().as_ref().and_then(|facts| facts.history.clone());
-        let point = |(lsn, mark): (Lsn, _)| {
-            let WalMark::RestorePoint(at, name) = mark else { return None };
-            let timeline =
-                own.as_ref().map_or(range.timeline, |own| own.timeline_at(Lsn(lsn.0 + 1)));
-            (name != OF_PGBACKREST).then_some(RestorePoint {
-                name,
-                position: LogEnd { timeline, lsn },
-                at,
-            })
+impl ArchiveGate {
+    /// Records the restore points of files that are being pushed.
+    pub(super) async fn record_points(&self, files: Vec<String>) {
+        let Some(size) = self.facts.borrow().as_ref().map(|facts| facts.segment_size) else {
+            return;
         };
-        let found: Vec<_> = marks.into_iter().filter_map(point).collect();
-        gate.condition.send_modify(|it| it.points = RestorePoint::merged(&it.points, &found));
+        for name in files {
+            let Some(WalFile::Segment(range)) = WalFile::parse(&name, size) else { continue };
+            let history = ServerHistory { ancestors: Vec::new(), timeline: range.timeline };
+            let marks = read(self, history, range.start, size).await.unwrap_or_default();
+            // The first segment of a timeline begins with records of its parent.
+            let own = self.facts.borrow().as_ref().and_then(|facts| facts.history.clone());
+            let point = |(lsn, mark): (Lsn, _)| {
+                let WalMark::RestorePoint(at, name) = mark else { return None };
+                let timeline =
+                    own.as_ref().map_or(range.timeline, |own| own.timeline_at(Lsn(lsn.0 + 1)));
+                (name != OF_PGBACKREST).then_some(RestorePoint {
+                    name,
+                    position: LogEnd { timeline, lsn },
+                    at,
+                })
+            };
+            let found: Vec<_> = marks.into_iter().filter_map(point).collect();
+            self.condition.send_modify(|it| it.points = RestorePoint::merged(&it.points, &found));
+        }
     }
 }
 
@@ -43,11 +49,10 @@ pub(super) struct UnarchivedCommit {
     archived: Option<Lsn>,
     /// The WAL before this has no such commit.
     searched: Lsn,
-    found: Option<Timestamp>,
+    found: Option<(Lsn, Timestamp)>,
 }
 
 impl UnarchivedCommit {
-    /// Reads at most one segment.
     pub(super) async fn find(
         &mut self,
         gate: &ArchiveGate,
@@ -58,25 +63,34 @@ impl UnarchivedCommit {
             return None;
         };
         if gate.open_gap().is_some() {
-            return self.found.or(gate.condition.borrow().known.archived_at);
+            return self.found.map(|(_, at)| at).or(gate.condition.borrow().known.archived_at);
         }
         let last = gate.archived().segment.filter(|it| history.timeline_at(it.end) == it.timeline);
         let archived = last.map(|it| it.end).or(self.archived).unwrap_or(end.lsn);
-        if self.archived != Some(archived) {
-            *self = Self { archived: Some(archived), searched: archived, found: None };
-        }
-        if self.found.is_none() && self.searched < end.lsn {
+        self.advance(archived);
+        for _ in 0..SEARCHED_AT_ONCE {
+            if self.found.is_some() || self.searched >= end.lsn {
+                break;
+            }
             let size = facts.segment_size;
             let start = self.searched.0 - self.searched.0.checked_rem(size)?;
-            let marks = read(gate, history, Lsn(start), size).await;
+            let marks = read(gate, history.clone(), Lsn(start), size).await;
             // After a gap, the next segment may be long gone.
             self.searched = if marks.is_ok() { end.lsn.min(Lsn(start + size)) } else { end.lsn };
-            self.found = marks
-                .ok()?
-                .into_iter()
-                .find_map(|(_, mark)| if let WalMark::Commit(at) = mark { Some(at) } else { None });
+            self.found = marks.ok()?.into_iter().find_map(|(lsn, mark)| {
+                if let WalMark::Commit(at) = mark { Some((lsn, at)) } else { None }
+            });
         }
-        self.found
+        self.found.map(|(_, at)| at)
+    }
+
+    /// What was found after the new end of the archive stays.
+    fn advance(&mut self, archived: Lsn) {
+        let is_passed = self.found.is_some_and(|(lsn, _)| lsn < archived);
+        if is_passed || self.archived.is_none_or(|before| archived < before) {
+            *self = Self::default();
+        }
+        (self.archived, self.searched) = (Some(archived), self.searched.max(archived));
     }
 }
 
@@ -88,4 +102,19 @@ async fn read(
 ) -> std::io::Result<Vec<(Lsn, WalMark)>> {
     let dir = gate.data_dir.wal_dir();
     disk_in_task(move || marks_in(&dir, &history, start, size)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_stays_found_until_it_is_archived() {
+        let found = Some((Lsn(50), Timestamp::default()));
+        let mut search = UnarchivedCommit { archived: Some(Lsn(16)), searched: Lsn(64), found };
+        search.advance(Lsn(48));
+        assert_eq!((search.found, search.searched), (found, Lsn(64)));
+        search.advance(Lsn(64));
+        assert_eq!((search.found, search.searched), (None, Lsn(64)));
+    }
 }

@@ -5,7 +5,6 @@
 //! counts as stored only if the engine or another keeper has reported it.
 
 use super::condition::{ArchiveCondition, ArchiveMemory, MemoryFile, newest};
-use super::contents;
 use super::protocol::{
     ArchiveQuestion, ArchiveReply, ArchiveVerb, HOLD, LINE_LIMIT, PushBatch, StoreComparison,
     socket,
@@ -20,7 +19,8 @@ use crate::options::restore::BackupSource;
 use crate::roles::{self, KnownPasswords};
 use crate::state::file::StateError;
 use fsm::node::archive::{
-    ArchiveContext, ArchiveGet, ArchivePush, SegmentRange, WalFile, may_get, may_push, on_conflict,
+    ArchiveContext, ArchiveGet, ArchivePush, SegmentRange, WalFile, is_confirmed_primary, may_get,
+    may_push, on_conflict,
 };
 use fsm::node::sites::limit_by_terms;
 use fsm::node::view::PersistedState;
@@ -35,7 +35,7 @@ use postgres::session::{PostgresSession, SessionError};
 use shared::backup::ArchiveAssignment;
 use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
-use shared::ids::{NodeId, TimelineId};
+use shared::ids::{Epoch, NodeId, TimelineId};
 use shared::lsn::Lsn;
 use shared::report::ArchivedLog;
 use shared::site::LogEnd;
@@ -217,10 +217,8 @@ impl ArchiveGate {
         if let ArchiveReply::Run { batch, .. } = reply {
             let alone = (question.verb == ArchiveVerb::Push).then(|| question.file.clone());
             let pushed = batch.map_or_else(|| Vec::from_iter(alone), |batch| batch.files);
-            let (outcome, ()) = tokio::join!(
-                self.outcome(&question, &mut stream),
-                contents::find_points(self, pushed)
-            );
+            let (outcome, ()) =
+                tokio::join!(self.outcome(&question, &mut stream), self.record_points(pushed));
             if outcome.is_err() {
                 self.record_fetched(&question, None);
             }
@@ -347,6 +345,17 @@ impl ArchiveGate {
             Some(declared) => Some(declared.limit(other, &site.terms)),
             None => limit_by_terms(other, &site.terms, condition.lacks_beats),
         }
+    }
+
+    /// Waits until this node is no longer the primary of the epoch.
+    pub(super) async fn epoch_ends(&self, epoch: Epoch) {
+        let mut facts = self.facts.clone();
+        let goes_on = |facts: &Option<GateFacts>| {
+            facts.as_ref().is_some_and(|facts| {
+                facts.persisted.assignment.epoch == epoch && is_confirmed_primary(&facts.persisted)
+            })
+        };
+        drop(facts.wait_for(|facts| !goes_on(facts)).await);
     }
 
     pub(super) fn persisted(&self) -> Option<PersistedState> {

@@ -7,7 +7,6 @@
 //! nothing more. What must hold: a file in the archive is never replaced, and these files do not wait for a backup,
 //! which may take hours.
 
-use super::backups::over;
 use super::condition::FailingWork;
 use super::gate::{ArchiveGate, GateFacts};
 use super::{direct, queue};
@@ -47,7 +46,7 @@ pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
                 () = store_all(&gate, &due) => {
                     gate.condition.send_modify(|it| it.histories_stored = Some(due.epoch));
                 }
-                () = over(&gate, due.epoch) => {}
+                () = gate.epoch_ends(due.epoch) => {}
             }
             gate.condition.send_modify(|condition| condition.history_files = None);
         }

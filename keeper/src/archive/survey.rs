@@ -6,11 +6,11 @@ use super::gate::{ArchiveGate, GateFacts};
 use super::{direct, history_files, probe};
 use crate::engine::catalog;
 use crate::engine::error::ArchiveError;
-use crate::engine::files::{FOREIGN_TIMELINE, ListedWal, StanzaFiles};
+use crate::engine::files::{FOREIGN_TIMELINE, HISTORY_ENDS, ListedWal, StanzaFiles};
 use fsm::backups::gaps::ExpectedWal;
-use fsm::backups::mark_untrusted;
+use fsm::backups::{GroupHistory, mark_untrusted};
 use postgres::timelines::history_file;
-use shared::backup::StoredBackup;
+use shared::backup::{PastRestore, StoredBackup};
 use shared::ids::TimelineId;
 use shared::site::LogEnd;
 use std::sync::Arc;
@@ -59,19 +59,23 @@ pub(super) async fn survey(gate: &ArchiveGate) -> Result<(), ArchiveError> {
         return Ok(());
     };
     let Some(facts) = gate.facts.borrow().clone() else { return Ok(()) };
+    let ends = [assigned.restores, assigned.version_changes].concat();
     if !gate.archive.is_pgbackrest() {
         // The probe reports an archive that cannot be read.
         drop(count_timelines(gate, &facts).await);
+        // Commands may accept only the names of WAL files.
+        drop(store_history_ends(gate, &facts, &ends, false).await);
         return Ok(());
     }
     let expected = ExpectedWal {
         lineage: &facts.persisted.assignment.lineage,
-        restores: &[assigned.restores, assigned.version_changes].concat(),
+        restores: &ends,
         archived: gate.archived().segment.map(|it| LogEnd { timeline: it.timeline, lsn: it.end }),
         segment_size: facts.segment_size,
     };
     let began = chrono::Utc::now();
     let files = StanzaFiles::open(&gate.archive, &gate.owner).await?;
+    gate.condition.send_modify(|it| it.unlisted = files.info.unreadable());
     files.info.check()?;
     let (all, mut backups) = (files.info.backups(&files.backup_sizes().await?), Vec::new());
     let mut repaired = Ok(());
@@ -84,6 +88,8 @@ pub(super) async fn survey(gate: &ArchiveGate) -> Result<(), ArchiveError> {
             mark_untrusted(&mut own, *at);
         }
         repaired = repaired.and(check_timelines(gate, &wal, &own).await);
+        let is_lost = !wal.paths.contains_key(HISTORY_ENDS);
+        repaired = repaired.and(store_history_ends(gate, &facts, &ends, is_lost).await);
         backups.extend(own);
     }
     backups.sort_by_key(|it| it.finished_at);
@@ -117,6 +123,32 @@ async fn check_timelines(
     }
     let oldest = backups.iter().filter_map(|it| Some(it.end?.timeline)).min().unwrap_or(own);
     history_files::store_lost(gate, &facts, oldest, &wal.stored.histories).await
+}
+
+/// A new group has no record of its source, and reads these from the archive. Those of the other site stay.
+async fn store_history_ends(
+    gate: &ArchiveGate,
+    facts: &GateFacts,
+    ends: &[PastRestore],
+    is_lost: bool,
+) -> Result<(), ArchiveError> {
+    let lineage = &facts.persisted.assignment.lineage;
+    let own = ends.iter().filter(|it| GroupHistory::left_by(lineage, it).is_some());
+    let may_store = own_timeline(gate, facts).is_some()
+        && gate.condition.borrow().owner.admits(&facts.persisted);
+    if !may_store || own.clone().next().is_none() {
+        return Ok(());
+    }
+    let text = direct::fetch(gate, HISTORY_ENDS).await?.unwrap_or_default();
+    // A damaged file is replaced.
+    let stored: Vec<PastRestore> = serde_json::from_slice(&text).unwrap_or_default();
+    let mut all: Vec<_> = own.chain(&stored).copied().collect();
+    all.sort_by_key(|it| it.at);
+    all.dedup_by_key(|it| it.at);
+    if all == stored && !is_lost {
+        return Ok(());
+    }
+    direct::store(gate, HISTORY_ENDS, serde_json::to_vec(&all)?).await
 }
 
 /// Counts up from the present timeline, as the other servers did.

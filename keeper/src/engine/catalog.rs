@@ -103,14 +103,21 @@ impl StanzaInfo {
 
     /// Fails unless each repository has the stanza.
     pub(crate) fn check(&self) -> Result<(), ArchiveError> {
-        let mut all = self.repo.iter().map(|repo| (repo.key, &repo.status));
-        let Some((number, status)) = all.find(|(_, status)| !READABLE.contains(&status.code))
-        else {
+        let Some(RepositoryInfo { key: number, status }) = self.failing().next() else {
             return Ok(());
         };
         let cause = status.message.lines().next().unwrap_or_default();
         let cause = ArchiveError::Engine(format!("stanza {} in repo{number}: {cause}", self.name));
         Err(ArchiveError::cannot("list the backups", cause))
+    }
+
+    /// The repositories that cannot be read, or lack the stanza.
+    pub(crate) fn unreadable(&self) -> Vec<u32> {
+        self.failing().map(|repo| repo.key).collect()
+    }
+
+    fn failing(&self) -> impl Iterator<Item = &RepositoryInfo> {
+        self.repo.iter().filter(|repo| !READABLE.contains(&repo.status.code))
     }
 
     pub(crate) fn repositories(&self) -> Vec<u32> {
@@ -264,7 +271,10 @@ async fn info(
     listed.map_err(|why| ArchiveError::cannot("list the backups", why))
 }
 
-async fn output_of(call: &ArchiveCall, owner: &SystemUser) -> Result<String, ArchiveError> {
+pub(super) async fn output_of(
+    call: &ArchiveCall,
+    owner: &SystemUser,
+) -> Result<String, ArchiveError> {
     match tokio::time::timeout(call::limit(0), call.command(owner).kill_on_drop(true).output())
         .await
     {

@@ -1,7 +1,7 @@
 //! The files in a pgBackRest repository, from `pgbackrest repo-ls`. There may be millions, so the list is read as it
 //! arrives, and only a pause has a limit.
 
-use super::catalog::{BackupSizes, StanzaInfo};
+use super::catalog::{BackupSizes, StanzaInfo, output_of};
 use super::error::ArchiveError;
 use super::{ArchiveConfig, call};
 use fsm::backups::gaps::StoredWal;
@@ -19,12 +19,16 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 const LONGEST_PAUSE: Duration = Duration::from_mins(10);
 /// Followed by a number: that timeline is of another server than the archive's owner.
 pub(crate) const FOREIGN_TIMELINE: &str = "pgtandem.beat.foreign.";
+/// The restores and changes of the version of the archive's owner, oldest first. They say which history had a time.
+pub(crate) const HISTORY_ENDS: &str = "pgtandem.beat.restores";
 
 /// What a repository has of the present cluster.
 #[derive(Debug, Default)]
 pub(crate) struct ListedWal {
     pub(crate) stored: StoredWal,
     pub(crate) foreign: BTreeSet<TimelineId>,
+    /// The paths of the history files and of [`HISTORY_ENDS`] by their names, each in the newest directory that has it.
+    pub(crate) paths: BTreeMap<String, String>,
     /// When the newest segment was stored.
     pub(crate) stored_at: Option<Timestamp>,
 }
@@ -65,6 +69,14 @@ impl<'a> StanzaFiles<'a> {
         })
         .await?;
         Ok(listed)
+    }
+
+    /// A small file that [`Self::wal`] has found. Unlike `archive-get`, this needs no data directory.
+    pub(crate) async fn text(&self, repository: u32, path: &str) -> Result<String, ArchiveError> {
+        let mut call = self.archive.of_stanza().in_repository(Some(repository));
+        let path = format!("archive/{}/{path}", self.archive.stanza().unwrap_or_default());
+        call.with(["--log-level-console=off", "--log-level-stderr=error", "repo-get", &path]);
+        output_of(&call, self.owner).await
     }
 
     /// A backup without its manifest has no size.
@@ -123,6 +135,14 @@ impl<'a> StanzaFiles<'a> {
 }
 
 impl ListedWal {
+    /// A directory is named `VERSION-NUMBER`.
+    fn add_path(&mut self, name: &str, path: &str) {
+        let number = |path: &str| path.split(['-', '/']).nth(1)?.parse::<u32>().ok();
+        if self.paths.get(name).is_none_or(|known| number(known) < number(path)) {
+            self.paths.insert(name.to_owned(), path.to_owned());
+        }
+    }
+
     fn add(&mut self, path: &str, file: &FileEntry, segment_size: u64) {
         if file.size == 0 || path.ends_with(".pgbackrest.tmp") {
             return;
@@ -138,8 +158,10 @@ impl ListedWal {
             }
             Some(WalFile::History(timeline)) => {
                 self.stored.histories.insert(timeline);
+                self.add_path(name, path);
             }
             Some(WalFile::Partial(_) | WalFile::Backup(_)) => {}
+            None if name == HISTORY_ENDS => self.add_path(name, path),
             None => self.foreign.extend(
                 name.strip_prefix(FOREIGN_TIMELINE).and_then(|it| it.parse().ok()).map(TimelineId),
             ),

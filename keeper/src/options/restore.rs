@@ -42,7 +42,7 @@ pub(crate) struct RestoreOptions {
     /// Stops it at this restore point.
     #[arg(long, env = "PGTANDEM_RESTORE_TO_NAME", value_name = "NAME", value_parser = RestoreTarget::name)]
     restore_to_name: Option<RestoreTarget>,
-    /// Follows the history of this timeline, such as one that a restore of the source has given up [default: the newest].
+    /// Follows the history of this timeline [default: the one that the source had at the target time, or else the newest].
     #[arg(long, env = "PGTANDEM_RESTORE_TIMELINE", value_name = "NUMBER")]
     restore_timeline: Option<std::num::NonZeroU32>,
 }

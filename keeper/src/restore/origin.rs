@@ -1,45 +1,147 @@
 //! What a new group learns of its source from the files of the archive, since it has no record of its own.
 
-use super::RestoreJob;
-use crate::engine::files::{ListedWal, StanzaFiles};
+use super::{RestoreError, RestoreJob};
+use crate::engine::error::ArchiveError;
+use crate::engine::files::{HISTORY_ENDS, ListedWal, StanzaFiles};
+use crate::engine::{self, call};
+use fsm::backups::timeline_left_after;
+use postgres::timelines::history_file;
 use shared::Timestamp;
+use shared::backup::{PastRestore, RestoreTarget, StoredBackup};
+use shared::history::ServerHistory;
 use shared::ids::TimelineId;
 use shared::lsn::Lsn;
+use std::path::Path;
 
 /// With this size, the name of each segment is valid.
 const SMALLEST_SEGMENT: u64 = 1 << 20;
 
+/// Which history a replay follows.
+pub(super) struct ReplayCourse {
+    /// `None`: the newest in the archive.
+    pub(super) timeline: Option<TimelineId>,
+    /// From the history file of that timeline, if a new group can read it.
+    history: Option<ServerHistory>,
+}
+
+impl ReplayCourse {
+    /// Whether the replay can begin with this backup. Otherwise that shows only after its transfer.
+    pub(super) fn continues(&self, backup: &StoredBackup) -> bool {
+        backup.end.is_none_or(|end| match &self.history {
+            Some(history) => {
+                let mut earlier = history.ancestors.iter();
+                history.timeline == end.timeline
+                    || earlier.any(|it| it.timeline == end.timeline && end.lsn <= it.end)
+            }
+            None => self.timeline.is_none_or(|last| end.timeline <= last),
+        })
+    }
+}
+
 impl RestoreJob<'_> {
-    /// The newest timeline in the archive may be that of a test restore, which the source has marked.
-    pub(super) async fn timeline_to_follow(&self) -> Option<TimelineId> {
-        if self.timeline.is_some() {
-            return self.timeline;
+    /// Without a given timeline: the one that had the target time, if the source has given it up. Otherwise the newest one
+    /// that is not of a test restore, which the source has marked.
+    pub(super) async fn course(&self) -> Result<ReplayCourse, RestoreError> {
+        let (archive, given) = (&self.source.archive, self.timeline);
+        let unlisted = |timeline| Ok(ReplayCourse { timeline, history: None });
+        if given.is_some() && (self.history.is_some() || !archive.is_pgbackrest()) {
+            return unlisted(given);
+        } else if !archive.is_pgbackrest() {
+            return unlisted(self.left_by_source(self.fetch_history_ends().await)?);
         }
-        let (wal, _) = self.files_of_source(SMALLEST_SEGMENT).await?;
-        wal.stored.histories.last().filter(|it| wal.foreign.contains(it))?;
-        wal.stored
-            .segments
-            .iter()
-            .map(|(timeline, _)| *timeline)
-            .rfind(|it| !wal.foreign.contains(it))
+        let files = StanzaFiles::open(archive, &self.node().owner).await?;
+        let Some(repository) = newest_backup(&files).and_then(|it| it.repository) else {
+            return unlisted(given);
+        };
+        let wal = files.wal(repository, SMALLEST_SEGMENT).await?;
+        let read = async |name: &str| match wal.paths.get(name) {
+            Some(path) => files.text(repository, path).await.map(Some),
+            None => Ok(None),
+        };
+        let timeline = match given {
+            Some(_) => given,
+            None => self.left_by_source(read(HISTORY_ENDS).await?)?.or_else(|| newest_own(&wal)),
+        };
+        let Some(last) = timeline.or(wal.stored.histories.last().copied()) else {
+            return unlisted(None);
+        };
+        let text = read(&history_file(last)).await?;
+        Ok(ReplayCourse {
+            timeline,
+            history: text.and_then(|it| ServerHistory::parse(last, &it).ok()),
+        })
+    }
+
+    fn left_by_source(&self, ends: Option<String>) -> Result<Option<TimelineId>, RestoreError> {
+        let (Some(text), RestoreTarget::Time(_)) = (ends, self.target) else { return Ok(None) };
+        let ends: Vec<PastRestore> = serde_json::from_str(&text).map_err(|error| {
+            let error = ArchiveError::Damaged(HISTORY_ENDS.to_owned(), error);
+            RestoreError::Other(format!("{error}; name the timeline with --restore-timeline"))
+        })?;
+        let left = timeline_left_after(ends, self.target);
+        if let Some(timeline) = left {
+            tracing::info!(
+                "following timeline {timeline}, which the source had at {}",
+                self.target
+            );
+        }
+        Ok(left)
+    }
+
+    /// A command that fails may accept only the names of WAL files.
+    async fn fetch_history_ends(&self) -> Option<String> {
+        let (copy, path) = (&self.copy.instance, self.file("restores"));
+        let server = engine::server(copy, Path::new("/dev/null"));
+        let get = self.source.archive.get(&server, HISTORY_ENDS, &path.display().to_string());
+        let mut command = get.command(&copy.owner);
+        let output =
+            tokio::time::timeout(call::limit(0), command.kill_on_drop(true).output()).await;
+        let text = tokio::fs::read_to_string(&path).await;
+        drop(tokio::fs::remove_file(&path).await);
+        if output.ok()?.ok()?.status.success() { text.ok() } else { None }
     }
 
     /// The end of the last segment, if the archive was still written at this time.
     pub(super) async fn end_of_source(&self, time: Timestamp, segment_size: u64) -> Option<Lsn> {
-        let (wal, backed_up_at) = self.files_of_source(segment_size).await?;
+        // Commands have no list.
+        self.source.archive.stanza()?;
+        let files = StanzaFiles::open(&self.source.archive, &self.node().owner).await.ok()?;
+        let newest = newest_backup(&files)?;
+        let wal = files.wal(newest.repository?, segment_size).await.ok()?;
         let (_, end) = wal
             .stored
             .segments
             .iter()
             .rfind(|(it, _)| self.timeline.is_none_or(|last| *it <= last))?;
-        (Some(time) <= wal.stored_at.max(backed_up_at)).then_some(*end)
+        (Some(time) <= wal.stored_at.max(Some(newest.finished_at))).then_some(*end)
     }
+}
 
-    /// Those of the repository with the newest backup, and the end of that backup. Commands have no list.
-    async fn files_of_source(&self, segment_size: u64) -> Option<(ListedWal, Option<Timestamp>)> {
-        self.source.archive.stanza()?;
-        let files = StanzaFiles::open(&self.source.archive, &self.node().owner).await.ok()?;
-        let newest = files.info.backups(&[].into()).pop()?;
-        Some((files.wal(newest.repository?, segment_size).await.ok()?, Some(newest.finished_at)))
+/// Its repository is the one that is listed.
+fn newest_backup(files: &StanzaFiles<'_>) -> Option<StoredBackup> {
+    files.info.backups(&[].into()).pop()
+}
+
+/// `None` if that is the newest of all.
+fn newest_own(wal: &ListedWal) -> Option<TimelineId> {
+    wal.stored.histories.last().filter(|it| wal.foreign.contains(it))?;
+    wal.stored.segments.iter().map(|(timeline, _)| *timeline).rfind(|it| !wal.foreign.contains(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use shared::site::LogEnd;
+
+    #[test]
+    fn backups_of_data_that_were_given_up_are_not_transferred() {
+        let history = ServerHistory::parse(TimelineId(5), "1\t0/100\trestored\n").ok();
+        let course = ReplayCourse { timeline: None, history };
+        let continues = |(timeline, lsn)| {
+            let end = Some(LogEnd { timeline: TimelineId(timeline), lsn: Lsn(lsn) });
+            course.continues(&StoredBackup { end, ..StoredBackup::default() })
+        };
+        let ends = [(1, 0x100), (1, 0x101), (3, 0x200), (5, 0x200)];
+        assert_eq!(ends.map(continues), [true, false, false, true]);
     }
 }

@@ -183,7 +183,7 @@ impl RestoreJob<'_> {
     }
 
     /// A file in the state directory.
-    fn file(&self, extension: &str) -> PathBuf {
+    pub(super) fn file(&self, extension: &str) -> PathBuf {
         self.copy.instance.log_path.with_extension(extension)
     }
 

@@ -13,6 +13,9 @@ use shared::backup::{
 use shared::ids::{Epoch, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// So many restores are kept for later ones, and for the other site.
+const RESTORES_KEPT: usize = 16;
+
 /// What the record has of the archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
@@ -56,6 +59,19 @@ impl ArchiveRecord {
             .filter(|it| it.label.is_some())
             .map(|it| it.repository.unwrap_or(1))
             .collect()
+    }
+
+    /// Forgets the oldest one of a full list.
+    pub(crate) fn add_restore(&mut self, restore: PastRestore) {
+        self.restores.push(restore);
+        if self.restores.len() > RESTORES_KEPT {
+            self.restores.remove(0);
+        }
+    }
+
+    /// An earlier time may be of a history whose restore is forgotten.
+    pub(crate) fn known_from(&self) -> Option<Timestamp> {
+        if self.restores.len() < RESTORES_KEPT { None } else { Some(self.restores.first()?.at) }
     }
 
     /// The restores and the changes of the version, oldest first.

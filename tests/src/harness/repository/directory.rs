@@ -82,6 +82,15 @@ impl ArchiveDirectory {
         Ok(self.options_and(&["--archive-backup", &backup, "--create-replica", &restore]))
     }
 
+    /// The options of a keeper that begins a new group with the backup and the WAL here.
+    pub fn source(&self) -> Vec<String> {
+        let dir = self.dir.path().display();
+        vec![
+            format!("--restore-backup={dir}/restore"),
+            format!("--restore-get={dir}/archive get {dir}/wal %p %f"),
+        ]
+    }
+
     fn options_and(&self, more: &[&str]) -> NodeOptions {
         let dir = self.dir.path().display();
         let [push, get] =

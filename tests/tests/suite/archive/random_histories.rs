@@ -37,8 +37,6 @@ struct HistoryPlan {
 struct QuietTime {
     span: TimeSpan,
     rows: String,
-    /// The last timeline before the next restore or upgrade.
-    left: Option<u32>,
 }
 
 struct DrawnHistory {
@@ -119,7 +117,7 @@ impl DrawnHistory {
     async fn begin_quiet(&mut self) -> Result<()> {
         let rows = rows_of(&self.cluster).await?;
         let span = TimeSpan { from: chrono::Utc::now(), until: Timestamp::MAX_UTC };
-        self.times.push(QuietTime { span, rows, left: None });
+        self.times.push(QuietTime { span, rows });
         Ok(())
     }
 
@@ -168,20 +166,8 @@ impl DrawnHistory {
         drawn.with_context(|| format!("no known time in {spans:?}"))
     }
 
-    async fn leave_timeline(&mut self) -> Result<()> {
-        let sql = self.cluster.primary().await?.sql().await?;
-        let segment: String =
-            sql.value("select pg_walfile_name(pg_current_wal_lsn())", &[]).await?;
-        let left = u32::from_str_radix(&segment[..8], 16)?;
-        self.end_quiet();
-        for quiet in &mut self.times {
-            quiet.left.get_or_insert(left);
-        }
-        Ok(())
-    }
-
     async fn restore_to(&mut self, time: &str, rows: &str) -> Result<()> {
-        self.leave_timeline().await?;
+        self.end_quiet();
         super::restores::restore_to(&self.cluster, time).await?;
         let found = rows_of(&self.cluster).await?;
         ensure!(found == rows, "{time} has {found} in place of {rows}");
@@ -191,10 +177,13 @@ impl DrawnHistory {
 
     /// As after the loss of all hosts, and of the other repository.
     async fn restore_elsewhere(&mut self, repository: u32, spans: &[TimeSpan]) -> Result<()> {
-        let (time, QuietTime { rows, left, .. }) = self.draw_time(spans)?;
+        let (time, quiet) = self.draw_time(spans)?;
+        self.restore_as_new(repository, &time, &quiet.rows).await
+    }
+
+    async fn restore_as_new(&self, repository: u32, time: &str, rows: &str) -> Result<()> {
         let mut arguments = self.repository.source(repository)?;
         arguments.push(format!("--restore-to-time={time}"));
-        arguments.extend(left.map(|timeline| format!("--restore-timeline={timeline}")));
         let what = format!("{time} from repo{repository}");
         let options = self.plan.options(NodeOptions { arguments, ..NodeOptions::default() })?;
         let copy =

@@ -7,8 +7,10 @@ use crate::two_sites::site_turns::write;
 use crate::two_sites::sites::have_rows;
 use anyhow::{Result, ensure};
 use std::fs;
+use std::process::Command;
 use std::time::Instant;
 use tests::harness::repository::{ArchiveDirectory, BackupRepository};
+use tests::harness::scratch::run;
 use tests::harness::verdict::read_rows;
 use tests::harness::{NodeOptions, TestCluster};
 
@@ -172,6 +174,34 @@ async fn a_new_group_does_not_write_to_the_archive_of_its_source() -> Result<()>
     has_all("the WAL of the new owner", || repository.files(), &names).await?;
     source.pass()?;
     copy.checks().without_workload().await
+}
+
+/// With archive commands. The random histories do the same with pgBackRest.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_group_gets_the_rows_of_a_time_that_was_given_up() -> Result<()> {
+    let archive = ArchiveDirectory::new()?;
+    let options = archive.options_with_backups()?;
+    let source = TestCluster::builder().untraced().node(options).start().await?;
+    source.backed_up().await?;
+    // The backup after the restore replaces this one.
+    let mut copy = Command::new("cp");
+    copy.arg("-a").args(["base", "first"].map(|name| archive.path().join(name)));
+    run(copy)?;
+    let early = rows_and_time(&source, 1).await?;
+    let late = rows_and_time(&source, 11).await?;
+    write(&source, 21).await?;
+    restore_to(&source, &early).await?;
+    source.backed_up().await?;
+    has_all("the restores", || archive.files(), &["pgtandem.beat.restores".to_owned()]).await?;
+    source.pass()?;
+
+    fs::remove_dir_all(archive.path().join("base"))?;
+    fs::rename(archive.path().join("first"), archive.path().join("base"))?;
+    let arguments = [archive.source(), vec![format!("--restore-to-time={late}")]].concat();
+    let options = NodeOptions { arguments, ..NodeOptions::default() };
+    let new = TestCluster::builder().untraced().node(options).start().await?;
+    have_rows(&new, 20).await?;
+    new.pass()
 }
 
 /// The last segment is archived by the stop of the only node.

@@ -7,6 +7,7 @@ use crate::data::set_back::warns;
 use crate::operations::readdressing::port_of;
 use anyhow::{Context as _, Result};
 use tests::harness::ports::TestPort;
+use tests::harness::wait::{DEADLINE, eventually};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HistoryEvent {
@@ -99,6 +100,7 @@ impl HistoryEvent {
                 history.write().await?;
                 fill(history.cluster.primary().await?, 2).await?;
                 warns(history.cluster.monitor(), "has no stanza on this host").await?;
+                history.shows_only_the_other().await?;
                 history.repository.mount()
             }
         }
@@ -110,11 +112,21 @@ impl DrawnHistory {
         self.cluster.perform(&["set", "formation", "backup-retention", backups]).await.map(drop)
     }
 
+    /// One of the two repositories is not mounted.
+    async fn shows_only_the_other(&self) -> Result<()> {
+        eventually("a span of one repository", DEADLINE, async || {
+            let all = listed(&self.cluster).await?.status.repositories;
+            let with_span = all.iter().filter(|it| !it.spans.is_empty()).count();
+            Ok(if (all.len(), with_span) == (2, 1) { Ok(()) } else { Err(format!("{all:?}")) })
+        })
+        .await
+    }
+
     async fn now(&self) -> Result<(String, String)> {
         Ok((chrono::Utc::now().to_rfc3339(), rows_of(&self.cluster).await?))
     }
 
-    /// The second restore begins with a backup that the first one has given up.
+    /// The later restores begin with a backup that the first one has given up.
     async fn go_back_and_forth(&mut self) -> Result<()> {
         let early = self.now().await?;
         self.write().await?;
@@ -123,6 +135,7 @@ impl DrawnHistory {
         let late = self.now().await?;
         self.restore_to(&early.0, &early.1).await?;
         self.shown().await?;
+        self.restore_as_new(2, &late.0, &late.1).await?;
         self.restore_to(&late.0, &late.1).await
     }
 
@@ -145,7 +158,7 @@ impl DrawnHistory {
             it.repository == Some(1) && it.kind == Some(shared::backup::BackupKind::Full)
         });
         self.keep(&full.count().to_string()).await?;
-        self.leave_timeline().await?;
+        self.end_quiet();
         self.cluster.perform(&["upgrade", "--to", "16"]).await?;
         self.cluster.backed_up().await?;
         self.write().await?;
