@@ -8,8 +8,10 @@
 //! target's configuration by the source's. Not here: whether a rewind is the right step.
 
 mod early_wal;
+mod forks;
 
 pub use early_wal::EarlyWal;
+pub use forks::end_at_forks;
 
 use crate::conninfo::CopySource;
 use crate::instance::ServerInstance;

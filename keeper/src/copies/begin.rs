@@ -26,7 +26,7 @@ use postgres::instance::ServerInstance;
 use postgres::rewind::{self, EarlyWal, RewindOptions, RewindResult};
 use postgres::session::PostgresSession;
 use postgres::transfer::TransferProgress;
-use postgres::{storage, upgrade};
+use postgres::{storage, timelines, upgrade};
 use shared::backup::StoredBackup;
 use shared::goal::CopyOrigin;
 use shared::ids::NodeId;
@@ -310,9 +310,12 @@ async fn complete_rewind(
 ) -> Result<(), CopyError> {
     own_files.bring_back(instance).await?;
     let (dir, owner) = (instance.data_dir.clone(), instance.owner.clone());
+    let control = instance.control_data().await?;
     disk_in_task(move || {
+        let history = timelines::own_history(&dir, &control)?;
         early
             .put_back(&dir, &owner)
+            .and_then(|()| rewind::end_at_forks(&dir, &owner, &history, control.wal_segment_size))
             .map_err(|error| CopyError::Cannot("restore the WAL", error))?;
         // The server may have been a primary, and must start as a standby.
         dir.set_standby(&owner)?;

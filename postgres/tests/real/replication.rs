@@ -239,6 +239,47 @@ async fn a_diverged_old_primary_is_rewound() {
 }
 
 #[tokio::test]
+async fn a_rewound_server_stops_at_a_fork_whose_segment_its_source_has_removed() {
+    let place = TestPlace::new();
+    let (a, b) = (place.cluster("a").await, place.instance("b"));
+    let old = start(&a).await;
+    clone(&a, &b, "pgtandem_2", "").await;
+    let new = start(&b).await;
+    connect(&a).await.execute("CREATE TABLE public.t AS SELECT 1 AS a").await.unwrap();
+    wait_streaming(&a, "pgtandem_2").await;
+    let fork = seal(&b, &new).await;
+    let on_b = connect(&b).await;
+    on_b.execute("SELECT pg_promote()").await.unwrap();
+    on_b.execute("INSERT INTO public.t VALUES (2)").await.unwrap();
+    connect(&a).await.execute("INSERT INTO public.t VALUES (3)").await.unwrap();
+    stop(&old, ServerSignal::FastStop).await;
+    on_b.switch_wal().await.unwrap();
+    let first = postgres::segment::name(TimelineId(2), fork, SEGMENT);
+    on_b.checkpoint(LIMIT).await.unwrap();
+    let archived = place.path().join("archived");
+    fs::rename(b.data_dir.wal_dir().join(&first), &archived).unwrap();
+
+    let mut rewind = rewind::start(&a, &source(&b), "postgres", RewindOptions::default()).unwrap();
+    assert_eq!(rewind.wait().await.unwrap(), RewindResult::Changed);
+    let history = timelines::own_history(&a.data_dir, &a.control_data().await.unwrap()).unwrap();
+    rewind::end_at_forks(&a.data_dir, &a.owner, &history, SEGMENT).unwrap();
+    a.data_dir.set_standby(&a.owner).unwrap();
+    let late = format!("test -e arrived && test %f = {first} && cp {} %p", archived.display());
+    let conninfo = source(&b).conninfo("pgtandem_1", &[]);
+    configure(&a, &[("primary_conninfo", &conninfo), ("restore_command", &late)]);
+    fs::write(&a.log_path, "").unwrap();
+    Postmaster::start(&a).await.unwrap();
+    eventually("the end of the local WAL", async || {
+        let log = fs::read_to_string(&a.log_path).unwrap();
+        if log.contains("started streaming") { Ok(()) } else { Err(log) }
+    })
+    .await;
+    fs::write(a.data_dir.join("arrived"), "").unwrap();
+    wait_streaming(&b, "pgtandem_1").await;
+    connect(&a).await.execute("SELECT 1 / (sum(a) = 3)::int FROM public.t").await.unwrap();
+}
+
+#[tokio::test]
 async fn another_cluster_is_no_source_of_a_rewind() {
     let place = TestPlace::new();
     let (a, b) = (place.cluster("a").await, place.cluster("b").await);
