@@ -371,6 +371,24 @@ fn among_equal_candidates_the_fetching_one_continues() {
 }
 
 #[test]
+fn fetching_ends_if_the_source_has_lost_its_position() {
+    let mut peers = peers(&[(5, 0), (4, 50)]);
+    peers[1].sealed = false;
+    let (candidate, source, target) = (NodeId(2), PRIMARY, at(5));
+    let phase = GroupPhase::Forwarding { election: election(), candidate, source, target };
+    for position in [Some(target), None] {
+        let (mut record, mut view) = (record(&peers, any_one_of(1)), view(&peers));
+        record.phase = phase.clone();
+        let report = view.nodes.get_mut(&source).unwrap().report.as_mut().unwrap();
+        report.sealed.as_mut().unwrap().position = position;
+        while let Some(decision) = fsm::rules::step(&GroupSnapshot::new(&record, &view, now()), 0) {
+            record = decision.record;
+        }
+        assert_eq!(record.phase == phase, position.is_some(), "{:?}", record.phase);
+    }
+}
+
+#[test]
 fn the_last_primary_fetches_too_if_it_is_the_candidate() {
     let peers = peers(&[(4, 90), (5, 50)]);
     let mut record = record(&peers, any_one_of(1));

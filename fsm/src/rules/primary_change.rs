@@ -354,12 +354,16 @@ pub(super) fn fast_forward(context: &RuleContext<'_>) -> Option<RuleChange> {
 
 pub(super) fn fast_forward_given_up(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;
-    let GroupPhase::Forwarding { candidate, source, .. } = &group.record.phase else { return None };
+    let GroupPhase::Forwarding { candidate, source, target, .. } = &group.record.phase else {
+        return None;
+    };
     let (election, ElectionChoice::Wait(_)) = context.choice()? else { return None };
     // While it fetches WAL, the candidate is not sealed at a position. That alone is no reason to abandon the
     // election.
     let is_able = |id| !group.is_dead(id) && group.report(id).is_some_and(has_data);
-    if is_able(*candidate) && is_able(*source) {
+    // The source loses its position if it is promoted by hand, and then sends no WAL.
+    let has_wal = group.view.sealed_position(*source, group.record.ticket) >= Some(*target);
+    if is_able(*candidate) && is_able(*source) && has_wal {
         return None;
     }
     let phase = GroupPhase::Electing(election.clone());
