@@ -131,7 +131,7 @@ fn the_manual_has_the_table() {
         Work::AcceptTimeline,
         Work::NodeChange,
         Work::Return(id),
-        Work::Restart,
+        Work::Restart(id),
         Work::Reinit(id),
         Work::Drop,
         Work::ForcedDrop(id),

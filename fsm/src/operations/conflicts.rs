@@ -61,7 +61,7 @@ pub enum WantedWork {
     /// `maintenance off`. A running operation may be waiting for that node.
     Return(NodeId),
     /// `restart`.
-    Restart,
+    Restart(NodeId),
     /// `reinit`.
     Reinit(NodeId),
     /// `drop node` of a standby.
@@ -116,6 +116,10 @@ pub const EXCEPTIONS: &[ConflictException] = &[
     ConflictException {
         text: "No loss is accepted while an upgrade converts the data.",
         outcome: in_conversion,
+    },
+    ConflictException {
+        text: "A node that restores in place accepts no restart or reinit.",
+        outcome: on_overwritten_node,
     },
     ConflictException {
         text: "`maintenance off` replaces `maintenance on` of its node, `reinit` an operation that waits for its node to follow, and `drop node --force` each operation on its node.",
@@ -219,7 +223,7 @@ impl WantedWork {
             | Self::NodeChange
             | Self::Restore
             | Self::SiteChange      => [X,   X,   X,   X,   X,    X,   X,   X,   o,    o,   o,    o,   o,   o],
-            Self::Restart
+            Self::Restart(_)
             | Self::Reinit(_)
             | Self::FollowUpgrade   => [X,   X,   X,   X,   X,    X,   X,   X,   o,    o,   o,    o,   X,   o],
             Self::Drop              => [X,   X,   X,   X,   X,    o,   X,   X,   o,    o,   o,    o,   o,   o],
@@ -262,6 +266,17 @@ fn in_conversion(
     let is_converting =
         running == GroupActivity::Version && group.record.versions.in_outage().is_some();
     (wanted == WantedWork::AcceptLoss && is_converting).then_some(WorkConflict::Refuse)
+}
+
+fn on_overwritten_node(
+    group: &GroupSnapshot<'_>,
+    wanted: WantedWork,
+    running: GroupActivity,
+) -> Option<WorkConflict> {
+    let (WantedWork::Restart(id) | WantedWork::Reinit(id)) = wanted else { return None };
+    let copy = restore_copy(group.record).filter(|_| running == GroupActivity::RestoreCopy)?;
+    let in_place = matches!(copy.task, ArchiveTask::Restore { in_place: true, .. });
+    (in_place && copy.node == id).then_some(WorkConflict::Refuse)
 }
 
 fn on_same_node(

@@ -6,10 +6,8 @@ use super::ends::{OperationEnd, OperationFamily, Withdrawal, node_was_dropped, t
 use crate::explain::kept;
 use crate::group::GroupSnapshot;
 use crate::group::eligibility::has_data;
-use crate::group::record::TaskRecord;
 use crate::group::record::{EventNote, NodeRecord, OperationKind, OperationRecord};
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
-use shared::backup::ArchiveTask;
 use shared::event::EventKind;
 use shared::ids::{NodeId, NodeName};
 
@@ -24,7 +22,7 @@ impl RequestContext<'_> {
     /// long as the keeper reports. The rule `operation-goes-on` sends the command.
     pub(crate) fn restart(&self, name: &NodeName) -> Result<RequestReply, ApiError> {
         let (id, _) = self.named(name)?;
-        let permit = self.group.permit(WantedWork::Restart)?;
+        let permit = self.group.permit(WantedWork::Restart(id))?;
         self.is_controlled(name)?;
         if let Some(why) = self.group.slowness(id) {
             let message = format!(
@@ -72,16 +70,6 @@ impl RequestContext<'_> {
         if self.group.is_dead(id) {
             let message = format!("{name} is dead; start its keeper first");
             return Err(ApiError::about(ErrorReason::NodeIsDead, message, &[name]));
-        }
-        let makes_room = |task: &&TaskRecord| {
-            task.node == id && matches!(task.task, ArchiveTask::Restore { in_place: true, .. })
-        };
-        if let Some(task) = self.group.record.tasks().find(makes_room) {
-            let message = format!(
-                "a restore is replacing the data of {name}; wait until it ends, or run `pgtandem cancel {}`",
-                task.id
-            );
-            return Err(ApiError::about(ErrorReason::Busy, message, &[name]));
         }
         if self.group.record.versions.keeps(id) {
             let message =
