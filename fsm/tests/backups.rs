@@ -7,7 +7,7 @@ use fsm::backups::{GroupHistory, starting_points, up_to_fork};
 use fsm::group::record::TaskRecord;
 use fsm::group::{GroupRecord, GroupSnapshot};
 use fsm::requests::RequestReply;
-use shared::api::OperatorAction;
+use shared::api::{ApiError, OperatorAction};
 use shared::backup::{
     AcceptedGap, ArchiveTask, BackupKind, BackupReport, PastRestore, RestoreTarget, StoredBackup,
     TaskProgress, TimeSpan,
@@ -178,29 +178,34 @@ fn a_standby_verifies_on_the_schedule() {
 
 #[test]
 fn the_plan_of_a_restore_says_if_its_time_is_in_a_gap() {
-    let accept_gap = |record: &mut GroupRecord| {
-        let gap = AcceptedGap { at: minute(50), ended_at: Some(minute(90)) };
-        record.archive.as_mut().unwrap().gap = Some(gap);
-    };
-    with_backups(accept_gap, |group| {
-        for (time, is_doubted) in [(60, true), (100, false), (150, false)] {
-            let target = RestoreTarget::Time(minute(time));
-            let action =
-                OperatorAction::Restore { target, timeline: None, dry_run: true, in_place: false };
-            let plan = format!("{:?}", fsm::requests::apply(group, &action).unwrap());
-            assert_eq!(plan.contains("outside the spans"), is_doubted, "{plan}");
-        }
-    });
+    let closed = [(60, true), (100, false), (150, false)].map(|it| (50, Some(minute(90)), it));
+    for (from, ended_at, (time, is_doubted)) in closed.into_iter().chain([(120, None, (150, true))])
+    {
+        let gap = Some(AcceptedGap { at: minute(from), ended_at });
+        with_backups(
+            |record| record.archive.as_mut().unwrap().gap = gap,
+            |group| {
+                let plan = format!("{:?}", plan_of(group, time).unwrap());
+                assert_eq!(plan.contains("outside the spans"), is_doubted, "{plan}");
+            },
+        );
+    }
+}
+
+fn plan_of(group: &GroupSnapshot<'_>, time: i64) -> Result<RequestReply, ApiError> {
+    let target = RestoreTarget::Time(minute(time));
+    let action = OperatorAction::Restore { target, timeline: None, dry_run: true, in_place: false };
+    fsm::requests::apply(group, &action)
 }
 
 #[test]
-fn damage_in_a_repository_counts_after_a_failed_test_of_another() {
+fn each_failed_test_counts_for_its_repository() {
     with_backups(
         |_| (),
         |group| {
             let (mut record, mut view) = (group.record.clone(), group.view.clone());
-            for repository in [1, 2] {
-                let now = fsm::Now { wall: minute(200 + i64::from(repository)), ..group.now };
+            for (at, repository) in [(201, 1), (202, 2), (203, 2)] {
+                let now = fsm::Now { wall: minute(at), ..group.now };
                 let reply = fsm::requests::apply(
                     &GroupSnapshot::new(&record, &view, now),
                     &OperatorAction::VerifyBackup { node: None },
@@ -212,14 +217,14 @@ fn damage_in_a_repository_counts_after_a_failed_test_of_another() {
                 let backups = report.archive.as_mut().unwrap().backups.as_mut().unwrap();
                 backups.tasks =
                     vec![(task.id, TaskProgress::Failed { text: "damaged".to_owned() })];
-                backups.failed_test = Some((task.id, repository));
+                backups.damaged = vec![(task.id, repository)];
                 while let Some(decision) =
                     fsm::rules::step(&GroupSnapshot::new(&record, &view, now), 0)
                 {
                     record = decision.record;
                 }
             }
-            assert_eq!(record.archive.unwrap().failed_tests, [(1, minute(201)), (2, minute(202))]);
+            assert_eq!(record.archive.unwrap().failed_tests, [(1, minute(201)), (2, minute(203))]);
         },
     );
 }
@@ -277,6 +282,7 @@ fn no_time_is_shown_before_the_oldest_of_a_full_list_of_restores() {
     with_backups(restore, |group| {
         let spans = fsm::explain::backups::list(group).unwrap().status.spans;
         assert_eq!(spans, [TimeSpan { from: minute(10), until: minute(100) }]);
+        assert!(plan_of(group, 9).unwrap_err().message.contains("--timeline"));
     });
 }
 

@@ -298,9 +298,9 @@ pub struct BackupReport {
     /// It can restore in place, and discard WAL for an accepted gap. Keepers of 0.3.0 cannot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_discard: bool,
-    /// The id of its last `backup verify` that has found damage, and the repository.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub failed_test: Option<(u64, u32)>,
+    /// The id of its last `backup verify`, with each repository in which that has found damage.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub damaged: Vec<(u64, u32)>,
     /// It cannot read the archive.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unreadable: bool,

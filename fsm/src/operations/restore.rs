@@ -89,13 +89,15 @@ impl RequestContext<'_> {
         Ok(if is_dry_run { self.already(format!("{} {plan}", record.name_of(id))) } else { reply })
     }
 
-    /// A time after the last span is usual: its WAL is archived first.
+    /// A time after the last span is usual: its WAL is archived first, unless it is being discarded.
     fn doubt_of(&self, target: &RestoreTarget) -> &'static str {
         let (RestoreTarget::Time(time), spans) = (target, self.group.restorable()) else {
             return "";
         };
+        let is_in_gap =
+            self.group.record.archive.as_ref().is_some_and(|it| it.open_gap().is_some());
         if spans.iter().any(|it| it.contains(*time))
-            || spans.last().is_some_and(|it| it.until < *time)
+            || spans.last().is_some_and(|it| it.until < *time && !is_in_gap)
         {
             return "";
         }

@@ -173,13 +173,8 @@ pub(super) fn task_done(context: &RuleContext<'_>) -> Option<RuleChange> {
             }
         }
         ArchiveTask::Verify => {
-            // If a new full backup has not helped, further ones would only fill the repository.
-            let last = archive.verification.as_ref().filter(|it| !it.succeeded).map(|it| it.at);
-            if let Some((id, repository)) =
-                group.backup_report(task.node).and_then(|it| it.failed_test)
-                && id == task.id
-                && last.is_none_or(|at| !archive.failed_tests.contains(&(repository, at)))
-            {
+            let damaged = group.backup_report(task.node).into_iter().flat_map(|it| &it.damaged);
+            for &(_, repository) in damaged.filter(|(id, _)| *id == task.id) {
                 archive.failed_tests.retain(|(other, _)| *other != repository);
                 archive.failed_tests.push((repository, now.wall));
             }

@@ -45,6 +45,8 @@ pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
             Some(facts) => commit.find(&gate, facts).await,
             None => None,
         };
+        // Nothing piles up during an accepted gap.
+        let full_in = full_in.filter(|_| gate.open_gap().is_none());
         gate.condition.send_modify(|condition| {
             if !restores {
                 // The missing file is no longer requested.

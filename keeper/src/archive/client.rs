@@ -137,7 +137,7 @@ impl ArchiveClient {
             repositories: condition.repositories.clone(),
             unlisted: condition.unlisted.clone(),
             listed_at: condition.listed_at,
-            failed_test: condition.failed_test,
+            damaged: condition.damaged.clone(),
             highest_timeline: condition.highest_timeline,
             points: condition
                 .points

@@ -168,26 +168,26 @@ impl RunningTask<'_> {
                 repositories = all.into_iter().map(Some).collect();
             }
         }
+        let (mut failures, mut damaged) = (Vec::new(), Vec::new());
         for repository in repositories {
             let name = repository.map(|number| format!("repo{number}: ")).unwrap_or_default();
-            match self
-                .restore(&gate.copy_for(CopyPurpose::Verify), &ArchiveTask::Verify, repository)
-                .await
-            {
+            let copy = gate.copy_for(CopyPurpose::Verify);
+            match self.restore(&copy, &ArchiveTask::Verify, repository).await {
                 Ok(restored) => results.push(name + &restored.text),
                 Err(error) => {
-                    let is_damage = matches!(
-                        error,
-                        TaskError::Restore(
-                            RestoreError::Unusable(_) | RestoreError::NotReached(..)
-                        )
-                    );
-                    gate.condition.send_modify(|it| {
-                        it.failed_test = is_damage.then_some((self.id, repository.unwrap_or(1)));
-                    });
-                    return Err(RestoreError::Other(format!("{name}{error}")).into());
+                    if let TaskError::Restore(
+                        RestoreError::Unusable(_) | RestoreError::NotReached(..),
+                    ) = error
+                    {
+                        damaged.push((self.id, repository.unwrap_or(1)));
+                    }
+                    failures.push(format!("{name}{error}"));
                 }
             }
+        }
+        gate.condition.send_modify(|it| it.damaged = damaged);
+        if !failures.is_empty() {
+            return Err(RestoreError::Other([failures, results].concat().join(". ")).into());
         }
         remove_copy(gate, Some(CopyPurpose::Verify)).await;
         self.done(results.join(". "));

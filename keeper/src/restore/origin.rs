@@ -1,6 +1,7 @@
 //! What a new group learns of its source from the files of the archive, since it has no record of its own.
 
 use super::{RestoreError, RestoreJob};
+use crate::engine::call::ArchiveOutcome;
 use crate::engine::error::ArchiveError;
 use crate::engine::files::{HISTORY_ENDS, ListedWal, StanzaFiles};
 use crate::engine::{self, call};
@@ -47,7 +48,7 @@ impl RestoreJob<'_> {
         if given.is_some() && (self.history.is_some() || !archive.is_pgbackrest()) {
             return unlisted(given);
         } else if !archive.is_pgbackrest() {
-            return unlisted(self.left_by_source(self.fetch_history_ends().await)?);
+            return unlisted(self.left_by_source(self.fetch_history_ends().await?)?);
         }
         let files = StanzaFiles::open(archive, &self.node().owner).await?;
         let Some(repository) = newest_backup(&files).and_then(|it| it.repository) else {
@@ -88,8 +89,11 @@ impl RestoreJob<'_> {
         Ok(left)
     }
 
-    /// A command that fails may accept only the names of WAL files.
-    async fn fetch_history_ends(&self) -> Option<String> {
+    /// Only an archive that says so has none: after an error, the newest timeline might have other rows.
+    async fn fetch_history_ends(&self) -> Result<Option<String>, RestoreError> {
+        if !matches!(self.target, RestoreTarget::Time(_)) {
+            return Ok(None);
+        }
         let (copy, path) = (&self.copy.instance, self.file("restores"));
         let server = engine::server(copy, Path::new("/dev/null"));
         let get = self.source.archive.get(&server, HISTORY_ENDS, &path.display().to_string());
@@ -98,7 +102,18 @@ impl RestoreJob<'_> {
             tokio::time::timeout(call::limit(0), command.kill_on_drop(true).output()).await;
         let text = tokio::fs::read_to_string(&path).await;
         drop(tokio::fs::remove_file(&path).await);
-        if output.ok()?.ok()?.status.success() { text.ok() } else { None }
+        let why = match (output.map(|it| it.map(|output| call::outcome(&output))), text) {
+            (Ok(Ok(ArchiveOutcome { code: Some(0), .. })), Ok(text)) => return Ok(Some(text)),
+            (Ok(Ok(ArchiveOutcome { code: Some(1), .. })), _) => return Ok(None),
+            (Ok(Ok(ArchiveOutcome { code: Some(0), .. })), Err(error)) | (Ok(Err(error)), _) => {
+                error.to_string()
+            }
+            (Ok(Ok(failed)), _) => failed.message,
+            (Err(_), _) => "the archive does not respond".to_owned(),
+        };
+        Err(RestoreError::Other(format!(
+            "cannot fetch {HISTORY_ENDS}, which says what history the source had at the target ({why}); repair the archive, or name the timeline with --restore-timeline"
+        )))
     }
 
     /// The end of the last segment, if the archive was still written at this time.

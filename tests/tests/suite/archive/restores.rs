@@ -7,6 +7,7 @@ use crate::two_sites::site_turns::write;
 use crate::two_sites::sites::have_rows;
 use anyhow::{Result, ensure};
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::Instant;
 use tests::harness::repository::{ArchiveDirectory, BackupRepository};
@@ -199,7 +200,18 @@ async fn a_new_group_gets_the_rows_of_a_time_that_was_given_up() -> Result<()> {
     fs::rename(archive.path().join("first"), archive.path().join("base"))?;
     let arguments = [archive.source(), vec![format!("--restore-to-time={late}")]].concat();
     let options = NodeOptions { arguments, ..NodeOptions::default() };
-    let new = TestCluster::builder().untraced().node(options).start().await?;
+    let new = TestCluster::builder().untraced().node(options).prepare()?;
+    new.monitor().start()?;
+    new.monitor().ready().await?;
+    // An error of the archive does not mean that there was no restore.
+    let (node, restores) = (new.node("node1")?, archive.path().join("pgtandem.beat.restores"));
+    let readable = fs::metadata(&restores)?.permissions();
+    fs::set_permissions(&restores, fs::Permissions::from_mode(0o000))?;
+    node.start_keeper()?;
+    ensure!(!node.keeper_ends().await?.success());
+    ensure!(node.keeper_log()?.contains("cannot fetch pgtandem.beat.restores"));
+    fs::set_permissions(&restores, readable)?;
+    new.start_nodes().await?;
     have_rows(&new, 20).await?;
     new.pass()
 }
