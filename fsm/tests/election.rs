@@ -5,7 +5,7 @@ use crate::group::node;
 use fsm::group::GroupSnapshot;
 use fsm::group::election::{ElectionChoice, ElectionWait, choose, covers};
 use fsm::group::goals::{goal_of, lease};
-use fsm::group::record::{ElectionStage, ElectionState};
+use fsm::group::record::{ElectionKind, ElectionStage, ElectionState, LossAccepted};
 use fsm::group::view::{NodeEvidence, ProbeResult};
 use fsm::group::{GroupPhase, GroupRecord, GroupView};
 use fsm::{Millis, Now};
@@ -15,7 +15,9 @@ use shared::goal::NodeGoal;
 use shared::history::{EpochStart, HistorySegment, Lineage, LineageEntry, ServerHistory};
 use shared::ids::{Epoch, Gen, GroupId, NodeId, Ticket, TimelineId};
 use shared::lsn::{LogPosition, Lsn};
-use shared::report::{DataDamage, DataState, DivergedLog, NodeReport, PostgresView, SealedLog};
+use shared::report::{
+    DataDamage, DataState, DivergedLog, NodeReport, PostgresView, ReplayBacklog, SealedLog,
+};
 use shared::settings::GroupSettings;
 use shared::spec::SyncSpec;
 use shared::state::NodeState;
@@ -376,15 +378,33 @@ fn fetching_ends_if_the_source_has_lost_its_position() {
     peers[1].sealed = false;
     let (candidate, source, target) = (NodeId(2), PRIMARY, at(5));
     let phase = GroupPhase::Forwarding { election: election(), candidate, source, target };
-    for position in [Some(target), None] {
-        let (mut record, mut view) = (record(&peers, any_one_of(1)), view(&peers));
+    let (mut record, mut view) = (record(&peers, any_one_of(1)), view(&peers));
+    let mut phase_after = |position| {
         record.phase = phase.clone();
         let report = view.nodes.get_mut(&source).unwrap().report.as_mut().unwrap();
-        report.sealed.as_mut().unwrap().position = position;
+        report.sealed = Some(SealedLog { ticket: record.ticket, position });
         while let Some(decision) = fsm::rules::step(&GroupSnapshot::new(&record, &view, now()), 0) {
             record = decision.record;
         }
-        assert_eq!(record.phase == phase, position.is_some(), "{:?}", record.phase);
+        record.phase.clone()
+    };
+    // The first decisions bring the record up to date.
+    phase_after(Some(target));
+    assert_eq!(phase_after(Some(target)), phase);
+    assert_eq!(phase_after(None), GroupPhase::Electing(election()));
+}
+
+#[test]
+fn an_election_with_loss_waits_for_a_node_that_replays_more_wal() {
+    let kind = ElectionKind::WithLoss(LossAccepted { fenced: true });
+    for (length, winner) in [(5, None), (4, Some(NodeId(2)))] {
+        let mut peers = peers(&[(5, 50), (4, 50), (length, 50)]);
+        (peers[0].alive, peers[0].sealed, peers[2].sealed) = (false, false, false);
+        let (record, mut view) = (record(&peers, vec![spec(1, 0, [].into())]), view(&peers));
+        let report = view.nodes.get_mut(&NodeId(3)).unwrap().report.as_mut().unwrap();
+        report.backlog = Some(ReplayBacklog { bytes: 100, ms: 60_000 });
+        let group = GroupSnapshot::new(&record, &view, now());
+        assert_eq!(elected(&choose(&group, &ElectionState { kind, ..election() }, 0)), winner);
     }
 }
 

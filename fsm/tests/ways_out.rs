@@ -273,3 +273,43 @@ fn the_advice_leads_to_a_delayed_standby_that_is_the_last_node() {
     run_for(&mut world, 1);
     assert_eq!(primary(&world), late);
 }
+
+#[test]
+fn no_loss_is_accepted_of_what_a_delayed_standby_has() {
+    let mut world = healthy(3);
+    let (old, other, late) = (primary(&world), standbys(&world)[0], standbys(&world)[1]);
+    for (key, value) in
+        [("candidate-priority", "0"), ("replication-quorum", "false"), ("replay-delay", "1h")]
+    {
+        set_node(&mut world, late, key, value);
+    }
+    world.crash_host(other);
+    run_for(&mut world, 8);
+    world.write(old);
+    run_for(&mut world, 1);
+    let written = world.machines.get(old).unwrap().log.records().to_vec();
+    world.crash_host(old);
+    world.restart(other);
+    run_for(&mut world, 8);
+    let failover = OperatorAction::Failover { allow_data_loss: true, fenced: true };
+    let refusal = ask(&world, &failover).unwrap_err().message;
+    done(&mut world, &action(commands(&refusal).first().unwrap()).unwrap());
+    done(&mut world, &failover);
+    run_for(&mut world, 2);
+    assert_eq!(primary(&world), other);
+    assert!(world.machines.get(other).unwrap().log.records().starts_with(&written));
+}
+
+#[test]
+fn writes_that_wait_for_a_standby_name_one_in_maintenance() {
+    let mut world = healthy(3);
+    let (old, node) = (primary(&world), name(&world, standbys(&world)[1]));
+    world.ask(&OperatorAction::Maintenance { node: node.clone(), on: true, allow_failover: false });
+    let cancelled = format!("{:?}", ask(&world, &OperatorAction::Cancel { id: None }).unwrap());
+    assert!(cancelled.contains("stays in maintenance"), "{cancelled}");
+    run_for(&mut world, 1);
+    world.crash_host(old);
+    run_for(&mut world, 8);
+    let summary = status(&world.monitor.snapshot(world.now)).summary.unwrap().text;
+    assert!(summary.contains(&format!("`pgtandem maintenance off {node}`")), "{summary}");
+}

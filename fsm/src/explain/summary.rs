@@ -140,6 +140,11 @@ fn cause(group: &GroupSnapshot<'_>) -> String {
             |it: &NodeReport| it.state == NodeState::Catchingup && it.data == DataState::Rebuilding;
         !group.is_dead(*id) && group.report(*id).is_some_and(copies)
     };
+    let can_return = |id: &NodeId| {
+        group.node(*id).is_some_and(|it| it.maintenance && it.preferences.replication_quorum)
+            && group.is_reporting(*id)
+            && !group.record.versions.keeps(*id)
+    };
     let is_slow = |id: &NodeId| group.is_reporting(*id) && !group.flushes_promptly(*id);
     let slow_standbys = group.ids().filter(|id| group.record.primary != Some(*id)).filter(is_slow);
     let remedy = if blocker.code != "waiting_for_standbys" || needed <= available.len() {
@@ -149,6 +154,8 @@ fn cause(group: &GroupSnapshot<'_>) -> String {
             .to_owned()
     } else if needed <= available.len() + group.ids().filter(is_coming).count() {
         "; writes continue when the copy of a standby is complete".to_owned()
+    } else if let Some(name) = group.ids().find(can_return).map(|id| group.record.name_of(id)) {
+        format!("; start a standby, or run `pgtandem maintenance off {name}`")
     } else {
         format!(
             "; start a standby, or accept fewer copies with `pgtandem set formation number-sync-standbys {}`",

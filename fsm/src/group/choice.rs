@@ -46,7 +46,7 @@ pub enum ElectionWait {
 }
 
 impl GroupSnapshot<'_> {
-    pub(super) fn is_sealed(&self, id: NodeId) -> bool {
+    pub(crate) fn is_sealed(&self, id: NodeId) -> bool {
         self.view.is_sealed(id, self.record.ticket)
     }
 

@@ -355,6 +355,18 @@ fn best_with_loss(
     }
     if let Some(CandidateProof { candidate, witnesses }) = without_proof {
         let proven = witnesses.values().max().copied();
+        // The loss is accepted for what no live node has. A replay may take any time.
+        let is_coming = |id: &NodeId| {
+            let replays = group.report(*id).is_some_and(|it| it.backlog.is_some());
+            group.takes_part(*id)
+                && !group.is_sealed(*id)
+                && group.last_position(*id) > proven
+                && (replays || group.phase_ms() < group.timers.drain_timeout_ms)
+        };
+        let further: BTreeSet<_> = group.ids().filter(is_coming).collect();
+        if !further.is_empty() {
+            return Some(ElectionChoice::Wait(ElectionWait::Answers(further)));
+        }
         claimed.retain(|id, end| is_new(id) && Some(*end) > proven);
         if rank(group, election, &claimed, tie_break).is_empty() {
             return Some(choose_with_loss(group, loss.fenced, candidate, witnesses));

@@ -172,7 +172,7 @@ impl Ineligible {
             Self::CannotRun(why) => format!("{name} cannot run PostgreSQL: {why}"),
             Self::NoData => format!("{name} has no complete copy of the data"),
             Self::Diverged => format!(
-                "{name} was promoted by hand; `pgtandem timelines` shows how to make its data the group's"
+                "{name} is on a timeline that was begun outside pgtandem; `pgtandem timelines` shows how to make its data the group's"
             ),
             Self::Stopping => format!("the keeper of {name} was asked to stop"),
             Self::Vetoed(why) => {

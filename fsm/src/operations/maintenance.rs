@@ -3,19 +3,18 @@
 use super::conflicts::WantedWork;
 use super::context::{RequestContext, RequestReply};
 use super::ends::{
-    OperationEnd, OperationFamily, elected_again, has_died, node_was_dropped, target,
+    OperationEnd, OperationFamily, Withdrawal, elected_again, has_died, node_was_dropped, target,
 };
 use crate::explain::upgrade::kept_advice;
 use crate::group::GroupSnapshot;
-use crate::group::record::{EventNote, NodeRecord, OperationKind, OperationRecord};
+use crate::group::record::{EventNote, GroupRecord, NodeRecord, OperationKind, OperationRecord};
 use crate::group::transitions::begin_draining;
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
 use shared::event::EventKind;
 use shared::ids::NodeName;
 use shared::state::NodeState;
 
-pub(super) const ON: OperationFamily =
-    OperationFamily { next_step, ..OperationFamily::ending(has_begun) };
+pub(super) const ON: OperationFamily = OperationFamily { next_step, end: has_begun, withdraw };
 pub(super) const OFF: OperationFamily = OperationFamily::ending(has_ended);
 
 impl RequestContext<'_> {
@@ -90,6 +89,16 @@ fn next_step(
     }
     node.maintenance = true;
     Some(format!("{} goes into maintenance", node.name))
+}
+
+fn withdraw(next: &mut GroupRecord, _: OperationKind) -> Withdrawal {
+    let target = next.operation.as_ref().and_then(|it| next.nodes.get(&it.target?));
+    if target.is_some_and(|node| node.maintenance) && next.phase.election().is_none() {
+        return Withdrawal::Leaves(
+            "its node stays in maintenance until `pgtandem maintenance off`",
+        );
+    }
+    Withdrawal::Election
 }
 
 fn has_begun(group: &GroupSnapshot<'_>, operation: &OperationRecord) -> Option<OperationEnd> {

@@ -74,10 +74,18 @@ impl RequestContext<'_> {
         if let Some(rollback) = crate::explain::upgrade::only_way_back(&self.group) {
             return Err(ApiError::new(ErrorReason::NoCandidate, rollback.text));
         }
+        let is_healthy = |id: NodeId| self.group.is_reporting(id) && self.is_whole(id);
+        if !record.primary.is_some_and(is_healthy)
+            && let Some(name) = self.group.delayed_with_more().map(|id| record.name_of(id))
+        {
+            let message = format!(
+                "the delayed standby {name} has received WAL that the others lack: run `pgtandem set node {name} replay-delay 0` first to keep its commits, or stop its keeper to give them up"
+            );
+            return Err(ApiError::new(ErrorReason::NoCandidate, message));
+        }
         if let Some(election) = record.phase.election() {
             return self.accept_loss(election, loss);
         }
-        let is_healthy = |id: NodeId| self.group.is_reporting(id) && self.is_whole(id);
         if record.primary.is_some_and(is_healthy) {
             return self.change_primary(kind, None);
         }

@@ -362,7 +362,8 @@ pub(super) fn fast_forward_given_up(context: &RuleContext<'_>) -> Option<RuleCha
     // election.
     let is_able = |id| !group.is_dead(id) && group.report(id).is_some_and(has_data);
     // The source loses its position if it is promoted by hand, and then sends no WAL.
-    let has_wal = group.view.sealed_position(*source, group.record.ticket) >= Some(*target);
+    let has_wal = !group.is_sealed(*source)
+        || group.view.sealed_position(*source, group.record.ticket) >= Some(*target);
     if is_able(*candidate) && is_able(*source) && has_wal {
         return None;
     }
