@@ -100,10 +100,10 @@ pub fn timeline_left_after(
     ends.into_iter().find(|it| *time <= it.at).map(|it| it.left)
 }
 
-/// Marks the backups of a repository, oldest first, up to the first full one after a test that has failed.
-pub fn mark_untrusted(backups: &mut [StoredBackup], failed_at: Timestamp) {
+/// Marks the backups of a repository, oldest first, up to the first full one after a damaged one.
+pub fn mark_untrusted(backups: &mut [StoredBackup], damaged_at: Timestamp) {
     let is_older =
-        |it: &&mut StoredBackup| it.kind != Some(BackupKind::Full) || it.finished_at <= failed_at;
+        |it: &&mut StoredBackup| it.kind != Some(BackupKind::Full) || it.finished_at <= damaged_at;
     for backup in backups.iter_mut().take_while(is_older) {
         backup.defect.get_or_insert(BackupDefect::FailedTest);
     }

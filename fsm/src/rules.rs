@@ -684,7 +684,7 @@ pub const RULES: &[GroupRule] = &[
         name: "archive-observed",
         phase: In(&[Serving]),
         effect: Records,
-        conditions: "the primary reports a foreign timeline in the archive, a restore point, or the end of an accepted gap",
+        conditions: "a node reports a damaged backup; or the primary a foreign timeline in the archive, a restore point, or the end of an accepted gap",
         next: "serving",
         fire: backups::archive_observed,
     },

@@ -199,32 +199,22 @@ fn plan_of(group: &GroupSnapshot<'_>, time: i64) -> Result<RequestReply, ApiErro
 }
 
 #[test]
-fn each_failed_test_counts_for_its_repository() {
+fn the_newest_damaged_backup_of_each_repository_counts() {
     with_backups(
         |_| (),
         |group| {
             let (mut record, mut view) = (group.record.clone(), group.view.clone());
-            for (at, repository) in [(201, 1), (202, 2), (203, 2)] {
-                let now = fsm::Now { wall: minute(at), ..group.now };
-                let reply = fsm::requests::apply(
-                    &GroupSnapshot::new(&record, &view, now),
-                    &OperatorAction::VerifyBackup { node: None },
-                );
-                let Ok(RequestReply::Decided(decision, _)) = reply else { panic!("{reply:?}") };
-                record = decision.record;
-                let task = record.tasks().next().unwrap().clone();
-                let report = view.nodes.get_mut(&task.node).unwrap().report.as_mut().unwrap();
+            for (repository, end) in [(1, 100), (2, 1), (2, 101), (1, 2)] {
+                let report = view.nodes.values_mut().next().unwrap().report.as_mut().unwrap();
                 let backups = report.archive.as_mut().unwrap().backups.as_mut().unwrap();
-                backups.tasks =
-                    vec![(task.id, TaskProgress::Failed { text: "damaged".to_owned() })];
-                backups.damaged = vec![(task.id, repository)];
+                backups.damaged.push((repository, minute(end)));
                 while let Some(decision) =
-                    fsm::rules::step(&GroupSnapshot::new(&record, &view, now), 0)
+                    fsm::rules::step(&GroupSnapshot::new(&record, &view, group.now), 0)
                 {
                     record = decision.record;
                 }
             }
-            assert_eq!(record.archive.unwrap().failed_tests, [(1, minute(201)), (2, minute(203))]);
+            assert_eq!(record.archive.unwrap().failed_tests, [(1, minute(100)), (2, minute(101))]);
         },
     );
 }

@@ -85,6 +85,8 @@ pub(crate) struct RestoreJob<'a> {
     pub(crate) in_place: bool,
     /// Receives the present step.
     pub(crate) show: &'a (dyn Fn(String) + Sync),
+    /// Receives each backup that a test has failed to restore, or in whose place another one has worked.
+    pub(crate) found_damage: &'a (dyn Fn(&StoredBackup) + Sync),
 }
 
 /// A promoted copy that was stopped cleanly.
@@ -122,17 +124,26 @@ impl RestoreJob<'_> {
         }
         let (archive, owner) = (&self.source.archive, &self.node().owner);
         let mut backups = self.candidates(course, catalog::read(archive, owner).await?)?;
-        let mut first = None;
+        let (mut first, mut unusable) = (None, Vec::new());
         while let Some(backup) = &backups.pop() {
             let error = match self.begin_with(backup).await {
-                Err(error @ RestoreError::NotReached(RestoreTarget::Name(_), _)) => error,
                 // A verification is there to find that.
-                Err(error @ RestoreError::Unusable(_))
-                    if self.copy.purpose != CopyPurpose::Verify =>
+                Err(error @ (RestoreError::Unusable(_) | RestoreError::NotReached(..)))
+                    if self.copy.purpose == CopyPurpose::Verify =>
                 {
+                    (self.found_damage)(backup);
+                    return Err(error);
+                }
+                Err(error @ RestoreError::NotReached(RestoreTarget::Name(_), _)) => error,
+                Err(error @ RestoreError::Unusable(_)) => {
+                    unusable.push(backup.clone());
                     error
                 }
-                result => return result,
+                Ok(restored) => {
+                    unusable.iter().for_each(self.found_damage);
+                    return Ok(restored);
+                }
+                Err(error) => return Err(error),
             };
             tracing::warn!(
                 "cannot use backup {}: {error}",

@@ -250,7 +250,7 @@ pub struct ArchiveAssignment {
     /// The repositories that have had backups. One of them without a stanza is lost or not mounted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repositories: Vec<u32>,
-    /// For each repository, when `backup verify` has last found damage.
+    /// For each repository, the end of the newest backup in which a restore or a test has found damage.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failed_tests: Vec<(u32, Timestamp)>,
     /// The last gap that an operator has accepted.
@@ -298,9 +298,9 @@ pub struct BackupReport {
     /// It can restore in place, and discard WAL for an accepted gap. Keepers of 0.3.0 cannot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_discard: bool,
-    /// The id of its last `backup verify`, with each repository in which that has found damage.
+    /// The repository and the end of each backup in which its restores and tests have found damage.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub damaged: Vec<(u64, u32)>,
+    pub damaged: Vec<(u32, Timestamp)>,
     /// It cannot read the archive.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unreadable: bool,

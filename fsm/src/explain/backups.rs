@@ -86,7 +86,7 @@ pub(super) fn warnings(group: &GroupSnapshot<'_>) -> Vec<String> {
             .push(format!("the last backup has failed, `pgtandem backup now` repeats it: {why}"));
     }
     if let Some(failed) = archive.verification.as_ref().filter(|it| !it.succeeded) {
-        warnings.push(format!("the last `pgtandem backup verify` has failed: {}", failed.text));
+        warnings.push(format!("the last `pgtandem backup verify` has failed, run it again after a repair or a new full backup: {}", failed.text));
     }
     if let Some(gap) = archive.open_gap() {
         warnings.push(format!("WAL is discarded since {}, so no later commit can be restored: repair the archive, and archiving continues by itself", gap.at.format("%F %TZ")));

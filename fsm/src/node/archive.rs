@@ -335,6 +335,12 @@ pub fn restores_in_place(assignment: &Assignment) -> bool {
     tasks.any(|(_, task)| matches!(task, ArchiveTask::Restore { in_place: true, .. }))
 }
 
+/// Whether this node is to install the copy of a restore that is still under way.
+pub(super) fn has_restored(assignment: &Assignment) -> bool {
+    let mut tasks = assignment.archive.iter().flat_map(|archive| &archive.tasks);
+    tasks.any(|(id, _)| *id == assignment.orders.restore)
+}
+
 /// Whether the archive may be that of another active site.
 pub fn is_undeclared(persisted: &PersistedState) -> bool {
     persisted.assignment.site.as_ref().is_some_and(|site| site.is_undeclared)

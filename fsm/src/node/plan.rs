@@ -97,13 +97,18 @@ fn towards_goal(view: &LocalView, persisted: &PersistedState) -> NodePlan {
 fn make_room(view: &LocalView, persisted: &PersistedState) -> Option<NodePlan> {
     let assignment = &persisted.assignment;
     let follows = matches!(assignment.goal, NodeGoal::Follow { .. });
-    if !archive::restores_in_place(assignment) || !follows && assignment.members.len() > 1 {
+    let has_room = view.data == LocalData::Rebuilding;
+    // The copy is complete, and the primary is still stopping.
+    let awaits_election = has_room && follows && archive::has_restored(assignment);
+    if !archive::restores_in_place(assignment) && !awaits_election
+        || !follows && assignment.members.len() > 1
+    {
         return None;
     }
     if let Some(why) = persisted.why_kept(view) {
         return Some(NodePlan::keeping(why));
     }
-    let next = if view.data == LocalData::Rebuilding {
+    let next = if has_room {
         NextAction::wait("the restore")
     } else if !view.heard {
         // The restore may have ended while this keeper was down.

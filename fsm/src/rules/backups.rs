@@ -4,10 +4,10 @@ use super::{RuleChange, RuleContext};
 use crate::backups::GroupHistory;
 use crate::group::GroupSnapshot;
 use crate::group::record::{ArchiveRecord, TaskRecord};
-use shared::Span;
 use shared::api::OperationOutcome;
 use shared::backup::{AcceptedGap, ArchiveTask, BackupVerification, StoredBackup, TaskProgress};
 use shared::event::EventKind;
+use shared::{Span, Timestamp};
 
 /// The pause after a scheduled backup has failed. The next time of its schedule may be in a week.
 const RETRY: Span = Span::minutes(10);
@@ -56,12 +56,22 @@ pub(super) fn backups_listed(context: &RuleContext<'_>) -> Option<RuleChange> {
     Some(RuleChange { next, notes })
 }
 
-/// Records what else the primary has found in the archive, or has stored there.
+/// Records what else the nodes have found in the archive, or the primary has stored there.
 pub(super) fn archive_observed(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (group, record) = (&context.group, context.group.record);
     let (archive, report) = (record.archive.as_ref()?, group.backup_report(record.primary?)?);
+    let damaged = group.ids().filter_map(|id| group.backup_report(id)).flat_map(|it| &it.damaged);
+    let is_known = |(repository, end): &(u32, Timestamp)| {
+        archive.failed_tests.iter().any(|known| known.0 == *repository && known.1 >= *end)
+    };
     let mut next;
-    let reason = if let Some(timeline) =
+    let reason = if let Some((repository, end)) = damaged.copied().find(|it| !is_known(it)) {
+        next = record.clone();
+        let failed = &mut next.archive.as_mut()?.failed_tests;
+        failed.retain(|(other, _)| *other != repository);
+        failed.push((repository, end));
+        format!("the backup of {} in repo{repository} cannot be restored", end.format("%F %TZ"))
+    } else if let Some(timeline) =
         report.highest_timeline.filter(|it| *it > record.highest_timeline)
     {
         next = record.clone();
@@ -173,11 +183,6 @@ pub(super) fn task_done(context: &RuleContext<'_>) -> Option<RuleChange> {
             }
         }
         ArchiveTask::Verify => {
-            let damaged = group.backup_report(task.node).into_iter().flat_map(|it| &it.damaged);
-            for &(_, repository) in damaged.filter(|(id, _)| *id == task.id) {
-                archive.failed_tests.retain(|(other, _)| *other != repository);
-                archive.failed_tests.push((repository, now.wall));
-            }
             let ms = (now.wall - task.requested_at).num_milliseconds();
             archive.verification = Some(BackupVerification {
                 at: now.wall,

@@ -58,7 +58,7 @@ fn ready_epoch(gate: &ArchiveGate, facts: &GateFacts) -> Option<Epoch> {
     can.then_some(facts.persisted.assignment.epoch)
 }
 
-/// The repositories from which the present data can be restored, and the others.
+/// The repositories from which the present data can be restored or that cannot be read, and the others.
 fn by_soundness(gate: &ArchiveGate) -> (Vec<u32>, Vec<u32>) {
     let lineage = gate.facts.borrow().as_ref().map(|it| it.persisted.assignment.lineage.clone());
     let (history, condition) =
@@ -66,7 +66,8 @@ fn by_soundness(gate: &ArchiveGate) -> (Vec<u32>, Vec<u32>) {
     condition.repositories.iter().partition(|number| {
         let mut own =
             condition.catalog.iter().flatten().filter(|it| it.repository == Some(**number));
-        history.is_none_or(|history| own.any(|it| history.restores_from(it)))
+        condition.unlisted.contains(number)
+            || history.is_none_or(|history| own.any(|it| history.restores_from(it)))
     })
 }
 

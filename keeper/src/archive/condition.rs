@@ -99,8 +99,8 @@ pub struct ArchiveCondition {
     pub survey: Option<FailingWork>,
     /// The newest `pgtandem check` that need not wait for a listing.
     pub surveyed: Option<u64>,
-    /// The last `backup verify`, with each repository in which it has found damage.
-    pub damaged: Vec<(u64, u32)>,
+    /// The repository and the end of each backup in which restores and tests have found damage.
+    pub damaged: Vec<(u32, Timestamp)>,
     /// The last probe could not read the archive.
     pub is_unreadable: bool,
     /// The highest timeline in the archive, if that is of another server.

@@ -76,10 +76,13 @@ pub(super) async fn survey(gate: &ArchiveGate) -> Result<(), ArchiveError> {
     let began = chrono::Utc::now();
     let files = StanzaFiles::open(&gate.archive, &gate.owner).await?;
     gate.condition.send_modify(|it| it.unlisted = files.info.unreadable());
-    files.info.check()?;
+    let readable = files.info.readable();
+    if readable.is_empty() {
+        return files.info.check();
+    }
     let (all, mut backups) = (files.info.backups(&files.backup_sizes().await?), Vec::new());
-    let mut repaired = Ok(());
-    for repository in files.info.repositories() {
+    let mut repaired = files.info.check();
+    for repository in readable {
         let wal = files.wal(repository, facts.segment_size).await?;
         let mut own: Vec<_> =
             all.iter().filter(|it| it.repository == Some(repository)).cloned().collect();
@@ -92,11 +95,18 @@ pub(super) async fn survey(gate: &ArchiveGate) -> Result<(), ArchiveError> {
         repaired = repaired.and(store_history_ends(gate, &facts, &ends, is_lost).await);
         backups.extend(own);
     }
-    backups.sort_by_key(|it| it.finished_at);
     gate.condition.send_modify(|it| {
+        // An unreadable repository has no span, and needs no new backup when it returns.
+        let unlisted = it.catalog.take().into_iter().flatten();
+        backups
+            .extend(unlisted.filter(|old| it.unlisted.iter().any(|n| old.repository == Some(*n))));
+        backups.sort_by_key(|it| it.finished_at);
         it.listed_at = Some(began);
-        (it.catalog, it.repositories, it.survey) =
-            (Some(catalog::shortened(backups)), files.info.repositories(), None);
+        (it.catalog, it.repositories) =
+            (Some(catalog::shortened(backups)), files.info.repositories());
+        if repaired.is_ok() {
+            it.survey = None;
+        }
     });
     repaired
 }

@@ -10,7 +10,7 @@ use crate::roles;
 use fsm::backups::GroupHistory;
 use fsm::node::archive::is_confirmed_primary;
 use postgres::session::SessionError;
-use shared::backup::{ArchiveAssignment, ArchiveTask, RestoreTarget, TaskProgress};
+use shared::backup::{ArchiveAssignment, ArchiveTask, RestoreTarget, StoredBackup, TaskProgress};
 use shared::goal::Assignment;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -168,24 +168,15 @@ impl RunningTask<'_> {
                 repositories = all.into_iter().map(Some).collect();
             }
         }
-        let (mut failures, mut damaged) = (Vec::new(), Vec::new());
+        let mut failures = Vec::new();
         for repository in repositories {
             let name = repository.map(|number| format!("repo{number}: ")).unwrap_or_default();
             let copy = gate.copy_for(CopyPurpose::Verify);
             match self.restore(&copy, &ArchiveTask::Verify, repository).await {
                 Ok(restored) => results.push(name + &restored.text),
-                Err(error) => {
-                    if let TaskError::Restore(
-                        RestoreError::Unusable(_) | RestoreError::NotReached(..),
-                    ) = error
-                    {
-                        damaged.push((self.id, repository.unwrap_or(1)));
-                    }
-                    failures.push(format!("{name}{error}"));
-                }
+                Err(error) => failures.push(format!("{name}{error}")),
             }
         }
-        gate.condition.send_modify(|it| it.damaged = damaged);
         if !failures.is_empty() {
             return Err(RestoreError::Other([failures, results].concat().join(". ")).into());
         }
@@ -233,8 +224,17 @@ impl RunningTask<'_> {
             repository,
             in_place,
             show: &|step| self.show(step),
+            found_damage: &|backup| self.record_damage(backup),
         };
         Ok(job.run().await?)
+    }
+
+    fn record_damage(&self, backup: &StoredBackup) {
+        let found = backup.repository.map(|repository| (repository, backup.finished_at));
+        self.gate.condition.send_modify(|it| {
+            it.damaged.retain(|known| Some(*known) != found);
+            it.damaged.extend(found);
+        });
     }
 
     /// The target may be in the present segment, and a replay finds a time only by a later commit.

@@ -54,6 +54,7 @@ pub async fn install_restored(
         })?;
         pgconfig.forget_written();
         server.forget_server();
+        local.notices().clear("rebuild");
     }
     local.persist(|state| {
         state.rebuilding &= complete.is_none();
@@ -164,6 +165,7 @@ async fn make(
         repository: None,
         in_place: false,
         show: &show,
+        found_damage: &|_| (),
     };
     let restored = job.run().await?;
     tracing::info!("{}", restored.text);

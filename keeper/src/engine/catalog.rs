@@ -116,6 +116,11 @@ impl StanzaInfo {
         self.failing().map(|repo| repo.key).collect()
     }
 
+    pub(crate) fn readable(&self) -> Vec<u32> {
+        let readable = self.repo.iter().filter(|repo| READABLE.contains(&repo.status.code));
+        readable.map(|repo| repo.key).collect()
+    }
+
     fn failing(&self) -> impl Iterator<Item = &RepositoryInfo> {
         self.repo.iter().filter(|repo| !READABLE.contains(&repo.status.code))
     }

@@ -82,7 +82,7 @@ impl<'a> StanzaFiles<'a> {
     /// A backup without its manifest has no size.
     pub(crate) async fn backup_sizes(&self) -> Result<BackupSizes, ArchiveError> {
         let mut all = BackupSizes::new();
-        for repository in self.info.repositories() {
+        for repository in self.info.readable() {
             let (sizes, mut described) = (all.entry(repository).or_default(), BTreeSet::new());
             self.list(repository, "backup", |path, file| match path.split_once('/') {
                 Some((label, "backup.manifest" | "backup.manifest.copy")) => {

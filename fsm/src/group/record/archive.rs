@@ -43,7 +43,7 @@ pub struct ArchiveRecord {
     /// The newest restore points, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub points: Vec<RestorePoint>,
-    /// For each repository, when `backup verify` has last found damage.
+    /// For each repository, the end of the newest backup in which a restore or a test has found damage.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failed_tests: Vec<(u32, Timestamp)>,
     /// The last `accept gap`.

@@ -2,6 +2,7 @@
 
 use crate::archive::backup_commands::{fails, listed, with_backup};
 use crate::archive::complete_archive::{fill, has_all, nothing_waits};
+use crate::archive::restores::{restore_to, rows_and_time};
 use crate::data::set_back::warns;
 use anyhow::{Result, ensure};
 use shared::api::{BackupStatus, GroupStatus};
@@ -110,5 +111,36 @@ async fn damage_that_a_verification_finds_ends_the_span() -> Result<()> {
     repository.add_empty("node1")?;
     fails(&cluster, &["check"], "repo2 has no stanza yet").await?;
     cluster.perform(&["backup", "now"]).await?;
+    cluster.checks().without_workload().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_that_a_restore_finds_ends_the_span() -> Result<()> {
+    let repository = BackupRepository::double()?.compact("");
+    let cluster = with_backup(&repository, 1).await?;
+    let time = rows_and_time(&cluster, 1).await?;
+    // It has the newer backup, which is tried first.
+    let file = &repository.find(2, "F/bundle/")?[0];
+    std::fs::write(file, vec![0; std::fs::read(file)?.len()])?;
+    let end = listed(&cluster).await?.status.last_backup_at.unwrap_or_default();
+    restore_to(&cluster, &time).await?;
+    shows(&cluster, "the time in the first repository only", |it| {
+        let has_time = it.repositories.iter().map(|it| it.spans.iter().any(|it| it.contains(end)));
+        has_time.eq([true, false])
+    })
+    .await?;
+    cluster.checks().without_workload().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repository_is_listed_while_another_is_not_mounted() -> Result<()> {
+    let repository = BackupRepository::double()?.compact("");
+    let cluster = with_backup(&repository, 1).await?;
+    shows(&cluster, "a span", |it| it.restorable_from.is_some()).await?;
+    repository.unmount()?;
+    std::fs::remove_file(&repository.find(2, "F/bundle/")?[0])?;
+    fails(&cluster, &["check"], "repo1").await?;
+    shows(&cluster, "no span", |it| it.restorable_from.is_none()).await?;
+    repository.mount()?;
     cluster.checks().without_workload().await
 }

@@ -208,8 +208,11 @@ async fn a_new_group_gets_the_rows_of_a_time_that_was_given_up() -> Result<()> {
     let readable = fs::metadata(&restores)?.permissions();
     fs::set_permissions(&restores, fs::Permissions::from_mode(0o000))?;
     node.start_keeper()?;
-    ensure!(!node.keeper_ends().await?.success());
-    ensure!(node.keeper_log()?.contains("cannot fetch pgtandem.beat.restores"));
+    let has_failed = |_: &_| {
+        node.keeper_log().is_ok_and(|it| it.contains("cannot fetch pgtandem.beat.restores"))
+    };
+    new.wait_until("the failed attempt", has_failed).await?;
+    node.stop_keeper().await?;
     fs::set_permissions(&restores, readable)?;
     new.start_nodes().await?;
     have_rows(&new, 20).await?;

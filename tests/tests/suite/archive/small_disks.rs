@@ -61,9 +61,16 @@ async fn standbys_are_copied_and_restored_in_place() -> Result<()> {
         .await?
         .value("select pg_walfile_name(pg_current_wal_lsn())", &[])
         .await?;
+    let clones = || -> Result<usize> {
+        let logs =
+            cluster.nodes().iter().map(|it| Ok(it.keeper_log()?.matches("making a copy").count()));
+        logs.sum()
+    };
+    let before = clones()?;
     cluster.perform(&["restore", "--to-time", &time, "--in-place", "--yes"]).await?;
     cluster.settled().await?;
     have_rows(&cluster, 10).await?;
+    ensure!(clones()? == before, "a clone was begun in the room for the restored copy");
     ensure!(repository.files()?.contains(&last), "the restore cannot be undone");
     cluster.checks().without_workload().await
 }
