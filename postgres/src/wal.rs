@@ -49,6 +49,20 @@ pub fn marks_in(
     Ok(marks)
 }
 
+/// The same if that segment may have a restore point, and otherwise nothing.
+pub fn marks_if_restore_point(
+    dir: &Path,
+    history: &ServerHistory,
+    start: Lsn,
+    segment_size: u64,
+) -> io::Result<Vec<(Lsn, WalMark)>> {
+    let mut pages = WalPages::of_segment(dir, history, start.0, segment_size)?;
+    if !records::has_restore_header(&mut pages, start.0, start.0 + segment_size)? {
+        return Ok(Vec::new());
+    }
+    marks_in(dir, history, start, segment_size)
+}
+
 /// The WAL files of a data directory. All methods block on the disk.
 #[derive(Clone, Copy, Debug)]
 pub struct WalFiles<'a> {

@@ -3,7 +3,7 @@
 use super::gate::{ArchiveGate, GateFacts};
 use crate::disk::disk_in_task;
 use fsm::node::archive::WalFile;
-use postgres::wal::{WalMark, marks_in};
+use postgres::wal::{WalMark, marks_if_restore_point, marks_in};
 use shared::Timestamp;
 use shared::backup::RestorePoint;
 use shared::history::ServerHistory;
@@ -24,7 +24,9 @@ impl ArchiveGate {
         for name in files {
             let Some(WalFile::Segment(range)) = WalFile::parse(&name, size) else { continue };
             let history = ServerHistory { ancestors: Vec::new(), timeline: range.timeline };
-            let marks = read(self, history, range.start, size).await.unwrap_or_default();
+            let dir = self.data_dir.wal_dir();
+            let read = move || marks_if_restore_point(&dir, &history, range.start, size);
+            let marks = disk_in_task(read).await.unwrap_or_default();
             // The first segment of a timeline begins with records of its parent.
             let own = self.facts.borrow().as_ref().and_then(|facts| facts.history.clone());
             let point = |(lsn, mark): (Lsn, _)| {
@@ -74,7 +76,8 @@ impl UnarchivedCommit {
             }
             let size = facts.segment_size;
             let start = self.searched.0 - self.searched.0.checked_rem(size)?;
-            let marks = read(gate, history.clone(), Lsn(start), size).await;
+            let (dir, history) = (gate.data_dir.wal_dir(), history.clone());
+            let marks = disk_in_task(move || marks_in(&dir, &history, Lsn(start), size)).await;
             // After a gap, the next segment may be long gone.
             self.searched = if marks.is_ok() { end.lsn.min(Lsn(start + size)) } else { end.lsn };
             self.found = marks.ok()?.into_iter().find_map(|(lsn, mark)| {
@@ -92,16 +95,6 @@ impl UnarchivedCommit {
         }
         (self.archived, self.searched) = (Some(archived), self.searched.max(archived));
     }
-}
-
-async fn read(
-    gate: &ArchiveGate,
-    history: ServerHistory,
-    start: Lsn,
-    size: u64,
-) -> std::io::Result<Vec<(Lsn, WalMark)>> {
-    let dir = gate.data_dir.wal_dir();
-    disk_in_task(move || marks_in(&dir, &history, start, size)).await
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use super::marks::{MarkDecoder, WalMark, decoder};
 use super::pages::{ALIGNMENT, WalPage, WalPages, field, length};
 use shared::lsn::Lsn;
 use std::io;
+use std::ops::RangeInclusive;
 
 /// `SizeOfXLogRecord`, and the offsets of `xl_prev`, `xl_info`, `xl_rmid` and `xl_crc`.
 const HEADER: usize = 24;
@@ -15,6 +16,9 @@ const MANAGER: usize = 17;
 const CHECKSUM: usize = 20;
 /// `RM_XLOG_ID` and `XLOG_SWITCH`: the rest of the segment belongs to this record.
 const SWITCH: (u8, u8) = (0, 0x40);
+/// The `xl_info` and `xl_rmid` of a restore point, and its `xl_tot_len` without and with the optional blocks.
+const RESTORE_POINT: [u8; 2] = [0x70, 0];
+const RESTORE_POINT_LENGTHS: RangeInclusive<u32> = 98..=106;
 
 /// Reads from the record at `start` to the end of the log. `None` if there is no record, or the log reaches `limit`.
 pub(super) fn read_to_end(
@@ -35,6 +39,29 @@ pub(super) fn marks(
     RecordReader { each: Some(each), ..RecordReader::new(pages) }
         .read_to_end(start, limit)
         .map(drop)
+}
+
+/// Whether anything looks like the header of a restore point, from `start` up to the page at `last`. Several times
+/// faster than following the records.
+pub(super) fn has_restore_header(
+    pages: &mut WalPages<'_>,
+    mut start: u64,
+    last: u64,
+) -> io::Result<bool> {
+    // A header has its length two aligned words before its kind.
+    let mut lengths = (0, 0);
+    while start <= last
+        && let Some(page) = pages.page(start)?
+    {
+        for &[a, b, c, d, ..] in page.from(page.first()).as_chunks::<8>().0 {
+            if [a, b] == RESTORE_POINT && RESTORE_POINT_LENGTHS.contains(&lengths.0) {
+                return Ok(true);
+            }
+            lengths = (lengths.1, u32::from_ne_bytes([a, b, c, d]));
+        }
+        start = page.end();
+    }
+    Ok(false)
 }
 
 enum NextRecord {

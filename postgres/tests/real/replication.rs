@@ -12,6 +12,7 @@ use postgres::postmaster::{Postmaster, ServerSignal};
 use postgres::process;
 use postgres::rewind::{self, RewindOptions, RewindResult};
 use postgres::timelines;
+use postgres::wal::{WalMark, marks_if_restore_point};
 use shared::ids::TimelineId;
 use shared::lsn::Lsn;
 use std::fs;
@@ -177,6 +178,23 @@ async fn pad_page(primary: &ServerInstance, space: u64) {
     let left = 8192 - end().await.0 % 8192;
     emit(left - space - overhead).await;
     assert_eq!(end().await.0 % 8192, 8192 - space);
+}
+
+#[tokio::test]
+async fn restore_points_are_found_at_the_end_of_a_page() {
+    let place = TestPlace::new();
+    let a = place.cluster("a").await;
+    start(&a).await;
+    let session = connect(&a).await;
+    let history = timelines::own_history(&a.data_dir, &a.control_data().await.unwrap()).unwrap();
+    for space in [8, 16, 24] {
+        pad_page(&a, space).await;
+        let begin = Lsn(session.insert_lsn().await.unwrap().0 / SEGMENT * SEGMENT);
+        session.execute("SELECT pg_create_restore_point('here')").await.unwrap();
+        session.switch_wal().await.unwrap();
+        let marks = marks_if_restore_point(&a.data_dir.wal_dir(), &history, begin, SEGMENT);
+        assert!(marks.unwrap().iter().any(|(_, it)| matches!(it, WalMark::RestorePoint(..))));
+    }
 }
 
 #[tokio::test]
