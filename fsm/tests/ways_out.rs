@@ -1,6 +1,6 @@
 //! Every command that `status`, `check`, `explain` or a refusal names can be used in that state.
 
-use crate::group::{ask, done, healthy, name, primary, run_for, set_node, standbys};
+use crate::group::{ask, done, healthy, name, primary, run_for, set_formation, set_node, standbys};
 use crate::writes_go_on::{kill, pass};
 use fsm::Millis;
 use fsm::advice::{apply, explain, readiness, status};
@@ -8,7 +8,7 @@ use fsm::group::GroupPhase;
 use fsm::group::GroupSnapshot;
 use fsm::group::view::ProbeResult;
 use shared::api::{ApiError, HealthLevel, OperationOutcome, OperatorAction};
-use shared::ids::{NodeName, TimelineId};
+use shared::ids::{NodeId, NodeName, TimelineId};
 use shared::state::NodeState;
 use sim::disturb::{LASTING, OTHER_DATA, UPGRADES};
 use sim::{SimWorld, WalkPlan, at, walk};
@@ -276,13 +276,30 @@ fn the_advice_leads_to_a_delayed_standby_that_is_the_last_node() {
 
 #[test]
 fn no_loss_is_accepted_of_what_a_delayed_standby_has() {
+    no_loss_is_accepted_after(|world, id| {
+        for (key, value) in
+            [("candidate-priority", "0"), ("replication-quorum", "false"), ("replay-delay", "1h")]
+        {
+            set_node(world, id, key, value);
+        }
+    });
+}
+
+#[test]
+fn no_loss_is_accepted_of_what_a_standby_in_maintenance_has() {
+    no_loss_is_accepted_after(|world, id| {
+        set_formation(world, "number-sync-standbys", "0");
+        let node = name(world, id);
+        done(world, &OperatorAction::Maintenance { node, on: true, allow_failover: false });
+    });
+}
+
+/// The standby that is set aside gets the last commit of the primary, and the other one does not.
+fn no_loss_is_accepted_after(set_aside: impl Fn(&mut SimWorld, NodeId)) {
     let mut world = healthy(3);
-    let (old, other, late) = (primary(&world), standbys(&world)[0], standbys(&world)[1]);
-    for (key, value) in
-        [("candidate-priority", "0"), ("replication-quorum", "false"), ("replay-delay", "1h")]
-    {
-        set_node(&mut world, late, key, value);
-    }
+    let (old, other, aside) = (primary(&world), standbys(&world)[0], standbys(&world)[1]);
+    set_aside(&mut world, aside);
+    run_for(&mut world, 1);
     world.crash_host(other);
     run_for(&mut world, 8);
     world.write(old);
@@ -293,11 +310,11 @@ fn no_loss_is_accepted_of_what_a_delayed_standby_has() {
     run_for(&mut world, 8);
     let failover = OperatorAction::Failover { allow_data_loss: true, fenced: true };
     let refusal = ask(&world, &failover).unwrap_err().message;
-    done(&mut world, &action(commands(&refusal).first().unwrap()).unwrap());
+    world.ask(&action(commands(&refusal).first().unwrap()).unwrap());
     done(&mut world, &failover);
     run_for(&mut world, 2);
-    assert_eq!(primary(&world), other);
-    assert!(world.machines.get(other).unwrap().log.records().starts_with(&written));
+    assert_ne!(primary(&world), old);
+    assert!(world.machines.get(primary(&world)).unwrap().log.records().starts_with(&written));
 }
 
 #[test]

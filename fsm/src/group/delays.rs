@@ -36,17 +36,6 @@ impl GroupSnapshot<'_> {
         ))
     }
 
-    /// A live delayed standby that has received more WAL than each node that an election could choose.
-    pub(crate) fn delayed_with_more(&self) -> Option<NodeId> {
-        let others = self.ids().filter(|id| self.takes_part(*id));
-        let most = others.filter_map(|id| self.last_position(id)).max()?;
-        self.ids().find(|id| {
-            self.record.is_delayed(*id)
-                && !self.is_dead(*id)
-                && self.last_position(*id) > Some(most)
-        })
-    }
-
     /// Whether a delayed standby runs. PostgreSQL connects to its upstream only after it has replayed its WAL.
     pub(crate) fn replays_with_delay(&self, id: NodeId) -> bool {
         self.record.is_delayed(id) && self.report(id).is_some_and(|it| it.postgres.running)

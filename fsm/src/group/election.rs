@@ -113,6 +113,16 @@ impl GroupSnapshot<'_> {
             && !self.record.is_delayed(id)
     }
 
+    /// A live node that takes no part, and has more WAL than each one that does.
+    pub(crate) fn bystander_with_more(&self) -> Option<NodeId> {
+        let most = self.voters().into_values().max()?;
+        self.ids().find(|id| {
+            !self.is_dead(*id)
+                && !self.record.versions.keeps(*id)
+                && self.last_position(*id) > Some(most)
+        })
+    }
+
     /// The expected position of a node that is not sealed yet.
     pub(crate) fn last_position(&self, id: NodeId) -> Option<LogPosition> {
         let report = self.report(id).filter(|report| has_data(report) && !report.behind)?;

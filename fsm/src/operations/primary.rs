@@ -76,10 +76,16 @@ impl RequestContext<'_> {
         }
         let is_healthy = |id: NodeId| self.group.is_reporting(id) && self.is_whole(id);
         if !record.primary.is_some_and(is_healthy)
-            && let Some(name) = self.group.delayed_with_more().map(|id| record.name_of(id))
+            && let Some(id) = self.group.bystander_with_more()
         {
+            let name = record.name_of(id);
+            let command = if self.group.node(id).is_some_and(|node| node.maintenance) {
+                format!("maintenance off {name}")
+            } else {
+                format!("set node {name} replay-delay 0")
+            };
             let message = format!(
-                "the delayed standby {name} has received WAL that the others lack: run `pgtandem set node {name} replay-delay 0` first to keep its commits, or stop its keeper to give them up"
+                "{name} has WAL that the others lack, and takes no part in elections: run `pgtandem {command}` first to keep its commits, or stop its keeper and its PostgreSQL to give them up"
             );
             return Err(ApiError::new(ErrorReason::NoCandidate, message));
         }
