@@ -29,13 +29,19 @@ pub(super) fn archive_named(context: &RuleContext<'_>) -> Option<RuleChange> {
 pub(super) fn backups_listed(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
     let known = &record.archive.as_ref()?.catalog;
-    let listed = context.group.backup_report(record.archiver()?)?.catalog.as_ref()?;
-    if listed == known {
+    let report = context.group.backup_report(record.archiver()?)?;
+    // The backups of an unreadable repository stay, so that no primary takes its mount point for a new one.
+    let is_unlisted =
+        |it: &&StoredBackup| it.repository.is_some_and(|own| report.unlisted.contains(&own));
+    let found = report.catalog.as_ref()?.iter().filter(|it| !is_unlisted(it));
+    let mut listed: Vec<_> = found.chain(known.iter().filter(is_unlisted)).cloned().collect();
+    listed.sort_by_key(|it| it.finished_at);
+    if listed == *known {
         return None;
     }
     let mut next = record.clone();
     let archive = next.archive.as_mut()?;
-    archive.catalog.clone_from(listed);
+    archive.catalog.clone_from(&listed);
     if listed.last().map(|it| it.finished_at) > known.last().map(|it| it.finished_at) {
         archive.failure = None;
     }

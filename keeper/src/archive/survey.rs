@@ -75,7 +75,12 @@ pub(super) async fn survey(gate: &ArchiveGate) -> Result<(), ArchiveError> {
     };
     let began = chrono::Utc::now();
     let files = StanzaFiles::open(&gate.archive, &gate.owner).await?;
-    gate.condition.send_modify(|it| it.unlisted = files.info.unreadable());
+    // A repository counts as listed again only with its backups.
+    gate.condition.send_modify(|it| {
+        let unreadable = files.info.unreadable();
+        it.unlisted.retain(|number| !unreadable.contains(number));
+        it.unlisted.extend(unreadable);
+    });
     let readable = files.info.readable();
     if readable.is_empty() {
         return files.info.check();
@@ -95,13 +100,9 @@ pub(super) async fn survey(gate: &ArchiveGate) -> Result<(), ArchiveError> {
         repaired = repaired.and(store_history_ends(gate, &facts, &ends, is_lost).await);
         backups.extend(own);
     }
+    backups.sort_by_key(|it| it.finished_at);
     gate.condition.send_modify(|it| {
-        // An unreadable repository has no span, and needs no new backup when it returns.
-        let unlisted = it.catalog.take().into_iter().flatten();
-        backups
-            .extend(unlisted.filter(|old| it.unlisted.iter().any(|n| old.repository == Some(*n))));
-        backups.sort_by_key(|it| it.finished_at);
-        it.listed_at = Some(began);
+        (it.listed_at, it.unlisted) = (Some(began), files.info.unreadable());
         (it.catalog, it.repositories) =
             (Some(catalog::shortened(backups)), files.info.repositories());
         if repaired.is_ok() {

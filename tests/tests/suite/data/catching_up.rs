@@ -145,7 +145,7 @@ async fn is_copied_after(die: impl AsyncFn(&ClusterNode) -> Result<()>) -> Resul
     let checks = cluster.checks();
     let checks =
         checks.expecting_damage("could not locate a valid checkpoint", "the test removed its WAL");
-    checks.of(workload).await?;
+    checks.expecting("rewind failed", "the test removed its WAL").of(workload).await?;
     Ok(())
 }
 
