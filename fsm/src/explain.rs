@@ -15,7 +15,7 @@ pub mod timelines;
 pub(crate) mod upgrade;
 
 pub use blockers::blockers;
-pub(crate) use blockers::why_not_replaced;
+pub(crate) use blockers::{bystander_advice, why_not_replaced};
 pub use readiness::readiness;
 pub(crate) use replay::long_replay;
 pub(crate) use set_back::set_back;

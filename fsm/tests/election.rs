@@ -409,6 +409,25 @@ fn an_election_with_loss_waits_for_a_node_that_replays_more_wal() {
 }
 
 #[test]
+fn an_election_waits_for_the_start_of_a_witness_that_it_would_otherwise_lose_or_promote() {
+    let with_loss = ElectionKind::WithLoss(LossAccepted { fenced: true });
+    for (kind, specs, old_data) in [
+        (with_loss, vec![spec(1, 0, [].into())], false),
+        (with_loss, any_one_of(2), true),
+        (election().kind, any_one_of(2), true),
+    ] {
+        let mut peers = peers(&[(5, 50), (4, 90), (5, 50)]);
+        (peers[0].alive, peers[0].sealed) = (false, false);
+        let (record, mut view) = (record(&peers, specs), view(&peers));
+        let report = view.nodes.get_mut(&NodeId(3)).unwrap().report.as_mut().unwrap();
+        (report.postgres.running, report.old_data) = (false, old_data);
+        let group = GroupSnapshot::new(&record, &view, now());
+        let choice = choose(&group, &ElectionState { kind, ..election() }, 0);
+        assert_eq!(choice, ElectionChoice::Wait(ElectionWait::Answers([NodeId(3)].into())));
+    }
+}
+
+#[test]
 fn the_last_primary_fetches_too_if_it_is_the_candidate() {
     let peers = peers(&[(4, 90), (5, 50)]);
     let mut record = record(&peers, any_one_of(1));

@@ -276,13 +276,15 @@ fn the_advice_leads_to_a_delayed_standby_that_is_the_last_node() {
 
 #[test]
 fn no_loss_is_accepted_of_what_a_delayed_standby_has() {
-    no_loss_is_accepted_after(|world, id| {
-        for (key, value) in
-            [("candidate-priority", "0"), ("replication-quorum", "false"), ("replay-delay", "1h")]
-        {
-            set_node(world, id, key, value);
-        }
-    });
+    no_loss_is_accepted_after(delay);
+}
+
+fn delay(world: &mut SimWorld, id: NodeId) {
+    for (key, value) in
+        [("candidate-priority", "0"), ("replication-quorum", "false"), ("replay-delay", "1h")]
+    {
+        set_node(world, id, key, value);
+    }
 }
 
 #[test]
@@ -315,6 +317,33 @@ fn no_loss_is_accepted_after(set_aside: impl Fn(&mut SimWorld, NodeId)) {
     run_for(&mut world, 2);
     assert_ne!(primary(&world), old);
     assert!(world.machines.get(primary(&world)).unwrap().log.records().starts_with(&written));
+}
+
+#[test]
+fn an_accepted_loss_waits_for_a_delayed_standby_that_returns() {
+    let mut world = healthy(3);
+    let (old, other, late) = (primary(&world), standbys(&world)[0], standbys(&world)[1]);
+    delay(&mut world, late);
+    run_for(&mut world, 1);
+    world.crash_host(other);
+    run_for(&mut world, 8);
+    world.write(old);
+    run_for(&mut world, 1);
+    let written = world.machines.get(old).unwrap().log.records().to_vec();
+    world.crash_host(old);
+    world.crash_host(late);
+    run_for(&mut world, 8);
+    world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: true });
+    world.restart(late);
+    run_for(&mut world, 8);
+    world.restart(other);
+    run_for(&mut world, 8);
+    let advice = format!("{:?}", explain(&world.monitor.snapshot(world.now), None));
+    let command = commands(&advice).into_iter().find(|it| it.contains("replay-delay")).unwrap();
+    world.ask(&action(&command).unwrap());
+    run_for(&mut world, 8);
+    assert_eq!(primary(&world), other);
+    assert!(world.machines.get(other).unwrap().log.records().starts_with(&written));
 }
 
 #[test]

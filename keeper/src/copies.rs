@@ -1,6 +1,7 @@
 //! Copies and rewinds run in the background and report progress. The old data directory is kept until a new copy is
 //! complete, if both fit. `make` creates a copy, `check` verifies it before it replaces the old data.
 
+pub mod aside;
 pub mod begin;
 mod check;
 mod discarded;
@@ -76,6 +77,9 @@ impl DataCopies {
         }
         if job.outcome.is_none() && !job.task.is_finished() {
             job.update_source(local);
+            if let Some(request) = &mut job.replacement {
+                request.answer(local, server);
+            }
             return;
         }
         job.ended().await;
@@ -129,18 +133,23 @@ fn saved_files(local: &LocalMember) -> SavedFiles {
     SavedFiles::of(&local.config().state_dir)
 }
 
+fn save_own_files(local: &LocalMember, server: &LocalServer) -> Result<(), StepError> {
+    if local.state().rebuilding {
+        return Ok(());
+    }
+    let (files, instance) = (saved_files(local), server.instance());
+    disk(|| files.save(&instance.data_dir, &instance.owner)).map_err(|error| {
+        StepError::NotSo(format!("cannot save the configuration of this node: {error}"))
+    })
+}
+
 /// Marks the data directory as incomplete, and discards everything proved about its log.
 fn begin_rebuilding(
     local: &mut LocalMember,
     server: &mut LocalServer,
     min_position: Option<LogPosition>,
 ) -> Result<(), StepError> {
-    if !local.state().rebuilding {
-        let (files, instance) = (saved_files(local), server.instance());
-        disk(|| files.save(&instance.data_dir, &instance.owner)).map_err(|error| {
-            StepError::NotSo(format!("cannot save the configuration of this node: {error}"))
-        })?;
-    }
+    save_own_files(local, server)?;
     server.forget_data();
     local.persist(|state| {
         state.rebuilding = true;

@@ -105,6 +105,9 @@ pub struct NodeReport {
     /// Its copy is older than what it may have acknowledged before, so it is no witness until it has caught up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub behind: bool,
+    /// A clone is to replace its data, which are still whole. An election can use them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub old_data: bool,
     /// The state of its archive, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveView>,
@@ -318,6 +321,7 @@ impl NodeReport {
             diverged: None,
             vetoes: None,
             behind: false,
+            old_data: false,
             archive: None,
             cascades: true,
             follows_archives: true,

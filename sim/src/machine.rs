@@ -63,6 +63,8 @@ pub struct SimMachine {
     pub server: ServerMemory,
     /// A running copy or rewind.
     pub job: Option<MachineJob>,
+    /// The data that are whole beside a clone.
+    pub old_data: Option<LocalData>,
     /// Replay is blocked until a restart, whatever the keeper releases.
     pub replay_stuck: bool,
     /// What it has to replay.
@@ -366,6 +368,7 @@ impl SimMachine {
             keeper: None,
             server: ServerMemory::default(),
             job: None,
+            old_data: None,
             replay_stuck: false,
             replay: SimReplay::default(),
             cannot_start: false,

@@ -91,6 +91,8 @@ pub enum Mutation {
     CountsCascaded,
     /// A node restored from a backup is a witness at once.
     TrustsBackups,
+    /// A node gives up its data when a clone begins.
+    ClonesInPlace,
     /// A node is promoted although it was promoted outside pgtandem since its election.
     PromotesStrays,
     /// A keeper accepts the lease of an answer whose assignment it rejects as older.
@@ -163,7 +165,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations, and `None`.
-    pub const ALL: [Self; 75] = [
+    pub const ALL: [Self; 76] = [
         Self::None,
         Self::IgnoreCovers,
         Self::DropInherited,
@@ -205,6 +207,7 @@ impl Mutation {
         Self::KeepsOldSlots,
         Self::CountsCascaded,
         Self::TrustsBackups,
+        Self::ClonesInPlace,
         Self::PromotesStrays,
         Self::LeaseOfRefused,
         Self::ForgetsLeases,

@@ -11,7 +11,6 @@ use crate::world::{Mutation, SimWorld};
 use fsm::group::election::covers;
 use fsm::group::positions::is_set_back;
 use fsm::group::{GroupPhase, GroupRecord};
-use fsm::node::view::LogProof;
 use shared::goal::CascadeState;
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
@@ -429,7 +428,7 @@ fn positions(world: &SimWorld) -> impl Iterator<Item = (NodeId, LogPosition)> {
             let owes =
                 persisted.and_then(|it| it.log.min_position()).is_some_and(|owed| position < owed)
                     || is_set_back(record, &world.monitor.view, machine.id, position);
-            let is_proven = persisted.is_none_or(|it| it.log.proof() == LogProof::Proven);
+            let is_proven = persisted.is_none_or(|it| it.is_proven(&machine.view));
             (is_proven && !owes).then_some((machine.id, position))
         })
 }

@@ -503,3 +503,49 @@ fn a_timeline_with_the_number_of_an_epoch_is_not_that_epoch() {
     };
     shows(script, Mutation::TrustsNumbers);
 }
+
+/// C57: only A and B have the last commit. B begins a clone, A is lost, and C returns.
+#[test]
+fn data_beside_an_abandoned_clone_keep_their_commits() {
+    let script = |mutation, has_third: bool, accepts_loss: bool| {
+        let (mut stage, b, c) = SimStage::of_three(mutation);
+        let a = stage.a;
+        stage.write(a, b);
+        let written = stage.world.machines.get(a).unwrap().log.records().to_vec();
+        let node = stage.world.monitor.record.nodes[&b].name.clone();
+        stage.world.ask(&OperatorAction::Reinit { node });
+        stage.world.crash_host(c);
+        let clones = |world: &SimWorld| world.machines.get(b).unwrap().job.is_some();
+        stage.act_until(&[a, b], clones);
+        assert!(clones(&stage.world));
+        stage.world.crash_host(a);
+        let (left, next) = if has_third { (vec![b, c], c) } else { (vec![b], b) };
+        left.iter().filter(|id| **id == c).for_each(|id| stage.world.restart(*id));
+        stage.leave(&left);
+        if accepts_loss {
+            stage.world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: true });
+            stage.leave(&left);
+        }
+        let log = &stage.world.machines.get(next).unwrap().log;
+        serves(&stage.world, next, 2) && log.records().starts_with(&written)
+    };
+    assert!(script(Mutation::None, true, false), "C fetches from B, and needs no operator");
+    assert!(script(Mutation::None, false, true), "B is the last node");
+    assert!(!script(Mutation::ClonesInPlace, true, true), "the commit is lost");
+    assert!(!script(Mutation::ClonesInPlace, false, true), "no node is elected");
+}
+
+/// B is to go into maintenance, but A fails before C has the commit that B has acknowledged.
+#[test]
+fn a_node_on_its_way_into_maintenance_is_a_witness() {
+    let (mut stage, b, c) = SimStage::of_three(Mutation::None);
+    let a = stage.a;
+    stage.write(a, b);
+    let node = stage.world.monitor.record.nodes[&b].name.clone();
+    stage.world.crash_host(a);
+    stage.world.ask(&OperatorAction::Maintenance { node, on: true, allow_failover: false });
+    assert!(stage.world.monitor.record.nodes[&b].maintenance);
+    stage.leave(&[b, c]);
+    assert!(serves(&stage.world, c, 2));
+    assert_eq!(stage.world.violation(), None);
+}

@@ -4,7 +4,7 @@ use super::replay::{future_witnesses, replaying};
 use super::{blocker, damage, names, set_back, sites, upgrade};
 use crate::group::GroupSnapshot;
 use crate::group::election::{ElectionChoice, ElectionWait, choose, missing, witnesses};
-use crate::group::eligibility::{Ineligible, NodeJob, disk_full, has_data};
+use crate::group::eligibility::{Ineligible, NodeJob, disk_full, has_data, has_old_data};
 use crate::group::record::{ElectionKind, GroupPhase, GroupRecord};
 use crate::group::view::ServiceFault;
 use crate::recovery::rebuild;
@@ -130,12 +130,31 @@ fn after_future_witnesses(group: &GroupSnapshot<'_>, waiting: ElectionWait) -> E
 }
 
 fn blocked_election(group: &GroupSnapshot<'_>, waiting: &ElectionWait) -> Vec<Blocker> {
+    let accepts_loss = group.record.phase.election().is_some_and(|it| it.loss().is_some());
+    if accepts_loss && let Some((id, text)) = bystander_advice(group) {
+        return vec![blocker(group.record, "not_enough_witnesses", &BTreeSet::from([id]), text)];
+    }
     let set_back = set_back::lacking(group);
     if *waiting == ElectionWait::Candidate {
         let why = vetoed(group).or_else(|| damage::incomplete(group)).or(set_back);
         return vec![why.unwrap_or_else(|| no_candidate(group))];
     }
     set_back.into_iter().chain([explain_waiting(group.record, waiting)]).collect()
+}
+
+/// Why no loss is accepted yet.
+pub(crate) fn bystander_advice(group: &GroupSnapshot<'_>) -> Option<(NodeId, String)> {
+    let id = group.bystander_with_more()?;
+    let name = group.record.name_of(id);
+    let command = if group.node(id)?.maintenance {
+        format!("maintenance off {name}")
+    } else {
+        format!("set node {name} replay-delay 0")
+    };
+    let text = format!(
+        "{name} has WAL that the others lack, and takes no part in elections: run `pgtandem {command}` first to keep its commits, or stop its keeper and its PostgreSQL to give them up"
+    );
+    Some((id, text))
 }
 
 fn vetoed(group: &GroupSnapshot<'_>) -> Option<Blocker> {
@@ -202,7 +221,8 @@ fn not_fenced(record: &GroupRecord, ids: &BTreeSet<NodeId>) -> String {
         Some(timeline) => format!("accept timeline {timeline} --reason TEXT"),
         None => "failover --allow-data-loss".to_owned(),
     };
-    let standbys = if ids.is_empty() { "standbys".to_owned() } else { record.names_of(ids) };
+    let are_members = !ids.is_empty() && ids.iter().all(|id| record.nodes.contains_key(id));
+    let standbys = if are_members { record.names_of(ids) } else { "standbys".to_owned() };
     format!(
         "{standbys} could still acknowledge commits for the old primary; make sure that it is off, then confirm that with `pgtandem {command} --fenced`"
     )
@@ -239,7 +259,7 @@ fn with_reasons(group: &GroupSnapshot<'_>, text: &str) -> Blocker {
 fn blocked_serving(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
     let record = group.record;
     let Some(primary) = record.primary else { return Vec::new() };
-    let has_failed = group.report(primary).is_some_and(|report| report.failed.is_some());
+    let has_failed = group.report(primary).is_some_and(|report| !has_data(report));
     if group.is_dead(primary) || has_failed {
         let is_replaced = group.could_replace_primary();
         return Vec::from_iter((!is_replaced).then(|| why_not_replaced(group, primary)));
@@ -312,7 +332,9 @@ pub(crate) fn why_not_replaced(group: &GroupSnapshot<'_>, primary: NodeId) -> Bl
 fn reported_positions(group: &GroupSnapshot<'_>, primary: NodeId) -> BTreeMap<NodeId, LogPosition> {
     let mut positions = BTreeMap::new();
     for id in group.ids().filter(|id| *id != primary && !group.is_dead(*id)) {
-        let Some(report) = group.report(id).filter(|report| has_data(report)) else { continue };
+        let Some(report) = group.report(id).filter(|it| has_data(it) || has_old_data(it)) else {
+            continue;
+        };
         let timeline = report.postgres.timeline;
         let epoch = timeline.and_then(|timeline| group.record.lineage.epoch_of(timeline));
         let lsn = report.postgres.lsn.unwrap_or_default();

@@ -3,7 +3,7 @@
 
 use super::blocker;
 use crate::group::GroupSnapshot;
-use crate::group::eligibility::has_data;
+use crate::group::eligibility::{has_data, has_old_data};
 use shared::api::{Blocker, ReplayStatus};
 use shared::ids::NodeId;
 use shared::report::{NodeReport, StepView};
@@ -43,7 +43,7 @@ pub(super) fn replaying(
 pub(super) fn future_witnesses(group: &GroupSnapshot<'_>) -> BTreeSet<NodeId> {
     let ticket = group.record.ticket;
     let is_on_its_way = |id: &NodeId| {
-        let Some(report) = group.report(*id).filter(|report| has_data(report)) else {
+        let Some(report) = group.report(*id).filter(|it| has_data(it) || has_old_data(it)) else {
             return false;
         };
         let may_count = !report.behind && report.diverged.is_none();

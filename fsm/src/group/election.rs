@@ -4,8 +4,8 @@
 use super::accepted_timeline;
 use super::choice::choose_with_loss;
 pub use super::choice::{ElectionChoice, ElectionWait};
-use super::eligibility::{NodeJob, disk_full, has_data};
-use super::positions::is_set_back;
+use super::eligibility::{NodeJob, disk_full, has_data, has_old_data};
+use super::positions::{is_set_back, min_position};
 use super::ranking::{CandidateRank, candidacy, rank};
 use super::record::{ElectionKind, ElectionState, GroupPhase, GroupRecord};
 use super::snapshot::GroupSnapshot;
@@ -105,11 +105,11 @@ impl GroupSnapshot<'_> {
         present.filter_map(|id| Some((id, self.last_position(id)?))).collect()
     }
 
-    /// Whether a node reports, and is neither in maintenance nor delayed.
+    /// Whether a node reports, and is neither in maintenance nor delayed. Maintenance begins once no commit waits for it.
     pub(crate) fn takes_part(&self, id: NodeId) -> bool {
         self.report(id).is_some()
             && !self.is_dead(id)
-            && self.node(id).is_some_and(|node| !node.maintenance)
+            && self.node(id).is_some_and(|it| !it.maintenance || self.record.is_sync_member(id))
             && !self.record.is_delayed(id)
     }
 
@@ -125,6 +125,12 @@ impl GroupSnapshot<'_> {
 
     /// The expected position of a node that is not sealed yet.
     pub(crate) fn last_position(&self, id: NodeId) -> Option<LogPosition> {
+        let has_old_data = self.report(id).is_some_and(has_old_data);
+        let known = || min_position(self.record, self.view, id).filter(|_| has_old_data);
+        self.reported_position(id).or_else(known)
+    }
+
+    fn reported_position(&self, id: NodeId) -> Option<LogPosition> {
         let report = self.report(id).filter(|report| has_data(report) && !report.behind)?;
         let timeline = report.postgres.timeline?;
         let entry = self.record.lineage.0.iter().find(|entry| entry.timeline == timeline)?;
@@ -227,7 +233,8 @@ fn unanswered(
     witnesses: &BTreeMap<NodeId, LogPosition>,
 ) -> BTreeSet<NodeId> {
     let can_answer = |id: NodeId| {
-        let has_position = group.report(id).is_some_and(|it| has_data(it) && !it.behind);
+        let has_position =
+            group.report(id).is_some_and(|it| has_data(it) && !it.behind && !it.old_data);
         let is_switching =
             group.record.versions.upgrade.is_some() && !group.record.has_elected_since_upgrade();
         let is_former = group.record.primary == Some(id) && group.is_sealed(id) && !is_switching;
@@ -309,12 +316,15 @@ fn recovering_sources(
     witnesses: &BTreeMap<NodeId, LogPosition>,
     proof: &CandidateProof,
 ) -> BTreeSet<NodeId> {
-    let may_wait = election.loss().is_none() && !election.cannot_fetch.contains(&proof.candidate);
+    let may_wait = !election.cannot_fetch.contains(&proof.candidate);
     let own = if may_wait { witnesses.get(&proof.candidate) } else { None };
     let is_source = |(id, ahead): &(&NodeId, &LogPosition)| {
-        let is_able = !group.is_dead(**id) && group.report(**id).is_some_and(has_data);
+        let is_able = group.takes_part(**id) && group.report(**id).is_some_and(has_data);
         let continues = |own| *ahead > own && can_fetch(group.record, *own, **ahead);
-        is_able && group.is_recovering(**id) && own.is_some_and(continues)
+        // Old data are the last choice, so their start is awaited.
+        let starts = group.report(**id).is_some_and(|it| it.old_data && !it.postgres.running);
+        let recovers = election.loss().is_none() && group.is_recovering(**id);
+        is_able && (starts || recovers) && own.is_some_and(continues)
     };
     witnesses.iter().filter(is_source).map(|(id, _)| *id).collect()
 }
@@ -327,8 +337,11 @@ fn best_source(
     rank: &CandidateRank,
 ) -> Option<(NodeId, LogPosition)> {
     let own = rank.position;
+    // A delayed standby cannot send a timeline that its replay has not reached.
     let can_send = |id: NodeId| {
-        !group.is_dead(id) && group.report(id).is_some_and(|report| report.postgres.running)
+        !group.is_dead(id)
+            && !group.record.is_delayed(id)
+            && group.report(id).is_some_and(|report| report.postgres.running)
     };
     let ahead = witnesses.iter().filter(|(id, ahead)| **ahead > own && can_send(**id));
     let continues = ahead.filter(|(_, ahead)| can_fetch(group.record, own, **ahead));
@@ -365,17 +378,13 @@ fn best_with_loss(
     }
     if let Some(CandidateProof { candidate, witnesses }) = without_proof {
         let proven = witnesses.values().max().copied();
-        // The loss is accepted for what no live node has. A replay may take any time.
-        let is_coming = |id: &NodeId| {
-            let replays = group.report(*id).is_some_and(|it| it.backlog.is_some());
-            group.takes_part(*id)
-                && !group.is_sealed(*id)
-                && group.last_position(*id) > proven
-                && (replays || group.phase_ms() < group.timers.drain_timeout_ms)
-        };
-        let further: BTreeSet<_> = group.ids().filter(is_coming).collect();
+        let further: BTreeSet<_> =
+            group.ids().filter(|id| may_send_more(group, *id, proven)).collect();
         if !further.is_empty() {
             return Some(ElectionChoice::Wait(ElectionWait::Answers(further)));
+        }
+        if let Some(id) = group.bystander_with_more() {
+            return Some(ElectionChoice::Wait(ElectionWait::Witnesses(BTreeSet::from([id]))));
         }
         claimed.retain(|id, end| is_new(id) && Some(*end) > proven);
         if rank(group, election, &claimed, tie_break).is_empty() {
@@ -386,6 +395,18 @@ fn best_with_loss(
     let (candidate, rank) = rank(group, election, &claimed, tie_break).into_iter().next()?;
     let proof = BTreeMap::from([(candidate, rank.position)]);
     Some(choose_with_loss(group, loss.fenced, candidate, proof))
+}
+
+/// Whether a node may soon be able to send WAL beyond `proven`. A loss is accepted for what no live node has, and a
+/// replay may take any time.
+fn may_send_more(group: &GroupSnapshot<'_>, id: NodeId, proven: Option<LogPosition>) -> bool {
+    let Some(report) = group.report(id).filter(|_| group.takes_part(id)) else { return false };
+    let has_more = match group.view.sealed_position(id, group.record.ticket) {
+        Some(end) => Some(end) > proven && has_data(report) && !report.postgres.running,
+        // The end of old data is known only roughly.
+        None => has_old_data(report) || !group.is_sealed(id) && group.last_position(id) > proven,
+    };
+    has_more && (report.backlog.is_some() || group.phase_ms() < group.timers.drain_timeout_ms)
 }
 
 /// The nodes sealed in this election, with the positions that the numbers of their logs give. This includes logs that

@@ -52,6 +52,8 @@ pub(crate) enum Ineligible {
     CannotRun(String),
     /// It has no complete copy of the data.
     NoData,
+    /// A clone is being made beside its data.
+    BeingCopied,
     /// It was promoted outside pgtandem: its log continues, or is about to, on a timeline that belongs to no epoch.
     Diverged,
     /// Its keeper is stopping.
@@ -171,6 +173,9 @@ impl Ineligible {
             Self::MissingFiles(missing) => format!("{name} lacks files: {missing}"),
             Self::CannotRun(why) => format!("{name} cannot run PostgreSQL: {why}"),
             Self::NoData => format!("{name} has no complete copy of the data"),
+            Self::BeingCopied => format!(
+                "{name} is being copied; without a primary, `pgtandem failover --allow-data-loss` uses its old data"
+            ),
             Self::Diverged => format!(
                 "{name} is on a timeline that was begun outside pgtandem; `pgtandem timelines` shows how to make its data the group's"
             ),
@@ -207,9 +212,16 @@ pub(crate) fn has_data(report: &NodeReport) -> bool {
     lacks_data(report).is_none() && report.failed.is_none()
 }
 
+/// Whether the reporting node has data that a clone is to replace, and that an election can still use. That it has
+/// `failed` may only mean that the clone has no source.
+pub(crate) fn has_old_data(report: &NodeReport) -> bool {
+    report.old_data && !report.behind
+}
+
 fn lacks_data(report: &NodeReport) -> Option<Ineligible> {
     match report.data {
         DataState::Present { .. } => None,
+        DataState::Rebuilding if report.old_data => Some(Ineligible::BeingCopied),
         DataState::Empty | DataState::Rebuilding | DataState::Unusable => Some(Ineligible::NoData),
     }
 }
@@ -255,7 +267,8 @@ fn missing_files(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
 }
 
 fn cannot_run(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
-    group.report(id)?.failed.clone().map(Ineligible::CannotRun)
+    let report = group.report(id).filter(|it| lacks_data(it) != Some(Ineligible::BeingCopied))?;
+    report.failed.clone().map(Ineligible::CannotRun)
 }
 
 fn no_data(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {

@@ -26,7 +26,7 @@ pub(crate) struct CandidateRank {
     pub(crate) remains: bool,
     /// It is not the primary that is to be replaced.
     pub(crate) replaces: bool,
-    /// No page of its data is known to be damaged.
+    /// No page of its data is known to be damaged, and no clone is to replace them.
     pub(crate) is_sound: bool,
     /// Its disks have free space.
     pub(crate) has_space: bool,
@@ -61,7 +61,7 @@ pub(crate) enum RankReason {
     Remains,
     /// The other one is the primary that is to be replaced.
     Replaces,
-    /// PostgreSQL has counted checksum failures on the other one.
+    /// The other one has checksum failures, or awaits a clone.
     Sound,
     Room,
     /// The other one fails a condition.
@@ -145,7 +145,7 @@ impl CandidateRank {
             RankReason::Preferred => "an operator asked for it".to_owned(),
             RankReason::Remains => format!("{next} is being dropped"),
             RankReason::Replaces => format!("{next} is the one to be replaced"),
-            RankReason::Sound => format!("pages of {next} are damaged"),
+            RankReason::Sound => format!("{next} has damaged pages, or awaits a clone"),
             RankReason::Room => format!("a disk of {next} is full"),
             RankReason::Ready => format!("{next} fails a condition of `pgtandem check`"),
             RankReason::Reachable => {
@@ -193,7 +193,7 @@ pub(crate) fn rank(
             preferred: election.preferred == Some(*id),
             remains: !node.dropping,
             replaces: !is_replaced,
-            is_sound: group.report(*id).is_none_or(|report| report.damage.is_sound()),
+            is_sound: group.report(*id).is_none_or(|it| it.damage.is_sound() && !it.old_data),
             has_space: disk_full(group, *id).is_none(),
             is_usable: group.blocking_condition(*id).is_none()
                 && node.failed_logins.is_empty()

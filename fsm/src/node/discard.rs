@@ -1,7 +1,7 @@
 //! Whether the data of a node may be discarded (docs/internals/safety.md, rule 28). The plan asks this before each
 //! rewind and copy. The report carries the answer to the monitor, which asks before it replaces or forgets a node.
 
-use super::view::{LocalView, LogProof, PersistedState, PostmasterState};
+use super::view::{LocalData, LocalView, LogProof, PersistedState, PostmasterState};
 use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
 use shared::lsn::{LogPosition, Lsn};
@@ -29,6 +29,25 @@ impl PersistedState {
         }
         let is_lost = log.acknowledged().is_some_and(|own| assignment.lineage.has_lost(own));
         (is_lost || is_contradicted).then_some(KeptData::OtherHistory)
+    }
+
+    /// Whether an election could use the data that a clone is about to replace, so that they are set aside until it is
+    /// complete. Kept data are replaced only because an operator has given them up.
+    pub fn is_worth_setting_aside(&self) -> bool {
+        self.log.proof() == LogProof::Proven && self.why_kept_at_rest().is_none()
+    }
+
+    /// Whether the data are whole, although a clone is to replace them.
+    pub(super) fn has_old_data(&self, view: &LocalView) -> bool {
+        self.log.awaits_copy() || self.aside.is_some() && view.data == LocalData::Rebuilding
+    }
+
+    /// Whether the data that were set aside count again: the primary that was to replace them may be gone.
+    pub(super) fn is_to_take_back(&self, view: &LocalView) -> bool {
+        let assignment = &self.assignment;
+        let follows = matches!(assignment.goal, NodeGoal::Follow { .. });
+        view.data == LocalData::Rebuilding
+            && self.aside.as_ref().is_some_and(|old| !follows || old.epoch != assignment.epoch)
     }
 
     /// From where on the group may lack a log that ends at `end`.

@@ -58,6 +58,9 @@ impl ServerFault {
 }
 
 fn for_goal(view: &LocalView, persisted: &PersistedState) -> NodePlan {
+    if persisted.is_to_take_back(view) {
+        return NodePlan::step(NodeState::Catchingup, PlanStep::TakeBackData);
+    }
     if let Some(plan) = make_room(view, persisted).or_else(|| ordered(view, persisted)) {
         return plan;
     }
@@ -97,7 +100,7 @@ fn towards_goal(view: &LocalView, persisted: &PersistedState) -> NodePlan {
 fn make_room(view: &LocalView, persisted: &PersistedState) -> Option<NodePlan> {
     let assignment = &persisted.assignment;
     let follows = matches!(assignment.goal, NodeGoal::Follow { .. });
-    let has_room = view.data == LocalData::Rebuilding;
+    let has_room = view.data == LocalData::Rebuilding && persisted.aside.is_none();
     // The copy is complete, and the primary is still stopping.
     let awaits_election = has_room && follows && archive::has_restored(assignment);
     if !archive::restores_in_place(assignment) && !awaits_election

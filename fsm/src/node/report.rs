@@ -43,6 +43,7 @@ pub fn report(
         failed: cannot_serve(view, persisted).map(str::to_owned).or(report.failed),
         diverged: diverged_log(view, persisted),
         behind: persisted.is_behind(view),
+        old_data: persisted.has_old_data(view),
         kept: if is_unchecked { None } else { why_kept },
         is_unchecked: is_unchecked && matches!(assignment.goal, NodeGoal::Follow { .. }),
         end: persisted.reported_end(view),

@@ -95,6 +95,9 @@ pub(super) fn follow(
         // It runs, so that an operator can read its rows.
         return sealed_standby(view, state).unwrap_or(NodePlan::keeping(why));
     }
+    if persisted.log.awaits_copy() {
+        return rebuild(upstream, |from| PlanStep::Clone { from });
+    }
     let Some(wanted) = wanted(persisted, upstream) else {
         return NodePlan::wait(state, "an assignment that names this node and its upstream");
     };
@@ -271,7 +274,7 @@ pub(super) fn follow_archive(
     if let Some(why) = persisted.why_kept(view) {
         return NodePlan::keeping(why);
     }
-    if position_ahead(view, persisted).is_some() {
+    if position_ahead(view, persisted).is_some() || persisted.log.awaits_copy() {
         return NodePlan::step(state, PlanStep::Restore);
     }
     if let Some(plan) = join_archive(view, persisted) {

@@ -45,6 +45,8 @@ pub enum PlanStep {
     InstallRestored,
     /// Mark the data as lost, so that a restore can use their files and their space.
     GiveUpData,
+    /// Abandon a clone, and use the data beside it again.
+    TakeBackData,
     /// Compare the local log with the primary's, byte by byte, as far as both exist.
     CompareLogs {
         /// The primary.
@@ -133,6 +135,7 @@ impl PlanStep {
             | Self::Restore
             | Self::InstallRestored
             | Self::GiveUpData
+            | Self::TakeBackData
             | Self::CompareLogs { .. }
             | Self::CatchUp
             | Self::Rewind { .. }
@@ -164,6 +167,7 @@ impl PlanStep {
             Self::Restore => ("restore", StepKind::Copy),
             Self::InstallRestored => ("install the restored copy", StepKind::Stop),
             Self::GiveUpData => ("give up the data", StepKind::Stop),
+            Self::TakeBackData => ("take back the old data", StepKind::Other),
             Self::CompareLogs { .. } => ("compare logs", StepKind::Other),
             Self::CatchUp => ("catch up from the archive", StepKind::Configure),
             Self::Rewind { .. } => ("rewind", StepKind::Copy),

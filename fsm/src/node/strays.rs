@@ -34,7 +34,10 @@ impl PersistedState {
                 let expected = fetched.or(self.log.admitted().map(|admitted| admitted.epoch));
                 !standby_signal || expected.is_some_and(|epoch| epoch < entry.epoch)
             }
-            Some(_) => false,
+            // A promotion by hand takes the same number as the one that was accepted.
+            Some(entry) => {
+                entry.accepted.is_some() && entry.start.is_some_and(|it| it.lsn != history.start())
+            }
         }
     }
 

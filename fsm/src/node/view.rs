@@ -9,7 +9,7 @@ pub use trust::{LogDifference, LogEvent, LogProof, LogTrust, ProvenAdmission};
 use serde::{Deserialize, Serialize};
 use shared::goal::{Assignment, NodeGoal, PendingCommands};
 use shared::history::ServerHistory;
-use shared::ids::{Gen, NodeId, SystemIdentifier, Ticket};
+use shared::ids::{Epoch, Gen, NodeId, SystemIdentifier, Ticket};
 use shared::lsn::{LogPosition, Lsn};
 use shared::report::VerifiedPromotion;
 use shared::spec::SyncSpec;
@@ -28,6 +28,18 @@ pub struct PersistedState {
     /// What is known of its log.
     #[serde(flatten)]
     pub log: LogTrust,
+    /// The old data, while they are whole beside a clone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub aside: Option<Box<OldData>>,
+}
+
+/// What was known of data when a clone began beside them (rule 11).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct OldData {
+    /// The epoch of the clone's source.
+    pub(super) epoch: Epoch,
+    promoted: Option<VerifiedPromotion>,
+    log: LogTrust,
 }
 
 /// An assignment that must not be followed.
@@ -38,7 +50,13 @@ pub struct OutOfOrder;
 impl PersistedState {
     /// The only way to change what is known of the log.
     pub fn record(&mut self, event: LogEvent) {
-        if matches!(event, LogEvent::CopyBegun { .. }) {
+        let aside = self.aside.take();
+        if let (LogEvent::TakenBack, Some(old)) = (event, aside) {
+            (self.promoted, self.log) = (old.promoted, old.log);
+        } else if let LogEvent::SetAside { .. } = event {
+            let (epoch, promoted) = (self.assignment.epoch, self.promoted.take());
+            self.aside = Some(Box::new(OldData { epoch, promoted, log: self.log }));
+        } else if let LogEvent::CopyBegun { .. } = event {
             self.promoted = None;
         }
         self.log.apply(event, &self.assignment);
@@ -57,7 +75,8 @@ impl PersistedState {
 
     /// The state of a keeper that has received only this assignment.
     pub fn of(assignment: Assignment) -> Self {
-        Self { own: None, assignment, sealed: None, promoted: None, log: LogTrust::default() }
+        let log = LogTrust::default();
+        Self { own: None, assignment, sealed: None, promoted: None, log, aside: None }
     }
 
     /// Accepts an assignment: `None` if it is the current one, an error if it is older (rule 2). The seal is set
@@ -114,7 +133,8 @@ impl PersistedState {
         (self.is_proven(view) && !owes).then_some(position)
     }
 
-    pub(super) fn is_proven(&self, view: &LocalView) -> bool {
+    /// Whether the log is known to be the group's.
+    pub fn is_proven(&self, view: &LocalView) -> bool {
         self.log.proof() == LogProof::Proven && !self.may_have_restored_stray(view)
     }
 

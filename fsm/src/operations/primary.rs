@@ -4,7 +4,7 @@ use super::conflicts::WantedWork;
 use super::context::{RequestContext, RequestReply, no_primary_yet};
 use super::ends::{OperationEnd, OperationFamily, all_followers_stream, is_settled};
 use crate::explain::kept::only_others_left;
-use crate::explain::{blockers, why_not_replaced};
+use crate::explain::{blockers, bystander_advice, why_not_replaced};
 use crate::group::GroupSnapshot;
 use crate::group::eligibility::{Ineligible, NodeJob, has_data};
 use crate::group::record::{
@@ -76,17 +76,8 @@ impl RequestContext<'_> {
         }
         let is_healthy = |id: NodeId| self.group.is_reporting(id) && self.is_whole(id);
         if !record.primary.is_some_and(is_healthy)
-            && let Some(id) = self.group.bystander_with_more()
+            && let Some((_, message)) = bystander_advice(&self.group)
         {
-            let name = record.name_of(id);
-            let command = if self.group.node(id).is_some_and(|node| node.maintenance) {
-                format!("maintenance off {name}")
-            } else {
-                format!("set node {name} replay-delay 0")
-            };
-            let message = format!(
-                "{name} has WAL that the others lack, and takes no part in elections: run `pgtandem {command}` first to keep its commits, or stop its keeper and its PostgreSQL to give them up"
-            );
             return Err(ApiError::new(ErrorReason::NoCandidate, message));
         }
         if let Some(election) = record.phase.election() {

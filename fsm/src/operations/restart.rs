@@ -154,6 +154,10 @@ fn end(group: &GroupSnapshot<'_>, operation: &OperationRecord) -> Option<Operati
     if copies && let Some(why) = no_source(group) {
         return Some((OperationOutcome::Failed, why));
     }
+    if is_carried_out && let Some(why) = report.kept_data() {
+        let reason = format!("{name} keeps its old data: {}", kept::describe(why, name));
+        return Some((OperationOutcome::Failed, reason));
+    }
     let is_primary = group.is_serving_primary(id);
     if is_primary && copies {
         let reason = format!("{name} has become the primary: there is no other node to copy from");

@@ -39,6 +39,9 @@ impl PredictedGroup<'_> {
             ..last.clone()
         };
         self.catch_up(id, &mut report);
+        if let NodeGoal::Seal { .. } = assignment.goal {
+            self.take_back(id, &mut report);
+        }
         if report.failed.is_some() {
             return Some(report);
         }
@@ -80,6 +83,20 @@ impl PredictedGroup<'_> {
         let Some(entry) = self.group.record.lineage.entry(end.epoch) else { return };
         report.postgres.timeline = Some(entry.timeline);
         report.postgres.lsn = Some(end.lsn);
+    }
+
+    /// A clone is abandoned, and the data beside it count again.
+    fn take_back(&self, id: NodeId, report: &mut NodeReport) {
+        let record = self.group.record;
+        if report.old_data
+            && report.data == DataState::Rebuilding
+            && let Some(system_identifier) = record.system_identifier
+            && let Some(end) = self.group.last_position(id)
+        {
+            (report.data, report.failed) = (DataState::Present { system_identifier }, None);
+            report.postgres.timeline = record.lineage.entry(end.epoch).map(|it| it.timeline);
+            report.postgres.lsn = Some(end.lsn);
+        }
     }
 
     fn serve(

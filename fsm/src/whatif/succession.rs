@@ -66,7 +66,9 @@ fn below(better: &str, other: &CandidateRank, own: &CandidateRank) -> String {
         RankReason::Preferred => format!("an operator asked for {better}"),
         RankReason::Remains => "it is being dropped: only if no other node can".to_owned(),
         RankReason::Replaces => "it is the one to be replaced".to_owned(),
-        RankReason::Sound => "its pages are damaged: only if no other node can".to_owned(),
+        RankReason::Sound => {
+            "its pages are damaged, or it awaits a clone: only if no other node can".to_owned()
+        }
         RankReason::Room => "its disk is full".to_owned(),
         RankReason::Ready => "it fails a condition of `pgtandem check`".to_owned(),
         RankReason::Reachable => "it has not been reached at its name since its start".to_owned(),

@@ -198,7 +198,10 @@ impl ArchiveClient {
     ) -> Option<GateFacts> {
         let persisted = local.persisted()?.clone();
         self.gate.has_made_room.send_replace(
-            local.state().rebuilding && !is_copying && restores_in_place(&persisted.assignment),
+            local.state().rebuilding
+                && persisted.aside.is_none()
+                && !is_copying
+                && restores_in_place(&persisted.assignment),
         );
         // The control file is not read during a rewind, which fetches WAL.
         let known = self.facts.borrow().as_ref().map(|facts| facts.segment_size);

@@ -1,5 +1,6 @@
 //! Prepares a clone, a restore or a rewind, and starts it.
 
+use super::aside::{self, ReplacementPermit};
 use super::disk_space::{
     check_space_to_rewind, claim_tablespaces, claim_wal_dir, fits_twice, is_copy_faster,
     needs_own_space, outside_wal_dir, own_tablespaces,
@@ -57,13 +58,15 @@ pub async fn begin_clone(
     let mut ways = copy_methods(local);
     // After a rollback, the next backup waits for commits, and those wait for this copy.
     let major = major_version(server)?;
-    if disk(|| server.instance().data_dir.major()).is_some_and(|own| own != major) {
+    let own_major = disk(|| server.instance().data_dir.major());
+    if own_major.is_some_and(|own| own != major) {
         ways.retain(|way| *way != CopyMethod::Basebackup);
         ways.insert(0, CopyMethod::Basebackup);
     }
     // The local PostgreSQL has ended, so it has acknowledged nothing beyond this position (rule 11).
     let end = LogPosition { epoch: local.assignment()?.epoch, lsn: upstream.flush_lsn().await? };
-    begin_rebuilding(local, server, Some(end))?;
+    let (permit, replacement) =
+        aside::begin(local, server, end, !in_place && own_major == Some(major))?;
     let order = local.assignment()?.orders.copy;
     local.persist(|state| state.done.copy = order)?;
     let options = BackupOptions {
@@ -86,6 +89,7 @@ pub async fn begin_clone(
         primary: Some(primary.subscribe()),
         bytes,
         in_place,
+        permit,
         max_wait: local.config().create_replica_timeout,
         bin_dir: local.config().bin_dir.clone(),
         own_files: saved_files(local),
@@ -96,7 +100,7 @@ pub async fn begin_clone(
     let task = task::spawn(async move { plan.run(&sender).await });
     let mut job =
         begin_job(local, PlanStep::Clone { from }, CopyOrigin::Node(from), progress, task)?;
-    job.source = Some(primary);
+    (job.source, job.replacement) = (Some(primary), replacement);
     Ok(job)
 }
 
@@ -139,6 +143,7 @@ pub async fn begin_restore(
         primary: None,
         bytes: 0,
         in_place: !disk(|| fits_twice(&server.instance().data_dir)),
+        permit: ReplacementPermit::default(),
         max_wait: local.config().create_replica_timeout,
         bin_dir: local.config().bin_dir.clone(),
         own_files: saved_files(local),

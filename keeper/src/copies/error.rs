@@ -28,6 +28,8 @@ pub enum CopyError {
     NoCluster(String),
     #[error("its result was rejected: {0}")]
     Rejected(String),
+    #[error("the old data are still needed")]
+    OldDataNeeded,
     #[error("the copy was removed")]
     Removed,
     #[error("pg_rewind sees no divergence although there is one")]

@@ -1,5 +1,6 @@
 //! A copy or rewind that runs in the background.
 
+use super::aside::ReplacementRequest;
 use super::error::CopyError;
 use crate::clock;
 use crate::error::StepError;
@@ -23,6 +24,8 @@ pub struct BackgroundJob {
     pub progress: watch::Receiver<Option<(u64, u64)>>,
     /// How a copy reaches its source. Passwords and certificates may change while it runs.
     pub source: Option<watch::Sender<SessionTarget>>,
+    /// For a clone beside old data.
+    pub replacement: Option<ReplacementRequest>,
     pub task: OwnedTask<Result<JobResult, CopyError>>,
     pub outcome: Option<Result<JobResult, CopyError>>,
 }
@@ -79,6 +82,7 @@ pub(super) fn begin_job(
         began,
         progress,
         source: None,
+        replacement: None,
         task,
         outcome: None,
     })

@@ -3,6 +3,7 @@
 //! What must hold: if a program makes no progress, it is ended together with its child processes, and its result is
 //! not used. The old data directory stays until the new one has been checked, if the disk has room for both.
 
+use super::aside::ReplacementPermit;
 use super::check::{self, ExpectedCopy};
 use super::error::CopyError;
 use super::job::JobResult;
@@ -53,6 +54,7 @@ pub(super) struct CopyTask {
     pub(super) bytes: u64,
     /// The disk has no room for both copies.
     pub(super) in_place: bool,
+    pub(super) permit: ReplacementPermit,
     /// How long a method may make no progress.
     pub(super) max_wait: Duration,
     pub(super) own_files: SavedFiles,
@@ -101,14 +103,9 @@ impl CopyTask {
             remove(&target).await?;
         }
         self.request.copy.data_dir = DataDir::new(&target);
-        let (old, request) = (self.data_dir.clone(), self.request.clone());
         // Other methods cannot be told another place for a tablespace.
-        let (may_stage, bytes) = (!empty && *way == CopyMethod::Basebackup, self.bytes);
-        self.request.options.is_staged = disk_in_task(move || {
-            let is_staged = may_stage && staging::prepare(&request.copy, &request.options, bytes)?;
-            if is_staged { Ok(true) } else { make_way(&old, &request).map(|()| false) }
-        })
-        .await?;
+        let may_stage = !empty && *way == CopyMethod::Basebackup;
+        self.prepare_places(may_stage, empty).await?;
         tracing::info!("making a copy by {}", way.name());
         if *way == CopyMethod::PgBackRest {
             self.request.backup = self.newest_backup().await.unwrap_or_default();
@@ -119,6 +116,7 @@ impl CopyTask {
         if empty {
             return Ok(());
         }
+        self.permit.obtain().await?;
         if self.request.options.is_staged {
             let (old, request) = (self.data_dir.clone(), self.request.clone());
             disk_in_task(move || staging::install(&old, &request.copy, &request.options)).await?;
@@ -127,6 +125,23 @@ impl CopyTask {
         remove(&old).await?;
         swap(&path, &target, &old).map_err(|error| CopyError::NotMoved(target, error))?;
         Ok(remove(&old).await?)
+    }
+
+    /// Makes room for the tablespaces and the WAL of the copy, beside the old ones if possible.
+    async fn prepare_places(&mut self, may_stage: bool, empty: bool) -> Result<(), CopyError> {
+        let (request, bytes) = (self.request.clone(), self.bytes);
+        let is_staged = may_stage
+            && disk_in_task(move || staging::prepare(&request.copy, &request.options, bytes))
+                .await?;
+        self.request.options.is_staged = is_staged;
+        if is_staged {
+            return Ok(());
+        }
+        let (old, request) = (self.data_dir.clone(), self.request.clone());
+        if empty || staging::places(&request.options).next().is_some() {
+            self.permit.obtain().await?;
+        }
+        Ok(disk_in_task(move || make_way(&old, &request)).await?)
     }
 
     /// A standby cluster has no primary that could be asked for its version.

@@ -64,6 +64,11 @@ pub(super) fn install(
     storage::sync(&copy.data_dir).map_err(io::Error::other)
 }
 
+/// Removes the parts of an abandoned copy from the places of the old data.
+pub(super) fn discard(old: &DataDir) -> io::Result<()> {
+    links(old).try_for_each(|place| remove_tree(&place.join(STAGED)))
+}
+
 fn replace(place: &Path, staged: &Path) -> io::Result<()> {
     for entry in fs::read_dir(place)? {
         let entry = entry?;
@@ -89,7 +94,7 @@ fn check(options: &BackupOptions) -> io::Result<()> {
         .try_for_each(|it| storage::check_tablespace(&it.location, &it.directory))
 }
 
-fn places(options: &BackupOptions) -> impl Iterator<Item = &PathBuf> {
+pub(super) fn places(options: &BackupOptions) -> impl Iterator<Item = &PathBuf> {
     options.wal_dir.iter().chain(options.tablespaces.iter().map(|space| &space.location))
 }
 

@@ -147,6 +147,14 @@ fn check_role(local: &mut LocalMember, view: &LocalView) {
     }
 }
 
+/// What the next check finds after the keeper has stopped its server, if no other one runs until then.
+pub fn after_own_stop(server: &LocalServer) -> Option<LastServer> {
+    match find_server(server)? {
+        FoundData::Stopped { control, crashed: None } => Some(LastServer::Stopped { control }),
+        FoundData::Stopped { crashed: Some(_), .. } | FoundData::Running(_) => None,
+    }
+}
+
 fn find_server(server: &LocalServer) -> Option<FoundData> {
     let dir = &server.instance().data_dir;
     disk(|| {

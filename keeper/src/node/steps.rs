@@ -1,6 +1,7 @@
 //! Carries out single steps. Each step is small, idempotent, and safe to repeat after a crash at any point.
 
 use super::LocalNode;
+use crate::copies::aside::take_back;
 use crate::copies::begin::{begin_clone, begin_restore, begin_rewind};
 use crate::copies::restored::{give_up_data, install_restored};
 use crate::error::StepError;
@@ -30,6 +31,7 @@ pub(crate) fn limit(step: &PlanStep) -> Option<Duration> {
         | PlanStep::Restore
         | PlanStep::InstallRestored
         | PlanStep::GiveUpData
+        | PlanStep::TakeBackData
         | PlanStep::Rewind { .. }
         | PlanStep::Adopt
         | PlanStep::Convert { .. }
@@ -85,6 +87,7 @@ impl LocalNode {
                 Ok(())
             }
             PlanStep::GiveUpData => give_up_data(local, server).await,
+            PlanStep::TakeBackData => take_back(local, server, pgconfig).await,
             PlanStep::InstallRestored => install_restored(local, server, pgconfig).await,
             PlanStep::CompareLogs { with } => {
                 self.comparison.compare_logs(local, server, *with).await

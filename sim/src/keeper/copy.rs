@@ -1,13 +1,14 @@
 //! Copies and rewinds, which take time and may fail.
 
 use crate::machine::{MachineJob, ServerMemory, SimMachine};
-use crate::node::{begin_copy, finish_copy};
+use crate::node::{begin_copy, finish_copy, stop};
 use crate::replay::SimReplay;
 use crate::world::{Mutation, SimWorld};
 use fsm::node::PlanStep;
-use fsm::node::view::{LogEvent, PendingCommand};
+use fsm::node::view::{LocalData, LogEvent, PendingCommand};
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
+use std::mem::replace;
 
 impl SimWorld {
     pub(super) fn begin_job(&mut self, id: NodeId, from: NodeId, step: &PlanStep) {
@@ -18,6 +19,7 @@ impl SimWorld {
         }
         let end = self.confirm_upstream(id, from).map(|upstream| upstream.log.end());
         let skips_check = self.mutation == Mutation::TrustsBackups;
+        let replaces_at_once = self.mutation == Mutation::ClonesInPlace;
         let again = self.machines.get(id).is_some_and(|machine| machine.from_backup);
         let restores = !rewind && self.archives && !again && self.random.one_in(2);
         if let Some(machine) = self.machines.get_mut(id)
@@ -26,15 +28,26 @@ impl SimWorld {
             let epoch = persisted.assignment.epoch;
             machine.server = ServerMemory::default();
             (machine.replay_stuck, machine.replay) = (false, SimReplay::default());
-            begin_copy(&mut machine.view, persisted);
-            machine.upgrade = crate::machine::SimUpgrade::default();
-            if let Some(lsn) = end
-                && !rewind
-                && !skips_check
-            {
-                persisted
-                    .record(LogEvent::CopyBegun { min_position: Some(LogPosition { epoch, lsn }) });
+            let min_position = end.map(|lsn| LogPosition { epoch, lsn });
+            let min_position = min_position.filter(|_| !rewind && !skips_check);
+            let data = machine.view.data.clone();
+            let is_worth = matches!(data, LocalData::Present { system_identifier, .. }
+                if Some(system_identifier) == persisted.assignment.system_identifier)
+                && persisted.is_worth_setting_aside()
+                && !replaces_at_once;
+            match min_position {
+                Some(_) if data == LocalData::Rebuilding && persisted.aside.is_some() => {}
+                Some(min_position) if is_worth => {
+                    stop(&mut machine.view, false);
+                    machine.old_data = Some(replace(&mut machine.view.data, LocalData::Rebuilding));
+                    persisted.record(LogEvent::SetAside { min_position });
+                }
+                Some(_) | None => {
+                    begin_copy(&mut machine.view, persisted);
+                    persisted.record(LogEvent::CopyBegun { min_position });
+                }
             }
+            machine.upgrade = crate::machine::SimUpgrade::default();
             machine.job = Some(MachineJob { from, epoch, restores });
             if !rewind {
                 if let Some(keeper) = &mut machine.keeper {
@@ -43,6 +56,14 @@ impl SimWorld {
                 self.remember(id, PendingCommand::Copy);
             }
         }
+    }
+
+    pub(super) fn take_back_data(&mut self, id: NodeId) {
+        let Some(machine) = self.machines.get_mut(id) else { return };
+        let Some(persisted) = machine.persisted.as_mut() else { return };
+        persisted.record(LogEvent::TakenBack);
+        machine.view.data = machine.old_data.take().unwrap_or(LocalData::Empty);
+        machine.refresh();
     }
 
     pub(super) fn look_after_job(&mut self, id: NodeId) -> bool {
@@ -72,7 +93,14 @@ impl SimWorld {
         });
         let restores = job.restores && backup.is_some();
         machine.job = None;
-        let (Some((log, file, wal_from)), false) = (source, broken) else { return false };
+        let Some((log, file, wal_from)) = source else { return false };
+        machine.old_data = None;
+        if let Some(persisted) = machine.persisted.as_mut() {
+            persisted.record(LogEvent::CopyBegun { min_position: None });
+        }
+        if broken {
+            return false;
+        }
         if let Some(backup) = backup
             && restores
         {

@@ -53,6 +53,7 @@ impl SimWorld {
             }
             PlanStep::Set(_) => self.change_sync(id, step),
             PlanStep::InstallRestored => self.install_restored(id),
+            PlanStep::TakeBackData => self.take_back_data(id),
             PlanStep::GiveUpData
             | PlanStep::Initialise
             | PlanStep::Adopt
@@ -227,6 +228,7 @@ pub fn apply(
         // The copy is in the world, see `crate::tasks`.
         PlanStep::InstallRestored => view.due = None,
         PlanStep::GiveUpData => begin_copy(view, persisted),
+        PlanStep::TakeBackData => persisted.record(LogEvent::TakenBack),
         PlanStep::Promote { timeline } => promote(view, *timeline),
         PlanStep::ConfirmPromotion => {
             let assignment = &persisted.assignment;
@@ -267,6 +269,7 @@ pub(crate) fn is_visible(step: &PlanStep) -> bool {
         | PlanStep::Restore
         | PlanStep::InstallRestored
         | PlanStep::GiveUpData
+        | PlanStep::TakeBackData
         | PlanStep::Rewind { .. }
         | PlanStep::Promote { .. }
         | PlanStep::Block

@@ -1,5 +1,6 @@
 //! Where the data of a node come from, and when they are replaced.
 
+pub mod abandoned_clones;
 pub mod adoption;
 pub mod autoheal;
 pub mod birth;

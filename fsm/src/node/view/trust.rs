@@ -27,6 +27,9 @@ pub struct LogTrust {
     /// The node has joined with this log, and it is not proved yet. Another tool may have acknowledged its commits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_brought: bool,
+    /// The data were taken back from a clone, which is to be made again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    awaits_copy: bool,
 }
 
 /// Whether the log up to its end is known to be the group's. Only then does its position say what the node has, since
@@ -68,6 +71,13 @@ pub enum LogEvent {
         /// The position of the primary, if the copy may be older.
         min_position: Option<LogPosition>,
     },
+    /// A clone is made beside it, and it stays whole until the next event.
+    SetAside {
+        /// The position of the primary.
+        min_position: LogPosition,
+    },
+    /// That clone is abandoned.
+    TakenBack,
     /// It comes from a backup, or continues with WAL from the archive.
     Restored,
     /// It may get WAL that does not come from the archive.
@@ -128,6 +138,10 @@ impl LogTrust {
         self.is_brought
     }
 
+    pub(crate) fn awaits_copy(&self) -> bool {
+        self.awaits_copy
+    }
+
     pub(super) fn apply(&mut self, event: LogEvent, assignment: &Assignment) {
         match event {
             LogEvent::Joined => {
@@ -141,6 +155,10 @@ impl LogTrust {
                 *self =
                     Self { min_position: min_position.or(self.min_position), ..Self::default() };
             }
+            LogEvent::SetAside { min_position } => {
+                *self = Self { min_position: Some(min_position), ..Self::default() };
+            }
+            LogEvent::TakenBack => self.awaits_copy = true,
             LogEvent::Restored => (self.admitted, self.restored) = (None, true),
             LogEvent::OtherWal => self.restored = false,
             LogEvent::Fetching => self.admitted = None,
@@ -165,6 +183,7 @@ impl LogTrust {
             LogEvent::Acknowledged(position) => self.acknowledged = Some(position),
             LogEvent::Promoted => {
                 (self.admitted, self.proof, self.is_brought) = (None, LogProof::Proven, false);
+                self.awaits_copy = false;
             }
             LogEvent::RanUnwatched => self.doubt(),
         }

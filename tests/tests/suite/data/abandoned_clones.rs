@@ -1,0 +1,66 @@
+//! The primary fails while a standby is cloned, and only the old data of that standby have the last commits.
+
+use anyhow::{Result, ensure};
+use shared::api::{HealthLevel, NodeStatus};
+use std::path::PathBuf;
+use tests::harness::wait::{DEADLINE, eventually};
+use tests::harness::{ClusterNode, NodeOptions, TestCluster};
+
+fn clone_of(node: &ClusterNode) -> PathBuf {
+    node.pgdata().with_extension("pgtandem-new")
+}
+
+/// node2 is down, and node3 is in the middle of a slow clone from node1, which is lost.
+async fn primary_lost_during_a_clone() -> Result<TestCluster> {
+    let slow =
+        NodeOptions { arguments: vec!["--max-rate=3M".to_owned()], ..NodeOptions::default() };
+    let cluster = TestCluster::builder().nodes(2).node(slow).start().await?;
+    let (primary, cloned) = (cluster.node("node1")?, cluster.node("node3")?);
+    cluster.perform(&["set", "formation", "number-sync-standbys", "0"]).await?;
+    cluster.node("node2")?.kill_all()?;
+    cluster.wait_until("one standby", |it| it.sync.members.len() == 1).await?;
+    primary.sql().await?.run("create table kept as select 1").await?;
+    let asked = cluster.pgtandem(&["reinit", "node3", "--no-wait"]).await?;
+    ensure!(asked.code == 0, "{asked:?}");
+    eventually("the first files of the clone", DEADLINE, async || {
+        Ok(clone_of(cloned).join("backup_label").exists().then_some(()).ok_or("none".to_owned()))
+    })
+    .await?;
+    primary.kill_all()?;
+    cluster
+        .wait_until("the loss of the primary", |it| !it.writable && it.operation.is_none())
+        .await?;
+    Ok(cluster)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_standby_fetches_from_the_old_data() -> Result<()> {
+    let cluster = primary_lost_during_a_clone().await?;
+    let (behind, cloned) = (cluster.node("node2")?, cluster.node("node3")?);
+    let old = cloned.pgdata_inode()?;
+    cloned.kill_all()?;
+    cloned.start_keeper()?;
+    behind.start_keeper()?;
+    cluster.wait_for_node("node2", "its return", |it| it.health != HealthLevel::Bad).await?;
+    cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
+    ensure!(cluster.primary().await?.name() == "node2");
+    behind.sql().await?.run("insert into kept values (2)").await?;
+    cluster.wait_until("a standby", |it| it.sync.members.len() == 1).await?;
+    ensure!(cloned.pgdata_inode()? != old, "the clone was not made again");
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_old_data_of_the_last_node_are_elected() -> Result<()> {
+    let cluster = primary_lost_during_a_clone().await?;
+    let cloned = cluster.node("node3")?;
+    let is_down = |it: &NodeStatus| it.warnings.iter().any(|text| text.contains("has been down"));
+    cluster.wait_for_node("node3", "the failure of its clone", is_down).await?;
+    let planned =
+        cluster.pgtandem(&["failover", "--allow-data-loss", "--fenced", "--dry-run"]).await?;
+    ensure!(planned.code == 0, "{planned:?}");
+    cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
+    cloned.sql().await?.run("insert into kept values (2)").await?;
+    ensure!(!clone_of(cloned).exists());
+    cluster.pass()
+}
