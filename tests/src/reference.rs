@@ -60,7 +60,7 @@ fn add_commands(page: &mut String, parent: &Command, path: &str, shared: &BTreeS
     for command in parent.get_subcommands().filter(|command| command.get_name() != "help") {
         let path = format!("{path} {}", command.get_name());
         add_commands(page, command, &path, shared);
-        if command.has_subcommands() && !command.is_args_conflicts_with_subcommands_set() {
+        if command.is_subcommand_required_set() {
             continue;
         }
         let mut usage = path;
