@@ -421,6 +421,7 @@ fn an_election_waits_for_the_start_of_a_witness_that_it_would_otherwise_lose_or_
         let (record, mut view) = (record(&peers, specs), view(&peers));
         let report = view.nodes.get_mut(&NodeId(3)).unwrap().report.as_mut().unwrap();
         (report.postgres.running, report.old_data) = (false, old_data);
+        view.phase_since = now().mono;
         let group = GroupSnapshot::new(&record, &view, now());
         let choice = choose(&group, &ElectionState { kind, ..election() }, 0);
         assert_eq!(choice, ElectionChoice::Wait(ElectionWait::Answers([NodeId(3)].into())));

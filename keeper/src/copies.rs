@@ -103,8 +103,13 @@ impl DataCopies {
                 }
                 if let Err(error) = complete(local, server, made, from).await {
                     tracing::warn!("{name} completed, but this node cannot follow yet: {error}");
-                } else if let Err(error) = disk(|| saved_files(local).discard()) {
+                    return;
+                }
+                if let Err(error) = disk(|| saved_files(local).discard()) {
                     tracing::warn!("cannot remove the saved configuration: {error}");
+                }
+                if let Err(error) = aside::remove_replaced(server) {
+                    tracing::warn!("{error}");
                 }
             }
             Err(error) => {

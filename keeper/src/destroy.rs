@@ -80,7 +80,7 @@ pub(crate) fn everything(
 ) -> Result<(), DestroyError> {
     let dirs = UpgradeDirs::new(data_dir, state_dir, &SystemUser::current());
     gone(dirs.new.path(), |_| dirs.discard().and_then(|()| dirs.discard_former()))?;
-    let copies = ["new", "old", "discarded"].map(|what| data_dir.beside(what));
+    let copies = ["new", "old", "waste", "discarded"].map(|what| data_dir.beside(what));
     data(data_dir, state)?;
     for copy in copies {
         gone(&copy, remove_tree)?;

@@ -199,7 +199,13 @@ fn choose_among(
 ) -> ElectionChoice {
     let best = best(group, election, witnesses, tie_break);
     let grace_ms = grace_ms(group, election, &best, &unanswered);
-    if !unanswered.is_empty() && group.now.mono.since(group.view.phase_since) < grace_ms {
+    // Old data are the last choice, however long a fetch from them takes.
+    let is_last_choice = matches!(&best, ElectionChoice::Elect { candidate, .. }
+        if group.report(*candidate).is_some_and(has_old_data));
+    let fetches = matches!(&group.record.phase, GroupPhase::Forwarding { candidate, .. }
+        if unanswered.contains(candidate) && !election.cannot_fetch.contains(candidate));
+    let is_early = group.now.mono.since(group.view.phase_since) < grace_ms;
+    if is_last_choice && fetches || is_early && !unanswered.is_empty() {
         return ElectionChoice::Wait(ElectionWait::Answers(unanswered));
     }
     best
@@ -400,13 +406,15 @@ fn best_with_loss(
 /// Whether a node may soon be able to send WAL beyond `proven`. A loss is accepted for what no live node has, and a
 /// replay may take any time.
 fn may_send_more(group: &GroupSnapshot<'_>, id: NodeId, proven: Option<LogPosition>) -> bool {
-    let Some(report) = group.report(id).filter(|_| group.takes_part(id)) else { return false };
+    let is_early = group.phase_ms() < group.timers.drain_timeout_ms;
+    // A monitor that has just started knows nothing of it.
+    let Some(report) = group.report(id) else { return is_early && !group.is_dead(id) };
     let has_more = match group.view.sealed_position(id, group.record.ticket) {
         Some(end) => Some(end) > proven && has_data(report) && !report.postgres.running,
         // The end of old data is known only roughly.
         None => has_old_data(report) || !group.is_sealed(id) && group.last_position(id) > proven,
     };
-    has_more && (report.backlog.is_some() || group.phase_ms() < group.timers.drain_timeout_ms)
+    has_more && group.takes_part(id) && (is_early || report.backlog.is_some())
 }
 
 /// The nodes sealed in this election, with the positions that the numbers of their logs give. This includes logs that

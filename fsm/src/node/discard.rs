@@ -39,7 +39,11 @@ impl PersistedState {
 
     /// Whether the data are whole, although a clone is to replace them.
     pub(super) fn has_old_data(&self, view: &LocalView) -> bool {
-        self.log.awaits_copy() || self.aside.is_some() && view.data == LocalData::Rebuilding
+        match view.data {
+            LocalData::Present { .. } => self.log.awaits_copy(),
+            LocalData::Rebuilding => self.aside.is_some(),
+            LocalData::Empty | LocalData::Unusable => false,
+        }
     }
 
     /// Whether the data that were set aside count again: the primary that was to replace them may be gone.

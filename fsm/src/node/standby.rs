@@ -85,8 +85,10 @@ pub(super) fn follow(
         LocalData::Empty | LocalData::Rebuilding => {
             return rebuild(upstream, |from| PlanStep::Clone { from });
         }
-        LocalData::Unusable => return NodePlan::wait(state, "a data directory that can be used"),
-        LocalData::Present { .. } => {}
+        LocalData::Unusable if !persisted.log.awaits_copy() => {
+            return NodePlan::wait(state, "a data directory that can be used");
+        }
+        LocalData::Present { .. } | LocalData::Unusable => {}
     }
     // An unproven log first continues to its comparison. The plan allows no copy in place of that.
     if let Some(why) = persisted.why_kept(view)
@@ -268,8 +270,10 @@ pub(super) fn follow_archive(
         LocalData::Empty | LocalData::Rebuilding => {
             return NodePlan::step(state, PlanStep::Restore);
         }
-        LocalData::Unusable => return NodePlan::wait(state, "a data directory that can be used"),
-        LocalData::Present { .. } => {}
+        LocalData::Unusable if !persisted.log.awaits_copy() => {
+            return NodePlan::wait(state, "a data directory that can be used");
+        }
+        LocalData::Present { .. } | LocalData::Unusable => {}
     }
     if let Some(why) = persisted.why_kept(view) {
         return NodePlan::keeping(why);

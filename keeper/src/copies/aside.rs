@@ -1,10 +1,11 @@
 //! Old data that stay whole beside a clone, and count again if it is abandoned (docs/internals/safety.md, rule 11).
 //!
-//! What must hold: the clone changes them only after the keeper has stored that they are given up.
+//! What must hold: the clone changes them only after the keeper has stored that they are given up. It may exchange the
+//! directories before that, so while they are set aside, a directory `old` has them.
 
 use super::error::CopyError;
 use super::{begin_rebuilding, logs, save_own_files, staging};
-use crate::disk::disk_in_task;
+use crate::disk::{disk, disk_in_task};
 use crate::error::StepError;
 use crate::integrity::continuity::after_own_stop;
 use crate::member::LocalMember;
@@ -12,8 +13,11 @@ use crate::pgconfig::ServerConfiguration;
 use crate::server::LocalServer;
 use fsm::node::view::{LogEvent, PersistedState};
 use postgres::datadir::DataDir;
-use postgres::durable::remove_tree;
+use postgres::durable::{remove_tree, sync_dir};
 use shared::lsn::LogPosition;
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::thread::JoinHandle;
 use std::{fs, io};
 use tokio::sync::{mpsc, oneshot};
 
@@ -27,11 +31,17 @@ pub struct ReplacementRequest(mpsc::UnboundedReceiver<oneshot::Sender<()>>);
 
 impl ReplacementPermit {
     /// Waits until the old data may be changed.
-    pub(super) async fn obtain(&self) -> Result<(), CopyError> {
+    pub(super) async fn obtain(&mut self) -> Result<(), CopyError> {
         let Some(keeper) = &self.0 else { return Ok(()) };
         let (grant, granted) = oneshot::channel();
         keeper.send(grant).map_err(|_| CopyError::OldDataNeeded)?;
-        granted.await.map_err(|_| CopyError::OldDataNeeded)
+        granted.await.map_err(|_| CopyError::OldDataNeeded)?;
+        self.0 = None;
+        Ok(())
+    }
+
+    pub(super) fn is_granted(&self) -> bool {
+        self.0.is_none()
     }
 }
 
@@ -62,6 +72,7 @@ pub(super) fn begin(
     }
     if is_worth {
         save_own_files(local, server)?;
+        remove_replaced(server)?;
         let stopped = after_own_stop(server);
         server.forget_data();
         local.persist(|state| {
@@ -81,9 +92,14 @@ pub async fn take_back(
     pgconfig: &mut ServerConfiguration,
 ) -> Result<(), StepError> {
     server.stop_for_new_data().await?;
+    undo_exchange(local, server)?;
     let dir = server.instance().data_dir.clone();
     logs::bring_back(server.instance(), &dir).await;
-    if let Err(error) = disk_in_task(move || discard_clone(&dir)).await {
+    if let Err(error) = disk_in_task(move || {
+        staging::discard(&dir).and_then(|()| throw_away(&dir, &dir.beside("new")))
+    })
+    .await
+    {
         tracing::warn!("cannot remove the incomplete clone: {error}");
     }
     local.persist(|state| {
@@ -97,14 +113,44 @@ pub async fn take_back(
     Ok(())
 }
 
-/// An election does not wait for the removal of a large directory.
-fn discard_clone(dir: &DataDir) -> io::Result<()> {
-    staging::discard(dir)?;
-    let (clone, waste) = (dir.beside("new"), dir.beside("old"));
-    if clone.exists() {
-        remove_tree(&waste)?;
-        fs::rename(clone, &waste)?;
-        std::thread::spawn(move || remove_tree(&waste));
+/// Puts the old data back in their place, if a complete clone has taken it and was not admitted.
+pub(super) fn undo_exchange(local: &LocalMember, server: &LocalServer) -> Result<(), StepError> {
+    let dir = &server.instance().data_dir;
+    let undo = || {
+        let (place, old) = (dir.place(), dir.beside("old"));
+        if local.persisted().is_none_or(|it| it.aside.is_none()) || !old.exists() {
+            return Ok(());
+        }
+        throw_away(dir, &place)?;
+        fs::rename(old, &place)?;
+        sync_parent(&place)
+    };
+    disk(undo).map_err(|error| StepError::NotSo(format!("cannot put the old data back: {error}")))
+}
+
+/// Removes data that were given up after a clone had taken their place.
+pub(super) fn remove_replaced(server: &LocalServer) -> Result<(), StepError> {
+    let dir = &server.instance().data_dir;
+    disk(|| throw_away(dir, &dir.beside("old")))
+        .map_err(|error| StepError::NotSo(format!("cannot remove the replaced data: {error}")))
+}
+
+/// Removes a directory in the background, so that no election waits for a large one.
+fn throw_away(data: &DataDir, dir: &Path) -> io::Result<()> {
+    static REMOVAL: Mutex<Option<JoinHandle<io::Result<()>>>> = Mutex::new(None);
+    if !dir.exists() {
+        return Ok(());
     }
+    let (waste, mut removal) =
+        (data.beside("waste"), REMOVAL.lock().unwrap_or_else(PoisonError::into_inner));
+    drop(removal.take().map(JoinHandle::join));
+    remove_tree(&waste)?;
+    fs::rename(dir, &waste)?;
+    sync_parent(&waste)?;
+    *removal = Some(std::thread::spawn(move || remove_tree(&waste)));
     Ok(())
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), |parent| sync_dir(parent).map_err(io::Error::other))
 }

@@ -116,15 +116,18 @@ impl CopyTask {
         if empty {
             return Ok(());
         }
-        self.permit.obtain().await?;
         if self.request.options.is_staged {
+            self.permit.obtain().await?;
             let (old, request) = (self.data_dir.clone(), self.request.clone());
             disk_in_task(move || staging::install(&old, &request.copy, &request.options)).await?;
         }
         let old = beside(&path, "old");
         remove(&old).await?;
         swap(&path, &target, &old).map_err(|error| CopyError::NotMoved(target, error))?;
-        Ok(remove(&old).await?)
+        if self.permit.is_granted() {
+            remove(&old).await?;
+        }
+        Ok(())
     }
 
     /// Makes room for the tablespaces and the WAL of the copy, beside the old ones if possible.

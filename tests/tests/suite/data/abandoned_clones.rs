@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use shared::api::{HealthLevel, NodeStatus};
+use std::fs;
 use std::path::PathBuf;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, NodeOptions, TestCluster};
@@ -62,5 +63,28 @@ async fn the_old_data_of_the_last_node_are_elected() -> Result<()> {
     cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
     cloned.sql().await?.run("insert into kept values (2)").await?;
     ensure!(!clone_of(cloned).exists());
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_old_data_return_from_the_middle_of_the_exchange() -> Result<()> {
+    let cluster = primary_lost_during_a_clone().await?;
+    let cloned = cluster.node("node3")?;
+    cloned.kill_all()?;
+    fs::rename(cloned.pgdata(), cloned.pgdata().with_extension("pgtandem-old"))?;
+    fs::rename(clone_of(cloned), cloned.pgdata())?;
+    cloned.start_keeper()?;
+    cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
+    cloned.sql().await?.run("insert into kept values (2)").await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broken_old_data_are_cloned_again() -> Result<()> {
+    let cluster = primary_lost_during_a_clone().await?;
+    fs::write(cluster.node("node3")?.pgdata().join("global/pg_control"), [0; 8192])?;
+    cluster.node("node2")?.start_keeper()?;
+    cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
+    cluster.wait_until("a standby", |it| it.writable && it.sync.members.len() == 1).await?;
     cluster.pass()
 }
