@@ -133,6 +133,8 @@ impl ArchiveConfig {
             "--archive-async",
             "--process-max=4",
             "--archive-get-queue-max=256MB",
+            // It may wait in vain if it asks for an earlier segment while later ones are being fetched.
+            "--archive-timeout=10",
             "--log-level-file=off",
         ]);
         call.with(["archive-get", file, path]);

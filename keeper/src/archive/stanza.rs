@@ -11,8 +11,15 @@ use crate::engine::{ArchiveCall, ArchivedServer, server};
 use crate::roles::KEEPER;
 use fsm::node::archive::is_undeclared;
 use postgres::conninfo::write_passfile;
-use postgres::transfer::RunningTransfer;
+use postgres::transfer::{RunningTransfer, TransferError};
 use shared::site::DeclaredTerm;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The exit code of pgBackRest if another process has a lock.
+const LOCKED: i32 = 50;
+const LOCK_WAIT: Duration = Duration::from_secs(10);
+const LOCK_POLL: Duration = Duration::from_secs(1);
 
 /// Fails if a repository with backups lacks the stanza, unless the operator has named another stanza or a new archive.
 pub(super) async fn check_known(gate: &ArchiveGate) -> Result<(), ArchiveError> {
@@ -59,9 +66,25 @@ pub(super) async fn prepare(gate: &ArchiveGate) -> Result<(), ArchiveError> {
     let prepared = gate.archive.prepare_backup(&server);
     if let Some(prepare) = &prepared {
         follow_upgrade(gate, &server).await?;
-        run(gate, prepare, "stanza-create").await?;
+        create(gate, prepare).await?;
     }
     Ok(())
+}
+
+/// It needs all locks of the stanza, so any other call of the keeper may be in its way for a moment.
+async fn create(gate: &ArchiveGate, call: &ArchiveCall) -> Result<(), ArchiveError> {
+    let began = Instant::now();
+    loop {
+        match run(gate, call, "stanza-create").await {
+            Err(ArchiveError::Backup(TransferError::Failed { status, .. }))
+                if status.code() == Some(LOCKED) && began.elapsed() < LOCK_WAIT =>
+            {
+                tracing::info!("stanza-create waits for another process of pgBackRest");
+                sleep(LOCK_POLL).await;
+            }
+            ended => return ended,
+        }
+    }
 }
 
 /// After an upgrade or its rollback, the stanza still names the group's former cluster. Any other one is not replaced.

@@ -13,6 +13,7 @@ use std::time::Instant;
 use tests::harness::repository::{ArchiveDirectory, BackupRepository};
 use tests::harness::scratch::run;
 use tests::harness::verdict::read_rows;
+use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{NodeOptions, TestCluster};
 
 /// Writes ten rows, and returns a time after them that the first backup can reach.
@@ -171,7 +172,22 @@ async fn a_new_group_does_not_write_to_the_archive_of_its_source() -> Result<()>
     ensure!(repository.files()? == before);
 
     source.primary().await?.stop_keeper().await?;
-    copy.perform(&["accept", "archive"]).await?;
+    let lock = repository.backup_lock("node2")?;
+    let another_process = async {
+        let waits = || {
+            Ok::<_, anyhow::Error>(
+                primary.keeper_log()?.matches("waits for another process").count(),
+            )
+        };
+        let before = waits()?;
+        eventually("further attempts", DEADLINE, async || {
+            Ok((waits()? > before + 2).then_some(()).ok_or_else(|| "fewer".to_owned()))
+        })
+        .await?;
+        drop(lock);
+        Ok(())
+    };
+    tokio::try_join!(copy.perform(&["accept", "archive"]), another_process)?;
     has_all("the WAL of the new owner", || repository.files(), &names).await?;
     source.pass()?;
     copy.checks().without_workload().await
