@@ -4,7 +4,7 @@ use crate::archive::backup_commands::fails;
 use crate::archive::restores::{restore_to, rows_and_time};
 use crate::two_sites::site_turns::{change, write};
 use crate::two_sites::sites::have_rows;
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use shared::api::{GroupStatus, NodeStatus};
 use tests::harness::pair::{
     SharedArchive, SitePair, copy_key, fill_segment, following, is_standby, monitor_of, set_lease,
@@ -158,7 +158,8 @@ async fn a_site_that_is_replaced_upgrades_its_kept_node() -> Result<()> {
     let sites = SitePair { archive, tokyo, osaka };
     let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
     tokyo.perform(&["site", "init", "tokyo"]).await?;
-    tokyo.perform(&["upgrade", "--to", "16", "--keep", "node3"]).await?;
+    let kept = tokyo.standbys().await?.pop().context("no standby")?.name();
+    tokyo.perform(&["upgrade", "--to", "16", "--keep", kept]).await?;
     tokyo.backed_up().await?;
     rows_and_time(tokyo, 1).await?;
     tests::harness::pair::follow(osaka, tokyo.primary().await?, &["osaka"]).await?;
@@ -173,7 +174,7 @@ async fn a_site_that_is_replaced_upgrades_its_kept_node() -> Result<()> {
     fails(tokyo, &["upgrade", "rollback", "--allow-data-loss"], "no node has an old version")
         .await?;
     let is_new = |it: &NodeStatus| it.pg_version.as_ref().is_some_and(|it| it.starts_with("16"));
-    tokyo.wait_for_node("node3", "has the new version", is_new).await?;
+    tokyo.wait_for_node(kept, "has the new version", is_new).await?;
     sites.pass()
 }
 
