@@ -119,11 +119,11 @@ fn a_lowered_lease_is_waited_for_as_it_was() {
         };
         let (mut world, a, b) = asynchronous(&settings, mutation);
         world.set_cut(a, MONITOR, true);
-        world.ask(&OperatorAction::SetFormation {
-            key: "lease".to_owned(),
-            value: "2s".to_owned(),
-            force: false,
-        });
+        // A restarted monitor waits for the first report of A until `drain-timeout`, which must not hide the lease.
+        for (key, value) in [("lease", "2s"), ("node-timeout", "3s"), ("drain-timeout", "3s")] {
+            let (key, value) = (key.to_owned(), value.to_owned());
+            world.ask(&OperatorAction::SetFormation { key, value, force: false });
+        }
         assert_eq!(world.monitor.record.settings.lease_ms, Some(2000));
         world.crash_monitor(true);
         world.restart(b);
