@@ -495,6 +495,26 @@ mod tests {
         }
     }
 
+    /// While the lock is taken, pgBackRest expects another process to bring the segment.
+    #[test]
+    fn a_fetch_in_the_background_is_not_awaited_for_a_minute() {
+        let dir = tempfile::tempdir().unwrap();
+        let (pgdata, config) = (dir.path(), dir.path().join("pgbackrest.conf"));
+        std::fs::write(&config, "").unwrap();
+        std::fs::create_dir(pgdata.join(SPOOL)).unwrap();
+        let lock = std::fs::File::create(pgdata.join(SPOOL).join("stanza-archive.lock")).unwrap();
+        lock.lock().unwrap();
+        let options = ArchiveOptions { config: Some(config), ..given(&["stanza"]) };
+        let server =
+            ArchivedServer { pgdata, port: 0, socket_dir: pgdata, user: "", passfile: pgdata };
+        let target = pgdata.join("segment").display().to_string();
+        let archive = options.validate().unwrap().unwrap();
+        let call = archive.get_ahead(&server, "000000010000000000000001", &target).unwrap();
+        let ended = std::process::Command::new(call.program).args(call.arguments).output().unwrap();
+        let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
+        assert!(!ended.status.success() && text.contains("after 10 second"), "{text}");
+    }
+
     #[test]
     fn unusable_commands_are_rejected() {
         let commands = |push: &str, get: &str| ArchiveOptions {
