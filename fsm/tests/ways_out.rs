@@ -11,6 +11,7 @@ use shared::api::{ApiError, HealthLevel, OperationOutcome, OperatorAction};
 use shared::ids::{NodeId, NodeName, TimelineId};
 use shared::state::NodeState;
 use sim::disturb::{LASTING, OTHER_DATA, UPGRADES};
+use sim::log::RecordId;
 use sim::{SimWorld, WalkPlan, at, walk};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -296,18 +297,27 @@ fn no_loss_is_accepted_of_what_a_standby_in_maintenance_has() {
     });
 }
 
-/// The standby that is set aside gets the last commit of the primary, and the other one does not.
-fn no_loss_is_accepted_after(set_aside: impl Fn(&mut SimWorld, NodeId)) {
-    let mut world = healthy(3);
-    let (old, other, aside) = (primary(&world), standbys(&world)[0], standbys(&world)[1]);
-    set_aside(&mut world, aside);
-    run_for(&mut world, 1);
+/// Returns the log of the lost primary. Only the standby that is set aside has its last commit; the other one is down.
+fn lose_primary_after(
+    world: &mut SimWorld,
+    set_aside: impl Fn(&mut SimWorld, NodeId),
+) -> Vec<RecordId> {
+    let (old, other, aside) = (primary(world), standbys(world)[0], standbys(world)[1]);
+    set_aside(world, aside);
+    run_for(world, 1);
     world.crash_host(other);
-    run_for(&mut world, 8);
+    run_for(world, 8);
     world.write(old);
-    run_for(&mut world, 1);
+    run_for(world, 1);
     let written = world.machines.get(old).unwrap().log.records().to_vec();
     world.crash_host(old);
+    written
+}
+
+fn no_loss_is_accepted_after(set_aside: impl Fn(&mut SimWorld, NodeId)) {
+    let mut world = healthy(3);
+    let (old, other) = (primary(&world), standbys(&world)[0]);
+    let written = lose_primary_after(&mut world, set_aside);
     world.restart(other);
     run_for(&mut world, 8);
     let failover = OperatorAction::Failover { allow_data_loss: true, fenced: true };
@@ -322,15 +332,8 @@ fn no_loss_is_accepted_after(set_aside: impl Fn(&mut SimWorld, NodeId)) {
 #[test]
 fn an_accepted_loss_waits_for_a_delayed_standby_that_returns() {
     let mut world = healthy(3);
-    let (old, other, late) = (primary(&world), standbys(&world)[0], standbys(&world)[1]);
-    delay(&mut world, late);
-    run_for(&mut world, 1);
-    world.crash_host(other);
-    run_for(&mut world, 8);
-    world.write(old);
-    run_for(&mut world, 1);
-    let written = world.machines.get(old).unwrap().log.records().to_vec();
-    world.crash_host(old);
+    let (other, late) = (standbys(&world)[0], standbys(&world)[1]);
+    let written = lose_primary_after(&mut world, delay);
     world.crash_host(late);
     run_for(&mut world, 8);
     world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: true });

@@ -23,6 +23,7 @@ use crate::member::LocalMember;
 use crate::pgconfig::ServerConfiguration;
 use crate::replication::admission::admit;
 use crate::server::LocalServer;
+use crate::state::KeeperState;
 use error::CopyError;
 use fsm::node::continuity::LastServer;
 use fsm::node::view::LogEvent;
@@ -70,7 +71,8 @@ impl DataCopies {
             Some((assignment.goal.copies_from()?, assignment.epoch))
         });
         let Some(job) = &mut self.job else { return };
-        if wanted != Some(job.purpose) {
+        let is_wanted = wanted == Some(job.purpose);
+        if !is_wanted && !job.is_too_far_to_cancel() {
             tracing::info!("{} was cancelled: the goal has changed", job.step.name());
             self.job = None;
             return;
@@ -101,8 +103,11 @@ impl DataCopies {
                         dir.display()
                     ));
                 }
+                let from = is_wanted.then_some(from);
                 if let Err(error) = complete(local, server, made, from).await {
                     tracing::warn!("{name} completed, but this node cannot follow yet: {error}");
+                }
+                if local.state().rebuilding {
                     return;
                 }
                 if let Err(error) = disk(|| saved_files(local).discard()) {
@@ -157,33 +162,45 @@ fn begin_rebuilding(
     save_own_files(local, server)?;
     server.forget_data();
     local.persist(|state| {
+        forget_log(state, min_position);
         state.rebuilding = true;
-        state.shared_slots.clear();
-        (state.last_server, state.landmark) = (LastServer::Unknown, None);
-        state.record(LogEvent::CopyBegun { min_position });
     })?;
     Ok(())
 }
 
-/// Completes a copy. Data from a backup has an older log whose end is unknown: the end is established first, and
+fn forget_log(state: &mut KeeperState, min_position: Option<LogPosition>) {
+    state.shared_slots.clear();
+    (state.last_server, state.landmark) = (LastServer::Unknown, None);
+    state.record(LogEvent::CopyBegun { min_position });
+}
+
+/// Completes a copy; `from` is its source, unless the goal has changed. A clone has its own WAL, so it counts even if
+/// its source is gone. Data from a backup has an older log whose end is unknown: the end is established first, and
 /// then the log is verified.
 async fn complete(
     local: &mut LocalMember,
     server: &mut LocalServer,
     made: JobResult,
-    from: CopyOrigin,
+    from: Option<CopyOrigin>,
 ) -> Result<(), StepError> {
+    if made == JobResult::Cloned {
+        local.persist(|state| {
+            forget_log(state, None);
+            state.rebuilding = false;
+        })?;
+    }
     match (made, from) {
-        (JobResult::OfThePrimary, CopyOrigin::Node(from)) => {
+        (JobResult::Cloned | JobResult::Rewound, Some(CopyOrigin::Node(from))) => {
             admit_rebuilt(local, server, from).await
         }
-        (JobResult::OfThePrimary, CopyOrigin::Archive) => {
-            Err(StepError::NotYet("a backup from the archive"))
+        (JobResult::Cloned | JobResult::Rewound, Some(CopyOrigin::Archive) | None) => {
+            Err(StepError::NotYet("a primary"))
         }
         (JobResult::OfNewGroup, _) => Ok(local.persist(|state| state.rebuilding = false)?),
         (JobResult::Restored { way }, _) => {
             server.use_programs_of_data(local);
             local.persist(|state| {
+                forget_log(state, None);
                 state.rebuilding = false;
                 state.made_by = Some(way);
                 state.record(LogEvent::Restored);
@@ -194,7 +211,7 @@ async fn complete(
 }
 
 /// Admits a copy or a rewound server. Its log is a prefix of its source by the way it was made. No comparison is
-/// possible yet, since it becomes consistent only by streaming.
+/// possible yet, since it is not consistent.
 async fn admit_rebuilt(
     local: &mut LocalMember,
     server: &mut LocalServer,
@@ -205,7 +222,7 @@ async fn admit_rebuilt(
         .member(local.id())
         .map(|member| member.admission)
         .ok_or(StepError::NotYet("an assignment that names this node"))?;
-    admit(local, server, from, admission).await
+    admit(local, server, from, admission, true).await
 }
 
 /// Syncs a new copy to disk, so that a power failure after its start loses nothing.

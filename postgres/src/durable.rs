@@ -217,7 +217,8 @@ fn remove_if_there(path: &Path) -> Result<WriteResult, DurableError> {
     }
 }
 
-fn parent(path: &Path) -> &Path {
+/// The directory that contains `path`.
+pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

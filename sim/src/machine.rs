@@ -348,6 +348,8 @@ pub struct MachineJob {
     pub epoch: Epoch,
     /// It is restored from a backup.
     pub restores: bool,
+    /// It is a rewind, whose result counts only with its admission.
+    pub rewinds: bool,
 }
 
 impl SimMachine {

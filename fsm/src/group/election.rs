@@ -139,6 +139,16 @@ impl GroupSnapshot<'_> {
         (is_proven && !self.is_set_back(id, position)).then_some(position)
     }
 
+    /// Whether the election may wait for WAL that a node cannot send yet: for as long as it replays, and otherwise for
+    /// a limited time. A monitor that has just started knows nothing of it.
+    fn is_worth_waiting_for(&self, id: NodeId) -> bool {
+        let is_early = self.phase_ms() < self.timers.drain_timeout_ms;
+        match self.report(id) {
+            Some(report) => self.takes_part(id) && (is_early || report.backlog.is_some()),
+            None => is_early && !self.is_dead(id),
+        }
+    }
+
     /// Whether a node has to replay before it accepts connections.
     fn is_recovering(&self, id: NodeId) -> bool {
         self.report(id).is_some_and(|report| !report.postgres.running && report.backlog.is_some())
@@ -325,7 +335,7 @@ fn recovering_sources(
     let may_wait = !election.cannot_fetch.contains(&proof.candidate);
     let own = if may_wait { witnesses.get(&proof.candidate) } else { None };
     let is_source = |(id, ahead): &(&NodeId, &LogPosition)| {
-        let is_able = group.takes_part(**id) && group.report(**id).is_some_and(has_data);
+        let is_able = group.is_worth_waiting_for(**id) && group.report(**id).is_some_and(has_data);
         let continues = |own| *ahead > own && can_fetch(group.record, *own, **ahead);
         // Old data are the last choice, so their start is awaited.
         let starts = group.report(**id).is_some_and(|it| it.old_data && !it.postgres.running);
@@ -403,18 +413,14 @@ fn best_with_loss(
     Some(choose_with_loss(group, loss.fenced, candidate, proof))
 }
 
-/// Whether a node may soon be able to send WAL beyond `proven`. A loss is accepted for what no live node has, and a
-/// replay may take any time.
+/// Whether a node may soon be able to send WAL beyond `proven`. A loss is accepted for what no live node has.
 fn may_send_more(group: &GroupSnapshot<'_>, id: NodeId, proven: Option<LogPosition>) -> bool {
-    let is_early = group.phase_ms() < group.timers.drain_timeout_ms;
-    // A monitor that has just started knows nothing of it.
-    let Some(report) = group.report(id) else { return is_early && !group.is_dead(id) };
-    let has_more = match group.view.sealed_position(id, group.record.ticket) {
+    let has_more = |report| match group.view.sealed_position(id, group.record.ticket) {
         Some(end) => Some(end) > proven && has_data(report) && !report.postgres.running,
         // The end of old data is known only roughly.
         None => has_old_data(report) || !group.is_sealed(id) && group.last_position(id) > proven,
     };
-    has_more && group.takes_part(id) && (is_early || report.backlog.is_some())
+    group.report(id).is_none_or(has_more) && group.is_worth_waiting_for(id)
 }
 
 /// The nodes sealed in this election, with the positions that the numbers of their logs give. This includes logs that

@@ -40,7 +40,7 @@ impl PersistedState {
     /// Whether the data are whole, although a clone is to replace them.
     pub(super) fn has_old_data(&self, view: &LocalView) -> bool {
         match view.data {
-            LocalData::Present { .. } => self.log.awaits_copy(),
+            LocalData::Present { .. } => self.log.awaits_copy() && !view.broken,
             LocalData::Rebuilding => self.aside.is_some(),
             LocalData::Empty | LocalData::Unusable => false,
         }

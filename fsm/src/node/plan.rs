@@ -49,9 +49,9 @@ impl ServerFault {
             Self::BrokenSessions => {
                 (follows || matches!(goal, NodeGoal::Primary { .. }), PlanStep::StopFast)
             }
-            Self::ReplacedTablespace | Self::Inconsistent => {
-                (*goal != NodeGoal::Maintenance, PlanStep::StopImmediate)
-            }
+            Self::ReplacedTablespace => (*goal != NodeGoal::Maintenance, PlanStep::StopImmediate),
+            // A sealed node would only start it again.
+            Self::Inconsistent => (follows, PlanStep::StopImmediate),
         };
         applies.then_some(step)
     }

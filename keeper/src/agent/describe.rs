@@ -9,6 +9,7 @@ use crate::server::facts::NodeObservation;
 use fsm::node::crashes::CrashedServer;
 use fsm::node::{NextAction, NodePlan, report};
 use postgres::storage::FreeSpace;
+use shared::goal::NodeGoal;
 use shared::report::{NodeReport, SavedState, ServiceReport};
 use shared::site::SiteReport;
 use shared::span::format_ms;
@@ -100,6 +101,11 @@ impl KeeperAgent {
         let persisted = self.node.persisted()?;
         let budget = persisted.assignment.timers.restart_budget_ms;
         let (crashes, replay) = (self.node.server().crashes(), self.node.server().replay());
+        if crashes.lacks_wal && matches!(persisted.assignment.goal, NodeGoal::Seal { .. }) {
+            return Some(
+                "its WAL ends before PostgreSQL is consistent, so it needs a clone".to_owned(),
+            );
+        }
         let now = clock::now();
         let since = crashes.down_since().or(crashes.is_fenced().then_some(now));
         let times = crashes.times();

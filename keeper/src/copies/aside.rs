@@ -13,7 +13,7 @@ use crate::pgconfig::ServerConfiguration;
 use crate::server::LocalServer;
 use fsm::node::view::{LogEvent, PersistedState};
 use postgres::datadir::DataDir;
-use postgres::durable::{remove_tree, sync_dir};
+use postgres::durable::{parent, remove_tree, sync_dir};
 use shared::lsn::LogPosition;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
@@ -21,20 +21,34 @@ use std::thread::JoinHandle;
 use std::{fs, io};
 use tokio::sync::{mpsc, oneshot};
 
+/// Why a clone needs the place of the old data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReplacementCause {
+    /// It cannot begin otherwise.
+    MakeRoom,
+    /// It is complete.
+    Install,
+}
+
+type AskedPermit = (ReplacementCause, oneshot::Sender<()>);
+
 /// The side of the clone. The default is that of a clone whose old data are given up already.
 #[derive(Debug, Default)]
-pub(super) struct ReplacementPermit(Option<mpsc::UnboundedSender<oneshot::Sender<()>>>);
+pub(super) struct ReplacementPermit(Option<mpsc::UnboundedSender<AskedPermit>>);
 
 /// The side of the keeper.
 #[derive(Debug)]
-pub struct ReplacementRequest(mpsc::UnboundedReceiver<oneshot::Sender<()>>);
+pub struct ReplacementRequest {
+    asked: mpsc::UnboundedReceiver<AskedPermit>,
+    granted: Option<ReplacementCause>,
+}
 
 impl ReplacementPermit {
     /// Waits until the old data may be changed.
-    pub(super) async fn obtain(&mut self) -> Result<(), CopyError> {
+    pub(super) async fn obtain(&mut self, cause: ReplacementCause) -> Result<(), CopyError> {
         let Some(keeper) = &self.0 else { return Ok(()) };
         let (grant, granted) = oneshot::channel();
-        keeper.send(grant).map_err(|_| CopyError::OldDataNeeded)?;
+        keeper.send((cause, grant)).map_err(|_| CopyError::OldDataNeeded)?;
         granted.await.map_err(|_| CopyError::OldDataNeeded)?;
         self.0 = None;
         Ok(())
@@ -48,11 +62,15 @@ impl ReplacementPermit {
 impl ReplacementRequest {
     /// Gives up the old data if the clone waits for that.
     pub(super) fn answer(&mut self, local: &mut LocalMember, server: &mut LocalServer) {
-        let Ok(grant) = self.0.try_recv() else { return };
+        let Ok((cause, grant)) = self.asked.try_recv() else { return };
         match begin_rebuilding(local, server, None) {
-            Ok(()) => grant.send(()).unwrap_or_default(),
+            Ok(()) => self.granted = grant.send(()).is_ok().then_some(cause),
             Err(error) => tracing::warn!("cannot give up the old data: {error}"),
         }
+    }
+
+    pub(super) fn is_installing(&self) -> bool {
+        self.granted == Some(ReplacementCause::Install)
     }
 }
 
@@ -81,8 +99,8 @@ pub(super) fn begin(
             state.record(LogEvent::SetAside { min_position });
         })?;
     }
-    let (permit, request) = mpsc::unbounded_channel();
-    Ok((ReplacementPermit(Some(permit)), Some(ReplacementRequest(request))))
+    let (permit, asked) = mpsc::unbounded_channel();
+    Ok((ReplacementPermit(Some(permit)), Some(ReplacementRequest { asked, granted: None })))
 }
 
 /// Removes the incomplete clone, and uses the old data again.
@@ -113,7 +131,7 @@ pub async fn take_back(
     Ok(())
 }
 
-/// Puts the old data back in their place, if a complete clone has taken it and was not admitted.
+/// Puts the old data back in their place, if the keeper has ended after a clone had taken it.
 pub(super) fn undo_exchange(local: &LocalMember, server: &LocalServer) -> Result<(), StepError> {
     let dir = &server.instance().data_dir;
     let undo = || {
@@ -123,7 +141,7 @@ pub(super) fn undo_exchange(local: &LocalMember, server: &LocalServer) -> Result
         }
         throw_away(dir, &place)?;
         fs::rename(old, &place)?;
-        sync_parent(&place)
+        sync_dir(parent(&place)).map_err(io::Error::other)
     };
     disk(undo).map_err(|error| StepError::NotSo(format!("cannot put the old data back: {error}")))
 }
@@ -146,11 +164,7 @@ fn throw_away(data: &DataDir, dir: &Path) -> io::Result<()> {
     drop(removal.take().map(JoinHandle::join));
     remove_tree(&waste)?;
     fs::rename(dir, &waste)?;
-    sync_parent(&waste)?;
+    sync_dir(parent(&waste)).map_err(io::Error::other)?;
     *removal = Some(std::thread::spawn(move || remove_tree(&waste)));
     Ok(())
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |parent| sync_dir(parent).map_err(io::Error::other))
 }

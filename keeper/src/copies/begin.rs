@@ -200,7 +200,7 @@ pub async fn begin_rewind(
             return Err(CopyError::NoDivergence);
         }
         complete_rewind(&instance, early, &own_files).await?;
-        Ok(JobResult::OfThePrimary)
+        Ok(JobResult::Rewound)
     });
     begin_job(local, PlanStep::Rewind { from }, CopyOrigin::Node(from), progress, task).map(Some)
 }

@@ -39,6 +39,13 @@ impl BackgroundJob {
         }
     }
 
+    /// Whether this is a clone that is complete, or has begun its last step. It has more than the old data.
+    pub(super) fn is_too_far_to_cancel(&self) -> bool {
+        let has_ended = self.outcome.is_some() || self.task.is_finished();
+        matches!(self.step, PlanStep::Clone { .. }) && has_ended
+            || self.replacement.as_ref().is_some_and(ReplacementRequest::is_installing)
+    }
+
     /// Waits for the end of the job. Safe to cancel and to call again.
     pub async fn ended(&mut self) {
         if self.outcome.is_none() {
@@ -51,8 +58,10 @@ impl BackgroundJob {
 /// The result of a copy or rewind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobResult {
-    /// The copy was taken from the primary, so its log is a prefix of the primary's.
-    OfThePrimary,
+    /// A clone of the primary. Its log is a prefix of the primary's.
+    Cloned,
+    /// The same, but it may become consistent only by streaming.
+    Rewound,
     /// A promoted copy of another cluster.
     OfNewGroup,
     /// Older data, for example from a backup.

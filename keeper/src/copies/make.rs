@@ -3,7 +3,7 @@
 //! What must hold: if a program makes no progress, it is ended together with its child processes, and its result is
 //! not used. The old data directory stays until the new one has been checked, if the disk has room for both.
 
-use super::aside::ReplacementPermit;
+use super::aside::{ReplacementCause, ReplacementPermit};
 use super::check::{self, ExpectedCopy};
 use super::error::CopyError;
 use super::job::JobResult;
@@ -71,7 +71,7 @@ impl CopyTask {
         let mut reasons = Vec::new();
         for way in self.ways.clone() {
             match self.by(&way, shown).await {
-                Ok(()) if way.is_of_the_primary() => return Ok(JobResult::OfThePrimary),
+                Ok(()) if way.is_of_the_primary() => return Ok(JobResult::Cloned),
                 Ok(()) => return Ok(JobResult::Restored { way: way.to_string() }),
                 Err(why) => {
                     let why = format!("{}: {}", way.name(), why.to_string().trim());
@@ -117,7 +117,7 @@ impl CopyTask {
             return Ok(());
         }
         if self.request.options.is_staged {
-            self.permit.obtain().await?;
+            self.permit.obtain(ReplacementCause::Install).await?;
             let (old, request) = (self.data_dir.clone(), self.request.clone());
             disk_in_task(move || staging::install(&old, &request.copy, &request.options)).await?;
         }
@@ -142,7 +142,7 @@ impl CopyTask {
         }
         let (old, request) = (self.data_dir.clone(), self.request.clone());
         if empty || staging::places(&request.options).next().is_some() {
-            self.permit.obtain().await?;
+            self.permit.obtain(ReplacementCause::MakeRoom).await?;
         }
         Ok(disk_in_task(move || make_way(&old, &request)).await?)
     }

@@ -2,7 +2,8 @@
 //!
 //! A rewound server may need WAL from its source before it accepts connections. If the primary or the admission changes
 //! before that, its log has to be proved again (docs/internals/safety.md, rule 10), which needs a server that accepts
-//! connections. PostgreSQL would wait for ever. So the data counts as broken, and a copy replaces it.
+//! connections. PostgreSQL would wait for ever. So the data counts as broken, and a copy replaces it. So it does if
+//! WAL was deleted. In an election the node reports that it has failed, so that nothing waits for it.
 
 use crate::clock;
 use crate::disk::disk_in_task;
@@ -26,11 +27,12 @@ pub enum ConsistencyCheck {
     NotNeeded,
     WaitingSince(Millis),
     Reading(OwnedTask<Option<bool>>),
+    LacksWal,
     Done,
 }
 
 impl ConsistencyCheck {
-    /// Only a node that follows a primary is checked, so there is a source for the copy.
+    /// The server is stopped only if it follows a primary, so that there is a source for the copy.
     pub async fn poll(
         &mut self,
         local: &LocalMember,
@@ -39,7 +41,7 @@ impl ConsistencyCheck {
         process: PostmasterState,
     ) {
         let goal = local.goal();
-        let gets_no_wal = matches!(goal, Some(NodeGoal::Follow { .. }))
+        let gets_no_wal = matches!(goal, Some(NodeGoal::Follow { .. } | NodeGoal::Seal { .. }))
             && process == PostmasterState::Starting
             && file.upstream.is_none()
             && !file.restore;
@@ -57,12 +59,16 @@ impl ConsistencyCheck {
                         node.id = local.id().0,
                         "the local WAL ends before PostgreSQL is consistent: this node needs a new copy"
                     );
-                    server.record_missing_wal(local);
+                    Self::LacksWal
+                } else {
+                    Self::Done
                 }
-                Self::Done
             }
-            same @ (Self::WaitingSince(_) | Self::Reading(_) | Self::Done) => same,
+            same @ (Self::WaitingSince(_) | Self::Reading(_) | Self::LacksWal | Self::Done) => same,
         };
+        if matches!(self, Self::LacksWal) {
+            server.record_missing_wal(local);
+        }
     }
 }
 

@@ -70,7 +70,7 @@ impl LocalNode {
             PlanStep::StopImmediate => server.stop_immediately().await,
             PlanStep::Restart => server.stop_to_restart(local).await,
             PlanStep::Admit { upstream, admission } => {
-                admit(local, server, *upstream, *admission).await?;
+                admit(local, server, *upstream, *admission, false).await?;
                 // Earlier answers of the upstream may be outdated.
                 *self.upstream = UpstreamWatch::default();
                 Ok(())

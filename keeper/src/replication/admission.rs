@@ -14,16 +14,18 @@ use postgres::timelines;
 use postgres::wal::TornRecord;
 use shared::ids::{NodeId, Ticket};
 
-/// Rule 10: after the log was verified, creates the admission slot for this node and drops older ones.
+/// Rule 10: after the log was verified, creates the admission slot for this node and drops older ones. If it `is_new`,
+/// a clone or a rewind has just made it.
 pub async fn admit(
     local: &mut LocalMember,
     server: &mut LocalServer,
     upstream: NodeId,
     admission: Ticket,
+    is_new: bool,
 ) -> Result<(), StepError> {
     let session = confirmed(local, upstream).await?;
     let name = local.id().admission_slot(admission);
-    if !local.state().rebuilding && has_upstream(server) {
+    if !is_new && has_upstream(server) {
         // It connects as soon as the slot exists.
         check_end_of_log(local, server, &session).await?;
     }
@@ -37,7 +39,7 @@ pub async fn admit(
         confirm_standby(local, &session, upstream).await?;
     }
     // The log of a copy is a prefix of the primary's by the way it was made, and has no established end yet.
-    if !local.state().rebuilding {
+    if !is_new {
         check_end_of_log(local, server, &session).await?;
         give_up_torn_record(local, server, &session).await?;
     }

@@ -1,7 +1,7 @@
 //! Copies and rewinds, which take time and may fail.
 
 use crate::machine::{MachineJob, ServerMemory, SimMachine};
-use crate::node::{begin_copy, finish_copy, stop};
+use crate::node::{begin_copy, bring_copy, finish_copy, stop};
 use crate::replay::SimReplay;
 use crate::world::{Mutation, SimWorld};
 use fsm::node::PlanStep;
@@ -48,7 +48,7 @@ impl SimWorld {
                 }
             }
             machine.upgrade = crate::machine::SimUpgrade::default();
-            machine.job = Some(MachineJob { from, epoch, restores });
+            machine.job = Some(MachineJob { from, epoch, restores, rewinds: rewind });
             if !rewind {
                 if let Some(keeper) = &mut machine.keeper {
                     keeper.down_since = None;
@@ -84,6 +84,7 @@ impl SimWorld {
             .confirm_upstream(id, job.from)
             .map(|m| (m.log.clone(), m.view.file.clone(), m.wal_from));
         let broken = self.faulty && self.random.one_in(6);
+        let is_admitted = job.rewinds || !self.faulty || !self.random.one_in(4);
         let backup = self.backup();
         let Some(machine) = self.machines.get_mut(id) else { return false };
         // The keeper rejects a copy with another system identifier.
@@ -110,7 +111,11 @@ impl SimWorld {
         }
         if let Some(persisted) = machine.persisted.as_mut() {
             machine.view.file = file;
-            finish_copy(&mut machine.view, persisted, job.from, &log.history());
+            if is_admitted {
+                finish_copy(&mut machine.view, persisted, job.from, &log.history());
+            } else {
+                bring_copy(&mut machine.view, persisted, &log.history());
+            }
             let slot = persisted.log.admitted().map(|admitted| (id, admitted.admission));
             machine.control = log.timeline();
             machine.log = log;

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use shared::api::{HealthLevel, NodeStatus};
 use std::fs;
 use std::path::PathBuf;
+use tests::harness::volume::NodeStorage;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, NodeOptions, TestCluster};
 
@@ -11,10 +12,9 @@ fn clone_of(node: &ClusterNode) -> PathBuf {
     node.pgdata().with_extension("pgtandem-new")
 }
 
-/// node2 is down, and node3 is in the middle of a slow clone from node1, which is lost.
-async fn primary_lost_during_a_clone() -> Result<TestCluster> {
-    let slow =
-        NodeOptions { arguments: vec!["--max-rate=3M".to_owned()], ..NodeOptions::default() };
+/// node2 is down, and node3 is in the middle of a slow clone from node1.
+async fn during_a_clone(options: NodeOptions) -> Result<TestCluster> {
+    let slow = NodeOptions { arguments: vec!["--max-rate=3M".to_owned()], ..options };
     let cluster = TestCluster::builder().nodes(2).node(slow).start().await?;
     let (primary, cloned) = (cluster.node("node1")?, cluster.node("node3")?);
     cluster.perform(&["set", "formation", "number-sync-standbys", "0"]).await?;
@@ -27,7 +27,12 @@ async fn primary_lost_during_a_clone() -> Result<TestCluster> {
         Ok(clone_of(cloned).join("backup_label").exists().then_some(()).ok_or("none".to_owned()))
     })
     .await?;
-    primary.kill_all()?;
+    Ok(cluster)
+}
+
+async fn primary_lost_during_a_clone() -> Result<TestCluster> {
+    let cluster = during_a_clone(NodeOptions::default()).await?;
+    cluster.node("node1")?.kill_all()?;
     cluster
         .wait_until("the loss of the primary", |it| !it.writable && it.operation.is_none())
         .await?;
@@ -48,6 +53,7 @@ async fn another_standby_fetches_from_the_old_data() -> Result<()> {
     behind.sql().await?.run("insert into kept values (2)").await?;
     cluster.wait_until("a standby", |it| it.sync.members.len() == 1).await?;
     ensure!(cloned.pgdata_inode()? != old, "the clone was not made again");
+    ensure!(!cloned.keeper_log()?.contains("without the keeper"), "the clone is not trusted");
     cluster.pass()
 }
 
@@ -87,4 +93,59 @@ async fn broken_old_data_are_cloned_again() -> Result<()> {
     cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
     cluster.wait_until("a standby", |it| it.writable && it.sync.members.len() == 1).await?;
     cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_election_waits_for_old_data_without_their_wal() -> Result<()> {
+    let cluster = primary_lost_during_a_clone().await?;
+    for entry in fs::read_dir(cluster.node("node3")?.pgdata().join("pg_wal"))? {
+        let entry = entry?;
+        if entry.file_name().len() == 24 {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    cluster.node("node2")?.start_keeper()?;
+    cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
+    let log = cluster.node("node3")?.keeper_log()?;
+    ensure!(log.contains("ends before PostgreSQL is consistent"), "a timeout has ended the wait");
+    cluster.wait_until("a standby", |it| it.writable && it.sync.members.len() == 1).await?;
+    cluster.pass()
+}
+
+/// The primary is lost between the end of `pg_basebackup` and the admission of the clone.
+async fn a_complete_clone_is_elected(options: NodeOptions) -> Result<()> {
+    let cluster = during_a_clone(options).await?;
+    let (primary, cloned) = (cluster.node("node1")?, cluster.node("node3")?);
+    cloned.freeze_keeper()?;
+    let sql = primary.sql().await?;
+    sql.run("create table later as select 1").await?;
+    sql.wait_until("select not exists (select from pg_stat_replication)").await?;
+    primary.kill_all()?;
+    cloned.thaw_keeper()?;
+    eventually("the end of the clone", DEADLINE, async || {
+        Ok(cloned
+            .keeper_log()?
+            .contains("cannot follow yet")
+            .then_some(())
+            .ok_or("none".to_owned()))
+    })
+    .await?;
+    cluster.wait_until("the loss of the primary", |it| !it.writable).await?;
+    cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
+    cloned.sql().await?.run("insert into kept table later").await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_complete_clone_counts_without_its_admission() -> Result<()> {
+    a_complete_clone_is_elected(NodeOptions::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_complete_clone_counts_after_it_has_replaced_the_wal_directory() -> Result<()> {
+    a_complete_clone_is_elected(NodeOptions {
+        storage: NodeStorage::Wal(512),
+        ..NodeOptions::default()
+    })
+    .await
 }
