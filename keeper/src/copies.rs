@@ -7,6 +7,7 @@ mod check;
 mod discarded;
 pub mod disk_space;
 mod error;
+mod install;
 pub mod job;
 mod logs;
 mod make;
@@ -70,17 +71,23 @@ impl DataCopies {
             let assignment = &persisted.assignment;
             Some((assignment.goal.copies_from()?, assignment.epoch))
         });
+        let installs = local.state().installs_clone;
+        if let (None, Some(from)) = (&self.job, installs) {
+            self.job = install::resume(local, server, from).ok();
+        }
         let Some(job) = &mut self.job else { return };
-        let is_wanted = wanted == Some(job.purpose);
-        if !is_wanted && !job.is_too_far_to_cancel() {
+        let (is_wanted, source) = (wanted == Some(job.purpose), job.cloned_node());
+        // A complete clone has more than the old data.
+        let is_complete = installs.is_some() || source.is_some() && job.has_ended();
+        if !is_wanted && !is_complete {
             tracing::info!("{} was cancelled: the goal has changed", job.step.name());
             self.job = None;
             return;
         }
-        if job.outcome.is_none() && !job.task.is_finished() {
+        if !job.has_ended() {
             job.update_source(local);
             if let Some(request) = &mut job.replacement {
-                request.answer(local, server);
+                request.answer(local, source);
             }
             return;
         }
@@ -107,23 +114,31 @@ impl DataCopies {
                 if let Err(error) = complete(local, server, made, from).await {
                     tracing::warn!("{name} completed, but this node cannot follow yet: {error}");
                 }
-                if local.state().rebuilding {
-                    return;
-                }
-                if let Err(error) = disk(|| saved_files(local).discard()) {
-                    tracing::warn!("cannot remove the saved configuration: {error}");
-                }
-                if let Err(error) = aside::remove_replaced(server) {
-                    tracing::warn!("{error}");
-                }
+                tidy_up(local, server);
             }
             Err(error) => {
                 let text = format!("{name} failed: {}", error.to_string().trim());
                 tracing::warn!("{text}");
                 local.notices().warn("rebuild", text);
                 backoff.failed(&step, clock::now());
+                if let Err(error) = local.persist(|state| state.installs_clone = None) {
+                    tracing::warn!("{error}");
+                }
             }
         }
+    }
+}
+
+/// Removes what was kept until the new data count.
+fn tidy_up(local: &LocalMember, server: &LocalServer) {
+    if local.state().rebuilding {
+        return;
+    }
+    if let Err(error) = disk(|| saved_files(local).discard()) {
+        tracing::warn!("cannot remove the saved configuration: {error}");
+    }
+    if let Err(error) = aside::remove_replaced(server) {
+        tracing::warn!("{error}");
     }
 }
 
@@ -170,6 +185,7 @@ fn begin_rebuilding(
 
 fn forget_log(state: &mut KeeperState, min_position: Option<LogPosition>) {
     state.shared_slots.clear();
+    state.installs_clone = None;
     (state.last_server, state.landmark) = (LastServer::Unknown, None);
     state.record(LogEvent::CopyBegun { min_position });
 }

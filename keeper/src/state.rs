@@ -19,7 +19,7 @@ use postgres::owner::SystemUser;
 use serde::{Deserialize, Serialize};
 use shared::api::{NodeIdentity, RolePasswords};
 use shared::goal::{NodeGoal, PendingCommands};
-use shared::ids::NodeName;
+use shared::ids::{NodeId, NodeName};
 use shared::report::MonitorRank;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -84,6 +84,9 @@ pub struct KeeperState {
     /// The slots of other programs that this node has had as a primary, or has copied from one.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub shared_slots: BTreeSet<String>,
+    /// The source of a complete clone, while that is moved into the place of the old data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub installs_clone: Option<NodeId>,
     /// A keeper process has claimed its first lease (rule 13), and none has been granted since. The next process must
     /// not claim another one, however often keepers crash.
     pub claimed: bool,
@@ -152,6 +155,7 @@ impl KeeperState {
             since: 0,
             last_server: LastServer::default(),
             landmark: None,
+            installs_clone: None,
             claimed: false,
             suspended: false,
             done: PendingCommands::default(),

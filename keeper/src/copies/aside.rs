@@ -1,10 +1,9 @@
 //! Old data that stay whole beside a clone, and count again if it is abandoned (docs/internals/safety.md, rule 11).
 //!
-//! What must hold: the clone changes them only after the keeper has stored that they are given up. It may exchange the
-//! directories before that, so while they are set aside, a directory `old` has them.
+//! What must hold: the clone changes or moves them only after the keeper has stored that they are given up.
 
 use super::error::CopyError;
-use super::{begin_rebuilding, logs, save_own_files, staging};
+use super::{begin_rebuilding, forget_log, logs, save_own_files, staging};
 use crate::disk::{disk, disk_in_task};
 use crate::error::StepError;
 use crate::integrity::continuity::after_own_stop;
@@ -14,6 +13,7 @@ use crate::server::LocalServer;
 use fsm::node::view::{LogEvent, PersistedState};
 use postgres::datadir::DataDir;
 use postgres::durable::{parent, remove_tree, sync_dir};
+use shared::ids::NodeId;
 use shared::lsn::LogPosition;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
@@ -24,9 +24,9 @@ use tokio::sync::{mpsc, oneshot};
 /// Why a clone needs the place of the old data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReplacementCause {
-    /// It cannot begin otherwise.
+    /// It cannot continue otherwise.
     MakeRoom,
-    /// It is complete.
+    /// It is a complete clone of the primary, and counts from now on.
     Install,
 }
 
@@ -38,10 +38,7 @@ pub(super) struct ReplacementPermit(Option<mpsc::UnboundedSender<AskedPermit>>);
 
 /// The side of the keeper.
 #[derive(Debug)]
-pub struct ReplacementRequest {
-    asked: mpsc::UnboundedReceiver<AskedPermit>,
-    granted: Option<ReplacementCause>,
-}
+pub struct ReplacementRequest(mpsc::UnboundedReceiver<AskedPermit>);
 
 impl ReplacementPermit {
     /// Waits until the old data may be changed.
@@ -53,24 +50,20 @@ impl ReplacementPermit {
         self.0 = None;
         Ok(())
     }
-
-    pub(super) fn is_granted(&self) -> bool {
-        self.0.is_none()
-    }
 }
 
 impl ReplacementRequest {
-    /// Gives up the old data if the clone waits for that.
-    pub(super) fn answer(&mut self, local: &mut LocalMember, server: &mut LocalServer) {
-        let Ok((cause, grant)) = self.asked.try_recv() else { return };
-        match begin_rebuilding(local, server, None) {
-            Ok(()) => self.granted = grant.send(()).is_ok().then_some(cause),
+    /// Gives up the old data if the clone from this source waits for that.
+    pub(super) fn answer(&mut self, local: &mut LocalMember, source: Option<NodeId>) {
+        let Ok((cause, grant)) = self.0.try_recv() else { return };
+        let stored = local.persist(|state| {
+            forget_log(state, None);
+            state.installs_clone = source.filter(|_| cause == ReplacementCause::Install);
+        });
+        match stored {
+            Ok(()) => grant.send(()).unwrap_or_default(),
             Err(error) => tracing::warn!("cannot give up the old data: {error}"),
         }
-    }
-
-    pub(super) fn is_installing(&self) -> bool {
-        self.granted == Some(ReplacementCause::Install)
     }
 }
 
@@ -100,7 +93,7 @@ pub(super) fn begin(
         })?;
     }
     let (permit, asked) = mpsc::unbounded_channel();
-    Ok((ReplacementPermit(Some(permit)), Some(ReplacementRequest { asked, granted: None })))
+    Ok((ReplacementPermit(Some(permit)), Some(ReplacementRequest(asked))))
 }
 
 /// Removes the incomplete clone, and uses the old data again.
@@ -110,7 +103,6 @@ pub async fn take_back(
     pgconfig: &mut ServerConfiguration,
 ) -> Result<(), StepError> {
     server.stop_for_new_data().await?;
-    undo_exchange(local, server)?;
     let dir = server.instance().data_dir.clone();
     logs::bring_back(server.instance(), &dir).await;
     if let Err(error) = disk_in_task(move || {
@@ -129,21 +121,6 @@ pub async fn take_back(
     local.notices().clear("rebuild");
     tracing::info!(node.id = local.id().0, "the clone is abandoned, and the old data count again");
     Ok(())
-}
-
-/// Puts the old data back in their place, if the keeper has ended after a clone had taken it.
-pub(super) fn undo_exchange(local: &LocalMember, server: &LocalServer) -> Result<(), StepError> {
-    let dir = &server.instance().data_dir;
-    let undo = || {
-        let (place, old) = (dir.place(), dir.beside("old"));
-        if local.persisted().is_none_or(|it| it.aside.is_none()) || !old.exists() {
-            return Ok(());
-        }
-        throw_away(dir, &place)?;
-        fs::rename(old, &place)?;
-        sync_dir(parent(&place)).map_err(io::Error::other)
-    };
-    disk(undo).map_err(|error| StepError::NotSo(format!("cannot put the old data back: {error}")))
 }
 
 /// Removes data that were given up after a clone had taken their place.

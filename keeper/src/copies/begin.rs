@@ -43,7 +43,6 @@ pub async fn begin_clone(
     damage: &DamageWatch,
     from: NodeId,
 ) -> Result<BackgroundJob, StepError> {
-    aside::undo_exchange(local, server)?;
     let source = upstream_source(local, from)?;
     let upstream = confirm_upstream(local, from).await?;
     damage.check_source_is_sound(local, &upstream).await?;

@@ -10,6 +10,7 @@ use fsm::Millis;
 use fsm::node::PlanStep;
 use postgres::session::SessionTarget;
 use shared::goal::CopyOrigin;
+use shared::ids::NodeId;
 use tokio::sync::watch;
 
 /// A copy or rewind that runs in the background.
@@ -39,11 +40,13 @@ impl BackgroundJob {
         }
     }
 
-    /// Whether this is a clone that is complete, or has begun its last step. It has more than the old data.
-    pub(super) fn is_too_far_to_cancel(&self) -> bool {
-        let has_ended = self.outcome.is_some() || self.task.is_finished();
-        matches!(self.step, PlanStep::Clone { .. }) && has_ended
-            || self.replacement.as_ref().is_some_and(ReplacementRequest::is_installing)
+    /// The primary that it clones, if it is a clone.
+    pub(super) fn cloned_node(&self) -> Option<NodeId> {
+        if let PlanStep::Clone { from } = self.step { Some(from) } else { None }
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.outcome.is_some() || self.task.is_finished()
     }
 
     /// Waits for the end of the job. Safe to cancel and to call again.

@@ -6,6 +6,7 @@
 use super::aside::{ReplacementCause, ReplacementPermit};
 use super::check::{self, ExpectedCopy};
 use super::error::CopyError;
+use super::install::install;
 use super::job::JobResult;
 use super::own_files::SavedFiles;
 use super::{logs, staging, sync, unarchived};
@@ -117,17 +118,19 @@ impl CopyTask {
             return Ok(());
         }
         if self.request.options.is_staged {
-            self.permit.obtain(ReplacementCause::Install).await?;
-            let (old, request) = (self.data_dir.clone(), self.request.clone());
-            disk_in_task(move || staging::install(&old, &request.copy, &request.options)).await?;
+            let options = self.request.options.clone();
+            disk_in_task(move || staging::check(&options)).await?;
         }
-        let old = beside(&path, "old");
-        remove(&old).await?;
-        swap(&path, &target, &old).map_err(|error| CopyError::NotMoved(target, error))?;
-        if self.permit.is_granted() {
-            remove(&old).await?;
-        }
-        Ok(())
+        let cause = if way.is_of_the_primary() {
+            ReplacementCause::Install
+        } else {
+            ReplacementCause::MakeRoom
+        };
+        self.permit.obtain(cause).await?;
+        let (old, copy) = (self.data_dir.clone(), self.request.copy.clone());
+        disk_in_task(move || install(&old, &copy))
+            .await
+            .map_err(|error| CopyError::NotMoved(target, error))
     }
 
     /// Makes room for the tablespaces and the WAL of the copy, beside the old ones if possible.
@@ -309,16 +312,6 @@ fn clear(dir: &Path, reuses: bool) -> std::io::Result<()> {
     paths.filter(|path| !stays(path)).try_for_each(|path| {
         if path.is_dir() { durable::remove_tree(&path) } else { std::fs::remove_file(path) }
     })
-}
-
-fn swap(data: &Path, new: &Path, old: &Path) -> std::io::Result<()> {
-    std::fs::rename(data, old)?;
-    if let Err(error) = std::fs::rename(new, data) {
-        std::fs::rename(old, data)?;
-        return Err(error);
-    }
-    let parent = data.parent().unwrap_or(Path::new("/"));
-    std::fs::File::open(parent)?.sync_all()
 }
 
 async fn remove(path: &Path) -> std::io::Result<()> {

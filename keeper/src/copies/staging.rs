@@ -12,6 +12,9 @@ use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+/// In the subdirectory, once the old files are gone: all files beside it are those of the copy.
+const CLEARED: &str = "pgtandem-cleared";
+
 /// Removes what an earlier attempt has left, and creates the subdirectories. False if a disk cannot hold both copies.
 pub(super) fn prepare(
     copy: &ServerInstance,
@@ -44,24 +47,25 @@ pub(super) fn prepare(
     Ok(true)
 }
 
-/// Replaces the old files by those of a complete copy. After a crash in between, the node makes another one.
-pub(super) fn install(
-    old: &DataDir,
-    copy: &ServerInstance,
-    options: &BackupOptions,
-) -> io::Result<()> {
-    // Without its links, the disk check of the old data does not write to these places.
-    links(old).try_for_each(fs::remove_file)?;
-    check(options)?;
+/// Replaces the old files by those of a complete copy, if it has any in a subdirectory. It can be repeated after a crash.
+pub(super) fn install(old: &DataDir, copy: &ServerInstance) -> io::Result<()> {
     for link in links(&copy.data_dir) {
         let staged = fs::read_link(&link)?;
-        let Some(place) = places(options).find(|dir| dir.join(STAGED) == staged) else { continue };
+        if !staged.ends_with(STAGED) {
+            continue;
+        }
+        // Without its links, the disk check of the old data does not write to these places.
+        links(old).try_for_each(fs::remove_file)?;
+        let (place, next) = (durable::parent(&staged), copy.data_dir.join(STAGED));
         replace(place, &staged)?;
-        fs::remove_file(&link)?;
-        symlink(place, &link)?;
-        copy.owner.chown(&link).map_err(io::Error::other)?;
+        durable::remove(&next).map_err(io::Error::other)?;
+        symlink(place, &next)?;
+        copy.owner.chown(&next).map_err(io::Error::other)?;
+        fs::rename(next, &link)?;
+        sync_dir(durable::parent(&link))?;
+        remove_tree(&staged)?;
     }
-    storage::sync(&copy.data_dir).map_err(io::Error::other)
+    Ok(())
 }
 
 /// Removes the parts of an abandoned copy from the places of the old data.
@@ -70,6 +74,21 @@ pub(super) fn discard(old: &DataDir) -> io::Result<()> {
 }
 
 fn replace(place: &Path, staged: &Path) -> io::Result<()> {
+    if !staged.join(CLEARED).exists() {
+        clear(place)?;
+        fs::create_dir(staged.join(CLEARED))?;
+        sync_dir(staged)?;
+    }
+    for entry in fs::read_dir(staged)? {
+        let entry = entry?;
+        if entry.file_name() != CLEARED {
+            fs::rename(entry.path(), place.join(entry.file_name()))?;
+        }
+    }
+    sync_dir(place)
+}
+
+fn clear(place: &Path) -> io::Result<()> {
     for entry in fs::read_dir(place)? {
         let entry = entry?;
         match entry.file_type()? {
@@ -78,15 +97,15 @@ fn replace(place: &Path, staged: &Path) -> io::Result<()> {
             _ => durable::remove(&entry.path()).map(drop).map_err(io::Error::other)?,
         }
     }
-    for entry in fs::read_dir(staged)? {
-        let entry = entry?;
-        fs::rename(entry.path(), place.join(entry.file_name()))?;
-    }
-    fs::remove_dir(staged)
+    sync_dir(place)
+}
+
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    durable::sync_dir(dir).map_err(io::Error::other)
 }
 
 /// Fails if a place has files that are not PostgreSQL's.
-fn check(options: &BackupOptions) -> io::Result<()> {
+pub(super) fn check(options: &BackupOptions) -> io::Result<()> {
     options.wal_dir.as_deref().map_or(Ok(()), storage::check_wal_dir)?;
     options
         .tablespaces

@@ -73,19 +73,6 @@ async fn the_old_data_of_the_last_node_are_elected() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_old_data_return_from_the_middle_of_the_exchange() -> Result<()> {
-    let cluster = primary_lost_during_a_clone().await?;
-    let cloned = cluster.node("node3")?;
-    cloned.kill_all()?;
-    fs::rename(cloned.pgdata(), cloned.pgdata().with_extension("pgtandem-old"))?;
-    fs::rename(clone_of(cloned), cloned.pgdata())?;
-    cloned.start_keeper()?;
-    cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
-    cloned.sql().await?.run("insert into kept values (2)").await?;
-    cluster.pass()
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_old_data_are_cloned_again() -> Result<()> {
     let cluster = primary_lost_during_a_clone().await?;
     fs::write(cluster.node("node3")?.pgdata().join("global/pg_control"), [0; 8192])?;
@@ -112,22 +99,23 @@ async fn no_election_waits_for_old_data_without_their_wal() -> Result<()> {
     cluster.pass()
 }
 
-/// The primary is lost between the end of `pg_basebackup` and the admission of the clone.
-async fn a_complete_clone_is_elected(options: NodeOptions) -> Result<()> {
+/// The primary is lost between the end of `pg_basebackup` and the admission of the clone. The keeper of node3 is frozen.
+async fn primary_lost_after_a_clone(options: NodeOptions) -> Result<TestCluster> {
     let cluster = during_a_clone(options).await?;
-    let (primary, cloned) = (cluster.node("node1")?, cluster.node("node3")?);
-    cloned.freeze_keeper()?;
+    let primary = cluster.node("node1")?;
+    cluster.node("node3")?.freeze_keeper()?;
     let sql = primary.sql().await?;
     sql.run("create table later as select 1").await?;
     sql.wait_until("select not exists (select from pg_stat_replication)").await?;
     primary.kill_all()?;
-    cloned.thaw_keeper()?;
+    Ok(cluster)
+}
+
+async fn the_clone_is_elected(cluster: TestCluster) -> Result<()> {
+    let cloned = cluster.node("node3")?;
     eventually("the end of the clone", DEADLINE, async || {
-        Ok(cloned
-            .keeper_log()?
-            .contains("cannot follow yet")
-            .then_some(())
-            .ok_or("none".to_owned()))
+        let has_ended = cloned.keeper_log()?.contains("cannot follow yet");
+        Ok(has_ended.then_some(()).ok_or("none".to_owned()))
     })
     .await?;
     cluster.wait_until("the loss of the primary", |it| !it.writable).await?;
@@ -138,14 +126,30 @@ async fn a_complete_clone_is_elected(options: NodeOptions) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_complete_clone_counts_without_its_admission() -> Result<()> {
-    a_complete_clone_is_elected(NodeOptions::default()).await
+    let cluster = primary_lost_after_a_clone(NodeOptions::default()).await?;
+    cluster.node("node3")?.thaw_keeper()?;
+    the_clone_is_elected(cluster).await
 }
 
+/// The many files keep the keeper busy, after it has removed the link of the old data to their WAL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_complete_clone_counts_after_it_has_replaced_the_wal_directory() -> Result<()> {
-    a_complete_clone_is_elected(NodeOptions {
-        storage: NodeStorage::Wal(512),
-        ..NodeOptions::default()
+async fn a_complete_clone_is_installed_after_a_crash_of_its_keeper() -> Result<()> {
+    let options = NodeOptions { storage: NodeStorage::Wal(512), ..NodeOptions::default() };
+    let cluster = primary_lost_after_a_clone(options).await?;
+    let cloned = cluster.node("node3")?;
+    let link = cloned.pgdata().join("pg_wal");
+    for number in 0..20_000 {
+        fs::write(link.join(format!("archive_status/{number:024X}.done")), "")?;
+    }
+    cloned.thaw_keeper()?;
+    tokio::time::timeout(DEADLINE, async {
+        while link.exists() {
+            tokio::task::yield_now().await;
+        }
     })
-    .await
+    .await?;
+    cloned.kill_all()?;
+    ensure!(clone_of(cloned).exists(), "the keeper was killed too late");
+    cloned.start_keeper()?;
+    the_clone_is_elected(cluster).await
 }
