@@ -2,6 +2,7 @@
 
 pub mod archive;
 pub mod balancer;
+pub mod cache;
 pub mod consent;
 pub mod continuity;
 pub mod crashes;

@@ -35,6 +35,7 @@ mod requests;
 mod rig;
 mod standby_clusters;
 mod summaries;
+mod warm_caches;
 mod ways_out;
 mod writes_go_on;
 mod zones;

@@ -244,7 +244,7 @@ impl KeeperAgent {
             archive.show(facts, in_force);
         }
         if observed.view.server.is_some() && observed.view.fault.is_none() {
-            self.node.observe_checksums().await;
+            self.node.observe_statistics().await;
         }
         if let Some(job) = self.node.job() {
             self.show_step(job.step.name(), *job.progress.borrow(), job.began);

@@ -7,6 +7,7 @@ mod application;
 mod archive;
 mod auto_conf;
 mod backoff;
+mod cache;
 mod certificate;
 mod checks;
 pub mod cli;

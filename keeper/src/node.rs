@@ -7,6 +7,7 @@ pub(crate) mod observe;
 pub mod steps;
 
 use crate::backoff::Backoff;
+use crate::cache::CacheWork;
 use crate::checks::ReadinessChecks;
 use crate::copies::DataCopies;
 use crate::copies::job::BackgroundJob;
@@ -57,6 +58,7 @@ pub struct LocalNode {
     checkpoint: ScopedValue<CheckpointState>,
     stopping: StopPreparation,
     upgrade: UpgradeWork,
+    cache: CacheWork,
 }
 
 impl LocalNode {
@@ -83,6 +85,7 @@ impl LocalNode {
             checkpoint: scopes.run.value(),
             stopping: StopPreparation::new(scopes, stop_advanced),
             upgrade: UpgradeWork::default(),
+            cache: CacheWork::default(),
             local,
             server,
         }

@@ -11,6 +11,7 @@ pub mod address_cache;
 mod archiver;
 pub mod backup;
 pub mod backup_label;
+pub mod cached_blocks;
 pub mod children;
 pub mod comparison;
 pub mod config;

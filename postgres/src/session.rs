@@ -24,6 +24,7 @@ use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Row, Socke
 use verified::VerifiedServer;
 
 pub mod application;
+pub mod buffers;
 pub mod conditions;
 pub mod files;
 pub mod former_primary;

@@ -252,6 +252,12 @@ pub struct NodeStatus {
     /// Its setting `replay-delay`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay_delay_ms: Option<u64>,
+    /// Its setting `warm-cache`; `None` from an older monitor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warm_cache: Option<bool>,
+    /// How much of the primary's working set this standby has in memory, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache: Option<crate::report::CacheWarmth>,
     /// ok, bad or unknown.
     pub health: HealthLevel,
     /// When its health was last checked.

@@ -313,7 +313,7 @@ pub struct Assignment {
     pub versions: GroupVersions,
 }
 
-/// Operators' settings that the keepers do not use themselves. They store them for a monitor that loses its record
+/// Operators' settings, of which the keepers use few themselves. They store them for a monitor that loses its record
 /// (docs/internals/safety.md, rule 14).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

@@ -2,6 +2,7 @@
 
 mod answer;
 mod backlog;
+mod cache;
 mod call;
 mod damage;
 mod gauges;
@@ -12,6 +13,7 @@ mod service;
 
 pub use answer::ReportAnswer;
 pub use backlog::ReplayBacklog;
+pub use cache::CacheWarmth;
 pub use call::{FailedReport, ReportCall, ReportOutcome, ShortAnswer, TaggedAssignment};
 pub use damage::DataDamage;
 pub use gauges::ReportGauge;
@@ -147,6 +149,9 @@ pub struct NodeReport {
     /// What it has to replay, if anything: as a standby, or in crash recovery. Older keepers omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backlog: Option<ReplayBacklog>,
+    /// How warm a standby is, if the primary has listed its cache.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache: Option<CacheWarmth>,
     /// While a primary drains: how long ago its checkpoint or its shutdown last advanced. Older keepers omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_stalled_ms: Option<u64>,
@@ -334,6 +339,7 @@ impl NodeReport {
             retained_from: None,
             stretched: false,
             backlog: None,
+            cache: None,
             drain_stalled_ms: None,
             sync_overridden: false,
             readiness: None,

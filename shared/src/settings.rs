@@ -215,6 +215,8 @@ named! {
         ReplicateFrom => "replicate-from",
         /// How long it waits before it replays a commit, such as 1h; 0: no delay
         ReplayDelay => "replay-delay",
+        /// Whether it reads the primary's cached blocks into its memory: true or false
+        WarmCache => "warm-cache",
         /// The part of the platform that may fail as a whole, such as a data center
         Zone => "zone",
         /// Its name
@@ -466,12 +468,26 @@ pub struct NodePreferences {
     /// Its `recovery_min_apply_delay`; `None`: that of its own files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay_delay_ms: Option<u64>,
+    /// Its setting `warm-cache` is false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_own_cache: bool,
 }
 
 impl NodePreferences {
     /// Those of a node that joins with these options.
     pub fn new(zone: Option<String>, candidate_priority: u8, replication_quorum: bool) -> Self {
-        Self { zone, candidate_priority, replication_quorum, replay_delay_ms: None }
+        Self {
+            zone,
+            candidate_priority,
+            replication_quorum,
+            replay_delay_ms: None,
+            keeps_own_cache: false,
+        }
+    }
+
+    /// Whether the node, as a standby, keeps the primary's working set in memory.
+    pub fn warms_cache(&self) -> bool {
+        self.candidate_priority > 0 && !self.keeps_own_cache
     }
 
     /// Whether neither a commit nor an automatic failover waits for this node.

@@ -79,6 +79,7 @@ fn node_value(node: &NodeStatus, key: NodeKey) -> Value {
             node.replicate_from.as_ref().map_or_else(|| json!("none"), |name| json!(name))
         }
         NodeKey::ReplayDelay => json!(duration_text(node.replay_delay_ms.unwrap_or_default())),
+        NodeKey::WarmCache => json!(node.warm_cache.unwrap_or_default()),
         NodeKey::Zone => json!(node.zone),
         NodeKey::Name => json!(node.name),
         NodeKey::Host => json!(node.host),

@@ -65,7 +65,7 @@ impl SetCommand {
 
 /// Accepts the same words for booleans as PostgreSQL.
 fn spelled(key: NodeKey, value: String) -> String {
-    if key != NodeKey::ReplicationQuorum {
+    if !matches!(key, NodeKey::ReplicationQuorum | NodeKey::WarmCache) {
         return value;
     }
     match value.trim().to_ascii_lowercase().as_str() {

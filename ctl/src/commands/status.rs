@@ -81,6 +81,7 @@ pub fn render(status: &GroupStatus) -> String {
     let mut notes: Vec<String> =
         status.nodes.iter().filter_map(|node| cascading(status, node)).collect();
     notes.extend(status.nodes.iter().filter_map(step));
+    notes.extend(caches(status));
     if let Some((backups, now)) = status.backups.as_deref().zip(status.taken_at) {
         notes.extend(super::backup::summary(backups, now));
     }
@@ -226,6 +227,12 @@ fn cascading(status: &GroupStatus, node: &NodeStatus) -> Option<String> {
             "{name} is configured to replicate from {configured}, but does not: see `pgtandem explain {name}`"
         )
     })
+}
+
+fn caches(status: &GroupStatus) -> Option<String> {
+    let of = |node: &NodeStatus| Some(format!("{} {}%", node.name, node.cache?.percent));
+    let each: Vec<_> = status.nodes.iter().filter_map(of).collect();
+    (!each.is_empty()).then(|| format!("warm cache: {}", each.join(", ")))
 }
 
 pub(super) fn step(node: &NodeStatus) -> Option<String> {

@@ -127,6 +127,8 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
         candidate_priority: node.preferences.candidate_priority,
         replication_quorum: node.preferences.replication_quorum,
         replay_delay_ms: node.preferences.replay_delay_ms,
+        warm_cache: Some(!node.preferences.keeps_own_cache),
+        cache: report.and_then(|report| report.cache).filter(|_| !health.is_dead()),
         health: health.level(),
         health_checked_at: Some(group.now.wall),
         last_report_at: report.and_then(|_| ago(group.now, silent_ms)),

@@ -96,6 +96,9 @@ impl RequestContext<'_> {
                 }
             }
             NodeKey::ReplayDelay => changed.preferences.replay_delay_ms = Some(parse_delay(value)?),
+            NodeKey::WarmCache => {
+                changed.preferences.keeps_own_cache = !parse::<bool>(value, "true or false")?;
+            }
             NodeKey::Zone => {
                 check_zone(value)?;
                 changed.preferences.zone = (!value.is_empty()).then(|| value.to_owned());
@@ -252,6 +255,7 @@ fn node_value(record: &GroupRecord, node: &NodeRecord, key: NodeKey) -> String {
             node.cascade.replicate_from.map_or_else(|| "none".to_owned(), |id| record.name_of(id))
         }
         NodeKey::ReplayDelay => duration_text(node.preferences.replay_delay_ms.unwrap_or_default()),
+        NodeKey::WarmCache => (!node.preferences.keeps_own_cache).to_string(),
         NodeKey::Zone => node.preferences.zone.clone().unwrap_or_default(),
         NodeKey::Name => node.name.to_string(),
         NodeKey::Host => node.host.clone(),

@@ -3,6 +3,7 @@
 use super::world::PredictedWorld;
 use crate::group::GroupSnapshot;
 use shared::ids::NodeId;
+use shared::report::CacheWarmth;
 
 /// The predicted primary, if it is not the present one.
 fn successor(now: &GroupSnapshot<'_>, world: &PredictedWorld) -> Option<NodeId> {
@@ -14,7 +15,16 @@ pub(super) fn warnings(now: &GroupSnapshot<'_>, world: &PredictedWorld) -> Vec<S
     let Some(id) = successor(now, world) else { return Vec::new() };
     let name = now.record.name_of(id);
     let failed = now.failed_conditions(id).into_iter().map(|it| format!("{name}: {}", it.text));
-    failed.chain(now.slots_left_behind(id)).chain(now.stream_without_histories()).collect()
+    let others = now.slots_left_behind(id).into_iter().chain(now.stream_without_histories());
+    failed.chain(others).chain(cold_cache(now, id)).collect()
+}
+
+fn cold_cache(now: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
+    let percent = now.report(id)?.cache.filter(CacheWarmth::is_cold)?.percent;
+    Some(format!(
+        "{} has only {percent}% of the primary's cache in memory, so queries would be slow at first; `pgtandem status` shows its progress",
+        now.record.name_of(id)
+    ))
 }
 
 /// Why the next primary would take no writes, although the rules would elect it.

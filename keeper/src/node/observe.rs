@@ -95,6 +95,7 @@ impl LocalNode {
             least_replayed: server.least_replayed(local),
             upgrade: self.upgrade.view(server, found.process),
         };
+        self.cache.observe(local, server, &view);
         let has_crashed = server.crashes().newest() > crashes;
         let is_checkpointed = view.checkpointed && self.checkpoint.is_done();
         NodeObservation {
@@ -123,11 +124,12 @@ impl LocalNode {
         self.local.record_progress(view, acknowledged, landmark);
     }
 
-    /// The query may be slow, so it follows after the lease has its proofs.
-    pub async fn observe_checksums(&mut self) {
+    /// The queries may be slow, so they follow after the lease has its proofs.
+    pub async fn observe_statistics(&mut self) {
         if let Err(error) = self.damage.detect_checksum_failures(&mut self.server).await {
             tracing::debug!("cannot read the number of checksum failures: {error}");
         }
+        self.cache.list(&mut self.server).await;
     }
 
     /// What the parts of the node contribute to the report.
@@ -152,6 +154,7 @@ impl LocalNode {
             settings: assigned.map(|it| pgconfig.settings().report(it)).unwrap_or_default(),
             certificate: pgconfig.encryption().served_certificate(local),
             retained_from: self.slots.retained_from(),
+            cache: self.cache.warmth(),
             backlog: server.replay().backlog,
             own_delay_ms: observed.view.history().and_then(|_| pgconfig.own_delay_ms(server)),
             sync_overridden: pgconfig.is_overridden(),

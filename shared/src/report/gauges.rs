@@ -29,6 +29,8 @@ impl NodeReport {
         add("replay_backlog_bytes", "WAL on disk that is not replayed yet.", None, bytes);
         let seconds = ms.flatten().map(|ms| ms / 1000);
         add("replay_backlog_seconds", "The estimated time to replay that WAL.", None, seconds);
+        let warm = self.cache.map(|cache| u64::from(cache.percent));
+        add("cache_warm_percent", "The share of the primary's cache in memory.", None, warm);
         let retained = end.zip(self.retained_from).map(|(end, from)| end.bytes_since(from));
         add("wal_retained_bytes", "WAL that replication slots retain.", None, retained);
         let end = self.certificate.as_ref().and_then(|it| it.ends_at.timestamp().try_into().ok());

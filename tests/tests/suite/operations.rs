@@ -9,3 +9,4 @@ pub mod readdressing;
 pub mod settings;
 pub mod stops;
 pub mod switchovers;
+pub mod warm_caches;
