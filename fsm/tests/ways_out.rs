@@ -1,12 +1,14 @@
 //! Every command that `status`, `check`, `explain` or a refusal names can be used in that state.
 
 use crate::group::{ask, done, healthy, name, primary, run_for, set_formation, set_node, standbys};
+use crate::pairs;
 use crate::writes_go_on::{kill, pass};
 use fsm::Millis;
 use fsm::advice::{apply, explain, readiness, status};
 use fsm::group::GroupPhase;
 use fsm::group::GroupSnapshot;
 use fsm::group::view::ProbeResult;
+use fsm::node::view::{LogDifference, LogEvent};
 use shared::api::{ApiError, HealthLevel, OperationOutcome, OperatorAction};
 use shared::ids::{NodeId, NodeName, TimelineId};
 use shared::state::NodeState;
@@ -361,4 +363,26 @@ fn writes_that_wait_for_a_standby_name_one_in_maintenance() {
     run_for(&mut world, 8);
     let summary = status(&world.monitor.snapshot(world.now)).summary.unwrap().text;
     assert!(summary.contains(&format!("`pgtandem maintenance off {node}`")), "{summary}");
+}
+
+#[test]
+fn a_restore_ends_if_its_writes_wait_for_a_reinit() {
+    let mut world = pairs::with_backups();
+    let epoch = world.monitor.record.epoch;
+    world.ask(&pairs::action(&world, "restore"));
+    while world.monitor.record.epoch == epoch {
+        walk::turns(&mut world);
+    }
+    for id in standbys(&world) {
+        world.record_event(id, LogEvent::Differed(LogDifference::OtherRecords));
+    }
+    run_for(&mut world, 8);
+    assert!(!world.monitor.snapshot(world.now).is_writable());
+    for _ in standbys(&world) {
+        let is_kept = |id: &NodeId| world.monitor.record.nodes[id].kept.is_some();
+        let node = name(&world, standbys(&world).into_iter().find(is_kept).unwrap());
+        done(&mut world, &OperatorAction::Reinit { node });
+        run_for(&mut world, 8);
+    }
+    assert!(world.monitor.snapshot(world.now).is_writable());
 }

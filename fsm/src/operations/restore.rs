@@ -7,7 +7,7 @@ use super::tasks::no_archive;
 use super::timeline::withdraw;
 use crate::backups::{GroupHistory, starting_points, timeline_left_after};
 use crate::group::GroupSnapshot;
-use crate::group::record::{ArchiveRecord, GroupRecord, OperationRecord, TaskRecord};
+use crate::group::record::{ArchiveRecord, GroupPhase, GroupRecord, OperationRecord, TaskRecord};
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
 use shared::backup::{ArchiveTask, RestoreTarget};
 use shared::ids::{NodeId, TimelineId};
@@ -237,18 +237,23 @@ pub(crate) fn restore_of(record: &GroupRecord) -> Option<(&TaskRecord, TimelineI
     })
 }
 
-/// A restore is complete when the group takes writes, for which a standby may need a new copy.
+/// A restore is complete when the group takes writes, for which a standby may need a new copy. If that needs an operator,
+/// the restore ends, so that `reinit` is accepted.
 fn end_of_restore(group: &GroupSnapshot<'_>, operation: &OperationRecord) -> Option<OperationEnd> {
     let record = group.record;
-    if record.epoch == operation.old_epoch || !group.is_writable() {
+    let needs_operator = record.phase == GroupPhase::Serving
+        && record.newest_spec()?.standbys.iter().any(|id| group.kept_data(*id).is_some());
+    if record.epoch == operation.old_epoch || !(group.is_writable() || needs_operator) {
         return None;
     }
     let name = record.primary_name()?;
+    let rest = if group.is_writable() { "" } else { "; writes wait for its standbys" };
     Some(if has_restored(record) {
-        (OperationOutcome::Done, format!("{name} is the primary, with the restored data"))
+        (OperationOutcome::Done, format!("{name} is the primary, with the restored data{rest}"))
     } else {
-        let reason =
-            format!("the restored copy was lost: {name} is the primary, with the data as before");
+        let reason = format!(
+            "the restored copy was lost: {name} is the primary, with the data as before{rest}"
+        );
         (OperationOutcome::Failed, reason)
     })
 }
