@@ -12,8 +12,8 @@ use shared::goal::{self, Assignment, AssignmentVersion, GroupMember, NodeGoal, P
 use shared::history::{EpochStart, Lineage, LineageEntry};
 use shared::ids::{Epoch, Gen, NodeId, Ticket, TimelineId};
 use shared::lsn::{LogPosition, Lsn};
-use shared::pgsettings::NodeSettings;
-use shared::settings::GroupSettings;
+use shared::pgsettings::{NodeSettings, PostgresSettings};
+use shared::settings::{GroupSettings, NodePreferences};
 use shared::state::NodeState;
 use sim::node::{SYSTEM, empty_view};
 
@@ -155,6 +155,28 @@ fn the_warming_of_a_cache_outlasts_a_late_answer_but_not_a_stop() {
     assert_eq!(duty(&rig.view, &rig.persisted, warm), warm);
     rig.view.process = PostmasterState::Stopped;
     assert_eq!(duty(&rig.view, &rig.persisted, warm), CacheDuty::Nothing);
+}
+
+#[test]
+fn the_warming_of_a_cache_begins_with_the_stream_and_outlasts_its_break() {
+    let (mut rig, warm) = (standby(2, 700), CacheDuty::Warm(PRIMARY));
+    let policy = goal::NodePolicy {
+        preferences: NodePreferences::new(None, 50, true),
+        maintenance: false,
+        dropping: false,
+        cascade: goal::CascadeState::default(),
+    };
+    rig.persisted.assignment.backup = Some(Box::new(goal::MonitorBackup {
+        settings: GroupSettings::default(),
+        postgres: PostgresSettings::default(),
+        paused: false,
+        nodes: [(OWN, policy)].into(),
+        next_node: NodeId(3),
+        demands_standby: false,
+        standby_of: None,
+    }));
+    assert_eq!(duty(&rig.view, &rig.persisted, CacheDuty::Nothing), CacheDuty::Nothing);
+    assert_eq!(duty(&rig.view, &rig.persisted, warm), warm);
 }
 
 #[test]

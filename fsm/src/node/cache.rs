@@ -28,7 +28,8 @@ pub enum CacheDuty {
     Warm(NodeId),
 }
 
-/// The duty of a node in this state. Each change of it begins the work again, so a late answer of PostgreSQL causes none.
+/// The duty of a node in this state. Each change of it begins the work again, so a late answer of PostgreSQL or a break
+/// of the stream causes none.
 pub fn duty(view: &LocalView, persisted: &PersistedState, former: CacheDuty) -> CacheDuty {
     if view.server.is_none() && view.process == PostmasterState::Running {
         return former;
@@ -39,8 +40,10 @@ pub fn duty(view: &LocalView, persisted: &PersistedState, former: CacheDuty) -> 
     };
     let mut warm = backup.nodes.iter().filter(|(_, node)| node.preferences.warms_cache());
     if let NodeGoal::Follow { upstream } = &assignment.goal {
-        if server.streaming && warm.any(|(id, _)| Some(*id) == persisted.own) {
-            return CacheDuty::Warm(upstream.primary());
+        let warming = CacheDuty::Warm(upstream.primary());
+        if (server.streaming || former == warming) && warm.any(|(id, _)| Some(*id) == persisted.own)
+        {
+            return warming;
         }
     } else if persisted.is_primary()
         && view.is_writable()

@@ -66,9 +66,12 @@ impl BufferListing {
 }
 
 async fn list(target: &SessionTarget, dir: DataDir) -> Result<(), StepError> {
-    let session = match PostgresSession::connect(target, SQL_LIMIT).await {
-        Err(error) if !error.is_rejection() => return Ok(()),
-        session => session?,
+    // The list counts as made already, and the next one may be half an hour away.
+    let session = loop {
+        match PostgresSession::connect(target, SQL_LIMIT).await {
+            Err(error) if !error.is_rejection() => sleep(Duration::from_millis(POLL_MS)).await,
+            session => break session?,
+        }
     };
     let pool = session.buffer_pool().await?;
     let disk = dir.clone();
