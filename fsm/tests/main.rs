@@ -7,6 +7,7 @@
     reason = "tests: a failure is a panic"
 )]
 
+mod adopted_primaries;
 mod answers;
 mod archive;
 mod assignment_order;

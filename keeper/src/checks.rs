@@ -16,8 +16,10 @@ mod survey;
 use crate::clock;
 use crate::lifecycle::skipped::maintain_skipped_timelines;
 use crate::member::LocalMember;
+use crate::options::config::HbaOptions;
 use crate::pgconfig::ServerConfiguration;
 use crate::pgconfig::files::are_files_busy;
+use crate::pgconfig::write::admit_keeper;
 use crate::scope::ScopedValue;
 use crate::server::facts::NodeObservation;
 use crate::server::{LocalServer, ServerScopes};
@@ -93,6 +95,7 @@ impl ReadinessChecks {
             matches!(local.goal(), None | Some(NodeGoal::Maintenance | NodeGoal::Dropped));
         let has_data =
             observed.view.adopted && matches!(observed.view.data, LocalData::Present { .. });
+        admit_at_standby(local, server, observed);
         if is_left_alone || !has_data || local.state().rebuilding {
             return;
         }
@@ -151,5 +154,19 @@ impl ReadinessChecks {
         if senders.iter().any(is_foreign) {
             self.streamed_at = Some(clock::now());
         }
+    }
+}
+
+/// The rules of a standby from before its keeper may reject the keeper's role, as Debian's `peer` does.
+fn admit_at_standby(local: &LocalMember, server: &mut LocalServer, observed: &NodeObservation) {
+    const WARNING: &str = "adoption";
+    let is_rejected = !observed.view.adopted && server.rejection().is_some();
+    let may_change = matches!(local.goal(), Some(NodeGoal::Follow { .. }))
+        && local.config().hba != HbaOptions::Skip;
+    match (is_rejected && may_change).then(|| admit_keeper(server)) {
+        Some(Err(error)) => {
+            local.notices().warn(WARNING, format!("the keeper cannot log in: {error}"));
+        }
+        Some(Ok(())) | None => local.notices().clear(WARNING),
     }
 }

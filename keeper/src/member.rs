@@ -1,5 +1,6 @@
 //! This node as a member of its group: its options, its stored state with the assignment, and its credentials.
 
+pub mod adopted_sync;
 mod history;
 mod passwords;
 

@@ -5,6 +5,7 @@ pub(crate) mod application;
 pub(crate) mod config;
 pub(crate) mod create;
 pub mod hook_events;
+pub(crate) mod new_cluster;
 pub(crate) mod restore;
 pub(crate) mod values;
 
@@ -88,11 +89,16 @@ pub(crate) struct KeeperOptions {
     /// IPv6 address].
     #[arg(long, env = "PGTANDEM_REST_LISTEN")]
     pub(crate) rest_listen: Option<String>,
+    /// Whether load balancers may send reads to this node while it is a standby [default: true].
+    #[arg(long, env = "PGTANDEM_SERVE_READS", value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    pub(crate) serve_reads: Option<bool>,
     /// A database to create with a new cluster.
     #[arg(long, env = "PGTANDEM_DBNAME")]
     pub(crate) dbname: Option<String>,
     #[command(flatten)]
     pub(crate) application: application::ApplicationOptions,
+    #[command(flatten)]
+    pub(crate) new_cluster: new_cluster::NewClusterOptions,
     /// The managed block of `pg_hba.conf`: manage (a line per member), lan (own networks) or skip.
     #[arg(long, env = "PGTANDEM_HBA", value_enum)]
     pub(crate) hba: Option<HbaOptions>,
@@ -227,6 +233,8 @@ impl KeeperOptions {
             rest_listen: own.rest_listen.or(file.rest_listen),
             dbname: own.dbname.or(file.dbname),
             application: own.application.or(file.application),
+            new_cluster: own.new_cluster.or(file.new_cluster),
+            serve_reads: own.serve_reads.or(file.serve_reads),
             hba: own.hba.or(file.hba),
             postgres_tls: own.postgres_tls.or(file.postgres_tls),
             auth: own.auth.or(file.auth),
@@ -274,9 +282,7 @@ impl KeeperOptions {
         let pgdata = absolute(options.pgdata.ok_or_else(|| missing("--pgdata"))?)?;
         let name = options.name.ok_or_else(|| missing("--name"))?;
         let host = options.host.ok_or_else(|| missing("--host"))?;
-        if HostAddress::parse(&host).is_none() {
-            return Err(bad(format!("--host '{host}' is neither a host name nor a full address")));
-        }
+        check_host(&host)?;
         let state_dir = absolute(options.state_dir.unwrap_or_else(|| beside(&pgdata)))?;
         let rest_listen = rest_listen(options.rest_listen.as_deref(), &host)?;
         let port = options.port.and_then(|port| port.0);
@@ -320,6 +326,8 @@ impl KeeperOptions {
             join_token: options.join_token,
             application: options.application.validate(options.dbname.as_deref())?,
             dbname: options.dbname,
+            new_cluster: options.new_cluster,
+            serves_reads: options.serve_reads.unwrap_or(true),
             hba: options.hba.unwrap_or_default(),
             postgres_tls: options.postgres_tls,
             auth: options.auth,
@@ -333,6 +341,11 @@ impl KeeperOptions {
             hook_timeout: hook_timeout(options.hook_timeout)?,
         })
     }
+}
+
+fn check_host(host: &str) -> Result<(), ApiError> {
+    let wrong = || format!("--host '{host}' is neither a host name nor a full address");
+    HostAddress::parse(host).map(drop).ok_or_else(|| KeeperFailure::BadValue.error(wrong()))
 }
 
 fn candidate_priority(given: Option<u8>) -> Result<u8, ApiError> {

@@ -9,7 +9,7 @@ pub(crate) mod inherited;
 pub(crate) mod managed;
 pub(crate) mod settings;
 mod validity;
-mod write;
+pub(crate) mod write;
 
 use crate::member::LocalMember;
 use crate::scope::ScopedValue;

@@ -54,6 +54,7 @@ use tokio::sync::watch;
 pub struct RestInterface {
     pub id: NodeId,
     pub name: String,
+    pub serves_reads: bool,
     /// The newest report.
     pub report: watch::Receiver<Option<NodeReport>>,
     /// When the agent started the observation for this report.
@@ -80,6 +81,7 @@ impl RestInterface {
         NodeSnapshot {
             id: self.id,
             name: self.name.clone(),
+            serves_reads: self.serves_reads,
             has_server: latest(&self.postmaster).as_ref().is_some_and(Postmaster::is_alive),
             is_unhealthy: latest(&self.health).failure.is_some(),
             hangs: latest(&self.health).hangs,

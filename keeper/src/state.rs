@@ -8,6 +8,7 @@ pub mod attachment;
 pub mod file;
 pub mod reserve;
 
+use crate::member::adopted_sync::AdoptedSync;
 use attachment::{AttachedMonitor, MonitorAttachment};
 use file::{StateError, load_json, save_json};
 use fsm::node::continuity::{LastServer, LogLandmark};
@@ -101,6 +102,9 @@ pub struct KeeperState {
     pub suspended: bool,
     /// The node was dropped and never starts again with this identity.
     pub dropped: bool,
+    /// Set from the adoption of a primary with synchronous standbys until its first spec that has standbys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub adopted_sync: Option<AdoptedSync>,
 }
 
 /// Options that are also stored at the monitor, where an operator may change them. The latest change takes
@@ -158,6 +162,7 @@ impl KeeperState {
             installs_clone: None,
             claimed: false,
             suspended: false,
+            adopted_sync: None,
             done: PendingCommands::default(),
             ..former
         };

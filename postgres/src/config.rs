@@ -187,6 +187,18 @@ fn find<'a>(list: &'a [(String, String)], name: &str) -> Option<&'a str> {
     list.iter().find(|(present, _)| present == name).map(|(_, value)| value.as_str())
 }
 
+/// Parses `NAME=VALUE`, as operators give a parameter. The name is returned in lower case.
+pub fn assignment(text: &str) -> Result<(String, String), &'static str> {
+    let is_name = |c: char| c.is_ascii_alphanumeric() || "_.".contains(c);
+    let parts = text.split_once('=').map(|(name, value)| (name.trim(), value.trim()));
+    match parts {
+        Some((name, value)) if !name.is_empty() && name.chars().all(is_name) => {
+            Ok((name.to_ascii_lowercase(), unquote(value).unwrap_or_else(|| value.to_owned())))
+        }
+        Some(_) | None => Err("write one parameter like work_mem=8MB"),
+    }
+}
+
 /// Quotes a value for PostgreSQL's guc-file.l: `''` is a quote, and `\` starts an escape.
 pub fn quote(value: &str) -> String {
     let mut text = String::from("'");

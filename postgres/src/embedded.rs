@@ -244,6 +244,8 @@ async fn prepare(instance: &ServerInstance) -> Result<(), EmbeddedError> {
                 auth_local: "trust".to_owned(),
                 auth_host: "reject".to_owned(),
                 wal_dir: None,
+                locale: None,
+                encoding: None,
             };
             create(instance, &options).await?;
         }

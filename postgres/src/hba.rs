@@ -34,10 +34,19 @@ pub enum HbaError {
 /// Writes `rules` into the managed block of a data directory; without rules the block is removed. The server must
 /// reload its configuration if the result is `Changed`. Blocks on the disk.
 pub fn apply(dir: &DataDir, rules: &[String], owner: &SystemUser) -> Result<WriteResult, HbaError> {
+    apply_to(dir, dir.join("pg_hba.conf"), rules, owner)
+}
+
+/// The same for a cluster that has its rules in another file.
+pub fn apply_to(
+    dir: &DataDir,
+    path: PathBuf,
+    rules: &[String],
+    owner: &SystemUser,
+) -> Result<WriteResult, HbaError> {
     if let Some(rule) = rules.iter().find(|rule| rule.contains(['\n', '\r'])) {
         return Err(HbaError::LineBreak(rule.clone()));
     }
-    let path = dir.join("pg_hba.conf");
     let text = match fs::read(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),

@@ -51,6 +51,10 @@ pub struct InitOptions {
     pub auth_host: String,
     /// The WAL directory if it is outside the data directory.
     pub wal_dir: Option<PathBuf>,
+    /// `None`: C.UTF-8, or C if the system lacks that.
+    pub locale: Option<String>,
+    /// `None`: UTF8.
+    pub encoding: Option<String>,
 }
 
 /// Why an instance could not be created, or could not run in single-user mode.
@@ -102,7 +106,7 @@ impl ServerInstance {
         ControlData::read(self).await
     }
 
-    /// Creates the cluster with checksums and UTF-8 in a directory that is missing or empty. Dropping the future
+    /// Creates the cluster with checksums in a directory that is missing or empty. Dropping the future
     /// kills initdb and leaves an incomplete directory.
     pub async fn initdb(&self, options: &InitOptions) -> Result<(), InstanceError> {
         let this = self.clone();
@@ -115,6 +119,9 @@ impl ServerInstance {
             Ok(())
         })
         .await?;
+        if let Some(locale) = &options.locale {
+            return Ok(self.initdb_with_locale(options, locale).await.map(drop)?);
+        }
         match self.initdb_with_locale(options, "C.UTF-8").await {
             // Not every system has this locale. initdb removes its files after an error.
             Err(ProgramError::Failed { output, .. }) if output.contains("invalid locale") => {
@@ -131,7 +138,8 @@ impl ServerInstance {
     ) -> Result<ProgramOutput, ProgramError> {
         let mut command = run::command(self, PostgresProgram::Initdb);
         command.arg("-D").arg(self.data_dir.path());
-        command.args(["--data-checksums", "--encoding=UTF8"]);
+        command.arg("--data-checksums");
+        command.arg(format!("--encoding={}", options.encoding.as_deref().unwrap_or("UTF8")));
         command.arg(format!("--locale={locale}"));
         command.arg(format!("--username={}", options.superuser));
         command.arg(format!("--auth-local={}", options.auth_local));

@@ -3,13 +3,15 @@
 //! Packages keep `postgresql.conf` and `pg_hba.conf` in `/etc`, and they may include files from anywhere. But
 //! standbys are copies of the data directory, and the keeper starts the server there, so the data directory must
 //! contain the complete configuration. If it does not, the settings are combined into one `postgresql.conf` and one
-//! `pg_hba.conf`. The original files are not changed.
+//! `pg_hba.conf`. The original files lose nothing.
 //!
 //! Not here: the managed settings ([`crate::config`]).
 
 mod conf;
+mod outside;
 mod own;
 
+pub use outside::{include_own_settings, link_own_rules};
 pub use own::{OwnSettings, own_files};
 
 use crate::config::START_FILE;
@@ -38,6 +40,21 @@ const SHORT: [(&str, &str); 5] = [
 ];
 /// Settings that the keeper always sets.
 const OF_KEEPER: [&str; 3] = ["port", "listen_addresses", "unix_socket_directories"];
+/// Settings that managers put on the command line, and that no reload could change anyway.
+const FIXED_AT_START: [&str; 12] = [
+    "cluster_name",
+    "hot_standby",
+    "max_connections",
+    "max_locks_per_transaction",
+    "max_prepared_transactions",
+    "max_replication_slots",
+    "max_wal_senders",
+    "max_worker_processes",
+    "shared_buffers",
+    "track_commit_timestamp",
+    "wal_level",
+    "wal_log_hints",
+];
 
 /// The directory where Debian and Ubuntu keep the configuration of each cluster: `VERSION/NAME/postgresql.conf`.
 const DEBIAN: &str = "/etc/postgresql";
@@ -86,10 +103,14 @@ pub enum LayoutError {
 pub struct ConfigLayout {
     /// The `postgresql.conf` that is in effect until then.
     pub config: PathBuf,
+    /// The `pg_hba.conf` that is in effect until then.
+    pub rules: PathBuf,
     /// The names of the files and their new content.
     files: Vec<(&'static str, Vec<u8>)>,
     /// Lines that have to be removed.
     pub taken_out: Vec<String>,
+    /// A running server would not follow the files in the data directory, or could have no standbys.
+    pub needs_restart: bool,
     /// Debian's `start.conf`, which controls the start of the cluster at boot.
     start: Option<PathBuf>,
 }
@@ -114,8 +135,7 @@ pub fn own_certificate(dir: &DataDir) -> bool {
 impl ConfigLayout {
     /// Reads the files. Blocks on the disk.
     pub fn of(dir: &DataDir) -> Result<Self, LayoutError> {
-        let started = fs::read_to_string(dir.join("postmaster.opts")).unwrap_or_default();
-        let mut started = StartOptions::read(&started);
+        let mut started = StartOptions::of(dir);
         let found = started.find(dir);
         let (config, home) = found.ok_or_else(|| LayoutError::NoConfig(dir.path().into()))?;
         let mut conf = EffectiveConfig::read(&config)?;
@@ -124,6 +144,9 @@ impl ConfigLayout {
         let own = |name: &str| dir.join(name);
         let is_complete =
             is_same(&config, &own("postgresql.conf")) && conf.is_all_in(&dir.canonical());
+        let leads = outside::may_lead(&config, dir);
+        let mut needs_restart = !leads && !is_same(&config, &own("postgresql.conf"))
+            || started.settings.iter().any(|(name, _)| !FIXED_AT_START.contains(&name.as_str()));
         let mut files = Vec::new();
         if !is_complete {
             files.push(("postgresql.conf", conf.text));
@@ -136,21 +159,24 @@ impl ConfigLayout {
             conf.hba_file = auto.hba_file.or(conf.hba_file);
             conf.ident_file = auto.ident_file.or(conf.ident_file);
             conf.taken_out.extend(auto.taken_out);
+            conf.prevents_standbys |= auto.prevents_standbys;
         }
+        let rules = conf.hba_file.clone().unwrap_or_else(|| home.join("pg_hba.conf"));
         let others = [("pg_hba.conf", conf.hba_file), ("pg_ident.conf", conf.ident_file)];
         for (name, configured) in others {
             let path = configured.unwrap_or_else(|| home.join(name));
             if !is_same(&path, &own(name)) {
                 files.push((name, read_rules(&path)?));
+                needs_restart |= !leads || path != config.with_file_name(name);
             }
         }
         let start = config.with_file_name("start.conf");
         let start = Some(start).filter(|path| !is_complete && path.exists());
-        Ok(Self { config, files, taken_out: conf.taken_out, start })
+        let needs_restart = needs_restart || conf.prevents_standbys;
+        Ok(Self { config, rules, files, taken_out: conf.taken_out, needs_restart, start })
     }
 
-    /// Whether the data directory already has the complete configuration. Otherwise a running server must be stopped
-    /// first, since it would continue to read the files that it was started with.
+    /// Whether the data directory already has the complete configuration.
     pub fn is_complete(&self) -> bool {
         self.files.is_empty()
     }
@@ -208,8 +234,7 @@ pub fn outdated_registration(dir: &DataDir) -> Option<PathBuf> {
 
 /// The value of a setting in the cluster's own configuration, without the managed file. Blocks on the disk.
 pub fn setting(dir: &DataDir, name: &str) -> Option<String> {
-    let started = fs::read_to_string(dir.join("postmaster.opts")).unwrap_or_default();
-    let started = StartOptions::read(&started);
+    let started = StartOptions::of(dir);
     let (config, _) = started.find(dir)?;
     let configured = started.settings.iter().rev().find(|(found, _)| found == name);
     let in_file = |path: &Path| EffectiveConfig::read(path).ok()?.value(name);
@@ -228,6 +253,10 @@ struct StartOptions {
 }
 
 impl StartOptions {
+    fn of(dir: &DataDir) -> Self {
+        Self::read(&fs::read_to_string(dir.join("postmaster.opts")).unwrap_or_default())
+    }
+
     /// Parses `postmaster.opts`.
     fn read(text: &str) -> Self {
         let mut started = Self::default();
@@ -318,7 +347,7 @@ mod tests {
     fn places() -> (tempfile::TempDir, DataDir, PathBuf) {
         let base = tempfile::tempdir().unwrap();
         let (data, etc) = (base.path().join("data"), base.path().join("etc"));
-        fs::create_dir(&data).unwrap();
+        fs::create_dir_all(data.join("base")).unwrap();
         fs::create_dir_all(etc.join("conf.d")).unwrap();
         (base, DataDir::new(data), etc)
     }
@@ -345,7 +374,7 @@ mod tests {
         write(etc.join("pg_ident.conf"), "");
         write(etc.join("start.conf"), "auto\n");
         let layout = ConfigLayout::of(&dir).unwrap();
-        assert!(!layout.is_complete());
+        assert!(!layout.is_complete() && !layout.needs_restart);
         assert_eq!(layout.taken_out.len(), 3, "{:?}", layout.taken_out);
         layout.bring_in(&dir, &SystemUser::current()).unwrap();
         assert_eq!(layout.take_over_start().unwrap(), WriteResult::Changed);
@@ -356,6 +385,17 @@ mod tests {
         let settings = |text: &str| text.lines().filter(|line| !line.starts_with('#')).count();
         assert_eq!(settings(&brought), 2, "{brought}");
         assert_eq!(fs::read(dir.join("pg_hba.conf")).unwrap(), b"local all all peer\n");
+        for _ in 0..2 {
+            include_own_settings(&dir, &SystemUser::current()).unwrap();
+            link_own_rules(&dir).unwrap();
+        }
+        write(dir.join("pg_hba.conf"), "managed");
+        write(dir.join("postgresql.conf"), "work_mem = 9MB");
+        let outside = |name| fs::read_to_string(etc.join(name)).unwrap();
+        assert_eq!(outside("pg_hba.conf"), "managed");
+        assert_eq!(outside("pg_hba.conf.before-pgtandem"), "local all all peer\n");
+        assert_eq!(outside("postgresql.conf").matches("include_if_exists").count(), 1);
+        assert_eq!(setting(&dir, "work_mem").as_deref(), Some("9MB"));
         // After a start with this directory, the configuration is complete.
         write(dir.join("postmaster.opts"), &format!("postgres \"-D\" \"{data}\"\n"));
         assert!(ConfigLayout::of(&dir).unwrap().is_complete());
@@ -385,6 +425,7 @@ mod tests {
         write(etc.join("h"), "new");
         let layout = ConfigLayout::of(&dir).unwrap();
         assert_eq!(layout.names().collect::<Vec<_>>(), ["postgresql.conf", "pg_hba.conf"]);
+        assert!(layout.needs_restart);
         layout.bring_in(&dir, &SystemUser::current()).unwrap();
         assert_eq!(fs::read(dir.join("pg_hba.conf")).unwrap(), b"new");
         assert_eq!(fs::read(dir.join("pg_hba.conf.before-pgtandem")).unwrap(), b"old");
@@ -477,6 +518,21 @@ mod tests {
         assert!(text.contains("\nmax_connections = '300'\n"), "{text}");
         assert_eq!(layout.taken_out, ["wal_level = 'minimal'"]);
         assert_eq!(setting(&dir, "max_connections").as_deref(), Some("300"));
+    }
+
+    #[test]
+    fn only_a_command_line_that_overrides_reloads_needs_a_restart() {
+        let (_base, dir, _) = places();
+        let rules = dir.join("pg_hba.conf");
+        write(dir.join("postgresql.conf"), &format!("hba_file = '{}'\n", rules.display()));
+        for (option, needs_restart) in [
+            ("--max_connections=150", false),
+            ("--synchronous_standby_names=a", true),
+            ("--wal_level=minimal", true),
+        ] {
+            write(dir.join("postmaster.opts"), &format!("postgres \"{option}\""));
+            assert_eq!(ConfigLayout::of(&dir).unwrap().needs_restart, needs_restart, "{option}");
+        }
     }
 
     #[test]

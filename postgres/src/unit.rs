@@ -7,16 +7,22 @@ pub fn of(pid: i32) -> Option<String> {
     in_cgroup(&fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)
 }
 
-/// Parses lines of `NUMBER:CONTROLLERS:PATH`, see cgroups(7). A service in a user session is ignored, since it ends
-/// with the session. So is a service that only started the server among other things, such as cron or a deployment
-/// agent.
+/// The systemd service of any process.
+pub fn of_process(pid: i32) -> Option<String> {
+    service(&fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)
+}
+
+/// A service that only started the server among other things, such as cron or a deployment agent, is ignored.
 fn in_cgroup(text: &str) -> Option<String> {
+    service(text).filter(|unit| unit.contains("postgres"))
+}
+
+/// Parses lines of `NUMBER:CONTROLLERS:PATH`, see cgroups(7). A service in a user session is ignored, since it ends
+/// with the session.
+fn service(text: &str) -> Option<String> {
     let paths = text.lines().filter_map(|line| line.splitn(3, ':').nth(2));
-    let mut system = paths.filter_map(|path| path.strip_prefix("/system.slice/"));
+    let mut system = paths.filter_map(|path| Some(path.rsplit_once("/system.slice/")?.1));
     let unit = system.find_map(|path| path.split('/').find(|part| part.ends_with(".service")))?;
-    if !unit.contains("postgres") {
-        return None;
-    }
     Some(unit.to_owned())
 }
 

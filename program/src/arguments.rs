@@ -40,6 +40,7 @@ pub fn unlike(program: &Command, command: &str, in_file: impl Fn(&str) -> bool) 
             "'1GB'",
             "'json'",
             "'0/1'",
+            "'a=1'",
             "'2026-01-31 12:00Z'",
             "1",
             "true",

@@ -64,7 +64,7 @@ pub fn why_refused(name: &str) -> Option<&'static str> {
 }
 
 /// The smallest value with which pgtandem works, and the reason.
-pub(super) fn least(name: &str) -> Option<(u16, &'static str)> {
+pub fn least(name: &str) -> Option<(u16, &'static str)> {
     LEAST.iter().find(|(known, ..)| *known == name).map(|(_, least, why)| (*least, *why))
 }
 

@@ -257,6 +257,12 @@ pub(super) fn sync_change(context: &RuleContext<'_>) -> Option<RuleChange> {
     if wanted.same_terms(newest) {
         return None;
     }
+    // The primary's former standbys confirm its commits until enough of them have a keeper.
+    let adopted = report.readiness.as_ref().and_then(|it| it.adopted_standbys);
+    let fit = wanted.standbys.iter().filter(|id| context.group.is_fit(**id)).count();
+    if newest.is_asynchronous() && Some(fit) < adopted {
+        return None;
+    }
     // Without standbys in its spec, the primary could no longer be replaced.
     let is_replaced = record.paused.is_none() && context.group.coming_replacement().is_some();
     if wanted.is_asynchronous() && is_replaced {

@@ -12,9 +12,9 @@ use postgres::datadir::DataDir;
 use postgres::instance::ServerInstance;
 use postgres::session::buffers::BufferPool;
 use postgres::session::{PostgresSession, SessionTarget};
+use postgres::sizing;
 use shared::lsn::Lsn;
 use shared::report::CacheWarmth;
-use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -173,19 +173,8 @@ impl BlockReader {
 
 /// The bytes of one list that are read at most: more would displace its own first blocks. Blocks on the disk.
 fn memory_for_cache() -> u64 {
-    let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    let after = |text: &str, start: &str| {
-        Some(
-            text.lines()
-                .find_map(|line| line.strip_prefix(start)?.split_whitespace().next())?
-                .to_owned(),
-        )
-    };
-    let available = after(&text("/proc/meminfo"), "MemAvailable:");
-    let available = available.and_then(|kb| kb.parse::<u64>().ok()).map(|kb| kb * 1024 / 4 * 3);
-    let own = after(&text("/proc/self/cgroup"), "0::").unwrap_or_default();
-    let limits = [&format!("{own}/memory.max"), "memory.max", "memory/memory.limit_in_bytes"]
-        .map(|name| text(&format!("/sys/fs/cgroup/{name}")).trim().parse::<u64>().ok());
+    let available = sizing::meminfo("MemAvailable:").map(|bytes| bytes / 4 * 3);
     // A limit includes PostgreSQL's own memory.
-    limits.into_iter().flatten().map(|limit| limit / 2).chain(available).min().unwrap_or(u64::MAX)
+    let limit = sizing::memory_limit().map(|limit| limit / 2);
+    limit.into_iter().chain(available).min().unwrap_or(u64::MAX)
 }

@@ -7,9 +7,11 @@ use crate::disk::disk;
 use crate::error::StepError;
 use crate::integrity::continuity::ContinuityWatch;
 use crate::member::LocalMember;
+use crate::member::adopted_sync::{AdoptedSync, required_by};
 use crate::options::application::FirstApplication;
 use crate::pgconfig::ServerConfiguration;
 use crate::pgconfig::encryption::would_manage_encryption;
+use crate::pgconfig::inherited::add_settings;
 use crate::roles::{self, superuser};
 use crate::server::LocalServer;
 use fsm::node::ManagedFile;
@@ -36,6 +38,8 @@ pub async fn initialise(
         auth_local: auth("peer"),
         auth_host: auth("scram-sha-256"),
         wal_dir: outside_wal_dir(local, server),
+        locale: local.config().new_cluster.locale.clone(),
+        encoding: local.config().new_cluster.encoding.clone(),
     };
     claim_wal_dir(local, server)?;
     if local.state().rebuilding {
@@ -50,6 +54,12 @@ pub async fn initialise(
     }
     let made = server.instance().initdb(&options).await;
     if made.is_ok() {
+        let wal_dir = options.wal_dir.as_deref().unwrap_or(server.instance().data_dir.path());
+        let heading =
+            "# The first parameters of this cluster. `pgtandem config set` overrides them.";
+        disk(|| {
+            add_settings(server.instance(), heading, &local.config().new_cluster.lines(wal_dir))
+        })?;
         server.instance().single_user(&roles_sql(local, server)?, superuser::LIMIT).await?;
         create_application(local, server).await?;
     }
@@ -74,6 +84,7 @@ pub async fn adopt(
         server.instance().single_user(&roles, Duration::MAX).await?;
     } else {
         make_roles(local, server, &roles).await?;
+        record_sync_standbys(local, server).await?;
     }
     server.forget_control();
     pgconfig.configure(local, server, &ManagedFile::SEALED).await
@@ -129,6 +140,24 @@ async fn make_roles(
         StepError::NotSo(text)
     };
     superuser::make_roles(instance, name, roles).await.map_err(failed)
+}
+
+/// Standbys that are not connected may not exist: the data may be a restored copy.
+async fn record_sync_standbys(
+    local: &mut LocalMember,
+    server: &LocalServer,
+) -> Result<(), StepError> {
+    let Some(running) = server.running() else { return Ok(()) };
+    let found = superuser::sync_standbys(running.instance(), &local.config().superuser).await;
+    let (setting, names) = found
+        .map_err(|why| StepError::NotSo(format!("cannot query the synchronous standbys: {why}")))?;
+    if names.is_empty() {
+        return Ok(());
+    }
+    let adopted =
+        AdoptedSync { epoch: local.assignment()?.epoch, required: required_by(&setting), names };
+    local.persist(|state| state.adopted_sync = Some(adopted))?;
+    Ok(())
 }
 
 fn roles_sql(local: &LocalMember, server: &LocalServer) -> Result<String, StepError> {

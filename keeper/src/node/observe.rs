@@ -59,6 +59,7 @@ impl LocalNode {
         if found.answers.has_foreign_sync_set {
             self.sync.record_override(pgconfig);
         }
+        self.sync.observe_adopted_standbys(local);
         self.checks.record_login(local, server, pgconfig);
         let file = pgconfig.observe(local, server, managed, &found).await;
         self.consistency.poll(local, server, &file, found.process).await;
@@ -148,6 +149,7 @@ impl LocalNode {
             passwords: local.held_passwords(),
             features: pgconfig.features().cloned(),
             slots: self.slots.foreign(),
+            adopted_standbys: local.adopted_sync().map(|it| it.required),
             ..self.checks.report()
         };
         let assigned = local.persisted().map(|known| &known.assignment.settings);

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct KeeperConfig {
     /// The protocol version for the monitor: [`shared::PROTOCOL`], except in test builds.
     pub protocol: u32,
@@ -43,6 +44,9 @@ pub struct KeeperConfig {
     pub join_token: Option<String>,
     /// A database to create in a new cluster.
     pub dbname: Option<String>,
+    pub new_cluster: super::new_cluster::NewClusterOptions,
+    /// Whether load balancers may send reads to this node as a standby.
+    pub serves_reads: bool,
     pub hba: HbaOptions,
     /// `None`: managed if the keeper reaches the monitor by https://, and the cluster has no certificate of its own.
     pub postgres_tls: Option<PostgresTls>,

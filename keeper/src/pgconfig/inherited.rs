@@ -62,7 +62,8 @@ pub(crate) fn end_archiving(instance: &ServerInstance) -> Result<(), StepError> 
     add_settings(instance, heading, &["archive_mode = off".to_owned()])
 }
 
-fn add_settings(
+/// Appends lines to `postgresql.conf`. Blocks on the disk.
+pub(crate) fn add_settings(
     instance: &ServerInstance,
     heading: &str,
     lines: &[String],

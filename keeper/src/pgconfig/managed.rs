@@ -113,8 +113,8 @@ pub fn render(
     if let Some(size) = &local.config().max_slot_wal_keep_size {
         config.set("max_slot_wal_keep_size", size);
     }
-    let names = file.spec.as_ref().map_or_else(SyncSpec::blocking_setting, SyncSpec::setting);
-    config.set("synchronous_standby_names", names);
+    let names = file.spec.as_ref().map(|spec| local.sync_setting(spec));
+    config.set("synchronous_standby_names", names.unwrap_or_else(SyncSpec::blocking_setting));
     let (conninfo, slot) = match linked_settings(local, assignment, file) {
         Some(conninfo) => (conninfo, String::new()),
         None => upstream_settings(local, instance, assignment, file.upstream.as_ref()),
@@ -266,6 +266,10 @@ pub fn hba_rules(
     [own_rules(local.config().hba, known, local.id()), given.hba.clone()].concat()
 }
 
+pub fn keeper_rule() -> String {
+    format!("local all {KEEPER} scram-sha-256")
+}
+
 /// The rules for the members to which this node has to be open.
 fn own_rules(hba: HbaOptions, known: &PersistedState, own: NodeId) -> Vec<String> {
     let members = if known.admits_others() { &known.assignment.members[..] } else { &[] };
@@ -283,7 +287,7 @@ fn own_rules(hba: HbaOptions, known: &PersistedState, own: NodeId) -> Vec<String
         }
     };
     let mut rules = vec![
-        format!("local all {KEEPER} scram-sha-256"),
+        keeper_rule(),
         format!("host all {KEEPER} all reject"),
         format!("local all {MONITOR} scram-sha-256"),
         // The monitor may connect from any address. Its role can only read statistics.

@@ -46,6 +46,7 @@ impl ServerConfiguration {
         server: &mut LocalServer,
     ) -> Result<Vec<FailedCondition>, SessionError> {
         let own_rules = server.instance().data_dir.join("pg_hba.conf");
+        let dir = server.instance().data_dir.clone();
         let programs = PostgresProgram::ALL.map(|program| server.instance().programs.path(program));
         let session = server.session().await?;
         let mut failed: Vec<_> =
@@ -74,6 +75,8 @@ impl ServerConfiguration {
                 let text = format!("{} is missing: install its package again", path.display());
                 ReadyCondition::Programs.fails(text)
             }));
+            let managers = postgres::managers::of(&dir);
+            failed.extend(managers.first().map(|it| ReadyCondition::Manager.fails(it.to_string())));
         });
         *self.features = Some(features);
         Ok(failed)

@@ -11,7 +11,8 @@ use crate::member::LocalMember;
 use crate::server::LocalServer;
 use fsm::node::ManagedFile;
 use postgres::durable::WriteResult;
-use postgres::layout::ConfigLayout;
+use postgres::layout::{ConfigLayout, include_own_settings, link_own_rules};
+use postgres::owner::SystemUser;
 use postgres::{config, hba, unit};
 use std::process::Stdio;
 use std::time::Duration;
@@ -98,13 +99,41 @@ impl ServerConfiguration {
     }
 }
 
+/// Lets the keeper log in at a standby that was running before it. Nothing else may change yet: the standby has to stream
+/// until it has the keeper's role.
+pub fn admit_keeper(server: &mut LocalServer) -> Result<(), StepError> {
+    let (dir, owner) = (&server.instance().data_dir, &server.instance().owner);
+    let written = disk(|| -> Result<_, StepError> {
+        let rules = ConfigLayout::of(dir)?.rules;
+        if !SystemUser::of(&rules).is_ok_and(|it| it.uid == owner.uid) {
+            let (rules, rule) = (rules.display(), managed::keeper_rule());
+            return Err(StepError::NotSo(format!(
+                "add `{rule}` at the top of {rules}, and reload PostgreSQL"
+            )));
+        }
+        Ok(hba::apply_to(dir, rules, &[managed::keeper_rule()], owner)?)
+    })?;
+    if written == WriteResult::Changed {
+        server.reload();
+    }
+    Ok(())
+}
+
 /// Copies the configuration of an adopted cluster into the data directory if it is elsewhere. A running server is
-/// restarted, since it would continue to read the old files.
+/// restarted only if it cannot be led to the new files.
 async fn bring_in(local: &LocalMember, server: &mut LocalServer) -> Result<(), StepError> {
+    let (dir, owner) = (&server.instance().data_dir, &server.instance().owner);
     if read_managed(server).is_some() {
+        // A template may have replaced the file that a server from before the adoption reads.
+        if server.running().is_some()
+            && let Err(error) = disk(|| include_own_settings(dir, owner))
+        {
+            tracing::warn!(
+                "PostgreSQL may not read the managed file until it is restarted: {error}"
+            );
+        }
         return Ok(());
     }
-    let (dir, owner) = (&server.instance().data_dir, &server.instance().owner);
     let layout = disk(|| ConfigLayout::of(dir))?;
     layout.check(server.instance()).await?;
     // A running server reads these files only at its next start. If they cannot be written, it continues
@@ -114,7 +143,7 @@ async fn bring_in(local: &LocalMember, server: &mut LocalServer) -> Result<(), S
     if let Some(unit) = server.running().and_then(|postmaster| unit::of(postmaster.pid())) {
         take_over_from(&unit).await;
     }
-    if layout.is_complete() {
+    if layout.is_complete() && !layout.needs_restart {
         return Ok(());
     }
     tracing::info!(
@@ -123,7 +152,10 @@ async fn bring_in(local: &LocalMember, server: &mut LocalServer) -> Result<(), S
         local.id(),
         layout.config.display()
     );
-    server.stop_fast(local).await?;
+    let lead_here = || include_own_settings(dir, owner).and_then(|()| link_own_rules(dir));
+    if layout.needs_restart || server.running().is_some() && disk(lead_here).is_err() {
+        server.stop_fast(local).await?;
+    }
     disk(|| layout.take_over_start())?;
     Ok(())
 }

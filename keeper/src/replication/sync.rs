@@ -44,6 +44,8 @@ pub struct SyncChange {
     /// When connections were last freed for the admission of a standby.
     freed_at: Option<Millis>,
     probe: Option<ProbeTask>,
+    /// The spec was set with the standbys from before the adoption.
+    has_adopted_standbys: bool,
 }
 
 impl SyncChange {
@@ -59,6 +61,18 @@ impl SyncChange {
     pub fn record_override(&mut self, pgconfig: &mut ServerConfiguration) {
         self.progress = SyncProgress::Overridden;
         pgconfig.set_overridden(true);
+    }
+
+    /// The end of the wait for adopted standbys is a change to asynchronous commits, which needs its signs (C18).
+    pub fn observe_adopted_standbys(&mut self, local: &LocalMember) {
+        const WARNING: &str = "adopted standbys";
+        if let Some(adopted) = local.adopted_sync() {
+            return local.notices().warn(WARNING, adopted.warning());
+        }
+        local.notices().clear(WARNING);
+        if std::mem::take(&mut self.has_adopted_standbys) {
+            self.progress = SyncProgress::Unknown;
+        }
     }
 
     /// Step (i): blocks acknowledgements, and verifies that none is possible.
@@ -86,11 +100,15 @@ impl SyncChange {
     /// Step (ii): allows the members of `spec` to acknowledge, and verifies it for all connected members.
     pub async fn set_spec(
         &mut self,
-        local: &LocalMember,
+        local: &mut LocalMember,
         server: &mut LocalServer,
         pgconfig: &mut ServerConfiguration,
         spec: &SyncSpec,
     ) -> Result<(), StepError> {
+        if !spec.is_asynchronous() {
+            local.persist(|state| state.adopted_sync = None)?;
+        }
+        self.has_adopted_standbys = local.adopted_sync().is_some();
         // The new content of the file is not in force for certain until its signs are present; the file is not
         // written again before.
         self.progress = SyncProgress::Unknown;
@@ -107,11 +125,20 @@ impl SyncChange {
             )
             .await?;
         let members = spec.standbys.clone();
-        await_signs(server, &spec.setting(), "the signs of the new sync spec", |sender| {
-            let named = roles::member_of(&sender.application_name);
-            named.is_none_or(|id| !members.contains(&id)) || sender.sync_priority != 0
-        })
+        await_signs(
+            server,
+            &local.sync_setting(spec),
+            "the signs of the new sync spec",
+            |sender| {
+                let named = roles::member_of(&sender.application_name);
+                named.is_none_or(|id| !members.contains(&id)) || sender.sync_priority != 0
+            },
+        )
         .await?;
+        if self.has_adopted_standbys {
+            // Their next reply releases the waiting commits.
+            server.session().await?.write_record().await?;
+        }
         if spec.is_asynchronous() {
             self.await_release(server).await?;
         }
@@ -253,9 +280,8 @@ impl SyncChange {
     }
 }
 
-/// A new connection shows the setting; then the walsender of every member must show the sign. A row whose flush
-/// position is NULL always shows 0, so the step waits for it, and terminates the walsender if that does not
-/// change.
+/// A new connection shows the setting; then every walsender must show the sign. A row whose flush position is NULL
+/// always shows 0, so the step waits for that of a member, and terminates the walsender if that does not change.
 async fn await_signs(
     server: &mut LocalServer,
     setting: &str,
@@ -273,8 +299,10 @@ async fn await_signs(
         let rows = session.replication().await?;
         let missing: Vec<_> = rows
             .iter()
-            .filter(|row| roles::member_of(&row.application_name).is_some())
-            .filter(|row| row.flush_lsn.is_none() || !sign(row))
+            .filter(|row| {
+                let is_member = roles::member_of(&row.application_name).is_some();
+                is_member && row.flush_lsn.is_none() || !sign(row)
+            })
             .collect();
         if shown && missing.is_empty() {
             return Ok(());

@@ -50,7 +50,8 @@ impl RequestedRole {
 
     /// Whether this node meets the condition.
     pub(super) fn holds(self, snapshot: &NodeSnapshot, wanted: &StandbyConditions) -> bool {
-        let is_replica = || snapshot.is_replica() && suits(snapshot, wanted);
+        let is_replica =
+            || snapshot.serves_reads && snapshot.is_replica() && suits(snapshot, wanted);
         match self {
             Self::Primary => snapshot.is_primary(),
             Self::StandbyLeader => snapshot.is_standby_leader(),

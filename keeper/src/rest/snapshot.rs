@@ -35,6 +35,8 @@ const PROOF_MS: u64 = 500;
 pub(super) struct NodeSnapshot {
     pub(super) id: NodeId,
     pub(super) name: String,
+    /// Load balancers may send reads to it as a standby.
+    pub(super) serves_reads: bool,
     /// The epoch in which this node is the primary, if its lease is valid and its server accepts sessions.
     pub(super) primary_epoch: Option<Epoch>,
     /// The lease does not depend on standbys: the monitor has granted it, or an operator has suspended it.

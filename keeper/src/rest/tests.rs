@@ -67,6 +67,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
     Ok(NodeSnapshot {
         balancer_checks: tokio::sync::watch::Sender::default(),
         is_about_to_stop: false,
+        serves_reads: true,
         certificate: None,
         id: OWN,
         name: "node1".to_owned(),
@@ -497,5 +498,14 @@ async fn metrics() -> Result<()> {
     ensure!(count == types.len(), "{text}");
     let text = ask(&standby(9)?, "GET", "/metrics").await?.1;
     ensure!(text.contains("\npgtandem_keeper_lag_bytes 9\n"), "{text}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_standby_that_serves_no_reads_is_only_ready() -> Result<()> {
+    let spare = with(standby(0)?, |it| it.serves_reads = false);
+    for (path, code) in [("/replica", 503), ("/read-only", 503), ("/readiness", 200)] {
+        ensure!(status(&spare, path).await? == code, "{path}");
+    }
     Ok(())
 }

@@ -31,6 +31,17 @@ pub(crate) async fn make_roles(
     run(instance, name, "postgres", roles).await.map(drop)
 }
 
+/// The value of `synchronous_standby_names`, and the connected standbys that it names.
+pub(crate) async fn sync_standbys(
+    instance: &ServerInstance,
+    name: &str,
+) -> Result<(String, Vec<String>), SuperuserError> {
+    let sql = "SELECT application_name FROM pg_catalog.pg_stat_replication WHERE sync_priority > 0 ORDER BY 1;";
+    let standbys = run(instance, name, "template1", sql).await?;
+    let setting = run(instance, name, "template1", "SHOW synchronous_standby_names;").await?;
+    Ok((setting, standbys.lines().map(str::to_owned).collect()))
+}
+
 /// Returns the standard output of psql, or the error in one line. The error omits the statement, which may contain a
 /// secret.
 pub(crate) async fn run(

@@ -3,13 +3,14 @@
 
 use crate::disk::disk;
 use crate::failure::KeeperFailure;
+use crate::member::adopted_sync::required_by;
 use crate::options::config::KeeperConfig;
 use crate::output::say;
 use crate::roles::superuser;
 use postgres::config::ManagedConfig;
 use postgres::datadir::DirectoryContents;
 use postgres::instance::ServerInstance;
-use postgres::layout::ConfigLayout;
+use postgres::layout::{self, ConfigLayout};
 use postgres::postmaster::Postmaster;
 use postgres::{storage, unit};
 use serde::Serialize;
@@ -32,6 +33,10 @@ pub(crate) struct AdoptionFindings {
     configuration: Option<PathBuf>,
     changes: Vec<String>,
     hindrances: Vec<String>,
+    /// Those of the hindrances that are other managers.
+    managers: Vec<String>,
+    /// A running server has to be restarted once.
+    needs_restart: bool,
 }
 
 impl AdoptionFindings {
@@ -70,6 +75,9 @@ impl AdoptionFindings {
         found.observe_programs(instance);
         found.observe_server(config, instance).await;
         found.observe_files(instance);
+        let managers = disk(|| postgres::managers::of(&instance.data_dir));
+        found.managers = managers.iter().map(ToString::to_string).collect();
+        found.hindrances.extend(found.managers.clone());
         found
     }
 
@@ -117,7 +125,10 @@ impl AdoptionFindings {
     /// A running server must accept connections of its superuser. Nothing is checked if it is stopped.
     async fn observe_server(&mut self, config: &KeeperConfig, instance: &ServerInstance) {
         self.change("create the roles pgtandem_keeper, pgtandem_replicator and pgtandem_monitor");
-        let Ok(Some(server)) = Postmaster::adopt(instance).await else { return };
+        let Ok(Some(server)) = Postmaster::adopt(instance).await else {
+            let setting = disk(|| layout::setting(&instance.data_dir, "synchronous_standby_names"));
+            return self.observe_sync(&setting.unwrap_or_default(), &[]);
+        };
         self.pid = Some(server.pid());
         self.unit = unit::of(server.pid());
         if self.kind == "standby" {
@@ -141,6 +152,29 @@ impl AdoptionFindings {
                 "{superuser} cannot log in over the unix socket ({why}): allow it with a line `local all {superuser} peer` at the top of pg_hba.conf, or name another superuser with --superuser"
             )),
         }
+        if let Ok((setting, standbys)) =
+            superuser::sync_standbys(server.instance(), superuser).await
+        {
+            self.observe_sync(&setting, &standbys);
+        }
+    }
+
+    fn observe_sync(&mut self, setting: &str, connected: &[String]) {
+        if setting.is_empty() || self.kind == "standby" {
+            return;
+        }
+        if connected.is_empty() {
+            return self.change(format!(
+                "end synchronous commits until a standby has a keeper, since none of '{setting}' is connected"
+            ));
+        }
+        let (required, names) = (required_by(setting), connected.join(", "));
+        self.change(format!("keep commits synchronous with {required} of {names}"));
+        if required > 1 {
+            self.change(format!(
+                "later follow the formation's number-sync-standbys: start the monitor with {required}"
+            ));
+        }
     }
 
     fn observe_files(&mut self, instance: &ServerInstance) {
@@ -148,11 +182,12 @@ impl AdoptionFindings {
             Ok(layout) => layout,
             Err(error) => return self.hindrances.push(program::causes::in_full(&error)),
         };
-        if layout.is_complete() {
+        self.needs_restart = self.pid.is_some() && layout.needs_restart;
+        if layout.is_complete() && !self.needs_restart {
             self.change("include pgtandem.conf at the end of postgresql.conf");
         } else {
             let names = layout.names().collect::<Vec<_>>().join(", ");
-            let server = if self.pid.is_some() { ", and restart the server once" } else { "" };
+            let server = if self.needs_restart { ", and restart the server once" } else { "" };
             self.change(if layout.config.starts_with(&self.data_dir) {
                 format!("change the configuration ({names}){server}")
             } else {

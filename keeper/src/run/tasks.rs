@@ -229,6 +229,7 @@ fn rest_interface(
         given.clone_from(&local.state().monitors);
     }
     RestInterface {
+        serves_reads: local.config().serves_reads,
         id: local.id(),
         name: local.config().name.to_string(),
         report: channels.outgoing.subscribe(),

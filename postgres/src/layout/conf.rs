@@ -22,6 +22,8 @@ pub(super) struct EffectiveConfig {
     pub(super) hba_file: Option<PathBuf>,
     pub(super) ident_file: Option<PathBuf>,
     pub(super) files: Vec<PathBuf>,
+    /// One of the removed lines does.
+    pub(super) prevents_standbys: bool,
     /// Some settings do not come from files.
     has_more: bool,
 }
@@ -105,6 +107,7 @@ impl EffectiveConfig {
         self.comment(from);
         self.text.extend(block.text);
         self.taken_out.extend(block.taken_out);
+        self.prevents_standbys |= block.prevents_standbys;
         self.has_more = true;
         for (own, theirs) in
             [(&mut self.hba_file, block.hba_file), (&mut self.ident_file, block.ident_file)]
@@ -132,7 +135,7 @@ impl EffectiveConfig {
             "data_directory" => &mut self.data_directory,
             "hba_file" => &mut self.hba_file,
             "ident_file" => &mut self.ident_file,
-            _ => return,
+            _ => return self.prevents_standbys = true,
         };
         *place = Some(PathBuf::from(value));
     }

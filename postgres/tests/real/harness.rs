@@ -64,6 +64,8 @@ impl TestPlace {
                 auth_local: "trust".to_owned(),
                 auth_host: "scram-sha-256".to_owned(),
                 wal_dir: None,
+                locale: None,
+                encoding: None,
             })
             .await
             .unwrap();

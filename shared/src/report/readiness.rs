@@ -33,6 +33,8 @@ named! {
         Archive => "archive",
         /// A load balancer that checks other nodes also checks this one.
         Balancer => "balancer",
+        /// No other program manages its PostgreSQL, now or after a reboot.
+        Manager => "manager",
     }
 }
 
@@ -88,6 +90,9 @@ pub struct NodeReadiness {
     /// The checks of load balancers at its keeper. Older keepers omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub balancers: Option<BalancerSeries>,
+    /// For how many standbys the commits of a primary still wait as they did before its adoption.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub adopted_standbys: Option<usize>,
 }
 
 /// When load balancers have checked a node, counted from the sending of the report.

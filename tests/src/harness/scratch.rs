@@ -49,6 +49,7 @@ impl ClusterNode {
     pub fn start_as_packaged(&self) -> Result<PathBuf> {
         let (data, etc) = (self.pgdata(), self.dir().join("etc"));
         std::fs::create_dir(&etc)?;
+        give_to_postgres(&etc)?;
         for name in ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"] {
             std::fs::copy(data.join(name), etc.join(name))?;
             std::fs::remove_file(data.join(name))?;

@@ -1,7 +1,8 @@
 //! Where the data of a node come from, and when they are replaced.
 
 pub mod abandoned_clones;
-pub mod adoption;
+pub mod adopted_standbys;
+mod adoption;
 pub mod autoheal;
 pub mod birth;
 pub mod cascading;

@@ -10,7 +10,7 @@ const ROWS: &str = "create table legacy as select g as id from generate_series(1
     create role app login; create index on legacy (id)";
 
 /// A running cluster with data, users, and its own settings.
-async fn existing(node: &ClusterNode) -> Result<()> {
+pub(super) async fn existing(node: &ClusterNode) -> Result<()> {
     node.init_by_hand("work_mem = '7MB'\nlog_line_prefix = 'mine %m '")?;
     node.start_by_hand()?;
     node.sql().await?.run(ROWS).await
@@ -19,11 +19,13 @@ async fn existing(node: &ClusterNode) -> Result<()> {
 /// The adopted node serves with its existing data; another node is copied from it.
 async fn becomes_a_group(cluster: &TestCluster) -> Result<()> {
     let adopted = cluster.node("node1")?;
+    let running = adopted.postmaster().ok();
     adopted.start_keeper()?;
     cluster.settled().await?;
     let workload = cluster.workload().await?;
     cluster.start_keepers(&["node2"])?;
     cluster.settled().await?;
+    ensure!(running.is_none() || running == adopted.postmaster().ok(), "restarted");
     for node in cluster.nodes() {
         let sql = node.sql().await?;
         ensure!(sql.value::<i64>("select count(*) from legacy", &[]).await? == 5000);
@@ -55,13 +57,20 @@ async fn a_stopped_cluster() -> Result<()> {
     becomes_a_group(&cluster).await
 }
 
-/// A standby from `pg_basebackup -R` continues without a restart, even if its keeper starts first.
+/// A standby from `pg_basebackup -R` continues without a restart, even if its keeper starts first and is rejected by its
+/// rules.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pair() -> Result<()> {
     let cluster = TestCluster::builder().nodes(2).starting(&[]).start().await?;
     let (primary, standby) = (cluster.node("node1")?, cluster.node("node2")?);
     existing(primary).await?;
     standby.follow_by_hand(primary)?;
+    let rules = standby.pgdata().join("pg_hba.conf");
+    std::fs::write(
+        &rules,
+        format!("local all pgtandem_keeper peer\n{}", std::fs::read_to_string(&rules)?),
+    )?;
+    standby.sql_by_hand("postgres", &["select pg_reload_conf()"])?;
     let servers = || anyhow::Ok((primary.postmaster()?, standby.postmaster()?));
     let before = servers()?;
     standby.start_keeper()?;
@@ -290,7 +299,7 @@ async fn one_that_was_kept_small() -> Result<()> {
 }
 
 /// The output of `check` for the data directory of a node that has not joined.
-async fn check(node: &ClusterNode) -> Result<(i32, serde_json::Value)> {
+pub(super) async fn check(node: &ClusterNode) -> Result<(i32, serde_json::Value)> {
     let run = node.keeper_command()?;
     // As in a container whose root cannot read the processes of other users.
     let mut command = tokio::process::Command::new("setpriv");
@@ -325,6 +334,24 @@ async fn with_its_configuration_elsewhere() -> Result<()> {
     let start = std::fs::read_to_string(etc.join("start.conf"))?;
     ensure!(start.lines().any(|line| line == "disabled"), "{start}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_has_the_given_encoding_and_the_size_of_its_host() -> Result<()> {
+    let arguments = [
+        "--locale=C",
+        "--encoding=LATIN1",
+        "--size-for-host",
+        "--first-parameter=shared_buffers=20MB",
+    ];
+    let options =
+        NodeOptions { arguments: arguments.map(str::to_owned).into(), ..NodeOptions::default() };
+    let cluster = TestCluster::builder().node(options).start().await?;
+    let values = "select concat_ws(' ', current_setting('server_encoding'), current_setting('shared_buffers'), source) \
+        from pg_settings where name = 'effective_cache_size'";
+    let values: String = cluster.primary().await?.sql().await?.value(values, &[]).await?;
+    ensure!(values == "LATIN1 20MB configuration file", "{values}");
+    cluster.pass()
 }
 
 /// The keeper reports what is missing and exits, without interrupting the server's users.

@@ -1,0 +1,68 @@
+//! The standbys that commits waited for before the adoption. They get their keepers after the primary, so its first spec
+//! is asynchronous. Until the next one, commits wait for as many standbys as before, under their old names or their new
+//! ones. That is stricter than the monitor's record, so no election relies on it.
+
+use super::LocalMember;
+use serde::{Deserialize, Serialize};
+use shared::ids::Epoch;
+use shared::spec::SyncSpec;
+
+/// The standbys that were connected and could confirm commits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdoptedSync {
+    /// It ends with this epoch at the latest.
+    pub epoch: Epoch,
+    pub required: usize,
+    pub names: Vec<String>,
+}
+
+/// For how many standbys commits wait under a value of `synchronous_standby_names` that is not empty.
+pub fn required_by(setting: &str) -> usize {
+    let before_list = setting.split_once('(').map_or("", |it| it.0);
+    before_list.split_whitespace().last().and_then(|it| it.parse().ok()).unwrap_or(1)
+}
+
+impl LocalMember {
+    /// `None` once the operator has accepted asynchronous commits.
+    pub fn adopted_sync(&self) -> Option<&AdoptedSync> {
+        let (adopted, assignment) = (self.state().adopted_sync.as_ref()?, self.assignment().ok()?);
+        let number = assignment.backup.as_ref().and_then(|it| it.settings.number_sync_standbys);
+        (adopted.epoch == assignment.epoch && number != Some(0)).then_some(adopted)
+    }
+
+    /// The value of `synchronous_standby_names` under this spec.
+    pub fn sync_setting(&self, spec: &SyncSpec) -> String {
+        let (Some(adopted), true) = (self.adopted_sync(), spec.is_asynchronous()) else {
+            return spec.setting();
+        };
+        let backup = self.assignment().ok().and_then(|it| it.backup.as_ref());
+        let nodes = backup.into_iter().flat_map(|it| &it.nodes);
+        let members = nodes
+            .filter(|(id, node)| **id != self.id() && node.preferences.replication_quorum)
+            .map(|(id, _)| id.application_name());
+        let former = adopted.names.iter().map(|name| format!("\"{}\"", name.replace('"', "\"\"")));
+        let names: Vec<_> = former.chain(members).collect();
+        format!("ANY {} ({})", adopted.required, names.join(", "))
+    }
+}
+
+impl AdoptedSync {
+    pub fn warning(&self) -> String {
+        format!(
+            "as before the adoption, commits wait for {} of {} or of the new standbys, and there is no automatic failover: start the keepers of the standbys, or end that wait with `pgtandem set formation number-sync-standbys 0`",
+            self.required,
+            self.names.join(", ")
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_form_of_the_parameter_has_its_number() {
+        let forms = ["pg2", "\"a (b)\", c", "*", "2 (a,b)", "first 3(a, b, c)", "ANY 2 (\"1\", *)"];
+        assert_eq!(forms.map(required_by), [1, 1, 1, 2, 3, 2]);
+    }
+}

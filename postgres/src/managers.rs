@@ -1,0 +1,123 @@
+//! Other programs that manage the same data directory. A host may have several clusters, so a program counts only if
+//! its arguments, its unit or a file that they name contain the path. All functions block on the disk.
+
+use crate::datadir::DataDir;
+use std::fmt;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+/// The program, the start of its units' names, and the files that it reads by default.
+const KNOWN: [(&str, &str, &str); 3] = [
+    ("patroni", "patroni", ""),
+    ("repmgrd", "repmgr", "/etc/repmgr.conf"),
+    ("pg_autoctl", "pgautofailover", ""),
+];
+/// The links to the units that start at boot.
+const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants";
+/// A larger file is no configuration.
+const LONGEST_FILE: u64 = 1 << 20;
+
+/// A manager that runs, or that starts at boot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OtherManager {
+    /// It runs.
+    Process {
+        /// Its name.
+        program: &'static str,
+        /// Its process ID.
+        pid: i32,
+    },
+    /// This unit of systemd starts it.
+    Unit(String),
+}
+
+impl fmt::Display for OtherManager {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Process { program, pid } => write!(
+                f,
+                "{program} (process {pid}) manages this cluster too: pause it, and then stop it (docs/start/from-patroni.md)"
+            ),
+            Self::Unit(unit) => write!(
+                f,
+                "{unit} would manage this cluster after a reboot: run `systemctl disable {unit}`"
+            ),
+        }
+    }
+}
+
+/// The processes, and then the units.
+pub fn of(dir: &DataDir) -> Vec<OtherManager> {
+    [processes(dir), units(dir, Path::new(ENABLED))].concat()
+}
+
+fn processes(dir: &DataDir) -> Vec<OtherManager> {
+    let owner = fs::metadata(dir.path()).map_or(0, |it| it.uid());
+    let manager = |entry: fs::DirEntry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let read = |name| text(&entry.path().join(name));
+        let name = read("comm");
+        if !name.starts_with("python") && !KNOWN.iter().any(|it| it.0 == name.trim()) {
+            return None;
+        }
+        let arguments = read("cmdline");
+        let mut first = arguments.split(['\0', ' ']).take(3).filter_map(|it| it.rsplit('/').next());
+        let (program, _, default) = first.find_map(|word| KNOWN.iter().find(|it| it.0 == word))?;
+        let is_allowed = [0, owner].contains(&entry.metadata().ok()?.uid());
+        let options = format!("{arguments} {} {default}", read("environ"));
+        (is_allowed && leads_to(&options, dir)).then_some(OtherManager::Process { program, pid })
+    };
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(manager).collect()
+}
+
+fn units(dir: &DataDir, enabled: &Path) -> Vec<OtherManager> {
+    let manager = |entry: fs::DirEntry| {
+        let unit = entry.file_name().into_string().ok()?;
+        let (.., default) = KNOWN.iter().find(|it| unit.starts_with(it.1))?;
+        let instance = unit.strip_suffix(".service")?.split_once('@').map_or("", |it| it.1);
+        let options = format!("{} {default}", text(&entry.path()).replace("%i", instance));
+        leads_to(&options, dir).then_some(OtherManager::Unit(unit))
+    };
+    fs::read_dir(enabled).into_iter().flatten().flatten().filter_map(manager).collect()
+}
+
+/// Whether these options, or a file that they name, contain the directory.
+fn leads_to(options: &str, dir: &DataDir) -> bool {
+    let own = dir.canonical();
+    let is_own = |path: &Path| path.canonicalize().is_ok_and(|it| it == own);
+    paths(options).any(|path| is_own(path) || paths(&text(path)).any(is_own))
+}
+
+fn paths(text: &str) -> impl Iterator<Item = &Path> {
+    let words = text.split(|c: char| c.is_whitespace() || "\0='\",{}".contains(c));
+    words.map(Path::new).filter(|path| path.is_absolute())
+}
+
+/// Empty for all but a small, ordinary file.
+fn text(path: &Path) -> String {
+    if !fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() <= LONGEST_FILE) {
+        return String::new();
+    }
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_unit_of_this_directory_counts() {
+        let temp = tempfile::tempdir().unwrap();
+        let base = temp.path().display();
+        for name in ["main", "main2"] {
+            fs::create_dir(temp.path().join(name)).unwrap();
+            let config = format!("postgresql: {{data_dir: '{base}/{name}/'}}");
+            fs::write(temp.path().join(format!("{name}.yml")), config).unwrap();
+            let unit = format!("ExecStart=/usr/bin/patroni {base}/%i.yml\n");
+            fs::write(temp.path().join(format!("patroni@{name}.service")), unit).unwrap();
+        }
+        let found = units(&DataDir::new(temp.path().join("main")), temp.path());
+        assert_eq!(found, [OtherManager::Unit("patroni@main.service".to_owned())]);
+    }
+}

@@ -1,0 +1,89 @@
+//! The adoption of a cluster whose commits wait for a standby.
+
+use super::adoption::{check, existing};
+use anyhow::{Result, ensure};
+use tests::harness::{ClusterNode, TestCluster};
+
+const WAITS: &str = "select exists (select from pg_stat_activity where wait_event = 'SyncRep' and query like 'create table%')";
+
+/// Only the primary has a keeper, and its synchronous standby is stopped. Returns once a commit waits for it.
+async fn with_waiting_commit() -> Result<(TestCluster, tokio::task::JoinHandle<Result<()>>)> {
+    let cluster = TestCluster::builder().nodes(2).starting(&[]).start().await?;
+    let (primary, standby) = (cluster.node("node1")?, cluster.node("node2")?);
+    existing(primary).await?;
+    standby.follow_by_hand(primary)?;
+    let names = "alter system set synchronous_standby_names = 'FIRST 1 (walreceiver, gone)'";
+    primary.sql_by_hand("postgres", &[names, "select pg_reload_conf()"])?;
+    primary
+        .sql()
+        .await?
+        .wait_until("select count(*) = 1 from pg_stat_replication where sync_state = 'sync'")
+        .await?;
+    let (_, found) = check(primary).await?;
+    ensure!(found.to_string().contains("synchronous with 1 of walreceiver"), "{found}");
+    primary.start_keeper()?;
+    cluster
+        .wait_until("writes", |it| {
+            it.writable && format!("{it:?}").contains("as before the adoption")
+        })
+        .await?;
+    primary.sql().await?.run("create table confirmed ()").await?;
+    standby.stop_by_hand()?;
+    let session = primary.sql().await?;
+    let commit = tokio::spawn(async move { session.run("create table waiting ()").await });
+    primary.sql().await?.wait_until(WAITS).await?;
+    Ok((cluster, commit))
+}
+
+async fn has_names(primary: &ClusterNode, names: &str) -> Result<()> {
+    let sql = format!("select current_setting('synchronous_standby_names') = '{names}'");
+    primary.sql().await?.wait_until(&sql).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commits_stay_synchronous_until_the_standby_has_a_keeper() -> Result<()> {
+    let (cluster, commit) = with_waiting_commit().await?;
+    let (primary, standby) = (cluster.node("node1")?, cluster.node("node2")?);
+    standby.start_keeper()?;
+    commit.await??;
+    has_names(primary, "ANY 1 (pgtandem_2)").await?;
+    // From now on the formation's settings apply: with two nodes, commits continue without the standby.
+    standby.stop_keeper().await?;
+    has_names(primary, "").await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_ends_the_wait_for_a_standby_that_is_gone() -> Result<()> {
+    let (cluster, commit) = with_waiting_commit().await?;
+    cluster.perform(&["set", "formation", "number-sync-standbys", "0"]).await?;
+    commit.await??;
+    cluster
+        .wait_until("no warning", |it| it.writable && !format!("{it:?}").contains("adoption"))
+        .await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn both_checks_name_another_manager() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(1).starting(&[]).start().await?;
+    let node = cluster.node("node1")?;
+    existing(node).await?;
+    let (program, config) = (node.dir().join("repmgrd"), node.dir().join("repmgr.conf"));
+    std::os::unix::fs::symlink("/usr/bin/tail", &program)?;
+    std::fs::write(&config, format!("data_directory='{}'\n", node.pgdata().display()))?;
+    let start = || {
+        let mut command = tokio::process::Command::new(&program);
+        command.args(["-n0", "-f"]).arg(&config).kill_on_drop(true).spawn()
+    };
+    let mut manager = start()?;
+    let (code, found) = check(node).await?;
+    ensure!(code == 2 && found["hindrances"].to_string().contains("repmgrd (process"), "{found}");
+    manager.kill().await?;
+    cluster.start_nodes().await?;
+    let mut manager = start()?;
+    let checked = cluster.pgtandem(&["check"]).await?;
+    ensure!(checked.stdout.contains("repmgrd (process"), "{checked:?}");
+    manager.kill().await?;
+    cluster.pass()
+}
