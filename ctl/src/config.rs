@@ -136,13 +136,7 @@ impl CommandFile {
 
     /// The node on this host, if this user may read its keeper's state.
     pub fn node(&self) -> Option<StoredNode> {
-        let beside = || {
-            let pgdata = self.pgdata.as_ref()?;
-            let mut name = pgdata.file_name()?.to_owned();
-            name.push(".pgtandem");
-            Some(pgdata.with_file_name(name))
-        };
-        let directory = self.state_dir.clone().or_else(beside)?;
+        let directory = self.state_dir.clone().or_else(|| self.pgdata.as_deref().map(state_dir))?;
         let stored =
             serde_json::from_slice(&std::fs::read(directory.join("keeper.json")).ok()?).ok()?;
         Some(StoredNode { state_dir: directory, socket_dir: self.socket_dir.clone(), ..stored })
@@ -152,6 +146,13 @@ impl CommandFile {
     pub fn monitors(&self) -> &[MonitorUrl] {
         if self.common.monitor.is_empty() { &self.advertise } else { &self.common.monitor }
     }
+}
+
+/// The default of a keeper's state directory.
+pub fn state_dir(pgdata: &Path) -> PathBuf {
+    let mut name = pgdata.file_name().unwrap_or_default().to_owned();
+    name.push(".pgtandem");
+    pgdata.with_file_name(name)
 }
 
 /// The options that every command takes.

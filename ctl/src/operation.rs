@@ -102,6 +102,9 @@ pub async fn result_of(
     deadline: Instant,
 ) -> Result<OperationResult, CommandFailure> {
     let accepted = submit(client, formation, action, deadline).await?;
+    if accepted.outcome != OperationOutcome::Accepted {
+        return Ok(accepted);
+    }
     OperationWait { client, formation, deadline }.until_done(accepted).await
 }
 

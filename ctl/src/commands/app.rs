@@ -57,6 +57,9 @@ struct NewApplication {
     /// Writes the root certificate to this file instead of printing it, and names the file in the string
     #[arg(long, value_name = "FILE")]
     save_root: Option<PathBuf>,
+    /// Prints only the connection string; `pgtandem tls root` prints the certificate
+    #[arg(long)]
+    uri_only: bool,
     /// Maximum time to wait for the result; the operation itself continues
     #[arg(long, env = "PGTANDEM_TIMEOUT", value_name = "SECONDS", default_value_t = 60)]
     timeout: u64,
@@ -107,7 +110,7 @@ impl AppCommand {
                 output::note("the connection string has the password, which is not shown again");
             }
             output::text(&uris.join("\n"))?;
-            if let (Some(root), None) = (root, new.save_root) {
+            if let (Some(root), None, false) = (root, new.save_root, new.uri_only) {
                 output::script(&root)?;
             }
         }

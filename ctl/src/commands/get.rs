@@ -71,7 +71,7 @@ where
     PossibleValuesParser::new(known).try_map(|name| name.parse::<T>())
 }
 
-fn node_value(node: &NodeStatus, key: NodeKey) -> Value {
+pub(super) fn node_value(node: &NodeStatus, key: NodeKey) -> Value {
     match key {
         NodeKey::CandidatePriority => json!(node.candidate_priority),
         NodeKey::ReplicationQuorum => json!(node.replication_quorum),

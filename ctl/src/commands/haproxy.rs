@@ -14,8 +14,8 @@ use plan::{HaproxyChoices, HaproxyPlan, HaproxyServer, HostPort, ListenAddress, 
 use postgres::owner::SystemUser;
 use serde_json::{Value, json};
 use shared::balancer::DEFAULT_PORT;
-use shared::ids::{FormationId, NodeName};
-use shared::settings::{GroupSettings, parse_duration};
+use shared::ids::InvalidName;
+use shared::settings::{GroupTimers, parse_duration};
 use shared::size::ByteSize;
 
 /// Prints a configuration of HAProxy for the formation
@@ -113,17 +113,20 @@ fn packaged_user() -> Option<RunAs> {
     SystemUser::by_name("haproxy").ok()?.name.parse().ok()
 }
 
-/// The configuration for nodes that do not run yet, with the default ports and timers.
+/// The configuration for nodes that need not run yet. Each has a name and a host, and all have the same two ports.
 pub(super) fn of_new_nodes(
-    formation: FormationId,
-    nodes: &[(NodeName, String)],
+    nodes: &[(String, &str)],
+    (postgres, keeper): (u16, u16),
     port: u16,
-) -> String {
+    timers: &GroupTimers,
+) -> Result<String, InvalidName> {
     let at = |host: &str, port| HostPort { host: host.to_owned(), port };
-    let servers = nodes.iter().map(|(name, host)| HaproxyServer {
-        name: name.clone(),
-        postgres: at(host, 5432),
-        keeper: at(host, 8008),
+    let servers = nodes.iter().map(|(name, host)| {
+        Ok(HaproxyServer {
+            name: name.parse()?,
+            postgres: at(host, postgres),
+            keeper: at(host, keeper),
+        })
     });
     let is_ipv6 = nodes.iter().any(|(_, host)| host.contains(':'));
     let listen = |port| {
@@ -139,12 +142,8 @@ pub(super) fn of_new_nodes(
         connect_ms: CONNECT_MS,
         reload_grace_ms: None,
     };
-    config::render(&HaproxyPlan::of(
-        formation,
-        servers.collect(),
-        &GroupSettings::default().timers(),
-        choices,
-    ))
+    let servers = servers.collect::<Result<_, InvalidName>>()?;
+    Ok(config::render(&HaproxyPlan::of("default".parse()?, servers, timers, choices)))
 }
 
 fn document(plan: &HaproxyPlan, text: &str) -> Value {

@@ -43,15 +43,7 @@ impl MonitorsCommand {
                 transfer(&client, to).await?;
                 client.monitor_list().await?
             }
-            Some(MonitorsAction::Remove { name, yes }) => {
-                match client.remove_monitor(&name, yes).await {
-                    Err(ClientError::Api { error, .. }) if error.is(ErrorReason::IsLeader) => {
-                        transfer(&client, None).await?;
-                        client.remove_monitor(&name, yes).await?
-                    }
-                    removed => removed?,
-                }
-            }
+            Some(MonitorsAction::Remove { name, yes }) => remove(&client, &name, yes).await?,
         };
         context.learn(&list);
         if context.json {
@@ -60,6 +52,21 @@ impl MonitorsCommand {
             output::text(&render(&list))?;
         }
         Ok(CommandExit::Done)
+    }
+}
+
+/// A leader hands over first.
+pub(super) async fn remove(
+    client: &MonitorClient,
+    name: &NodeName,
+    yes: bool,
+) -> Result<MonitorList, CommandFailure> {
+    match client.remove_monitor(name, yes).await {
+        Err(ClientError::Api { error, .. }) if error.is(ErrorReason::IsLeader) => {
+            transfer(client, None).await?;
+            Ok(client.remove_monitor(name, yes).await?)
+        }
+        removed => Ok(removed?),
     }
 }
 

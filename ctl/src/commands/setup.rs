@@ -1,19 +1,29 @@
-//! `pgtandem setup`: one file describes a new cluster, and each host derives its own files from it. Afterwards these are
-//! ordinary files of the programs.
+//! `pgtandem setup`: one file describes a cluster, and each host derives its own files from it. These are ordinary files of
+//! the programs.
 
+mod applied;
 mod apply;
 mod cluster_file;
+mod formation;
 mod host_files;
+mod leftovers;
+mod patroni;
+mod preflight;
+mod services;
+mod takeover;
+mod undo;
+mod values;
+mod waiting;
 
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::output;
 use cluster_file::ClusterOptions;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// Sets up a new cluster of three or more hosts from one file
+/// Sets up a cluster from one file, and keeps it as the file says
 #[derive(Debug, clap::Args)]
 pub struct SetupCommand {
     #[command(subcommand)]
@@ -22,19 +32,26 @@ pub struct SetupCommand {
 
 #[derive(Debug, clap::Subcommand)]
 enum SetupAction {
-    /// Writes the file of a new cluster, with its secrets
-    New {
-        /// The file; it must not exist
-        file: PathBuf,
-        #[command(flatten)]
-        cluster: ClusterOptions,
-    },
-    /// Configures monitor, keeper, pgBackRest and HAProxy on this host as the file says, and starts them
+    /// Writes the file of a cluster, with its secrets
+    New(Box<NewOptions>),
+    /// Makes this host and the cluster match the file, and waits until the host works
     Apply(apply::ApplyOptions),
+    /// Ends the keeper of this host, and leaves its PostgreSQL running; starts Patroni again if it was taken over
+    Undo(undo::UndoOptions),
+}
+
+#[derive(Debug, clap::Args)]
+struct NewOptions {
+    /// The file; it must not exist
+    file: PathBuf,
+    /// Describes the running cluster of Patroni that has this configuration file, for a takeover without a restart
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["hosts", "adopt", "pgdata", "pgbackrest"])]
+    from_patroni: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: ClusterOptions,
 }
 
 impl SetupCommand {
-    #[expect(clippy::unused_async, reason = "all commands are run alike")]
     pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
         if context.formation.as_str() != "default" {
             return Err(CommandFailure::bad_value(
@@ -42,19 +59,14 @@ impl SetupCommand {
             ));
         }
         let (document, text) = match self.what {
-            SetupAction::New { file, cluster } => {
-                cluster.create(&file)?;
-                let file = file.display().to_string();
-                (
-                    json!({ "file": file }),
-                    format!(
-                        "created {file}, which has the cluster's secrets: copy it to each host, and run `pgtandem setup apply {file}` there"
-                    ),
-                )
-            }
+            SetupAction::New(options) => options.create()?,
             SetupAction::Apply(options) => {
-                let done = options.apply()?;
+                let done = Box::pin(options.apply()).await?;
                 (json!(done), done.describe())
+            }
+            SetupAction::Undo(options) => {
+                let lines = options.undo().await?;
+                (json!({ "notes": lines }), lines.join("\n"))
             }
         };
         if context.json {
@@ -66,6 +78,37 @@ impl SetupCommand {
     }
 }
 
+impl NewOptions {
+    fn create(mut self) -> Result<(Value, String), CommandFailure> {
+        let path = self.from_patroni.as_deref();
+        let takeover = path.map(|path| patroni::describe(path, &mut self.cluster)).transpose()?;
+        let takeover = takeover.unwrap_or_default();
+        self.cluster.create(&self.file, &takeover.lines)?;
+        let file = self.file.display().to_string();
+        let how = if self.cluster.adopt { "on all of them at the same time" } else { "there" };
+        let text = format!(
+            "{takeover}created {file}, which has the cluster's secrets: copy it to each host, and run `pgtandem setup apply {file}` {how}"
+        );
+        let (carried, not_carried) = (takeover.carried, takeover.not_carried);
+        Ok((json!({ "file": file, "carried": carried, "not_carried": not_carried }), text))
+    }
+}
+
 fn unusable(message: impl Into<String>) -> CommandFailure {
     CommandFailure::new(CommandExit::Configuration, "configuration", message)
+}
+
+fn refused(reason: &str, message: impl Into<String>) -> CommandFailure {
+    CommandFailure::new(CommandExit::Refused, reason, message)
+}
+
+/// The standard output of a program, or why it has failed, in one line.
+fn output_of(command: &mut std::process::Command) -> Result<String, String> {
+    let output =
+        command.stdin(std::process::Stdio::null()).output().map_err(|it| it.to_string())?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+    }
+    let said = if output.stderr.trim_ascii().is_empty() { output.stdout } else { output.stderr };
+    Err(String::from_utf8_lossy(&said).trim().lines().last().unwrap_or_default().to_owned())
 }

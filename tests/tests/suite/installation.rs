@@ -1,6 +1,7 @@
 //! Packages, services, and the manual as it is typed.
 
-pub mod containers;
+pub mod cluster_file;
+mod containers;
 pub mod demo;
 pub mod deploy;
 pub mod docs;

@@ -1,19 +1,18 @@
-//! Writes the files of this host, and starts its services.
+//! Makes this host match the file of its cluster: first its files, then its services, then what the monitors store.
 //!
-//! What must hold: all checks precede the first change, no configured file is lost, and no running node is restarted.
+//! What must hold: all checks precede the first change, no configured file is lost, PostgreSQL is not restarted, and a run
+//! that was interrupted is completed by the next one.
 
-use super::cluster_file::ClusterFile;
-use super::host_files::{self, HostFile, KEEPER};
-use super::unusable;
-use crate::exit::CommandExit;
+mod plan;
+
+use super::applied::AppliedRecord;
+use super::cluster_file::{ClusterFile, monitor_url};
+use super::host_files::{KEEPER, MONITOR};
+use super::waiting::LiveCluster;
+use super::{formation, leftovers, services, takeover};
 use crate::failure::CommandFailure;
-use postgres::durable;
-use postgres::owner::SystemUser;
-use program::causes::in_full;
-use std::io::{self, ErrorKind};
-use std::net::{TcpListener, UdpSocket};
+use plan::HostPlan;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 #[derive(Debug, clap::Args)]
 pub struct ApplyOptions {
@@ -22,190 +21,295 @@ pub struct ApplyOptions {
     /// Which of its hosts this is [default: the one whose address it has]
     #[arg(long)]
     host: Option<String>,
+    /// Checks the host and shows the changes, but makes none
+    #[arg(long)]
+    dry_run: bool,
     /// Also replaces files that are configured otherwise, and keeps a copy of each
     #[arg(long)]
     replace: bool,
+    /// Starts a new cluster although this host has another one with data
+    #[arg(long)]
+    beside_existing: bool,
     /// Only writes the files, below this directory
     #[arg(long, value_name = "DIR")]
     root: Option<PathBuf>,
+    /// Maximum time to wait without progress
+    #[arg(long, env = "PGTANDEM_TIMEOUT", value_name = "SECONDS", default_value_t = 300)]
+    timeout: u64,
 }
 
+/// What was done, or with `--dry-run` what would be done.
 #[derive(Debug, Default, serde::Serialize)]
 pub struct AppliedHost {
     node: String,
+    dry_run: bool,
+    changed: bool,
     written: Vec<String>,
     /// The copies of the files that were replaced.
     kept: Vec<String>,
     services: Vec<&'static str>,
+    /// Those of services and of the cluster.
+    changes: Vec<String>,
+    notes: Vec<String>,
 }
 
 impl ApplyOptions {
-    pub fn apply(&self) -> Result<AppliedHost, CommandFailure> {
-        let cluster = ClusterFile::read(&self.file)?;
-        let (node, files) = host_files::of(&cluster, self.own_host(&cluster.options.hosts)?)
-            .map_err(|error| unusable(error.to_string()))?;
+    pub async fn apply(&self) -> Result<AppliedHost, CommandFailure> {
+        let file = ClusterFile::read(&self.file)?;
+        let cluster = LiveCluster::new(&file, self.timeout)?;
+        let mut record = AppliedRecord::read(self.root())?;
+        let plan = HostPlan::new(self, &file, &record)?;
+        let mut done = AppliedHost {
+            node: plan.node.clone().unwrap_or_else(|| plan.host.clone()),
+            dry_run: self.dry_run,
+            written: plan.paths(),
+            ..AppliedHost::default()
+        };
         if self.root.is_none() {
-            check_host(&files)?;
+            done.notes = plan.check_host(self, &cluster, &record).await?;
+            done.services = plan.services();
         }
-        let secrets = self.root.as_deref().unwrap_or(Path::new("/")).join(host_files::SECRETS);
-        if !["", &cluster.monitor_secrets].contains(&content(&secrets)?.trim()) {
-            let message = format!(
-                "this host belongs to another cluster: use the file of that one, or remove the host (docs/guides/remove.md) and delete {}",
-                secrets.display()
-            );
-            return Err(CommandFailure::new(CommandExit::Refused, "exists", message));
-        }
-        let mut changes = Vec::new();
-        for file in &files {
-            let path = self.root.as_deref().unwrap_or(Path::new("/")).join(file.path);
-            let before = content(&path)?;
-            if before == file.text {
-                continue;
-            }
-            changes.push((file, path, before));
-        }
-        self.check_changes(&node, &changes)?;
-        let mut done = AppliedHost { node, ..AppliedHost::default() };
-        for (file, path, before) in &changes {
-            done.write(file, path, before).map_err(|error| {
-                unusable(format!("cannot write {}: {}", path.display(), in_full(&error)))
-            })?;
+        if !self.dry_run {
+            done.kept = plan.write(self.root(), &mut record)?;
         }
         if self.root.is_none() {
-            done.services =
-                files.iter().map(|file| file.program).filter(|it| *it != "pgbackrest").collect();
-            done.services.dedup();
-            // Monitors and keepers wait for the other hosts.
-            systemctl(&[&["enable", "--now", "--no-block"], done.services.as_slice()].concat())?;
-            // A reload ends the sessions.
-            if changes.iter().any(|(file, ..)| file.program == "haproxy") {
-                systemctl(&["reload-or-restart", "haproxy"])?;
-            }
+            HostRun { cluster: &cluster, plan: &plan, record, done: &mut done }.run().await?;
         }
+        done.changed = !done.written.is_empty() || !done.changes.is_empty();
         Ok(done)
     }
 
-    /// Each change is a file, its path and its former content.
-    fn check_changes(
-        &self,
-        node: &str,
-        changes: &[(&HostFile, PathBuf, String)],
-    ) -> Result<(), CommandFailure> {
-        let refused = |message| Err(CommandFailure::new(CommandExit::Refused, "exists", message));
-        let keeper = changes.iter().find(|(file, ..)| file.path == KEEPER);
-        if let Some(former) = keeper.and_then(|(.., before)| host_files::node_name(before))
-            && former != node
-        {
-            return refused(format!(
-                "this host is {former}, and the file makes it {node}: keep the order of hosts, and add new ones at the end"
-            ));
+    fn root(&self) -> &Path {
+        self.root.as_deref().unwrap_or(Path::new("/"))
+    }
+}
+
+/// The steps after the files.
+struct HostRun<'a> {
+    cluster: &'a LiveCluster<'a>,
+    plan: &'a HostPlan,
+    record: AppliedRecord,
+    done: &'a mut AppliedHost,
+}
+
+impl HostRun<'_> {
+    async fn run(mut self) -> Result<(), CommandFailure> {
+        for unit in self.plan.services() {
+            match &self.plan.patroni_unit {
+                Some(patroni) if unit == KEEPER => self.take_over(patroni).await?,
+                Some(_) | None => self.load(unit).await?,
+            }
         }
-        let used = changes.iter().filter(|(file, _, before)| !file.is_unused(before));
-        let used: Vec<_> = used.map(|(_, path, _)| path.display().to_string()).collect();
-        if used.is_empty() || self.replace {
+        if self.done.dry_run {
+            if self.cluster.connect().await.is_err() {
+                return Ok(());
+            }
+        } else if !self.works().await? {
             return Ok(());
         }
-        refused(format!(
-            "nothing was changed, since these files are configured otherwise: {}; --replace replaces them, and keeps copies",
-            used.join(", ")
-        ))
+        self.tidy().await?;
+        self.change_cluster().await?;
+        self.stop_former_services().await?;
+        self.add_restarts().await
     }
 
-    fn own_host<'a>(&self, hosts: &'a [String]) -> Result<&'a str, CommandFailure> {
-        let is_own = |host: &&String| {
-            self.host
-                .as_ref()
-                .map_or_else(|| UdpSocket::bind((host.as_str(), 0)).is_ok(), |given| given == *host)
-        };
-        match hosts.iter().filter(is_own).collect::<Vec<_>>()[..] {
-            [own] => Ok(own),
-            _ => Err(CommandFailure::bad_value(format!(
-                "cannot tell which host this is: give --host with one of {}",
-                hosts.join(", ")
-            ))),
+    /// Describes a change, and returns whether it is to be made.
+    fn announce(&mut self, text: String) -> bool {
+        self.done.changes.push(text);
+        !self.done.dry_run
+    }
+
+    fn save(&self) -> Result<(), CommandFailure> {
+        if self.done.dry_run { Ok(()) } else { self.record.write(Path::new("/")) }
+    }
+
+    /// Starts a service, or lets it read its changed file.
+    async fn load(&mut self, unit: &'static str) -> Result<(), CommandFailure> {
+        let is_outdated = self.record.outdated.contains(unit) || self.plan.outdates(unit);
+        let (state, is_new) = (services::state(unit), self.plan.is_new(unit));
+        if !self.done.dry_run {
+            if is_new {
+                services::allow_replacement(unit, true)?;
+            }
+            self.record.services.insert(unit.to_owned());
+            self.save()?;
+            services::start(unit)?;
         }
+        let reload: &[&str] = match unit {
+            _ if is_new => &["restart", "--no-block", unit],
+            // PostgreSQL continues.
+            KEEPER => &["kill", "--kill-who=main", "--signal=USR2", unit],
+            MONITOR => &["restart", "--no-block", unit],
+            _ => &["reload-or-restart", unit],
+        };
+        if !["active", "activating"].contains(&state.as_str()) {
+            self.announce(format!("start {unit}"));
+        } else if is_outdated && self.announce(format!("reload {unit}")) {
+            let process =
+                || services::systemctl(&["show", "--value", "--property=InvocationID", unit]);
+            let before = process()?;
+            services::systemctl(reload)?;
+            // The state of the former process must not count as that of the new one.
+            let is_former = || Ok::<_, CommandFailure>(unit != "haproxy" && process()? == before);
+            let awaited = async || Ok(is_former()?.then(|| format!("the restart of {unit}")));
+            self.cluster.until(&[], awaited).await?;
+        }
+        self.record.outdated.remove(unit);
+        self.save()
+    }
+
+    async fn take_over(&mut self, unit: &str) -> Result<(), CommandFailure> {
+        if self.announce(format!("pause Patroni, and replace {unit} by {KEEPER}")) {
+            takeover::replace_patroni(self.cluster, unit, &mut self.record).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the host. Returns `false` if the cluster can form only after other hosts are set up.
+    async fn works(&mut self) -> Result<bool, CommandFailure> {
+        let (cluster, host, units) = (self.cluster, self.plan.host.as_str(), self.plan.services());
+        let monitors = Vec::from_iter(units.contains(&MONITOR).then_some(host));
+        let may_found =
+            !cluster.file.options.adopt && units.iter().any(|unit| self.plan.is_new(unit));
+        let mut missing = Vec::new();
+        let awaited = async || {
+            if let Some(unit) = units.iter().find(|unit| services::state(unit) == "inactive") {
+                return Ok(Some(format!("the start of {unit}")));
+            }
+            let starting = units.iter().find(|unit| services::state(unit) != "active");
+            let starting = starting.map(|unit| format!("the start of {unit}"));
+            let awaited = cluster.awaited(&[host], &monitors).await.or(starting);
+            if may_found && awaited.is_some() {
+                missing = cluster.missing_founders(host).await;
+            }
+            Ok(if missing.is_empty() { awaited } else { None })
+        };
+        cluster.until(&units, awaited).await?;
+        if !missing.is_empty() {
+            let hosts = missing.join(" and ");
+            self.done.notes.push(format!("the cluster forms once the file is applied on {hosts}"));
+            return Ok(false);
+        }
+        [MONITOR, KEEPER].iter().try_for_each(|unit| services::allow_replacement(unit, false))?;
+        Ok(true)
+    }
+
+    async fn tidy(&mut self) -> Result<(), CommandFailure> {
+        let options = &self.cluster.file.options;
+        let Some(node) =
+            self.plan.node.as_ref().filter(|_| options.adopt && !self.record.is_tidied)
+        else {
+            return Ok(());
+        };
+        if !self.announce("remove the former slots and parameters of replication".to_owned()) {
+            return Ok(());
+        }
+        // Until then, other hosts may still use their slots here.
+        let hosts: Vec<_> = options.members().into_iter().map(|it| it.1).collect();
+        self.cluster.until(&[KEEPER], async || Ok(self.cluster.awaited(&hosts, &[]).await)).await?;
+        leftovers::remove(options, node)?;
+        self.record.is_tidied = true;
+        self.save()
+    }
+
+    async fn change_cluster(&mut self) -> Result<(), CommandFailure> {
+        let changes = self.cluster.changes(&self.record).await?;
+        for change in &changes.possible {
+            if self.done.dry_run || self.carry_out(change).await? {
+                self.announce(change.text.clone());
+            }
+        }
+        if changes.postponed.is_empty() {
+            let hosts = self.cluster.file.options.all_hosts();
+            self.record.hosts.retain(|host| hosts.contains(host.as_str()));
+        }
+        self.done.notes.extend(changes.postponed);
+        self.record.values = formation::values_of(self.cluster.file);
+        self.save()
+    }
+
+    /// Another host may make the same change at the same time.
+    async fn carry_out(&self, change: &formation::ClusterChange) -> Result<bool, CommandFailure> {
+        let (mut attempts, mut is_changed) = (0..20, false);
+        let awaited = async || match self.cluster.carry_out(change).await {
+            Ok(changed) => {
+                is_changed = changed;
+                Ok(None)
+            }
+            Err(error) => {
+                let left = self.cluster.changes(&self.record).await?.possible;
+                if left.iter().all(|it| it.text != change.text) {
+                    return Ok(None);
+                }
+                attempts
+                    .next()
+                    .map(|_| Some(format!("the monitors to {}", change.text)))
+                    .ok_or(error)
+            }
+        };
+        self.cluster.until(&[], awaited).await?;
+        Ok(is_changed)
+    }
+
+    /// A keeper or a monitor stops only after the cluster has let it go. Its data stay.
+    async fn stop_former_services(&mut self) -> Result<(), CommandFailure> {
+        let (client, status) = self.cluster.connect().await?;
+        let (host, url) = (&self.plan.host, Some(monitor_url(&self.plan.host)));
+        let has_node = status.nodes.iter().any(|node| node.host == *host);
+        let has_monitor = client.monitor_list().await?.monitors.iter().any(|it| it.url == url);
+        for unit in self.record.services.clone() {
+            let is_member = unit == KEEPER && has_node || unit == MONITOR && has_monitor;
+            if self.plan.services().contains(&unit.as_str()) || is_member && !self.done.dry_run {
+                continue;
+            }
+            if self.announce(format!("stop and disable {unit}")) {
+                services::systemctl(&["disable", "--now", &unit])?;
+                // A dropped keeper and a removed monitor exit with an error.
+                drop(services::systemctl(&["reset-failed", &unit]));
+                self.record.services.remove(&unit);
+            }
+        }
+        self.save()
+    }
+
+    async fn add_restarts(&mut self) -> Result<(), CommandFailure> {
+        let (client, _) = self.cluster.connect().await?;
+        let (formation, mut pending) = (&self.cluster.formation, std::collections::BTreeSet::new());
+        let awaited = async || {
+            let nodes = client.postgres_settings(formation).await?.nodes;
+            let is_late = |it: &&shared::pgsettings::NodeConfig| {
+                it.reachable && !it.applied && it.refused.is_none() && it.waits.is_empty()
+            };
+            pending = nodes.iter().flat_map(|node| node.pending_restart.clone()).collect();
+            Ok(nodes
+                .iter()
+                .find(is_late)
+                .map(|node| format!("{} to load the parameters", node.name)))
+        };
+        self.cluster.until(&[], awaited).await?;
+        if !pending.is_empty() {
+            let names = Vec::from_iter(pending).join(", ");
+            self.done
+                .notes
+                .push(format!("a restart is pending for {names}: run `pgtandem restart --all`"));
+        }
+        Ok(())
     }
 }
 
 impl AppliedHost {
     pub fn describe(&self) -> String {
         let mut lines = vec![format!("this host is {}", self.node)];
-        lines.extend(self.written.iter().map(|path| format!("wrote {path}")));
+        let (write, make) =
+            if self.dry_run { ("would write", "would") } else { ("wrote", "done:") };
+        lines.extend(self.written.iter().map(|path| format!("{write} {path}")));
         if !self.kept.is_empty() {
-            lines.push(format!("kept the former files as {}; a running monitor or keeper reads its file only when it is restarted, and `balancer` and the schedules of an existing cluster change only by `pgtandem set formation`", self.kept.join(", ")));
+            lines.push(format!("kept the former files as {}", self.kept.join(", ")));
         }
         if self.written.is_empty() {
             lines.push("its files are up to date".to_owned());
-        } else if !self.services.is_empty() {
-            lines.push(format!("started {}", self.services.join(", ")));
-            lines.push(
-                "the cluster forms once the first three hosts are set up: see `pgtandem status`"
-                    .to_owned(),
-            );
         }
-        lines.join("\n")
+        lines.extend(self.changes.iter().map(|text| format!("{make} {text}")));
+        [lines, self.notes.clone()].concat().join("\n")
     }
-
-    fn write(&mut self, file: &HostFile, path: &Path, before: &str) -> io::Result<()> {
-        std::fs::create_dir_all(path.parent().unwrap_or(path))?;
-        let owner = file
-            .reader
-            .and_then(|name| SystemUser::by_name(name).ok())
-            .unwrap_or_else(SystemUser::current);
-        let write = |path: &Path, text: &str| {
-            durable::write(path, text.as_bytes(), 0o600, &owner).map_err(io::Error::other)
-        };
-        if !file.is_unused(before) {
-            let copy =
-                format!("{}.{}", path.display(), chrono::Utc::now().format("%Y%m%dT%H%M%S%.3f"));
-            write(Path::new(&copy), before)?;
-            self.kept.push(copy);
-        }
-        write(path, &file.text)?;
-        self.written.push(path.display().to_string());
-        Ok(())
-    }
-}
-
-/// Empty if the file is missing.
-fn content(path: &Path) -> Result<String, CommandFailure> {
-    match program::input::read(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(unusable(format!("cannot read {}: {error}", path.display())))
-        }
-        read => Ok(String::from_utf8_lossy(&read.unwrap_or_default()).into_owned()),
-    }
-}
-
-fn check_host(files: &[HostFile]) -> Result<(), CommandFailure> {
-    if SystemUser::current().uid != 0 || !Path::new("/run/systemd/system").is_dir() {
-        return Err(unusable(
-            "this needs root on a host with systemd; --root DIR only writes the files",
-        ));
-    }
-    for file in files {
-        let dirs = ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/usr/local/sbin"];
-        if !dirs.iter().any(|dir| Path::new(dir).join(file.program).exists()) {
-            return Err(unusable(format!("{} is missing: install its package", file.program)));
-        }
-        let is_new_node =
-            file.path == KEEPER && file.is_unused(&content(&Path::new("/").join(KEEPER))?);
-        if is_new_node && TcpListener::bind("0.0.0.0:5432").is_err() {
-            let message = "port 5432 is in use: stop that PostgreSQL with `systemctl disable --now postgresql`, or adopt it (docs/start/adopt.md)";
-            return Err(CommandFailure::new(CommandExit::Refused, "port_in_use", message));
-        }
-    }
-    Ok(())
-}
-
-fn systemctl(arguments: &[&str]) -> Result<(), CommandFailure> {
-    let why = match Command::new("systemctl").arg("--quiet").args(arguments).output() {
-        Ok(output) if output.status.success() => return Ok(()),
-        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().replace('\n', " "),
-        Err(error) => error.to_string(),
-    };
-    Err(unusable(format!(
-        "the files are written, but `systemctl {}` failed: {why}",
-        arguments.join(" ")
-    )))
 }

@@ -1,28 +1,48 @@
 //! The files that one host derives from the file of its cluster.
+//!
+//! What must hold: the lasting lines depend on nothing else, and are the same in each release for the same file.
 
-use super::cluster_file::{ClusterFile, MONITORS};
+use super::cluster_file::{ClusterFile, ClusterOptions, PGDATA, monitor_url};
 use crate::commands::haproxy;
 use crate::text::host_port;
-use shared::ids::{InvalidName, NodeName};
+use postgres::datadir::DataDir;
+use postgres::layout;
+use serde_json::json;
+use shared::settings::FormationKey;
+use std::path::PathBuf;
 
-pub const KEEPER: &str = "etc/pgtandem/keeper.toml";
+pub const KEEPER_FILE: &str = "etc/pgtandem/keeper.toml";
 pub const SECRETS: &str = "etc/pgtandem/monitor-secrets";
-const PGBACKREST: &str = "etc/pgtandem/pgbackrest.conf";
-const SCHEDULES: &str = "backup-full = \"0 1 * * 0\"\nbackup-incremental = \"0 1 * * 1-6\"\nbackup-verify = \"0 4 * * 0\"\n";
+pub const PGBACKREST: &str = "etc/pgtandem/pgbackrest.conf";
+/// Where pgBackRest looks by default; the second file counts only without the first.
+pub const PGBACKREST_DEFAULTS: [&str; 2] =
+    ["etc/pgbackrest/pgbackrest.conf", "etc/pgbackrest.conf"];
+pub const MONITOR_DIR: &str = "/var/lib/pgtandem-monitor";
+pub const KEEPER: &str = "pgtandem-keeper";
+pub const MONITOR: &str = "pgtandem-monitor";
+
+/// What follows this line stays as it is once the program has its data.
+const FIRST_START: &str = "\n# Only for the first start.\n";
 
 pub struct HostFile {
     /// Below the root directory.
     pub path: &'static str,
-    pub text: String,
+    pub lasting: String,
+    first_start: String,
     /// The user that may read it besides root.
     pub reader: Option<&'static str>,
     /// The program that reads it, whose package and unit have the same name.
     pub program: &'static str,
     /// The lines of the file in its package, without comments.
-    packaged: &'static str,
+    packaged: String,
 }
 
 impl HostFile {
+    fn new(path: &'static str, program: &'static str, lasting: String) -> Self {
+        let (first_start, packaged) = (String::new(), String::new());
+        Self { path, lasting, first_start, reader: None, program, packaged }
+    }
+
     /// Whether this content is that of a program that was never configured.
     pub fn is_unused(&self, content: &str) -> bool {
         let mut lines = content
@@ -32,75 +52,174 @@ impl HostFile {
         if self.program == "haproxy" {
             return !lines.any(|line| line.starts_with("bind"));
         }
-        lines.all(|line| line == self.packaged)
+        lines.all(|line| self.packaged.lines().any(|it| it == line))
     }
-}
 
-/// The name in a keeper's file, if it has the form that [`of`] gives.
-pub fn node_name(content: &str) -> Option<String> {
-    let number =
-        content.lines().find_map(|line| line.strip_prefix("name = \"node")?.strip_suffix('"'))?;
-    Some(format!("node{}", number.parse::<usize>().ok()?))
-}
-
-/// The name of the node on `host`, and its files.
-pub fn of(cluster: &ClusterFile, host: &str) -> Result<(String, Vec<HostFile>), InvalidName> {
-    let options = &cluster.options;
-    let number = 1 + options.hosts.iter().take_while(|other| *other != host).count();
-    let url = |host: &str| format!("https://{}", host_port(host, 7432));
-    let peers = options.hosts.iter().take(MONITORS).map(|it| url(it)).collect::<Vec<_>>().join(",");
-    let file = |path, program, text| HostFile { path, text, reader: None, program, packaged: "" };
-    let toml = |path, program: &'static str, packaged: &'static str, lines: String| {
-        let text =
-            format!("# The keys are the long options of {program}-run(1).\n{packaged}\n{lines}");
-        HostFile { packaged, ..file(path, program, text) }
-    };
-    let mut files = Vec::new();
-    let mut monitor = format!(
-        "name = \"mon{number}\"\nadvertise = \"{}\"\npeers = \"{peers}\"\nsecrets = \"/{SECRETS}\"\n",
-        url(host)
-    );
-    let mut keeper = format!(
-        "monitor = \"{peers}\"\nname = \"node{number}\"\nhost = \"{host}\"\njoin-token = \"{}\"\n",
-        cluster.join_token
-    );
-    if host.contains(':') {
-        monitor += "listen = \"[::]:7432\"\n";
-    }
-    if !options.pgbackrest.is_empty() {
-        let lines = options.pgbackrest.join("\n");
-        monitor += SCHEDULES;
-        if !lines.contains("retention-full") {
-            monitor += "backup-retention = 2\n";
+    /// The content that replaces `before`.
+    pub fn text(&self, before: &str, has_started: bool) -> String {
+        let kept = before.split_once(FIRST_START).map_or("", |it| it.1);
+        match if has_started { kept } else { &self.first_start } {
+            "" => self.lasting.clone(),
+            lines => format!("{}{FIRST_START}{lines}", self.lasting),
         }
-        keeper += &format!("pgbackrest-stanza = \"main\"\npgbackrest-config = \"/{PGBACKREST}\"\n");
-        let fast = if lines.contains("start-fast") { "" } else { "start-fast=y\n" };
-        files.push(HostFile {
-            reader: Some("postgres"),
-            ..file(PGBACKREST, "pgbackrest", format!("[global]\n{fast}{lines}\n"))
-        });
     }
-    if let Some(balancer) = &options.balancer {
-        monitor += &format!("balancer = \"{balancer}\"\ntls-name = \"{}\"\n", balancer.host);
-        let named = (1..)
-            .zip(&options.hosts)
-            .map(|(number, host)| Ok((format!("node{number}").parse()?, host.clone())));
-        let nodes: Vec<(NodeName, _)> = named.collect::<Result<_, InvalidName>>()?;
-        files.push(file(
-            "etc/haproxy/haproxy.cfg",
-            "haproxy",
-            haproxy::of_new_nodes("default".parse()?, &nodes, balancer.port),
-        ));
+}
+
+/// The content of a file without the lines for the first start.
+pub fn lasting(content: &str) -> &str {
+    content.split_once(FIRST_START).map_or(content, |it| it.0)
+}
+
+/// The value of a key in a file that [`of`] has given.
+pub fn value_in(content: &str, key: &str) -> Option<String> {
+    let text = content.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(" = "))?;
+    serde_json::from_str(text).ok()
+}
+
+/// The settings that follow from the backups and the balancer, unless the file has them itself.
+pub fn implied_settings(cluster: &ClusterFile) -> Vec<(FormationKey, String)> {
+    let options = &cluster.options;
+    let mut all = Vec::new();
+    // The operator's own stanza has its own schedules.
+    if !options.pgbackrest.is_empty() {
+        all.push((FormationKey::BackupFull, "0 1 * * 0".to_owned()));
+        all.push((FormationKey::BackupIncremental, "0 1 * * 1-6".to_owned()));
+        all.push((FormationKey::BackupVerify, "0 4 * * 0".to_owned()));
+        if !options.pgbackrest.iter().any(|it| it.contains("retention-full")) {
+            all.push((FormationKey::BackupRetention, "2".to_owned()));
+        }
     }
-    if number <= MONITORS {
-        files.push(file(SECRETS, "pgtandem-monitor", format!("{}\n", cluster.monitor_secrets)));
-        files.push(toml(
-            "etc/pgtandem/monitor.toml",
-            "pgtandem-monitor",
-            "data-dir = \"/var/lib/pgtandem-monitor\"",
-            monitor,
-        ));
+    all.extend(options.balancer.iter().map(|it| (FormationKey::Balancer, it.to_string())));
+    all.retain(|(key, _)| options.settings.iter().all(|it| it.0 != *key));
+    all
+}
+
+/// The stanza of pgBackRest that the keepers use, and its configuration.
+pub fn stanza(cluster: &ClusterFile) -> (Option<&str>, Option<PathBuf>) {
+    if cluster.options.pgbackrest.is_empty() {
+        return (cluster.pgbackrest_stanza.as_deref(), cluster.pgbackrest_config.clone());
     }
-    files.push(toml(KEEPER, "pgtandem-keeper", "pgdata = \"/var/lib/postgresql/tandem\"", keeper));
-    Ok((format!("node{number}"), files))
+    (Some("main"), Some(format!("/{PGBACKREST}").into()))
+}
+
+/// The files of a host; none if the cluster does not have it.
+pub fn of(cluster: &ClusterFile, host: &str) -> Result<Vec<HostFile>, String> {
+    let (options, mut files) = (&cluster.options, Vec::new());
+    let node = options.node_on(host);
+    if let Some(node) = &node {
+        files.extend(pgbackrest(options, node));
+        if let Some(balancer) = &options.balancer {
+            let timers = options.group_settings()?.timers();
+            let text =
+                haproxy::of_new_nodes(&options.members(), options.ports(), balancer.port, &timers);
+            let text = text.map_err(|error| error.to_string())?;
+            files.push(HostFile::new("etc/haproxy/haproxy.cfg", "haproxy", text));
+        }
+    }
+    if options.monitor_hosts().contains(&host) {
+        files.push(HostFile::new(SECRETS, MONITOR, format!("{}\n", cluster.monitor_secrets)));
+        files.push(monitor(cluster, host, node.as_deref()));
+    }
+    files.extend(node.map(|node| keeper(cluster, host, &node)));
+    Ok(files)
+}
+
+/// The keeper's file, and the same with the stanza for pgBackRest's own commands.
+fn pgbackrest(options: &ClusterOptions, node: &str) -> Vec<HostFile> {
+    if options.pgbackrest.is_empty() {
+        return Vec::new();
+    }
+    let lines = options.pgbackrest.join("\n");
+    let fast = if lines.contains("start-fast") { "" } else { "start-fast=y\n" };
+    let global = format!("[global]\n{fast}{lines}\n");
+    let (pgdata, port) = (options.pgdata_of(node), options.ports().0);
+    let stanza = format!("{global}\n[main]\npg1-path={}\npg1-port={port}\n", pgdata.display());
+    let file = |path, text| HostFile {
+        reader: Some("postgres"),
+        packaged: "[global]\nrepo1-path=/var/lib/pgbackrest".to_owned(),
+        ..HostFile::new(path, "pgbackrest", text)
+    };
+    vec![file(PGBACKREST, global), file(PGBACKREST_DEFAULTS[0], stanza)]
+}
+
+fn monitor(cluster: &ClusterFile, host: &str, node: Option<&str>) -> HostFile {
+    let options = &cluster.options;
+    let name = match node.map(|it| (it, it.strip_prefix("node"))) {
+        Some((_, Some(number))) if number.parse::<u32>().is_ok() => format!("mon{number}"),
+        Some((node, _)) => node.to_owned(),
+        None => format!("mon-{host}").replace(':', "-").chars().take(63).collect(),
+    };
+    let packaged = line("data-dir", Some(MONITOR_DIR));
+    let mut lines = vec![
+        packaged.clone(),
+        line("name", Some(name)),
+        line("advertise", Some(monitor_url(host))),
+        line("peers", Some(peers(options))),
+        line("secrets", Some(format!("/{SECRETS}"))),
+        line("listen", host.contains(':').then_some("[::]:7432")),
+    ];
+    let setting = |(key, value): &(FormationKey, String)| match value.parse::<u32>() {
+        Ok(number) => line(key.as_str(), Some(number)),
+        Err(_) => line(key.as_str(), Some(value)),
+    };
+    lines.extend(implied_settings(cluster).iter().map(setting));
+    lines.push(line("tls-name", options.balancer.as_ref().map(|it| &it.host)));
+    lines.push(line("zone", node.and_then(|node| options.value_of(node, "zone"))));
+    let first_start = options.settings.iter().filter(|it| it.1 != "default").map(setting).collect();
+    HostFile { first_start, packaged, ..options_file("etc/pgtandem/monitor.toml", MONITOR, &lines) }
+}
+
+fn keeper(cluster: &ClusterFile, host: &str, node: &str) -> HostFile {
+    let options = &cluster.options;
+    let everywhere = if host.contains(':') { "::" } else { "0.0.0.0" };
+    let (stanza, config) = stanza(cluster);
+    let of_node = |key| line(key, options.value_of(node, key));
+    let lines = [
+        line("pgdata", Some(options.pgdata_of(node))),
+        line("monitor", Some(peers(options))),
+        line("name", Some(node)),
+        line("host", Some(host)),
+        line("join-token", Some(&cluster.join_token)),
+        line("pgbackrest-stanza", stanza),
+        line("pgbackrest-config", config),
+        line("waldir", options.waldir_of(node)),
+        line("bin-dir", options.bin_dir_of(node)),
+        line("port", options.port),
+        line("rest-listen", options.rest_port.map(|port| host_port(everywhere, port))),
+        line("superuser", options.superuser.as_ref()),
+        of_node("serve-reads"),
+    ];
+    let mut first_start =
+        ["candidate-priority", "replication-quorum", "zone"].map(of_node).concat();
+    if options.adopt {
+        // With the keeper's defaults, the running server would wait for a restart.
+        let present = |name| layout::setting(&DataDir::new(options.pgdata_of(node)), name);
+        let is_one = |dirs: &String| dirs.starts_with('/') && !dirs.contains(',');
+        first_start +=
+            &line("listen-addresses", present("listen_addresses").filter(|it| it != "localhost"));
+        first_start += &line("socket-dir", present("unix_socket_directories").filter(is_one));
+    } else {
+        let parameters = options.parameters.iter().map(|(name, value)| format!("{name}={value}"));
+        let parameters = Some(parameters.collect::<Vec<_>>()).filter(|it| !it.is_empty());
+        first_start += &line("locale", options.locale.as_ref());
+        first_start += &line("encoding", options.encoding.as_ref());
+        first_start += &line("size-for-host", Some(true));
+        first_start += &line("first-parameter", parameters);
+    }
+    let packaged = line("pgdata", Some(PGDATA));
+    HostFile { first_start, packaged, ..options_file(KEEPER_FILE, KEEPER, &lines) }
+}
+
+fn options_file(path: &'static str, program: &'static str, lines: &[String]) -> HostFile {
+    let text = format!("# The keys are the long options of {program}-run(1).\n{}", lines.concat());
+    HostFile::new(path, program, text)
+}
+
+fn peers(options: &ClusterOptions) -> String {
+    options.monitor_hosts().into_iter().map(monitor_url).collect::<Vec<_>>().join(",")
+}
+
+/// Empty without a value.
+fn line(key: &str, value: Option<impl serde::Serialize>) -> String {
+    value.map(|value| format!("{key} = {}\n", json!(value))).unwrap_or_default()
 }

@@ -63,6 +63,7 @@ const ROWS: &[CommandRow] = &[
     row("pgtandem prometheus", Elsewhere("first_day"), "", ("--dir /dev/null/none", 2)),
     row("pgtandem setup new", Elsewhere("first_day"), "", ("/dev/null/none --hosts a,b", 1)),
     row("pgtandem setup apply", Elsewhere("first_day"), "", ("/nonexistent", 2)),
+    row("pgtandem setup undo", Elsewhere("first_day"), "", ("/nonexistent", 2)),
     row("pgtandem sync", Looks, "", ("--formation nowhere", 1)),
     row("pgtandem timelines", Looks, "", ("--formation nowhere", 1)),
     row("pgtandem settings", Looks, "", ("--monitor http://127.0.0.1:1", 4)),

@@ -1,0 +1,86 @@
+//! The units of systemd.
+
+use super::{output_of, unusable};
+use crate::failure::CommandFailure;
+use postgres::owner::SystemUser;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// The additions to a unit. They end with a reboot.
+const FIRST_START: &str = "pgtandem-first-start.conf";
+const ALONE: &str = "pgtandem-alone.conf";
+
+pub fn check_host() -> Result<(), CommandFailure> {
+    if SystemUser::current().uid != 0 || !Path::new("/run/systemd/system").is_dir() {
+        return Err(unusable(
+            "this needs root on a host with systemd; --root DIR only writes the files",
+        ));
+    }
+    Ok(())
+}
+
+pub fn systemctl(arguments: &[&str]) -> Result<String, CommandFailure> {
+    output_of(Command::new("systemctl").arg("--quiet").args(arguments))
+        .map_err(|why| unusable(format!("`systemctl {}` failed: {why}", arguments.join(" "))))
+}
+
+/// Such as `active`, `activating` or `failed`.
+pub fn state(unit: &str) -> String {
+    systemctl(&["show", "--value", "--property=ActiveState", unit]).unwrap_or_default()
+}
+
+/// It does not wait: monitors and keepers wait for the other hosts.
+pub fn start(unit: &str) -> Result<(), CommandFailure> {
+    systemctl(&["start", "--no-block", unit])?;
+    systemctl(&["enable", "--no-reload", unit]).map(drop)
+}
+
+/// Lets a program without data take the place of the one on a dead machine. That must not last: a host that was removed
+/// while it was down would join again.
+pub fn allow_replacement(unit: &str, is_allowed: bool) -> Result<(), CommandFailure> {
+    add_to(unit, FIRST_START, is_allowed.then_some("Environment=PGTANDEM_REPLACE=true"))
+}
+
+/// Whether a program has not joined yet, although it may have a directory.
+pub fn is_joining(unit: &str) -> bool {
+    drop_ins(unit).join(FIRST_START).exists() && state(unit) != "active"
+}
+
+/// Ends a manager of PostgreSQL for good, and gives it no chance to stop the server. Load balancers get no answer until
+/// `successor` has started another one, so all slow steps come before or after.
+pub fn stop_alone(
+    unit: &str,
+    successor: impl FnOnce() -> Result<(), CommandFailure>,
+) -> Result<(), CommandFailure> {
+    let lines =
+        "KillMode=process\nKillSignal=SIGKILL\nSuccessExitStatus=SIGKILL\nExecStop=\nExecStopPost=";
+    systemctl(&["disable", "--no-reload", unit])?;
+    add_to(unit, ALONE, Some(lines))?;
+    let replaced = systemctl(&["stop", unit]).and_then(|_| successor());
+    add_to(unit, ALONE, None).and(replaced)
+}
+
+/// The newest line in the journal of a unit's program.
+pub fn last_words(unit: &str) -> String {
+    let mut journal = Command::new("journalctl");
+    journal.args(["--quiet", "--output=cat", "--lines=1", "--identifier", unit]);
+    output_of(&mut journal).unwrap_or_default()
+}
+
+/// Writes or removes a drop-in.
+fn add_to(unit: &str, name: &str, lines: Option<&str>) -> Result<(), CommandFailure> {
+    let dir = drop_ins(unit);
+    let path = dir.join(name);
+    let changed = match lines {
+        Some(lines) => std::fs::create_dir_all(&dir)
+            .and_then(|()| std::fs::write(&path, format!("[Service]\n{lines}\n"))),
+        None if path.exists() => std::fs::remove_file(&path),
+        None => return Ok(()),
+    };
+    changed.map_err(|error| unusable(format!("cannot change {}: {error}", path.display())))?;
+    systemctl(&["daemon-reload"]).map(drop)
+}
+
+fn drop_ins(unit: &str) -> PathBuf {
+    format!("/run/systemd/system/{}.service.d", unit.trim_end_matches(".service")).into()
+}
