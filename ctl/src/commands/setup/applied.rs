@@ -26,6 +26,8 @@ pub struct AppliedRecord {
     pub hosts: BTreeSet<String>,
     /// The values that the cluster has got, as [`super::formation::values_of`] gives them.
     pub values: BTreeMap<String, String>,
+    /// The node of this host has had data.
+    pub has_had_data: bool,
     /// The unit of the Patroni that this host was taken over from.
     pub patroni_unit: Option<String>,
     /// What the former manager has left is removed.

@@ -55,6 +55,52 @@ pub fn values_of(file: &ClusterFile) -> BTreeMap<String, String> {
     settings.chain(parameters).chain(nodes).collect()
 }
 
+/// Refuses a file with which the load balancers would lose a node that is in use, or clients the name that they verify.
+pub fn check_routes(
+    file: &ClusterFile,
+    status: &GroupStatus,
+    settings: &GroupSettings,
+    before: &AppliedRecord,
+) -> Result<(), CommandFailure> {
+    let members = file.options.members();
+    for node in status
+        .nodes
+        .iter()
+        .filter(|it| it.health == HealthLevel::Ok && file.options.node_on(&it.host).is_none())
+    {
+        let (name, host) = (&node.name, &node.host);
+        if let Some((_, other)) = members.iter().find(|it| it.0 == name.as_str()) {
+            return Err(refused(
+                "exists",
+                format!("{name} works on {host}, and the file has it on {other}: correct hosts"),
+            ));
+        }
+        if status.primary.as_ref() == Some(name) {
+            let message = format!(
+                "the file lacks the primary {name} on {host}: add it to hosts, or run `pgtandem switchover` first"
+            );
+            return Err(refused("is_primary", message));
+        }
+    }
+    let (key, wanted) =
+        (format!("setting {}", FormationKey::Balancer), file.options.balancer.as_ref());
+    let is_changed =
+        before.values.get(&key).is_some_and(|it| Some(it) != values_of(file).get(&key));
+    match settings
+        .balancer_host()
+        .filter(|name| is_changed && Some(*name) != wanted.map(|it| &it.host))
+    {
+        Some(name) => {
+            let next = wanted.map_or_else(|| "none".to_owned(), ToString::to_string);
+            let message = format!(
+                "clients that verify the name {name} could no longer connect: when they are ready, run `pgtandem set formation balancer {next} --force` first"
+            );
+            Err(refused("name_in_use", message))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Refuses a file that gives a host another name than the cluster has for it, as after a removal from the middle.
 pub fn check_names(file: &ClusterFile, status: &GroupStatus) -> Result<(), CommandFailure> {
     let known =

@@ -72,8 +72,12 @@ pub fn lasting(content: &str) -> &str {
 
 /// The value of a key in a file that [`of`] has given.
 pub fn value_in(content: &str, key: &str) -> Option<String> {
-    let text = content.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(" = "))?;
-    serde_json::from_str(text).ok()
+    serde_json::from_str(text_in(content, key)?).ok()
+}
+
+/// The same as it is written.
+pub fn text_in<'a>(content: &'a str, key: &str) -> Option<&'a str> {
+    content.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(" = "))
 }
 
 /// The settings that follow from the backups and the balancer, unless the file has them itself.

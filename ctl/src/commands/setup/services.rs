@@ -35,10 +35,15 @@ pub fn start(unit: &str) -> Result<(), CommandFailure> {
     systemctl(&["enable", "--no-reload", unit]).map(drop)
 }
 
-/// Lets a program without data take the place of the one on a dead machine. That must not last: a host that was removed
-/// while it was down would join again.
-pub fn allow_replacement(unit: &str, is_allowed: bool) -> Result<(), CommandFailure> {
-    add_to(unit, FIRST_START, is_allowed.then_some("Environment=PGTANDEM_REPLACE=true"))
+/// Marks a program without data, and says whether it may take the place of the one on a dead machine.
+pub fn begin_joining(unit: &str, replaces: bool) -> Result<(), CommandFailure> {
+    add_to(unit, FIRST_START, Some(&format!("Environment=PGTANDEM_REPLACE={replaces}")))
+}
+
+/// Returns whether the running program may still replace another one.
+pub fn end_joining(unit: &str) -> Result<bool, CommandFailure> {
+    let lines = std::fs::read_to_string(drop_ins(unit).join(FIRST_START)).unwrap_or_default();
+    add_to(unit, FIRST_START, None).map(|()| lines.contains("=true"))
 }
 
 /// Whether a program has not joined yet, although it may have a directory.

@@ -5,6 +5,7 @@
 //! load balancers miss only a moment of answers.
 
 use super::applied::AppliedRecord;
+use super::cluster_file::{ClusterFile, ClusterOptions};
 use super::host_files::{KEEPER, MONITOR};
 use super::patroni::{self, PatroniMember};
 use super::waiting::LiveCluster;
@@ -12,8 +13,15 @@ use super::{refused, services};
 use crate::failure::CommandFailure;
 use postgres::datadir::DataDir;
 use postgres::managers::{self, OtherManager};
-use serde_json::json;
+use serde_json::Value;
+use std::net::TcpListener;
 use std::path::Path;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Patroni's default of `loop_wait`.
+const DEFAULT_CYCLE_S: u64 = 10;
+const NOT_LEADER: &str = "this host has the data of a primary, but is not the leader in `patronictl list`: let Patroni make it a standby first";
 
 /// The unit of this directory's Patroni, if that runs or is enabled.
 pub fn patroni_unit(dir: &DataDir) -> Result<Option<String>, CommandFailure> {
@@ -53,12 +61,11 @@ pub async fn replace_patroni(
         if let Some(awaited) = cluster.awaited(&[], &monitors).await {
             return Ok(Some(awaited));
         }
-        // Patroni may fail over until it is paused, so the role is checked again after that.
         if !dir.is_standby() {
-            pause(cluster, config)?;
-        }
-        if !dir.is_standby() {
-            return Ok(None);
+            // Patroni may fail over until it is paused.
+            check_members(options, &patroni::members(config)?, host)?;
+            pause(config).await?;
+            return check_members(options, &patroni::members(config)?, host).map(|()| None);
         }
         if !cluster.connect().await.is_ok_and(|(_, status)| status.primary.is_some()) {
             return Ok(Some("`pgtandem setup apply` on the host of the primary".to_owned()));
@@ -74,29 +81,76 @@ pub async fn replace_patroni(
     services::stop_alone(unit, || services::start(KEEPER))
 }
 
-fn pause(cluster: &LiveCluster<'_>, config: &Path) -> Result<(), CommandFailure> {
-    let members = patroni::members(config)?;
-    if let Some(other) =
-        members.iter().find(|it| cluster.file.options.node_on(it.address().0).is_none())
+/// A host with data whose Patroni was not found: an earlier run has stopped it, or the operator.
+pub fn check_stopped(
+    file: &ClusterFile,
+    dir: &DataDir,
+    host: &str,
+    has_primary: bool,
+) -> Result<(), CommandFailure> {
+    let Some(config) = &file.patroni else { return Ok(()) };
+    let port = file.options.ports().1;
+    let why = if TcpListener::bind(("0.0.0.0", port)).is_err() {
+        format!(
+            "port {port} is in use: run `patronictl pause --wait`, and stop the Patroni of this host"
+        )
+    } else if has_primary {
+        return Ok(());
+    } else if !is_paused(config)? {
+        "this host has no running Patroni: start it, and wait until `patronictl list` shows it"
+            .to_owned()
+    } else if !dir.is_standby()
+        && patroni::members(config)?.iter().any(|it| it.is_leader() && it.address().0 != host)
     {
-        let message = format!(
+        NOT_LEADER.to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(refused("cannot_adopt", format!("nothing was changed, since {why}")))
+}
+
+/// Patroni has to agree that this host is the primary of all data hosts of the file.
+fn check_members(
+    options: &ClusterOptions,
+    members: &[PatroniMember],
+    host: &str,
+) -> Result<(), CommandFailure> {
+    let on = |host: &str| members.iter().find(|it| it.address().0 == host && it.is_running());
+    let why = if !on(host).is_some_and(PatroniMember::is_leader) {
+        NOT_LEADER.to_owned()
+    } else if let Some(other) = members.iter().find(|it| options.node_on(it.address().0).is_none())
+    {
+        format!(
             "Patroni has the member {}, and the file lacks it: add it to hosts, or remove it from Patroni",
             other.member
-        );
-        return Err(refused("cannot_adopt", message));
-    }
-    // A member that would fail over reads this first, however late it is.
-    let is_paused = || {
-        Ok::<_, CommandFailure>(patroni::shared_config(config)?.get("pause") == Some(&json!(true)))
+        )
+    } else if let Some((name, _)) = options.members().into_iter().find(|it| on(it.1).is_none()) {
+        format!("{name} does not run in `patronictl list`: repair it, or remove it from hosts")
+    } else {
+        return Ok(());
     };
-    if !is_paused()? {
-        let said = patroni::patronictl(config, &["pause", "--wait"])?;
-        if !is_paused()? {
-            let last = said.lines().last().unwrap_or_default();
-            return Err(refused("cannot_adopt", format!("Patroni has not paused: {last}")));
-        }
+    Err(refused("cannot_adopt", why))
+}
+
+/// A member that would fail over reads the pause first, however late it is.
+async fn pause(config: &Path) -> Result<(), CommandFailure> {
+    if is_paused(config)? {
+        // The wait of an earlier run may have been interrupted, and this host's Patroni disarms its watchdog only in its
+        // next cycle. `patronictl` does not show that.
+        let cycle = patroni::shared_config(config)?.get("loop_wait").and_then(Value::as_u64);
+        sleep(Duration::from_secs(cycle.unwrap_or(DEFAULT_CYCLE_S).saturating_add(1))).await;
+        return Ok(());
+    }
+    let said = patroni::patronictl(config, &["pause", "--wait"])?;
+    if !is_paused(config)? {
+        let last = said.lines().last().unwrap_or_default();
+        return Err(refused("cannot_adopt", format!("Patroni has not paused: {last}")));
     }
     Ok(())
+}
+
+fn is_paused(config: &Path) -> Result<bool, CommandFailure> {
+    Ok(patroni::shared_config(config)?.get("pause") == Some(&Value::Bool(true)))
 }
 
 /// The hosts of the standbys that are taken over before this one.
@@ -105,4 +159,29 @@ fn earlier_standbys<'a>(members: &'a [PatroniMember], host: &str) -> Vec<&'a str
     standbys.sort_by_key(|it| (it.is_synchronous(), &it.member));
     let position = standbys.iter().position(|it| it.address().0 == host).unwrap_or_default();
     standbys.iter().take(position).map(|it| it.address().0).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::setup::values::listed_host;
+    use serde_json::json;
+
+    #[test]
+    fn only_the_leader_of_a_whole_cluster_goes_first() {
+        let hosts = ["a", "b"].map(|host| listed_host(host).unwrap()).into();
+        let options = ClusterOptions { hosts, ..ClusterOptions::default() };
+        let check = |rows: &[(&str, &str)]| {
+            let row = |(host, role): &(&str, &str)| json!({ "Member": host, "Host": host, "Role": role, "State": "running" });
+            let members: Vec<_> = serde_json::from_value(rows.iter().map(row).collect()).unwrap();
+            check_members(&options, &members, "a")
+                .err()
+                .map(|it| it.to_string())
+                .unwrap_or_default()
+        };
+        assert_eq!(check(&[("a", "Leader"), ("b", "Replica")]), "");
+        assert_eq!(check(&[("b", "Leader")]), NOT_LEADER);
+        assert!(check(&[("a", "Leader")]).starts_with("node2 does not run"));
+        assert!(check(&[("a", "Leader"), ("b", "Replica"), ("c", "Replica")]).contains("member c"));
+    }
 }

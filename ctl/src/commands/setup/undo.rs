@@ -42,7 +42,7 @@ impl UndoOptions {
         if managed(&dir)?.is_some() {
             pause(&LiveCluster::new(&file, TIMEOUT_S)?, &node).await?;
         }
-        (record.is_undone, record.is_tidied) = (true, false);
+        (record.is_undone, record.is_tidied, record.has_had_data) = (true, false, false);
         record.write(Path::new("/"))?;
         let state = state_dir(dir.path());
         services::stop_alone(KEEPER, || {
@@ -119,7 +119,8 @@ fn release(file: &ClusterFile, dir: &DataDir) -> Result<(), CommandFailure> {
         services::start(KEEPER)?;
         return Err(refused("busy", "the primary was changing its sync set: try again"));
     }
-    let has_archive = managed.setting("archive_command").is_some_and(|it| it.contains("wal-push"));
+    let has_archive = host_files::stanza(file).0.is_some()
+        && managed.setting("archive_command").is_some_and(|it| it.contains(KEEPER));
     let plain = |(name, value): (&str, &str)| {
         let value = match name {
             "synchronous_standby_names" if dir.is_standby() => return None,

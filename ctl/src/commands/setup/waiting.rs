@@ -14,6 +14,7 @@ use client::{ClientCredentials, ClientOptions, MonitorClient};
 use shared::api::{GroupStatus, HealthLevel, MonitorState, NodeStatus};
 use shared::ids::FormationId;
 use shared::state::NodeState;
+use std::collections::BTreeSet;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use tokio::time::{Instant, sleep};
@@ -76,31 +77,33 @@ impl<'a> LiveCluster<'a> {
         missing
     }
 
-    /// Waits until `awaited` names nothing. A new text, such as the progress of a clone, begins the limit again.
+    /// Waits until `awaited` names nothing. A text that it has not had before, such as the progress of a clone, begins the
+    /// limit again.
     pub async fn until(
         &self,
         units: &[&str],
         mut awaited: impl AsyncFnMut() -> Result<Option<String>, CommandFailure>,
     ) -> Result<(), CommandFailure> {
-        let (mut deadline, mut last, mut shown) = (Instant::now(), String::new(), String::new());
-        while let Some(text) = awaited().await? {
+        let (mut deadline, mut seen, mut shown) = (Instant::now(), BTreeSet::new(), String::new());
+        loop {
+            let awaited = awaited().await?;
             if let Some(unit) = units.iter().find(|unit| services::state(unit) == "failed") {
                 return Err(unusable(format!("{unit} has failed: {}", services::last_words(unit))));
             }
-            if text != last {
-                (deadline, last) = (deadline_after(self.timeout_s), text);
+            let Some(text) = awaited else { return Ok(()) };
+            if seen.insert(text.clone()) {
+                deadline = deadline_after(self.timeout_s);
             } else if Instant::now() >= deadline {
                 let message = format!(
                     "still waiting for {text}; see `journalctl -u 'pgtandem*'`, and run this command again"
                 );
                 return Err(CommandFailure::new(CommandExit::TimedOut, "timeout", message));
-            } else if shown != last.replace(char::is_numeric, "") {
-                shown = last.replace(char::is_numeric, "");
+            } else if shown != text.replace(char::is_numeric, "") {
+                shown = text.replace(char::is_numeric, "");
                 output::note(&format!("waiting for {text}"));
             }
             sleep(PAUSE).await;
         }
-        Ok(())
     }
 
     /// What is missing until the nodes and the monitors of these hosts work.

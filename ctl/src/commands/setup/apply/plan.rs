@@ -1,17 +1,17 @@
-//! The changes of this host's files, and the checks before them.
+//! The changes of this host's files.
+
+mod host_checks;
 
 use super::ApplyOptions;
 use crate::commands::setup::applied::{AppliedRecord, content};
 use crate::commands::setup::cluster_file::{ClusterFile, ClusterOptions};
 use crate::commands::setup::host_files::{self, HostFile, KEEPER, KEEPER_FILE, MONITOR, lasting};
-use crate::commands::setup::waiting::LiveCluster;
-use crate::commands::setup::{formation, preflight, refused, services, takeover, unusable};
+use crate::commands::setup::{refused, services, takeover, unusable};
 use crate::config::state_dir;
 use crate::failure::CommandFailure;
 use postgres::datadir::DataDir;
 use postgres::durable;
 use postgres::owner::SystemUser;
-use postgres::sizing::HostSize;
 use program::causes::in_full;
 use std::collections::BTreeSet;
 use std::io;
@@ -123,68 +123,6 @@ impl HostPlan {
         self.changes.iter().any(|it| it.program == program)
     }
 
-    /// Returns what the operator should know.
-    pub async fn check_host(
-        &self,
-        given: &ApplyOptions,
-        cluster: &LiveCluster<'_>,
-        record: &AppliedRecord,
-    ) -> Result<Vec<String>, CommandFailure> {
-        let (file, options) = (cluster.file, &cluster.file.options);
-        services::check_host()?;
-        preflight::check_programs(&self.files)?;
-        preflight::check_pgbackrest(&options.pgbackrest).map_err(unusable)?;
-        let status = cluster.connect().await.ok().map(|it| it.1);
-        status.iter().try_for_each(|status| formation::check_names(file, status))?;
-        let Some(node) = &self.node else { return Ok(Vec::new()) };
-        let dir = DataDir::new(options.pgdata_of(node));
-        if !self.is_new(KEEPER) {
-            return Ok(self
-                .other_repository()
-                .into_iter()
-                .chain(size_hint(options, node))
-                .collect());
-        }
-        let is_remembered = status.iter().flat_map(|it| &it.nodes).any(|it| it.host == self.host);
-        if record.is_undone && (is_remembered || !self.is_new(MONITOR)) {
-            let message = format!(
-                "nothing was changed, since `setup undo` has ended the keeper of this host: to begin again, stop the monitors, and delete {} on each host",
-                host_files::MONITOR_DIR
-            );
-            return Err(refused("exists", message));
-        }
-        // It may be cloning.
-        if ["active", "activating"].contains(&services::state(KEEPER).as_str()) {
-            return Ok(Vec::new());
-        }
-        let needs_restart = preflight::check_data(options, node, file.patroni.is_some())?;
-        if dir.major().is_some() {
-            let note = "PostgreSQL on this host is restarted once: see `pgtandem-keeper check`";
-            return Ok(Vec::from_iter(needs_restart.then(|| note.to_owned())));
-        }
-        preflight::check_empty_node(file, node)?;
-        if status.is_some_and(|it| it.epoch.0 > 0) {
-            return Ok(Vec::new());
-        }
-        if options.adopt {
-            let dir = dir.path().display();
-            return Err(unusable(format!(
-                "{dir} has no cluster to adopt: mount it, or add \"{node}.pgdata=DIR\" to nodes"
-            )));
-        }
-        if let Some(used) = preflight::used_cluster().filter(|_| !given.beside_existing) {
-            let message = format!(
-                "nothing was changed, since {0} has a cluster with data: adopt it with `setup new --adopt --pgdata {0}`, or start an empty one with --beside-existing",
-                used.display()
-            );
-            return Err(refused("exists", message));
-        }
-        Ok(vec![format!(
-            "if this host creates the cluster, it sets {}; `parameters` in the file overrides them",
-            sizes(options, node)
-        )])
-    }
-
     /// Returns the copies of the operator's files.
     pub fn write(
         &self,
@@ -194,6 +132,7 @@ impl HostPlan {
         record.host.clone_from(&self.host);
         record.is_tidied |= self.is_cloned;
         record.is_undone = false;
+        record.has_had_data = self.node.is_some() && !self.is_new(KEEPER);
         record.hosts.extend(self.hosts.iter().cloned());
         for file in &self.files {
             record.add_content(&file.lasting);
@@ -231,6 +170,16 @@ impl HostPlan {
                 );
                 return Err(refused("exists", message));
             }
+            let port = host_files::text_in;
+            let has_other_port = ["port", "rest-listen"]
+                .iter()
+                .any(|key| port(&keeper.before, key) != port(&keeper.text, key));
+            if has_other_port && !keeper.is_foreign && !self.is_new(KEEPER) {
+                return Err(refused(
+                    "exists",
+                    "the ports of a running cluster cannot be changed by its file: put port and rest-port back",
+                ));
+            }
             if let Some(former) =
                 differs("pgdata").filter(|it| has_node(it.into()) && self.is_new(KEEPER))
             {
@@ -250,18 +199,10 @@ impl HostPlan {
             return Ok(());
         }
         let message = format!(
-            "nothing was changed, since these files are configured otherwise: {}; --replace replaces them, and keeps copies",
+            "nothing was changed, since these files are configured otherwise: {}; --replace replaces them, and keeps copies. If an earlier release has written them, apply its unchanged file first",
             foreign.join(", ")
         );
         Err(refused("exists", message))
-    }
-
-    /// An empty repository may be one that is not mounted, so the operator has to confirm it.
-    fn other_repository(&self) -> Option<String> {
-        let change = self.changes.iter().find(|it| it.path.ends_with(host_files::PGBACKREST))?;
-        let note =
-            "if this is another repository, run `pgtandem accept archive` once all hosts have it";
-        (!change.before.is_empty()).then(|| note.to_owned())
     }
 }
 
@@ -313,22 +254,4 @@ fn check_secrets(root: &Path, file: &ClusterFile) -> Result<(), CommandFailure> 
         secrets.display()
     );
     Err(refused("exists", message))
-}
-
-fn sizes(options: &ClusterOptions, node: &str) -> String {
-    let wal_dir = options.waldir_of(node).unwrap_or_else(|| options.pgdata_of(node));
-    let mut all = HostSize::measure(&wal_dir).parameters();
-    all.retain(|(name, _)| options.parameters.iter().all(|it| it.0 != *name));
-    all.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ")
-}
-
-/// For an existing cluster that still has the size of initdb.
-fn size_hint(options: &ClusterOptions, node: &str) -> Option<String> {
-    const NAME: &str = "shared_buffers";
-    let dir = DataDir::new(options.pgdata_of(node));
-    let is_set = postgres::config::ManagedConfig::read(&dir).ok()??.setting(NAME).is_some();
-    let sizes = sizes(options, node);
-    let is_small = !is_set && postgres::layout::setting(&dir, NAME)? == "128MB";
-    (is_small && sizes.starts_with(NAME) && !sizes.starts_with("shared_buffers=128MB"))
-        .then(|| format!("hint: {NAME} is 128MB; `parameters` for this host could be {sizes}"))
 }

@@ -1,0 +1,133 @@
+//! The checks of the running host and of its cluster, before the first change.
+
+use super::HostPlan;
+use crate::commands::setup::applied::AppliedRecord;
+use crate::commands::setup::apply::ApplyOptions;
+use crate::commands::setup::cluster_file::{ClusterFile, ClusterOptions};
+use crate::commands::setup::host_files::{self, KEEPER, MONITOR};
+use crate::commands::setup::waiting::LiveCluster;
+use crate::commands::setup::{formation, preflight, refused, services, takeover, unusable};
+use crate::failure::CommandFailure;
+use postgres::datadir::DataDir;
+use postgres::sizing::HostSize;
+use shared::api::GroupStatus;
+
+impl HostPlan {
+    /// Returns what the operator should know.
+    pub async fn check_host(
+        &self,
+        given: &ApplyOptions,
+        cluster: &LiveCluster<'_>,
+        record: &AppliedRecord,
+    ) -> Result<Vec<String>, CommandFailure> {
+        let (file, options) = (cluster.file, &cluster.file.options);
+        services::check_host()?;
+        preflight::check_programs(&self.files)?;
+        preflight::check_pgbackrest(&options.pgbackrest).map_err(unusable)?;
+        let live = cluster.connect().await.ok();
+        if let Some((client, status)) = &live {
+            formation::check_names(file, status)?;
+            let settings = client.settings(&cluster.formation).await?.settings;
+            formation::check_routes(file, status, &settings, record)?;
+        }
+        let Some(node) = &self.node else { return Ok(Vec::new()) };
+        if !self.is_new(KEEPER) {
+            if self.outdates(KEEPER) {
+                preflight::check_data(options, node, false)?;
+            }
+            return Ok(self
+                .other_repository()
+                .into_iter()
+                .chain(size_hint(options, node))
+                .collect());
+        }
+        // It may be cloning.
+        if ["active", "activating"].contains(&services::state(KEEPER).as_str())
+            && !record.has_had_data
+        {
+            return Ok(Vec::new());
+        }
+        let status = live.map(|it| it.1);
+        let is_remembered = status.iter().flat_map(|it| &it.nodes).any(|it| it.host == self.host);
+        let why = if record.is_undone && (is_remembered || !self.is_new(MONITOR)) {
+            format!(
+                "`setup undo` has ended the keeper of this host: to begin again, stop the monitors, and delete {} on each host",
+                host_files::MONITOR_DIR
+            )
+        } else if record.has_had_data && !given.replace {
+            format!(
+                "the data of {node} are not in {}: mount their disk, or wait for a running clone; --replace clones them again",
+                options.pgdata_of(node).display()
+            )
+        } else {
+            return Ok(Vec::from_iter(self.check_new_node(given, file, node, status.as_ref())?));
+        };
+        Err(refused("exists", format!("nothing was changed, since {why}")))
+    }
+
+    fn check_new_node(
+        &self,
+        given: &ApplyOptions,
+        file: &ClusterFile,
+        node: &str,
+        status: Option<&GroupStatus>,
+    ) -> Result<Option<String>, CommandFailure> {
+        let (options, has_primary) = (&file.options, status.is_some_and(|it| it.epoch.0 > 0));
+        let dir = DataDir::new(options.pgdata_of(node));
+        let needs_restart = preflight::check_data(options, node, file.patroni.is_some())?;
+        if dir.major().is_some() {
+            if self.patroni_unit.is_none() {
+                takeover::check_stopped(file, &dir, &self.host, has_primary)?;
+            }
+            let note = "PostgreSQL on this host is restarted once: see `pgtandem-keeper check`";
+            return Ok(needs_restart.then(|| note.to_owned()));
+        }
+        preflight::check_empty_node(file, node)?;
+        if has_primary {
+            return Ok(None);
+        }
+        if options.adopt {
+            let dir = dir.path().display();
+            return Err(unusable(format!(
+                "{dir} has no cluster to adopt: mount it, or add \"{node}.pgdata=DIR\" to nodes"
+            )));
+        }
+        if let Some(used) = preflight::used_cluster().filter(|_| !given.beside_existing) {
+            let message = format!(
+                "nothing was changed, since {0} has a cluster with data: adopt it with `setup new --adopt --pgdata {0}`, or start an empty one with --beside-existing",
+                used.display()
+            );
+            return Err(refused("exists", message));
+        }
+        let sizes = sizes(options, node);
+        Ok(Some(format!(
+            "if this host creates the cluster, it sets {sizes}; `parameters` in the file overrides them"
+        )))
+    }
+
+    /// An empty repository may be one that is not mounted, so the operator has to confirm it.
+    fn other_repository(&self) -> Option<String> {
+        let change = self.changes.iter().find(|it| it.path.ends_with(host_files::PGBACKREST))?;
+        let note =
+            "if this is another repository, run `pgtandem accept archive` once all hosts have it";
+        (!change.before.is_empty()).then(|| note.to_owned())
+    }
+}
+
+fn sizes(options: &ClusterOptions, node: &str) -> String {
+    let wal_dir = options.waldir_of(node).unwrap_or_else(|| options.pgdata_of(node));
+    let mut all = HostSize::measure(&wal_dir).parameters();
+    all.retain(|(name, _)| options.parameters.iter().all(|it| it.0 != *name));
+    all.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ")
+}
+
+/// For an existing cluster that still has the size of initdb.
+fn size_hint(options: &ClusterOptions, node: &str) -> Option<String> {
+    const NAME: &str = "shared_buffers";
+    let dir = DataDir::new(options.pgdata_of(node));
+    let is_set = postgres::config::ManagedConfig::read(&dir).ok()??.setting(NAME).is_some();
+    let sizes = sizes(options, node);
+    let is_small = !is_set && postgres::layout::setting(&dir, NAME)? == "128MB";
+    (is_small && sizes.starts_with(NAME) && !sizes.starts_with("shared_buffers=128MB"))
+        .then(|| format!("hint: {NAME} is 128MB; `parameters` for this host could be {sizes}"))
+}
