@@ -16,6 +16,7 @@ use fsm::node::{ConfiguredUpstream, ManagedFile, PostmasterState, ServerFault};
 use postgres::instance::ServerInstance;
 use postgres::session::PostgresSession;
 use postgres::timelines::skipped::SkippedTimelines;
+use postgres::wal::WalFiles;
 use postgres::{backup_label, segment, timelines};
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
@@ -195,7 +196,7 @@ fn ask_upstream(
 }
 
 /// The position that a server without connections will finally request from its upstream: the end of the contiguous
-/// WAL files after the last checkpoint.
+/// WAL after the last checkpoint.
 async fn first_missing(instance: &ServerInstance) -> Option<Lsn> {
     let control = instance.control_data().await.ok()?;
     let dir = instance.data_dir.clone();
@@ -203,7 +204,12 @@ async fn first_missing(instance: &ServerInstance) -> Option<Lsn> {
         let history = timelines::own_history(&dir, &control).ok()?;
         let exists = |name: &str| dir.path().join("pg_wal").join(name).exists();
         let redo = backup_label::read(&dir).map_or(control.redo, |label| label.redo);
-        Some(end_of_files(exists, &history, redo, control.wal_segment_size))
+        let end = end_of_files(exists, &history, redo, control.wal_segment_size);
+        // After a rewind, the first segment of a timeline may have nothing after the fork.
+        let files = WalFiles { dir: &dir, control: &control, history: &history };
+        let forks = history.ancestors.iter().map(|parent| parent.end);
+        let mut forks = forks.filter(|fork| (redo..end).contains(fork));
+        Some(forks.find_map(|fork| files.end_near(fork).ok()?).map_or(end, |log| log.end))
     };
     tokio::task::spawn_blocking(observed).await.ok()?
 }

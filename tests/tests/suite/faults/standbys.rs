@@ -100,12 +100,31 @@ async fn a_delay_outlasts_changes_of_the_primary() -> Result<()> {
 /// that never had the WAL which the former one lacks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_whose_upstream_never_had_its_log_is_copied() -> Result<()> {
+    returns_to_a_later_copy(ReturnWith::NoMonitor).await
+}
+
+/// It is rewound first, which brings all later WAL but the segment of the fork.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_that_is_rewound_without_the_segment_of_the_fork_is_copied() -> Result<()> {
+    returns_to_a_later_copy(ReturnWith::ExtraRows).await
+}
+
+#[derive(PartialEq)]
+enum ReturnWith {
+    ExtraRows,
+    NoMonitor,
+}
+
+async fn returns_to_a_later_copy(with: ReturnWith) -> Result<()> {
     let cluster = TestCluster::builder().nodes(3).starting(&[1]).start().await?;
     cluster.start_keepers(&["node2"])?;
     cluster.settled().await?;
     let workload = cluster.workload().await?;
     let old = cluster.node("node1")?;
-    old.kill_all()?;
+    match with {
+        ReturnWith::ExtraRows => crate::data::catching_up::die_with_extra_rows(old).await?,
+        ReturnWith::NoMonitor => old.kill_all()?,
+    }
     cluster
         .wait_until("another primary", |status| {
             status.writable && status.primary.as_ref().is_some_and(|name| name.as_str() == "node2")
@@ -116,13 +135,17 @@ async fn one_whose_upstream_never_had_its_log_is_copied() -> Result<()> {
     cluster.perform(&["switchover", "--to", "node3"]).await?;
     cluster.perform(&["drop", "node", "node2"]).await?;
     ensure!(cluster.node("node2")?.keeper_ends().await?.success());
-    cluster.monitor().kill()?;
+    if with == ReturnWith::NoMonitor {
+        cluster.monitor().kill()?;
+    }
     old.start_keeper()?;
     eventually("a look at its peers", DEADLINE, async || {
         Ok(if old.has_postgres() { Ok(()) } else { Err("it is down".to_owned()) })
     })
     .await?;
-    cluster.monitor().start()?;
+    if with == ReturnWith::NoMonitor {
+        cluster.monitor().start()?;
+    }
     cluster.settled().await?;
     workload.goes_on().await?;
     cluster.verdict(workload).await?;
