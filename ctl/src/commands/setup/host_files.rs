@@ -166,10 +166,14 @@ fn monitor(cluster: &ClusterFile, host: &str, node: Option<&str>) -> HostFile {
         Ok(number) => line(key.as_str(), Some(number)),
         Err(_) => line(key.as_str(), Some(value)),
     };
-    lines.extend(implied_settings(cluster).iter().map(setting));
+    // The file of 0.3.0 has no line for the verification.
+    let (verify, implied): (Vec<_>, Vec<_>) =
+        implied_settings(cluster).into_iter().partition(|it| it.0 == FormationKey::BackupVerify);
+    lines.extend(implied.iter().map(setting));
     lines.push(line("tls-name", options.balancer.as_ref().map(|it| &it.host)));
     lines.push(line("zone", node.and_then(|node| options.value_of(node, "zone"))));
-    let first_start = options.settings.iter().filter(|it| it.1 != "default").map(setting).collect();
+    let given = options.settings.iter().filter(|it| it.1 != "default");
+    let first_start = verify.iter().chain(given).map(setting).collect();
     HostFile { first_start, packaged, ..options_file("etc/pgtandem/monitor.toml", MONITOR, &lines) }
 }
 
