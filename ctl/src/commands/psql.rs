@@ -19,8 +19,8 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Opens psql on the primary or on a standby
 ///
 /// On the host of that node, root logs in as the owner of the cluster unless a user is named, and psql opens files as
-/// that owner. Elsewhere psql needs a
-/// user and its password. The exit code is that of psql.
+/// that owner. On the host of a standby, root gets a read-only session there instead. Elsewhere psql needs a user and its
+/// password. The exit code is that of psql.
 #[derive(Debug, clap::Args)]
 pub struct PsqlCommand {
     /// A standby: the one on this host, or else the one with the least lag
@@ -46,7 +46,16 @@ impl PsqlCommand {
                     .is_some_and(|own| own.node_id == node.id && own.formation == status.formation)
             })
         };
-        let node = self.choose(&status, |node| local(node).is_some())?;
+        let mut node = self.choose(&status, |node| local(node).is_some())?;
+        let own = status.nodes.iter().find(|own| local(own).is_some() && own.id != node.id);
+        let own = own.filter(|own| own.pg_running && self.has_only_the_socket());
+        if let Some(own) = own {
+            output::note(&format!(
+                "note: this session is read-only, on the standby {}; for the primary {}, name a user with -U, or run this on {}",
+                own.name, node.name, node.host
+            ));
+            node = own;
+        }
         let failed = |error: io::Error| {
             CommandFailure::new(
                 CommandExit::Configuration,
@@ -60,7 +69,7 @@ impl PsqlCommand {
             .env_remove("PGSERVICE")
             .env_remove("PGTANDEM_TOKEN");
         psql.env("PGHOST", &node.host).env("PGPORT", node.port.to_string());
-        if self.node.is_none() {
+        if self.node.is_none() && own.is_none() {
             psql.env("PGTARGETSESSIONATTRS", if self.standby { "standby" } else { "primary" });
         }
         let root = tempfile::NamedTempFile::new().map_err(failed)?;
@@ -125,6 +134,15 @@ impl PsqlCommand {
             .filter(follows)
             .min_by_key(|node| (!is_local(node), node.lag_bytes.unwrap_or(u64::MAX)));
         best.ok_or_else(|| none(CommandExit::Refused, "no_standby", "standby that is ready"))
+    }
+
+    /// Root asks for the primary, and has no login for another host.
+    fn has_only_the_socket(&self) -> bool {
+        let user = SystemUser::current();
+        let has_password =
+            ["PGPASSWORD", "PGPASSFILE"].iter().any(|it| std::env::var_os(it).is_some())
+                || user.home.join(".pgpass").exists();
+        user.uid == 0 && !has_password && !self.names_user() && !self.standby && self.node.is_none()
     }
 
     /// Also as the last of several short options, such as `-AtU`.
