@@ -10,6 +10,7 @@ nodes:
   # One node has no copy and no failover, so it needs this confirmation.
   allowSingle: false
   storage: {size: 10Gi, class: ""}
+  # With a limit of memory, a new cluster is sized for the limits.
   resources: {}
   nodeSelector: {}
   tolerations: []

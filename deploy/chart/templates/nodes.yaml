@@ -37,6 +37,9 @@ spec:
               valueFrom: {secretKeyRef: {name: {{ include "pgtandem.secrets" . }}, key: join-token}}
             - {name: PGTANDEM_PGDATA, value: /var/lib/pgtandem/data}
             - {name: PGTANDEM_FORWARD_POSTGRES_LOG, value: "true"}
+            {{- if dig "limits" "memory" "" .Values.nodes.resources }}
+            - {name: PGTANDEM_SIZE_FOR_HOST, value: "true"}
+            {{- end }}
             - {name: PGTANDEM_DBNAME, value: {{ .Values.app.database | quote }}}
             - {name: PGTANDEM_APP_USER, value: {{ .Values.app.user | quote }}}
             - {name: PGTANDEM_APP_FROM, value: all}
