@@ -141,6 +141,7 @@ mod tests {
             primary: primary.map(|name| name.parse().unwrap()),
             alternatives: Vec::new(),
             sync: SyncStatus {
+                max_data_loss: None,
                 outside_zone: None,
                 in_force: None,
                 members: Vec::new(),

@@ -99,6 +99,7 @@ fn explain_phase(record: &GroupRecord) -> String {
 
 fn explain_standby_cluster(record: &GroupRecord, cluster: &StandbyCluster) -> String {
     let what = match cluster.leader {
+        Some(_) if cluster.is_outside => "that is an outside primary".to_owned(),
         Some(leader) => format!("{} replays its archive", record.name_of(leader)),
         None => "no node has a copy yet".to_owned(),
     };

@@ -16,6 +16,8 @@ pub mod foreign_slots;
 pub mod goals;
 mod intake;
 pub mod join;
+mod loss_limit;
+mod outside;
 pub mod pgsettings;
 pub mod positions;
 pub(crate) mod ranking;

@@ -10,6 +10,7 @@ pub mod delay;
 mod discard;
 pub mod health;
 pub mod lease;
+pub mod outside;
 pub mod owner;
 pub mod pgsettings;
 mod plan;

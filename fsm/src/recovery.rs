@@ -17,9 +17,7 @@ pub use state::{MissingEvidence, contradicts};
 pub use unknown::unknown_assignment;
 
 use crate::group::GroupSnapshot;
-use crate::group::record::{
-    ElectionState, GroupPhase, GroupRecord, SKIPPED_AT_START, StandbyCluster,
-};
+use crate::group::record::{ElectionState, GroupPhase, GroupRecord, SKIPPED_AT_START};
 use crate::{Millis, Now};
 use histories::TwoHistories;
 use serde_json::{Value, json};
@@ -63,14 +61,11 @@ pub fn rebuild(group: &GroupSnapshot<'_>) -> Result<RebuiltRecord, Vec<MissingEv
     }
     let record = match state.primary() {
         // No node of a standby cluster serves, whatever it was before (rule 21).
-        _ if let Some(of) = state.standby_of() => {
+        _ if let Some(cluster) = state.standby_cluster() => {
             if !absent.is_empty() {
                 return Err(vec![state.not_heard()]);
             }
-            GroupRecord {
-                phase: GroupPhase::Following(StandbyCluster::of(of)),
-                ..base(&state, group.now)
-            }
+            GroupRecord { phase: GroupPhase::Following(cluster), ..base(&state, group.now) }
         }
         Some(primary) => {
             let missing = if absent.is_empty() { None } else { unproven(&state, primary, group) };

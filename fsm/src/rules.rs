@@ -9,6 +9,7 @@ mod in_force;
 mod leases;
 mod operations;
 mod other_monitor;
+mod outside;
 mod primary_change;
 mod quarantine;
 mod restore;
@@ -262,6 +263,30 @@ pub const RULES: &[GroupRule] = &[
         conditions: "a timeline of the other site comes from a restore",
         next: "following; nodes with later WAL restore a backup",
         fire: restore::other_site_restored,
+    },
+    GroupRule {
+        name: "outside-followed",
+        phase: In(&[Forming]),
+        effect: Decides,
+        conditions: "the group has never had data, and a keeper has `--follow`",
+        next: "following",
+        fire: outside::followed,
+    },
+    GroupRule {
+        name: "outside-timelines",
+        phase: In(&[Following]),
+        effect: Decides,
+        conditions: "a copy of the outside primary has a timeline that has no epoch",
+        next: "following; the timeline has an epoch",
+        fire: outside::timelines_read,
+    },
+    GroupRule {
+        name: "outside-taken-over",
+        phase: In(&[Following]),
+        effect: Decides,
+        conditions: "an operator asked the group to take over from the outside primary",
+        next: "electing; or the request is refused, if that primary may have more WAL and no loss is accepted",
+        fire: outside::taken_over,
     },
     GroupRule {
         name: "birth",

@@ -34,7 +34,12 @@ pub fn if_dies(group: &GroupSnapshot<'_>, gone: &BTreeSet<NodeId>) -> Prediction
     let mut prediction = foresee(group, begin, &chances(group, gone), None);
     // The positions do not show how many commits would be lost that waited for no standby.
     let primary_dies = group.record.primary.is_some_and(|id| gone.contains(&id));
-    if primary_dies && group.weak_commits().is_some() {
+    if primary_dies && let Some(limit) = group.loss_limit() {
+        prediction.warnings.push(format!(
+            "commits are asynchronous: up to {limit} of WAL may be lost, and what is written after the primary's last report"
+        ));
+    }
+    if primary_dies && (group.weak_commits().is_some() || group.loss_limit().is_some()) {
         prediction.bytes_at_risk = prediction.bytes_at_risk.filter(|bytes| *bytes > 0);
     }
     prediction

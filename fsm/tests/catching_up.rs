@@ -174,6 +174,7 @@ fn the_warming_of_a_cache_begins_with_the_stream_and_outlasts_its_break() {
         next_node: NodeId(3),
         demands_standby: false,
         standby_of: None,
+        follows_outside: false,
     }));
     assert_eq!(duty(&rig.view, &rig.persisted, CacheDuty::Nothing), CacheDuty::Nothing);
     assert_eq!(duty(&rig.view, &rig.persisted, warm), warm);

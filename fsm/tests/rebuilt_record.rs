@@ -100,6 +100,7 @@ fn keepsake() -> MonitorBackup {
         next_node: NodeId(9),
         demands_standby: true,
         standby_of: None,
+        follows_outside: false,
     }
 }
 

@@ -11,6 +11,7 @@ mod install;
 pub mod job;
 mod logs;
 mod make;
+mod outside;
 mod own_files;
 pub mod restored;
 mod staging;

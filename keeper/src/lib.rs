@@ -31,6 +31,7 @@ mod node;
 mod notices;
 mod options;
 mod output;
+mod outside;
 mod pgconfig;
 mod replication;
 mod rest;

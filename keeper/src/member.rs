@@ -42,7 +42,7 @@ impl LocalMember {
         state: KeeperState,
         certificate: CertificateWatch,
     ) -> Self {
-        let passwords = passwords::PasswordWatch::new(&state);
+        let passwords = passwords::PasswordWatch::new(passwords::logins(&state, &config));
         Self { id, config, state, store, passwords, certificate, notices: NodeNotices::default() }
     }
 
@@ -119,6 +119,10 @@ impl LocalMember {
     pub fn follows_archive(&self) -> bool {
         let goal = self.goal();
         matches!(goal, Some(NodeGoal::FollowArchive { .. }))
+    }
+
+    pub fn follows_outside(&self) -> bool {
+        self.assignment().is_ok_and(Assignment::follows_outside)
     }
 
     /// Whether the group has no data yet, so that nothing depends on this node.

@@ -18,6 +18,7 @@ use crate::lifecycle::checkpoint::StopPreparation;
 use crate::lifecycle::promote::CheckpointState;
 use crate::link::state::SlotPositions;
 use crate::member::LocalMember;
+use crate::outside::OutsideWatch;
 use crate::pgconfig::ServerConfiguration;
 use crate::pgconfig::archiving::check_archiving;
 use crate::pgconfig::managed::read_managed;
@@ -63,6 +64,7 @@ pub struct LocalNode {
     stopping: StopPreparation,
     upgrade: UpgradeWork,
     cache: CacheWork,
+    outside: OutsideWatch,
 }
 
 impl LocalNode {
@@ -92,6 +94,7 @@ impl LocalNode {
             stopping: StopPreparation::new(scopes, stop_advanced),
             upgrade: UpgradeWork::default(),
             cache: CacheWork::default(),
+            outside: OutsideWatch::default(),
             local,
             server,
         }
@@ -203,7 +206,7 @@ impl LocalNode {
             pgconfig.read_demands(server).await;
         }
         pgconfig.detect_low_settings(local, server);
-        self.upstream.detect_skipped_timeline(local, server).await;
+        self.upstream.detect_skipped_timeline(local, server, self.receiver.is_some()).await;
         self.upstream.detect_replaced_programs(local, server, observed.postgres.version.as_deref());
     }
 

@@ -15,6 +15,7 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use client::parse_monitor_urls;
 use config::{HbaOptions, KeeperConfig, PostgresTls};
+use postgres::outside::OutsidePrimary;
 use program::file::OtherKeys;
 use program::logging::LogFormat;
 use shared::api::ApiError;
@@ -92,6 +93,10 @@ pub(crate) struct KeeperOptions {
     /// Whether load balancers may send reads to this node while it is a standby [default: true].
     #[arg(long, env = "PGTANDEM_SERVE_READS", value_name = "BOOL", value_parser = BoolishValueParser::new())]
     pub(crate) serve_reads: Option<bool>,
+    /// A new formation becomes a standby cluster of this outside primary, such as 'host=db1 user=replicator', until
+    /// `pgtandem site promote`.
+    #[arg(long, env = "PGTANDEM_FOLLOW", value_name = "CONNINFO", hide_env_values = true)]
+    pub(crate) follow: Option<String>,
     /// A database to create with a new cluster.
     #[arg(long, env = "PGTANDEM_DBNAME")]
     pub(crate) dbname: Option<String>,
@@ -231,6 +236,7 @@ impl KeeperOptions {
             waldir: own.waldir.or(file.waldir),
             state_dir: own.state_dir.or(file.state_dir),
             rest_listen: own.rest_listen.or(file.rest_listen),
+            follow: own.follow.or(file.follow),
             dbname: own.dbname.or(file.dbname),
             application: own.application.or(file.application),
             new_cluster: own.new_cluster.or(file.new_cluster),
@@ -305,6 +311,7 @@ impl KeeperOptions {
             create_replica_timeout: create::max_wait(options.create_replica_timeout)?,
             archive,
             origin,
+            follow: outside_primary(options.follow.as_deref())?,
             protocol,
             monitors,
             formation: formation.parse().map_err(bad_name)?,
@@ -341,6 +348,12 @@ impl KeeperOptions {
             hook_timeout: hook_timeout(options.hook_timeout)?,
         })
     }
+}
+
+/// The error does not repeat the text, which may have a password.
+fn outside_primary(given: Option<&str>) -> Result<Option<OutsidePrimary>, ApiError> {
+    let parsed = given.filter(|text| !text.is_empty()).map(str::parse).transpose();
+    parsed.map_err(|why| KeeperFailure::BadValue.error(format!("cannot use --follow: {why}")))
 }
 
 fn check_host(host: &str) -> Result<(), ApiError> {

@@ -1,6 +1,7 @@
 //! The roles of pgtandem in PostgreSQL: their names, their rights, and the statements that create them.
 
 pub mod lock_waits;
+pub(crate) mod stand_in;
 pub(crate) mod superuser;
 
 use postgres::instance::ServerInstance;
@@ -22,8 +23,11 @@ pub const KEEPER: &str = "pgtandem_keeper";
 pub const MONITOR: &str = "pgtandem_monitor";
 
 /// The target for the keeper's own sessions.
-pub fn keeper_at(instance: &ServerInstance, passwords: &[RolePasswords]) -> SessionTarget {
-    let passwords = passwords.iter().map(|set| set.keeper.clone());
+pub fn keeper_at(instance: &ServerInstance, logins: &KnownLogins) -> SessionTarget {
+    if let Some(superuser) = &logins.stand_in {
+        return SessionTarget::socket(instance, superuser, "postgres");
+    }
+    let passwords = logins.passwords.iter().map(|set| set.keeper.clone());
     SessionTarget::socket(instance, KEEPER, "postgres").passwords(passwords)
 }
 
@@ -89,8 +93,17 @@ pub fn member_of(application_name: &str) -> Option<NodeId> {
     NodeId::from_application_name(&application_name.to_ascii_lowercase())
 }
 
-/// The sets of passwords, the newest first, for the tasks beside the agent.
-pub type KnownPasswords = watch::Receiver<Vec<RolePasswords>>;
+/// How the keeper logs in.
+#[derive(Clone, Debug, Default)]
+pub struct KnownLogins {
+    /// The sets of passwords, the newest first.
+    pub passwords: Vec<RolePasswords>,
+    /// The superuser that takes the place of the keeper's role ([`stand_in`]).
+    pub stand_in: Option<String>,
+}
+
+/// The same for the tasks beside the agent.
+pub type KnownPasswords = watch::Receiver<KnownLogins>;
 
 /// The group members among these walsenders.
 pub(crate) fn streaming(

@@ -105,6 +105,9 @@ pub struct KeeperState {
     /// Set from the adoption of a primary with synchronous standbys until its first spec that has standbys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub adopted_sync: Option<AdoptedSync>,
+    /// The data are a copy of an outside primary, and have not got the roles of pgtandem yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_roles: bool,
 }
 
 /// Options that are also stored at the monitor, where an operator may change them. The latest change takes

@@ -62,15 +62,15 @@ pub async fn start(
         Ok(())
     })
     .await?;
-    let command = command(instance, source, options);
+    let command = command(instance, &source.conninfo(COPY_APPLICATION_NAME, &[]), options);
     Ok(RunningTransfer::start(command, PostgresProgram::PgBasebackup.name(), parse_progress)?)
 }
 
 /// The call of `pg_basebackup`. The target directories exist and are empty.
-pub fn command(instance: &ServerInstance, source: &CopySource, options: &BackupOptions) -> Command {
+pub fn command(instance: &ServerInstance, conninfo: &str, options: &BackupOptions) -> Command {
     let mut command = run::command(instance, PostgresProgram::PgBasebackup);
     command.arg("-D").arg(instance.data_dir.path());
-    command.arg("--dbname").arg(source.conninfo(COPY_APPLICATION_NAME, &[]));
+    command.arg("--dbname").arg(conninfo);
     command.args(["--wal-method=stream", "--checkpoint=fast", "--progress", "--verbose"]);
     // The caller syncs the whole file system before the cluster is started.
     command.args(["--no-password", "--no-sync"]);

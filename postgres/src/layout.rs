@@ -8,9 +8,11 @@
 //! Not here: the managed settings ([`crate::config`]).
 
 mod conf;
+mod foreign;
 mod outside;
 mod own;
 
+pub use foreign::fit_to_this_host;
 pub use outside::{include_own_settings, link_own_rules};
 pub use own::{OwnSettings, own_files};
 

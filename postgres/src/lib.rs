@@ -27,6 +27,7 @@ pub mod instance;
 pub mod layout;
 pub mod log_file;
 pub mod managers;
+pub mod outside;
 pub mod owner;
 pub mod pidfile;
 pub mod postmaster;

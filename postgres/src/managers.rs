@@ -49,7 +49,32 @@ impl fmt::Display for OtherManager {
 
 /// The processes, and then the units.
 pub fn of(dir: &DataDir) -> Vec<OtherManager> {
-    [processes(dir), units(dir, Path::new(ENABLED))].concat()
+    [
+        processes(dir),
+        units(dir, Path::new(ENABLED)),
+        Vec::from_iter(init_script(dir, Path::new("/etc"))),
+    ]
+    .concat()
+}
+
+/// The processes of a program that belong to a unit.
+pub fn in_unit(program: &str, unit: &str) -> Vec<i32> {
+    let pid = |entry: fs::DirEntry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let is_it = text(&entry.path().join("comm")).trim() == program;
+        (is_it && crate::unit::of_process(pid)? == unit).then_some(pid)
+    };
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(pid).collect()
+}
+
+/// Debian's repmgrd has no unit of its own.
+fn init_script(dir: &DataDir, etc: &Path) -> Option<OtherManager> {
+    let is_start = |name: &str| name.starts_with('S') && name.ends_with("repmgrd");
+    let mut links = fs::read_dir(etc.join("rc2.d")).ok()?.flatten();
+    let options = text(&etc.join("default/repmgrd"));
+    let is_on = options.lines().any(|line| line.replace('"', "").trim() == "REPMGRD_ENABLED=yes");
+    let is_enabled = is_on && links.any(|link| is_start(&link.file_name().to_string_lossy()));
+    (is_enabled && leads_to(&options, dir)).then(|| OtherManager::Unit("repmgrd".to_owned()))
 }
 
 fn processes(dir: &DataDir) -> Vec<OtherManager> {
@@ -65,7 +90,16 @@ fn processes(dir: &DataDir) -> Vec<OtherManager> {
         let mut first = arguments.split(['\0', ' ']).take(3).filter_map(|it| it.rsplit('/').next());
         let (program, _, default) = first.find_map(|word| KNOWN.iter().find(|it| it.0 == word))?;
         let is_allowed = [0, owner].contains(&entry.metadata().ok()?.uid());
-        let options = format!("{arguments} {} {default}", read("environ"));
+        let cwd = entry.path().join("cwd");
+        let relative = arguments
+            .split('\0')
+            .filter(|it| !it.is_empty())
+            .map(|it| cwd.join(it).display().to_string());
+        let options = format!(
+            "{arguments} {} {} {default}",
+            relative.collect::<Vec<_>>().join(" "),
+            read("environ")
+        );
         (is_allowed && leads_to(&options, dir)).then_some(OtherManager::Process { program, pid })
     };
     fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(manager).collect()
@@ -105,6 +139,22 @@ fn text(path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_init_script_counts_while_it_is_enabled() {
+        let temp = tempfile::tempdir().unwrap();
+        let (etc, dir) = (temp.path(), DataDir::new(temp.path().join("rc2.d")));
+        for name in ["rc2.d", "default"] {
+            fs::create_dir(etc.join(name)).unwrap();
+        }
+        fs::write(etc.join("conf"), format!("data_directory='{}'", dir.path().display())).unwrap();
+        let options = format!("REPMGRD_ENABLED=yes\nREPMGRD_CONF=\"{}/conf\"\n", etc.display());
+        fs::write(etc.join("default/repmgrd"), options).unwrap();
+        for (link, counts) in [("K01repmgrd", false), ("S01repmgrd", true)] {
+            fs::write(etc.join("rc2.d").join(link), "").unwrap();
+            assert_eq!(init_script(&dir, etc).is_some(), counts);
+        }
+    }
 
     #[test]
     fn only_the_unit_of_this_directory_counts() {

@@ -107,6 +107,14 @@ impl WalFiles<'_> {
         })
     }
 
+    /// Whether the log ends at `end`, and with the checkpoint of a clean shutdown.
+    pub fn ends_with_shutdown(&self, end: Lsn) -> io::Result<bool> {
+        let (mut pages, redo) = (WalPages::new(*self), ControlFile::read(self.dir)?.redo);
+        pages.last_segment(redo)?;
+        let start = pages.complete_record_before(end, redo)?;
+        Ok(records::shutdown_end(&mut pages, start)? == Some(end))
+    }
+
     /// The OIDs of the tablespaces that the recovery of a stopped server will drop. Reads all of its WAL.
     pub fn dropped_tablespaces(&self) -> io::Result<Vec<u32>> {
         let (mut pages, redo) = (WalPages::new(*self), ControlFile::read(self.dir)?.redo);

@@ -187,6 +187,9 @@ pub struct SyncStatus {
     /// With `cross-zone-sync`, the primary's zone: commits wait for its standbys only if the others are too few.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outside_zone: Option<String>,
+    /// `max-data-loss`: commits are asynchronous, and a failover may lose so many bytes of WAL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_data_loss: Option<crate::size::ByteSize>,
     /// `synchronous_standby_names` of the newest confirmed spec; `None` before the first.
     pub in_force: Option<String>,
     /// The names of the standbys.

@@ -334,6 +334,9 @@ pub struct MonitorBackup {
     /// The group is a standby cluster of this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby_of: Option<String>,
+    /// That is an outside primary, from which each node streams.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows_outside: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -362,6 +365,11 @@ pub struct NodePolicy {
 }
 
 impl Assignment {
+    /// Whether the group follows a primary that pgtandem does not manage.
+    pub fn follows_outside(&self) -> bool {
+        self.backup.as_ref().is_some_and(|backup| backup.follows_outside)
+    }
+
     /// The member with this id.
     pub fn member(&self, id: NodeId) -> Option<&GroupMember> {
         self.members.iter().find(|member| member.id == id)

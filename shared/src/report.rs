@@ -7,6 +7,7 @@ mod call;
 mod damage;
 mod gauges;
 mod kept;
+mod outside;
 mod rank;
 mod readiness;
 mod service;
@@ -18,6 +19,7 @@ pub use call::{FailedReport, ReportCall, ReportOutcome, ShortAnswer, TaggedAssig
 pub use damage::DataDamage;
 pub use gauges::ReportGauge;
 pub use kept::KeptData;
+pub use outside::{OutsideReport, OutsideState};
 pub use rank::MonitorRank;
 pub use readiness::{
     BalancerSeries, CheckSeries, FailedCondition, FailedLogin, ForeignSlot, HeldPasswords,

@@ -8,6 +8,7 @@ pub use platform::PlatformSettings;
 use crate::backup::BackupSettings;
 use crate::balancer::BalancerAddress;
 use crate::named::named;
+use crate::size::ByteSize;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,7 @@ macro_rules! text_keys {
             | FormationKey::Balancer
             | FormationKey::CertificateNames
             | FormationKey::ForgetAfter
+            | FormationKey::MaxDataLoss
             | FormationKey::NodeCount
             | FormationKey::CrossZoneSync
             | FormationKey::PrimaryZone
@@ -43,6 +45,9 @@ macro_rules! timers {
         pub struct GroupSettings {
             /// How many standbys each commit waits for; `None`: 0 with up to two data nodes, else 1.
             pub number_sync_standbys: Option<u32>,
+            /// If set, commits are asynchronous, and an automatic failover may give up so many bytes of WAL.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            pub max_data_loss: Option<ByteSize>,
             /// How long a node may be silent before it can be considered dead, in milliseconds.
             pub node_timeout_ms: u64,
             $(#[doc = $description] pub $field: Option<u64>,)*
@@ -74,6 +79,8 @@ macro_rules! timers {
                 /// Silence after which a node may be considered gone; the other times follow from it
                 NodeTimeout => "node-timeout",
                 $(#[doc = $description] $key => $name,)*
+                /// Makes commits asynchronous: how much WAL an automatic failover may lose
+                MaxDataLoss => "max-data-loss",
                 /// When full backups are taken, as for cron and in UTC
                 BackupFull => "backup-full",
                 /// When incremental backups are taken, as for cron and in UTC
@@ -153,6 +160,7 @@ macro_rules! timers {
             fn default() -> Self {
                 Self {
                     number_sync_standbys: None,
+                    max_data_loss: None,
                     node_timeout_ms: DEFAULT_NODE_TIMEOUT_MS,
                     $($field: None,)*
                     backups: BackupSettings::default(),
@@ -253,12 +261,24 @@ pub fn parse_duration(text: &str) -> Result<u64, InvalidDuration> {
     ms.ok_or_else(|| InvalidDuration(trimmed.to_owned()))
 }
 
+/// 0 could be meant as "lose nothing", which asynchronous commits cannot keep.
+fn parse_loss(text: &str) -> Result<ByteSize, String> {
+    match text.parse() {
+        Ok(ByteSize(0)) => Err(
+            "asynchronous commits can always be lost: give a size such as 16MB, or none for synchronous commits"
+                .to_owned(),
+        ),
+        Ok(size) => Ok(size),
+        Err(error) => Err(format!("{error}, or none")),
+    }
+}
+
 /// Text that is not a duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not a duration; write it like 500ms, 3s, 1min, 24h or 90d")]
 pub struct InvalidDuration(String);
 
-/// Timers that are outside their range or contradict each other.
+/// Settings that are outside their range or contradict each other.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSettings {
     /// A timer outside its range.
@@ -273,6 +293,11 @@ pub enum InvalidSettings {
         /// The rejected value.
         value: u64,
     },
+    /// Commits cannot be both asynchronous and synchronous.
+    #[error(
+        "max-data-loss makes commits asynchronous, and number-sync-standbys {0} makes them wait: set one of them to default"
+    )]
+    TwoModes(u32),
     /// Two timers that contradict each other.
     #[error("{lesser} ({lesser_ms} ms) must be at most {share}{greater} ({greater_ms} ms): {why}")]
     Relation {
@@ -299,6 +324,9 @@ impl GroupSettings {
                 self.balancer.as_ref().map_or_else(|| "none".to_owned(), ToString::to_string),
             );
         }
+        if key == FormationKey::MaxDataLoss {
+            return Some(self.max_data_loss.map_or_else(|| "none".to_owned(), |it| it.to_string()));
+        }
         self.backups.get(key).or_else(|| self.platform.get(key))
     }
 
@@ -308,6 +336,10 @@ impl GroupSettings {
             return self.backups.set(key, text).map_err(|error| error.to_string());
         }
         let value = Some(text.trim()).filter(|value| !["default", "none"].contains(value));
+        if key == FormationKey::MaxDataLoss {
+            self.max_data_loss = value.map(parse_loss).transpose()?;
+            return Ok(());
+        }
         if key != FormationKey::Balancer {
             return Arc::make_mut(&mut self.platform).set(key, value);
         }
@@ -344,6 +376,9 @@ impl GroupSettings {
 
     /// Checks the ranges and the relations that safety and stability require.
     pub fn validate(&self) -> Result<(), InvalidSettings> {
+        if let (Some(_), Some(number @ 1..)) = (self.max_data_loss, self.number_sync_standbys) {
+            return Err(InvalidSettings::TwoModes(number));
+        }
         let timers = self.timers();
         for key in FormationKey::ALL {
             if let (Some(value), Some((min, max))) = (timers.get(*key), key.range())
@@ -565,7 +600,9 @@ mod tests {
         match settings.validate() {
             Ok(()) => None,
             Err(InvalidSettings::Relation { lesser, greater, .. }) => Some((lesser, greater)),
-            Err(error @ InvalidSettings::Range { .. }) => panic!("{error}"),
+            Err(error @ (InvalidSettings::Range { .. } | InvalidSettings::TwoModes(_))) => {
+                panic!("{error}")
+            }
         }
     }
 

@@ -106,17 +106,31 @@ fn at_the_primary(fault: LastingFault, mutation: Mutation) -> ServiceSeen {
 
 #[test]
 fn the_application_commits_again_after_each_fault_of_the_primary() {
-    for (has_balancer, number_sync_standbys) in [(true, None), (false, None), (true, Some(0))] {
+    let (usual, asynchronous) = (GroupSettings::default(), crate::asynchronous::settings(1 << 30));
+    let lenient = GroupSettings { number_sync_standbys: Some(0), ..usual.clone() };
+    let modes = [
+        (true, &usual),
+        (false, &usual),
+        (true, &lenient),
+        (true, &asynchronous),
+        (false, &asynchronous),
+    ];
+    for (has_balancer, settings) in modes {
         for fault in LastingFault::all() {
-            let settings = GroupSettings { number_sync_standbys, ..GroupSettings::default() };
-            let (mut world, primary, _) = formed(3, settings, Mutation::None);
+            // Nothing limits what such a primary writes (rule 30).
+            let is_unkept = [LastingFault::KeeperDead, LastingFault::Frozen(FrozenProcess::Keeper)]
+                .contains(&fault);
+            if is_unkept && has_balancer && settings.max_data_loss.is_some() {
+                continue;
+            }
+            let (mut world, primary, _) = formed(3, settings.clone(), Mutation::None);
             world.has_balancer = has_balancer;
             watch(&mut world, 1000);
             fault.begin(&mut world, primary);
             let seen = watch(&mut world, WATCHED_MS);
             assert!(
                 seen.outage_ms <= PROMISED_MS && seen.changes <= 1,
-                "{fault:?}, {has_balancer}, {number_sync_standbys:?}: {seen:?}"
+                "{fault:?}, {has_balancer}, {settings:?}: {seen:?}"
             );
             world.mend();
             walk::converge(&mut world).unwrap();

@@ -56,6 +56,15 @@ fn three_nodes() {
 }
 
 #[test]
+fn asynchronous_commits() {
+    for nodes in [2, 3] {
+        let settings =
+            GroupSettings { node_timeout_ms: 300, ..crate::asynchronous::settings(1 << 30) };
+        walk(&WalkPlan { settings, ..short(nodes) }, 1000);
+    }
+}
+
+#[test]
 fn four_nodes() {
     walk(&short(4), 2000);
 }

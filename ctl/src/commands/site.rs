@@ -94,9 +94,9 @@ enum SiteAction {
         #[command(flatten)]
         wait: LongWait,
     },
-    /// Makes this standby cluster the active site
+    /// Makes this standby cluster the active site, or takes over from its outside primary
     Promote {
-        /// Accepts that commits are lost which the other site has not archived
+        /// Accepts that commits are lost which the other site has not archived, or the outside primary has not sent
         #[arg(long)]
         allow_data_loss: bool,
         /// Confirms that no client can reach the other site. With --lease none, an active site continues without its archive

@@ -21,6 +21,7 @@ impl SyncCommand {
             output::json(&json!({
                 "formation": status.formation,
                 "number_sync_standbys": status.number_sync_standbys,
+                "max_data_loss": sync.max_data_loss,
                 "in_force": sync.in_force,
                 "members": sync.members,
                 "required": sync.required,
@@ -46,6 +47,9 @@ fn render(status: &GroupStatus) -> String {
         sync.required,
         status.number_sync_standbys,
     );
+    if let Some(limit) = sync.max_data_loss {
+        text = format!("{text}max-data-loss: {limit}\n");
+    }
     if let Some(pending) = &sync.pending {
         text = text + "changing to: " + pending + "\n";
     }

@@ -98,7 +98,7 @@ fn blocked_phase(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
             let has_fetched =
                 group.view.sealed_position(*candidate, record.ticket) >= Some(*target);
             if has_fetched && let ElectionChoice::Wait(waiting) = choose(group, election, 0) {
-                return vec![explain_waiting(record, &after_future_witnesses(group, waiting))];
+                return vec![explain_waiting(group, &after_future_witnesses(group, waiting))];
             }
             let (candidate, source) = (*candidate, record.name_of(*source));
             let text = format!("{} is fetching from {source}", record.name_of(candidate));
@@ -139,7 +139,7 @@ fn blocked_election(group: &GroupSnapshot<'_>, waiting: &ElectionWait) -> Vec<Bl
         let why = vetoed(group).or_else(|| damage::incomplete(group)).or(set_back);
         return vec![why.unwrap_or_else(|| no_candidate(group))];
     }
-    set_back.into_iter().chain([explain_waiting(group.record, waiting)]).collect()
+    set_back.into_iter().chain([explain_waiting(group, waiting)]).collect()
 }
 
 /// Why no loss is accepted yet.
@@ -171,8 +171,8 @@ fn vetoed(group: &GroupSnapshot<'_>) -> Option<Blocker> {
     Some(blocker(group.record, "vetoed", &vetoes.keys().copied().collect(), text))
 }
 
-fn explain_waiting(record: &GroupRecord, waiting: &ElectionWait) -> Blocker {
-    let nothing = BTreeSet::new();
+fn explain_waiting(group: &GroupSnapshot<'_>, waiting: &ElectionWait) -> Blocker {
+    let (record, nothing) = (group.record, BTreeSet::new());
     let (code, ids, text) = match waiting {
         ElectionWait::Answers(ids) => (
             "waiting_for_answers",
@@ -183,7 +183,7 @@ fn explain_waiting(record: &GroupRecord, waiting: &ElectionWait) -> Blocker {
                 format!("{} have not reported their log positions yet", record.names_of(ids))
             },
         ),
-        ElectionWait::Witnesses(ids) => ("not_enough_witnesses", ids, lacks_witnesses(record, ids)),
+        ElectionWait::Witnesses(ids) => ("not_enough_witnesses", ids, lacks_witnesses(group, ids)),
         ElectionWait::Candidate => (
             "no_candidate",
             &nothing,
@@ -198,8 +198,10 @@ fn explain_waiting(record: &GroupRecord, waiting: &ElectionWait) -> Blocker {
     blocker(record, code, ids, text)
 }
 
-fn lacks_witnesses(record: &GroupRecord, ids: &BTreeSet<NodeId>) -> String {
-    let lost = "the nodes that report may lack acknowledged commits";
+fn lacks_witnesses(group: &GroupSnapshot<'_>, ids: &BTreeSet<NodeId>) -> String {
+    let (record, beyond_limit) = (group.record, group.why_beyond_limit());
+    let lost =
+        beyond_limit.as_deref().unwrap_or("the nodes that report may lack acknowledged commits");
     let give_up = "`pgtandem failover --allow-data-loss` gives up what only they have";
     // A dropped node does not return.
     let listed: BTreeSet<_> =
@@ -223,14 +225,19 @@ fn not_fenced(record: &GroupRecord, ids: &BTreeSet<NodeId>) -> String {
     };
     let are_members = !ids.is_empty() && ids.iter().all(|id| record.nodes.contains_key(id));
     let standbys = if are_members { record.names_of(ids) } else { "standbys".to_owned() };
+    let danger = if ids.is_empty() && record.settings.max_data_loss.is_some() {
+        "the old primary could still acknowledge commits".to_owned()
+    } else {
+        format!("{standbys} could still acknowledge commits for the old primary")
+    };
     format!(
-        "{standbys} could still acknowledge commits for the old primary; make sure that it is off, then confirm that with `pgtandem {command} --fenced`"
+        "{danger}; make sure that it is off, then confirm that with `pgtandem {command} --fenced`"
     )
 }
 
 /// The witnesses are sufficient, but no node can be promoted automatically: the reason for each node.
 fn no_candidate(group: &GroupSnapshot<'_>) -> Blocker {
-    with_reasons(group, &explain_waiting(group.record, &ElectionWait::Candidate).text)
+    with_reasons(group, &explain_waiting(group, &ElectionWait::Candidate).text)
 }
 
 fn with_reasons(group: &GroupSnapshot<'_>, text: &str) -> Blocker {
@@ -248,7 +255,7 @@ fn with_reasons(group: &GroupSnapshot<'_>, text: &str) -> Blocker {
         }
         nodes.insert(*id);
     }
-    let mut blocker = explain_waiting(group.record, &ElectionWait::Candidate);
+    let mut blocker = explain_waiting(group, &ElectionWait::Candidate);
     if !nodes.is_empty() {
         blocker.text = format!("{text} ({})", whys.join("; "));
         blocker.nodes = names(group.record, &nodes);
@@ -319,8 +326,11 @@ pub(crate) fn why_not_replaced(group: &GroupSnapshot<'_>, primary: NodeId) -> Bl
     {
         return blocker;
     }
-    if !missing.is_empty() {
-        return explain_waiting(record, &ElectionWait::Witnesses(missing));
+    let is_within_limit = group.loss_limit().is_some()
+        && group.why_beyond_limit().is_none()
+        && !group.successors().is_empty();
+    if !missing.is_empty() && !is_within_limit {
+        return explain_waiting(group, &ElectionWait::Witnesses(missing));
     }
     if group.is_primary_short_of_space() {
         return disks_full(group);

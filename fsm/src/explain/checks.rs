@@ -153,19 +153,19 @@ fn too_few_standbys(group: &GroupSnapshot<'_>) -> Option<String> {
 fn asynchronous(group: &GroupSnapshot<'_>) -> Option<String> {
     group.record.newest_spec().filter(|spec| SyncSpec::is_asynchronous(spec))?;
     let primary = group.record.names_of(&group.record.primary.into_iter().collect());
-    Some(if group.record.nodes.len() == 1 {
-        format!("{primary} is the only node: its data has no copy")
-    } else {
-        format!(
-            "commits wait for no standby: only {primary} may have the newest ones, so no other node is promoted automatically without it"
-        )
-    })
+    if group.record.nodes.len() == 1 {
+        return Some(format!("{primary} is the only node: its data has no copy"));
+    }
+    group.loss_limit().is_none().then(|| format!(
+        "commits wait for no standby: only {primary} may have the newest ones, so no other node is promoted automatically without it"
+    ))
 }
 
 fn irreplaceable(group: &GroupSnapshot<'_>) -> Option<String> {
     group.record.primary?;
     let text = "if the primary died now, no node could be promoted automatically";
-    (!group.could_replace_primary()).then(|| text.to_owned())
+    let why = group.why_beyond_limit().map(|why| format!(": {why}")).unwrap_or_default();
+    (!group.could_replace_primary()).then(|| format!("{text}{why}"))
 }
 
 fn unheard(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
@@ -273,5 +273,6 @@ fn not_in_sync_set(group: &GroupSnapshot<'_>, checked: &CheckedNode<'_>) -> Opti
     let text = format!("{} is not in the sync set yet", checked.node.name);
     let record = group.record;
     let is_avoided = record.primary.is_some_and(|primary| record.is_avoided(primary, checked.id));
-    (follows(group, checked) && !is_member && !is_avoided).then_some(text)
+    let is_wanted = !is_avoided && record.settings.max_data_loss.is_none();
+    (follows(group, checked) && !is_member && is_wanted).then_some(text)
 }

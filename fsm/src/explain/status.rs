@@ -66,6 +66,7 @@ pub(crate) fn sync_status(record: &GroupRecord) -> SyncStatus {
     let name = |id: &NodeId| record.nodes.get(id).map(|node| node.name.clone());
     SyncStatus {
         outside_zone: record.primary.and_then(|id| record.avoided_zone(id)).map(ToOwned::to_owned),
+        max_data_loss: record.settings.max_data_loss,
         in_force: in_force.map(SyncSpec::setting),
         members: members.filter_map(name).collect(),
         required: in_force.map_or(0, |spec| spec.required),
@@ -236,6 +237,9 @@ fn lag_bytes(group: &GroupSnapshot<'_>, id: NodeId, mut own: Lsn) -> Option<u64>
     if group.report(id)?.stretched {
         // The primary's report is newer.
         own = own.max(group.replica(id).and_then(|row| row.flushed).unwrap_or(own));
+    }
+    if group.record.follows_outside() {
+        return Some(group.outside_end()?.bytes_since(own));
     }
     let leader = group.record.standby_cluster().and_then(|cluster| cluster.leader);
     let ahead = group.report(group.record.primary.or(leader)?)?;

@@ -91,6 +91,14 @@ fn serving(
         NodeHealth::Good if group.record.paused.is_some() => {
             (Warn, format!("the primary {name} takes writes; {PAUSED}"))
         }
+        NodeHealth::Good if let Some(limit) = group.loss_limit() => {
+            let head =
+                format!("the primary {name} takes asynchronous writes (max-data-loss {limit})");
+            match group.why_beyond_limit() {
+                Some(why) => (Warn, format!("{head}; there would be no failover: {why}")),
+                None => with_nodes(&head, nodes),
+            }
+        }
         NodeHealth::Good
             if nodes.len() > 1
                 && group.record.confirmed_spec().is_some_and(|it| it.required == 0) =>

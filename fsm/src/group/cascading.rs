@@ -85,7 +85,9 @@ impl GroupSnapshot<'_> {
     /// Whether commits can do without this node: enough other standbys that stay at the primary can be in the sync
     /// set. A move to a standby never makes the group asynchronous.
     pub(crate) fn can_be_spared(&self, id: NodeId) -> bool {
-        if self.node(id).is_some_and(|node| !node.preferences.replication_quorum) {
+        if self.record.settings.max_data_loss.is_some()
+            || self.node(id).is_some_and(|node| !node.preferences.replication_quorum)
+        {
             return true;
         }
         let others = self.record.lasting_standbys().filter(|other| *other != id);

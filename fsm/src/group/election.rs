@@ -5,6 +5,7 @@ use super::accepted_timeline;
 use super::choice::choose_with_loss;
 pub use super::choice::{ElectionChoice, ElectionWait};
 use super::eligibility::{NodeJob, disk_full, has_data, has_old_data};
+use super::loss_limit;
 use super::positions::{is_set_back, min_position};
 use super::ranking::{CandidateRank, candidacy, rank};
 use super::record::{ElectionKind, ElectionState, GroupPhase, GroupRecord};
@@ -71,7 +72,7 @@ impl GroupSnapshot<'_> {
             let is_of_use = !needs_space || disk_full(self, *id).is_none();
             is_asked_for && is_of_use && self.is_eligible(*id, candidacy(*id, preferred))
         });
-        has_candidate && covers(&self.record.specs, &successors)
+        has_candidate && self.suffice(&successors)
     }
 
     /// Whether an election would find enough witnesses and a candidate other than the elected node, whose hook
@@ -81,7 +82,7 @@ impl GroupSnapshot<'_> {
         let is_another = |id: NodeId| {
             Some(id) != self.record.primary && self.is_eligible(id, NodeJob::Candidate)
         };
-        voters.keys().any(|id| is_another(*id)) && covers(&self.record.specs, &voters)
+        voters.keys().any(|id| is_another(*id)) && self.suffice(&voters)
     }
 
     /// Whether the primary is alive but has no disk space for writes.
@@ -270,7 +271,7 @@ fn best(
         return choice;
     }
     let mut second_best = None;
-    let mut without_proof = None;
+    let mut without_proof = Vec::new();
     for (candidate, rank) in rank(group, election, witnesses, tie_break) {
         if !election.cannot_fetch.contains(&candidate)
             && let Some((source, target)) = best_source(group, witnesses, &rank)
@@ -283,7 +284,7 @@ fn best(
             if !sources.is_empty() {
                 return ElectionChoice::Wait(ElectionWait::Answers(sources));
             }
-            without_proof.get_or_insert(proof);
+            without_proof.push(proof);
         } else if is_furthest(group, witnesses, &proof) {
             return ElectionChoice::Elect { candidate, witnesses: proof.witnesses };
         } else {
@@ -295,6 +296,10 @@ fn best(
     if let Some(CandidateProof { candidate, witnesses }) = second_best {
         return ElectionChoice::Elect { candidate, witnesses };
     }
+    if let Some(choice) = without_proof.iter().find_map(|it| within_limit(group, election, it)) {
+        return choice;
+    }
+    let without_proof = without_proof.into_iter().next();
     if let Some(choice) = best_with_loss(group, election, without_proof, tie_break) {
         return choice;
     }
@@ -369,6 +374,24 @@ fn can_fetch(record: &GroupRecord, own: LogPosition, ahead: LogPosition) -> bool
     let lineage = &record.lineage;
     lineage.is_prefix(own, ahead.epoch)
         && lineage.entry(ahead.epoch).is_none_or(|it| it.accepted.is_none())
+}
+
+/// The choice without proof, if `max-data-loss` allows it. It waits for a standby that is about to send more.
+fn within_limit(
+    group: &GroupSnapshot<'_>,
+    election: &ElectionState,
+    proof: &CandidateProof,
+) -> Option<ElectionChoice> {
+    let choice = loss_limit::choose(group, election, proof.candidate, &proof.witnesses)?;
+    let proven = proof.witnesses.values().max().copied();
+    let has_more =
+        |id: &NodeId| group.record.primary != Some(*id) && may_send_more(group, *id, proven);
+    let further: BTreeSet<_> = group.ids().filter(has_more).collect();
+    Some(if further.is_empty() {
+        choice
+    } else {
+        ElectionChoice::Wait(ElectionWait::Answers(further))
+    })
 }
 
 /// The best choice without proof, if the operator accepted data loss. Accepting a certain timeline accepts no other

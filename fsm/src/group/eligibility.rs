@@ -257,7 +257,7 @@ fn unheard(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
 }
 
 /// Compared with the newest report of any node, so that the result depends on reports alone.
-fn silent(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
+pub(super) fn silent(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
     let reported_at = group.view.nodes.values().map(|evidence| evidence.reported_at);
     let newest = reported_at.max().unwrap_or_default();
     let is_heard = group.view.nodes.get(&id).is_some_and(|evidence| {

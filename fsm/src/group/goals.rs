@@ -17,7 +17,7 @@ use shared::state::NodeState;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObservedTerms {
     is_set_back: bool,
-    follows_archives: bool,
+    may_follow: bool,
     may_stop: bool,
     settings: NodeSettings,
 }
@@ -50,7 +50,8 @@ impl GroupSnapshot<'_> {
     pub fn observed_terms(&self, id: NodeId) -> ObservedTerms {
         ObservedTerms {
             is_set_back: self.record.primary == Some(id) && self.is_primary_set_back(),
-            follows_archives: self.report(id).is_some_and(|report| report.follows_archives),
+            may_follow: self.report(id).is_some_and(|report| report.follows_archives)
+                && !self.awaits_other_copy(id),
             may_stop: self.may_stop(id),
             settings: self.settings_of(id),
         }
@@ -84,7 +85,7 @@ impl ObservedTerms {
         if self.is_set_back {
             (goal, goal_state) = (NodeGoal::Seal { drain: false }, NodeState::Demoted);
         }
-        if matches!(goal, NodeGoal::FollowArchive { .. }) && !self.follows_archives {
+        if matches!(goal, NodeGoal::FollowArchive { .. }) && !self.may_follow {
             (goal, goal_state) = (NodeGoal::Wait, NodeState::Init);
         }
         let is_primary = matches!(goal, NodeGoal::Primary { .. });
@@ -144,7 +145,8 @@ fn archive_assignment(record: &GroupRecord, id: NodeId) -> Option<Box<ArchiveAss
     Some(Box::new(ArchiveAssignment {
         owner: archive.owner.clone(),
         tasks: own.map(|task| (task.id, task.task.clone())).collect(),
-        listed: (record.archiver() == Some(id)).then(|| digest(&archive.catalog)),
+        listed: (record.archiver() == Some(id) && !record.follows_outside())
+            .then(|| digest(&archive.catalog)),
         retention: record.settings.backups.retention,
         restores: archive.restores.clone(),
         version_changes: archive.version_changes.clone(),
@@ -175,6 +177,7 @@ fn backup(record: &GroupRecord) -> MonitorBackup {
         next_node: record.next_node,
         demands_standby: record.demands_standby,
         standby_of: record.standby_cluster().map(|cluster| cluster.of.clone()),
+        follows_outside: record.follows_outside(),
     }
 }
 
@@ -268,7 +271,7 @@ fn primary_goal(record: &GroupRecord, node: &NodeRecord) -> (NodeGoal, NodeState
 fn primary_state(record: &GroupRecord, spec: &SyncSpec) -> NodeState {
     if record.nodes.len() == 1 {
         NodeState::Single
-    } else if spec.is_asynchronous() {
+    } else if spec.is_asynchronous() && record.settings.max_data_loss.is_none() {
         NodeState::WaitPrimary
     } else {
         NodeState::Primary

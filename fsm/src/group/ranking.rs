@@ -194,7 +194,9 @@ pub(crate) fn rank(
         if !group.is_eligible(*id, candidacy(*id, election.preferred)) {
             continue;
         }
-        let is_replaced = election.planned && record.primary == Some(*id);
+        // Under asynchronous commits no election is proved without the old primary, so it stays a witness.
+        let has_failed = election.without_primary && group.loss_limit().is_some();
+        let is_replaced = (election.planned || has_failed) && record.primary == Some(*id);
         let replay_ms = group.replay_ms(*id);
         let is_overdue = replay_ms > group.timers.max_replay_time_ms;
         let rank = CandidateRank {

@@ -250,6 +250,10 @@ impl GroupRecord {
         self.standby_cluster().is_some()
     }
 
+    pub(crate) fn follows_outside(&self) -> bool {
+        self.standby_cluster().is_some_and(|cluster| cluster.is_outside)
+    }
+
     /// The record of a group whose record was lost. It stays in quarantine until enough keepers have reported.
     pub fn lost(formation: FormationId, group: GroupId, settings: GroupSettings) -> Self {
         Self { quarantined: true, ..Self::new(formation, group, settings) }

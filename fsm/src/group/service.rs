@@ -4,7 +4,6 @@
 //! No safety depends on this. A wrong answer begins an election, which proves its result like any other.
 
 use super::detector::NodeHealth;
-use super::election::covers;
 use super::eligibility::{NodeJob, disk_full, has_data};
 use super::record::GroupRecord;
 use super::snapshot::GroupSnapshot;
@@ -82,7 +81,7 @@ impl GroupSnapshot<'_> {
                 && self.flushes_promptly(*id)
                 && self.blocking_condition(*id).is_none()
         });
-        covers(&self.record.specs, &successors).then(|| successors.into_keys().collect())
+        self.suffice(&successors).then(|| successors.into_keys().collect())
     }
 
     /// A clause about the primary.

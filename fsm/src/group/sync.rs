@@ -1,7 +1,8 @@
 //! The sync set: which spec the primary should have. Rule 9 describes how it is applied.
 //!
 //! With `number_sync_standbys = 0`, commits wait for one standby while any is fit, and are asynchronous otherwise.
-//! From 1 on, they always wait for that many: writes block rather than lose durability.
+//! From 1 on, they always wait for that many: writes block rather than lose durability. With `max-data-loss`, they
+//! wait for none.
 
 use super::eligibility::{MAX_CLOSE_LAG_BYTES, NodeJob};
 use super::record::GroupRecord;
@@ -138,7 +139,7 @@ impl<'a> GroupSnapshot<'a> {
 /// The strictest spec for `primary` that is possible with the `fit` standbys.
 pub fn strictest(record: &GroupRecord, primary: NodeId, fit: BTreeSet<NodeId>) -> SyncSpec {
     let mut standbys = fit;
-    standbys.remove(&primary);
+    standbys.retain(|id| *id != primary && record.settings.max_data_loss.is_none());
     let number = record.number_sync_standbys_below(Some(primary));
     let required = if number == 0 { standbys.len().min(1) } else { number };
     let mut standbys = record.across_zones(primary, standbys, required);

@@ -13,6 +13,14 @@ use shared::settings::GroupTimers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// The end of a primary's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct WrittenLog {
+    pub(super) primary: NodeId,
+    pub(super) end: LogPosition,
+    pub(super) reported_at: Millis,
+}
+
 /// The observations of all nodes at one instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GroupView {
@@ -50,6 +58,9 @@ pub struct GroupView {
     /// That result lacks the reports of standbys, so the primary must not start yet.
     #[serde(default)]
     pub awaits_standbys: bool,
+    /// With `max-data-loss`: how far the primary has written, unless that is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub written: Option<WrittenLog>,
     /// How long the last decision took until it was stored.
     #[serde(default)]
     pub decision_ms: u64,

@@ -239,6 +239,7 @@ fn older(context: &ArchiveContext<'_>, timeline: TimelineId, end: Option<Lsn>) -
 fn of_standby(context: &ArchiveContext<'_>, file: WalFile) -> ArchivePush {
     let lineage = &context.persisted.assignment.lineage;
     let (timeline, end) = match file {
+        _ if context.persisted.assignment.follows_outside() => return ArchivePush::Forget(BEYOND),
         WalFile::Segment(range) => (range.timeline, range.end),
         // After a promotion, the keeper stores these without being asked.
         WalFile::History(_) if follows_archive(context) => return ArchivePush::Forget(STORED),

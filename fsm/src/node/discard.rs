@@ -10,6 +10,12 @@ use shared::report::KeptData;
 impl PersistedState {
     /// Why this node may have the only copy of an acknowledged commit. Only an operator discards its data then.
     pub fn why_kept(&self, view: &LocalView) -> Option<KeptData> {
+        // No primary of the group can compare a log, and the outside one may have given up some of it.
+        if self.assignment.follows_outside() {
+            let is_own =
+                self.log.proof() != LogProof::Proven || position_ahead(view, self).is_some();
+            return is_own.then_some(KeptData::OtherSite);
+        }
         if matches!(self.assignment.goal, NodeGoal::FollowArchive { .. }) {
             return self.has_left_other_site(view).then_some(KeptData::OtherSite);
         }

@@ -268,7 +268,8 @@ pub(super) fn follow_archive(
             }
         };
     }
-    if view.archive == ArchiveState::None {
+    let is_outside = persisted.assignment.follows_outside();
+    if view.archive == ArchiveState::None && !is_outside {
         return NodePlan::wait(state, "the archive options of the cluster that it is to follow");
     }
     match &view.data {
@@ -286,10 +287,11 @@ pub(super) fn follow_archive(
     if position_ahead(view, persisted).is_some() || persisted.log.awaits_copy() {
         return NodePlan::step(state, PlanStep::Restore);
     }
-    if let Some(plan) = join_archive(view, persisted) {
+    if !is_outside && let Some(plan) = join_archive(view, persisted) {
         return plan;
     }
-    if view.broken && view.process == PostmasterState::Stopped {
+    // A copy burdens production, so only an operator repeats it for a server that does not start.
+    if view.broken && view.process == PostmasterState::Stopped && !is_outside {
         // The cause may be a foreign timeline in the archive, and then the newest backup is foreign too.
         let has_served = persisted.promoted.is_some() || persisted.log.acknowledged().is_some();
         if !has_served {
@@ -304,9 +306,10 @@ pub(super) fn follow_archive(
     }
     match (view.process, &view.server) {
         (PostmasterState::Stopped, _) => NodePlan::step(state, PlanStep::StartStandby),
-        (PostmasterState::Starting | PostmasterState::Running, None) => {
-            NodePlan::wait(state, "WAL from the archive")
-        }
+        (PostmasterState::Starting | PostmasterState::Running, None) => NodePlan::wait(
+            state,
+            if is_outside { "PostgreSQL to accept connections" } else { "WAL from the archive" },
+        ),
         (PostmasterState::Starting | PostmasterState::Running, Some(_)) => {
             NodePlan::new(persisted.assignment.goal_state, NextAction::Reached)
         }

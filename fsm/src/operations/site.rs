@@ -30,6 +30,8 @@ pub(crate) struct TurnRequest {
 
 const NO_SITE: &str =
     "this group has no site yet; run `pgtandem site init NAME` at the site with the primary";
+const OF_OUTSIDE: &str =
+    "this group follows an outside primary, which is no site; `pgtandem site promote` takes over";
 
 impl RequestContext<'_> {
     pub(crate) fn init_site(
@@ -182,6 +184,9 @@ impl RequestContext<'_> {
         let TurnRequest { loss, fenced, lease_ms, new_archive } = *turn;
         check_lease(lease_ms)?;
         let record = self.group.record;
+        if record.follows_outside() {
+            return self.take_over_from_outside(turn);
+        }
         let site = self.site_with_turns()?;
         let Some(cluster) = record.standby_cluster() else {
             let waives_lease = fenced && (new_archive || lease_ms == Some(0));
@@ -221,6 +226,24 @@ impl RequestContext<'_> {
         let reason = format!("the operator asked site {} to begin its turn{loss}", site.name);
         let note = EventNote::new(EventKind::Site, "operator", reason);
         Ok(permit.reply(next, note))
+    }
+
+    /// The higher ticket makes the keepers look at the outside primary at once.
+    fn take_over_from_outside(&self, turn: &TurnRequest) -> Result<RequestReply, ApiError> {
+        if turn.new_archive || turn.lease_ms.is_some() {
+            let message = "--lease and --new-archive are for two sites, and this group follows an outside primary";
+            return Err(ApiError::new(ErrorReason::BadValue, message));
+        }
+        let permit = self.group.permit(WantedWork::Takeover)?;
+        let mut next = permit.begin(OperationKind::PromoteSite, None);
+        let (loss, operation) = (turn.loss, self.group.record.next_operation);
+        next.ticket = next.ticket.next();
+        if let Some(cluster) = next.standby_cluster_mut() {
+            cluster.takeover = Some(SiteTakeover { loss, operation, ..SiteTakeover::default() });
+        }
+        let loss = if loss { ", and accepts data loss" } else { "" };
+        let reason = format!("the operator asked to take over from the outside primary{loss}");
+        Ok(permit.reply(next, EventNote::new(EventKind::Site, "operator", reason)))
     }
 
     /// The operator states that the other site does not take over. The new turn is declared when an archive works.
@@ -272,7 +295,8 @@ impl RequestContext<'_> {
 
     fn site(&self) -> Result<&SiteRecord, ApiError> {
         let record: &GroupRecord = self.group.record;
-        record.site.as_ref().ok_or_else(|| ApiError::new(ErrorReason::NoSite, NO_SITE))
+        let why = if record.follows_outside() { OF_OUTSIDE } else { NO_SITE };
+        record.site.as_ref().ok_or_else(|| ApiError::new(ErrorReason::NoSite, why))
     }
 
     fn site_with_turns(&self) -> Result<&SiteRecord, ApiError> {

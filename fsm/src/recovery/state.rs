@@ -1,6 +1,6 @@
 //! Merges the state that the keepers have saved, or reports contradictions in it.
 
-use crate::group::record::InvalidRecord;
+use crate::group::record::{InvalidRecord, StandbyCluster};
 use crate::group::{GroupRecord, GroupSnapshot, GroupView};
 use shared::goal::{Assignment, GroupMember, NodeGoal};
 use shared::history::{Lineage, LineageEntry};
@@ -120,9 +120,11 @@ impl<'a> RecoveredState<'a> {
         if contradictions.is_empty() { Ok(state) } else { Err(contradictions) }
     }
 
-    /// The cluster whose archive the group replays, by the newest assignment.
-    pub(super) fn standby_of(&self) -> Option<String> {
-        self.newest.backup.as_ref()?.standby_of.clone()
+    /// The cluster that the group follows, by the newest assignment.
+    pub(super) fn standby_cluster(&self) -> Option<StandbyCluster> {
+        let backup = self.newest.backup.as_ref()?;
+        let cluster = StandbyCluster::of(backup.standby_of.clone()?);
+        Some(StandbyCluster { is_outside: backup.follows_outside, ..cluster })
     }
 
     /// The upgrades by the newest assignment, or by the record if that is of a later epoch.

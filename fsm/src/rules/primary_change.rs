@@ -4,7 +4,7 @@ use super::{RuleChange, RuleContext};
 use crate::group::GroupSnapshot;
 use crate::group::accepted_timeline::{DivergedTimeline, with_accepted_timelines};
 use crate::group::detector::NodeHealth;
-use crate::group::election::{ElectionChoice, missing, witnesses};
+use crate::group::election::{ElectionChoice, covers, missing, witnesses};
 use crate::group::eligibility::has_data;
 use crate::group::ranking::{CandidateRank, RankReason, rank};
 use crate::group::record::{ElectionState, EventNote, GroupPhase, GroupRecord, OperationKind};
@@ -17,6 +17,7 @@ use shared::history::{EpochStart, LineageEntry};
 use shared::ids::{NodeId, TimelineId};
 use shared::lsn::LogPosition;
 use shared::report::{DataState, NodeReport};
+use shared::size::format_bytes;
 use shared::span::format_ms;
 use shared::upgrade::UpgradeStage;
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,8 +107,9 @@ pub(super) fn elected(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = accepted.as_ref().unwrap_or(group.record);
     let mut next = with_new_epoch(group, record, candidate, witnesses);
     // If the node with the accepted timeline has left, no other log was given up in favor of that timeline.
-    let is_loss_accepted =
-        election.loss().is_some() && election.timeline().is_some() == accepted.is_some();
+    let is_loss_accepted = is_within_limit(group, election, witnesses)
+        || election.loss().is_some() && election.timeline().is_some() == accepted.is_some();
+    let lost_bytes = position.filter(|_| is_loss_accepted).and_then(|it| group.known_loss(it));
     next.lineage.0.last_mut()?.accepts_loss = is_loss_accepted;
     let name = record.name_of(candidate);
     let (given_up, reason) = if accepted.is_some() {
@@ -118,19 +120,30 @@ pub(super) fn elected(context: &RuleContext<'_>) -> Option<RuleChange> {
         (Some(given_up_for_timeline(group, candidate)), reason)
     } else {
         let given_up = given_up_by(group, election, witnesses);
-        let reason = why_elected(group, &name, witnesses, given_up.as_deref());
+        let reason = match &given_up {
+            Some(nodes) => format!(
+                "{name} is elected although commits acknowledged by {} may be missing: {}",
+                nodes.join(", "),
+                why_lost_commits(group, election, lost_bytes)
+            ),
+            None => why_elected(group, &name, witnesses),
+        };
         (given_up, reason)
     };
     let comparison = compare_with_next(context, election, candidate);
     let reason = comparison.iter().fold(reason, |reason, more| format!("{reason}; {more}"));
     let specs = record.specs.iter().map(|spec| record.describe_spec(spec));
-    let mut note = context.phase_note(&next, reason).about(candidate).evidence(json!({
+    let mut evidence = json!({
         "cause": election.cause,
         "witnesses": named(record, witnesses),
         "specs": specs.collect::<Vec<_>>(),
         "data_loss_accepted": is_loss_accepted,
         "given_up": given_up,
-    }));
+    });
+    if let (Some(fields), Some(bytes)) = (evidence.as_object_mut(), lost_bytes) {
+        fields.insert("lost_bytes".to_owned(), bytes.into());
+    }
+    let mut note = context.phase_note(&next, reason).about(candidate).evidence(evidence);
     note.lsn = position.map(|position| position.lsn);
     note.timeline = next.present_timeline().map(|entry| entry.timeline);
     let mut notes = vec![note];
@@ -276,6 +289,11 @@ fn reserve_timeline(next: &mut GroupRecord, group: &GroupSnapshot<'_>) {
     next.lineage.0.push(LineageEntry { consecutive, ..entry });
 }
 
+/// Whether an election has no proof, and rests on `max-data-loss`.
+fn is_within_limit(group: &GroupSnapshot<'_>, election: &ElectionState, proof: &Witnesses) -> bool {
+    election.loss().is_none() && group.loss_limit().is_some() && !covers(&group.record.specs, proof)
+}
+
 /// The nodes whose logs are given up by an election with accepted data loss. A node that was elected only by the
 /// numbers of its log may itself lack data that it had before.
 fn given_up_by(
@@ -283,7 +301,9 @@ fn given_up_by(
     election: &ElectionState,
     proof: &Witnesses,
 ) -> Option<Vec<String>> {
-    election.loss()?;
+    if election.loss().is_none() && !is_within_limit(group, election, proof) {
+        return None;
+    }
     let rolls_back = group.record.versions.at(UpgradeStage::RollingBack).is_some();
     if rolls_back && !group.record.has_elected_since_upgrade() {
         return None;
@@ -304,18 +324,21 @@ fn given_up_for_timeline(group: &GroupSnapshot<'_>, candidate: NodeId) -> Vec<St
     given_up.into_iter().map(|log| log.node.to_string()).collect()
 }
 
-fn why_elected(
+fn why_lost_commits(
     group: &GroupSnapshot<'_>,
-    name: &str,
-    witnesses: &Witnesses,
-    given_up: Option<&[String]>,
+    election: &ElectionState,
+    lost_bytes: Option<u64>,
 ) -> String {
-    if let Some(given_up) = given_up {
-        return format!(
-            "{name} is elected although commits acknowledged by {} may be missing: the operator accepted data loss",
-            given_up.join(", ")
-        );
-    }
+    let (None, Some(limit)) = (election.loss(), group.loss_limit()) else {
+        return "the operator accepted data loss".to_owned();
+    };
+    format!(
+        "it lacks {} of the reported WAL, and may lack what was written after the last report; max-data-loss is {limit}",
+        format_bytes(lost_bytes.unwrap_or_default())
+    )
+}
+
+fn why_elected(group: &GroupSnapshot<'_>, name: &str, witnesses: &Witnesses) -> String {
     let commits = match group.weak_commits() {
         None => "every acknowledged commit".to_owned(),
         Some(why) => format!("every commit that waited for a standby ({why})"),

@@ -225,6 +225,7 @@ pub(super) fn two_standbys(context: &RuleContext<'_>) -> Option<RuleChange> {
     // A node that returns to the primary from another standby is unavailable for a moment.
     let comes = |id: NodeId| !group.is_dead(id) && group.report(id).is_some_and(has_data);
     let demands_standby = match (record.demands_standby, listed.as_slice()) {
+        _ if record.settings.max_data_loss.is_some() => return None,
         (false, _) => available.len() >= 2,
         (true, []) => false,
         (true, [one]) => !available.contains(one) && comes(*one),

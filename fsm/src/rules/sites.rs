@@ -359,7 +359,7 @@ pub(super) fn turn_begun(context: &RuleContext<'_>) -> Option<RuleChange> {
 }
 
 /// Each of the nodes with this log can prove the election: it is as if commits had waited for all of them (rule 5).
-fn spec_of_replayed(group: &GroupSnapshot<'_>, leader: NodeId, end: LogEnd) -> SyncSpec {
+pub(super) fn spec_of_replayed(group: &GroupSnapshot<'_>, leader: NodeId, end: LogEnd) -> SyncSpec {
     let has_it = |id: &NodeId| *id != leader && group.end_of_log(*id) >= Some(end);
     let standbys: BTreeSet<_> = group.ids().filter(has_it).collect();
     SyncSpec {

@@ -4,6 +4,7 @@ use super::{RuleChange, RuleContext};
 use crate::group::eligibility::NodeJob;
 use crate::group::record::{GroupPhase, StandbyCluster};
 use shared::event::EventKind;
+use shared::report::OutsideState;
 use std::cmp::Reverse;
 
 /// A leader is replaced as soon as it cannot send WAL. The archive has everything that the nodes have, so no log is
@@ -18,12 +19,13 @@ pub(super) fn leader_appointed(context: &RuleContext<'_>) -> Option<RuleChange> 
     let able = || group.ids().filter(|id| group.is_eligible(*id, NodeJob::Upstream));
     let outdated = |id| {
         let is_behind = able().any(|other| group.end_of_log(other) > group.end_of_log(id));
-        (is_behind && (group.unfit_log().is_some() || group.kept_data(id).is_some()))
+        let is_stuck = group.outside_report(id).is_some_and(|it| it.state == OutsideState::Stuck);
+        (is_behind && (is_stuck || group.unfit_log().is_some() || group.kept_data(id).is_some()))
             .then(|| format!("{} needs a new copy", record.name_of(id)))
     };
     let former = cluster.leader.map(|id| (id, group.cannot_send(id).or_else(|| outdated(id))));
     if let Some((leader, None)) = former {
-        let is_new = !cluster.is_replaying && group.replays_archive(leader);
+        let is_new = !cluster.is_replaying && !cluster.is_outside && group.replays_archive(leader);
         let mut next = record.clone();
         next.phase =
             GroupPhase::Following(StandbyCluster { is_replaying: true, ..cluster.clone() });
@@ -33,7 +35,9 @@ pub(super) fn leader_appointed(context: &RuleContext<'_>) -> Option<RuleChange> 
         return is_new.then_some(RuleChange { next, notes: vec![note] });
     }
     let leader = able().max_by_key(|id| (group.end_of_log(*id), Reverse(*id)))?;
-    let mut reason = format!("{} reads the archive for the other nodes", record.name_of(leader));
+    let job =
+        if cluster.is_outside { "is the leader" } else { "reads the archive for the other nodes" };
+    let mut reason = format!("{} {job}", record.name_of(leader));
     if let Some((_, Some(why))) = &former {
         reason = format!("{reason}: {why}");
     }

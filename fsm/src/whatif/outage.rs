@@ -42,6 +42,7 @@ mod tests {
             primary: None,
             alternatives: Vec::new(),
             sync: SyncStatus {
+                max_data_loss: None,
                 outside_zone: None,
                 in_force: None,
                 members: Vec::new(),

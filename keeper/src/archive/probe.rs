@@ -101,7 +101,10 @@ async fn probe(gate: &ArchiveGate) -> Result<(), ArchiveError> {
     // pgBackRest needs the control file.
     let facts = gate.facts.borrow().clone().filter(|facts| !facts.rebuilding);
     let Some(persisted) = facts.map(|facts| facts.persisted) else { return Ok(()) };
-    if persisted.own.is_some_and(|own| persisted.assignment.versions.keeps(own)) {
+    // The first primary creates the stanza.
+    if persisted.assignment.follows_outside()
+        || persisted.own.is_some_and(|own| persisted.assignment.versions.keeps(own))
+    {
         return Ok(());
     }
     check_owner(gate).await?;

@@ -54,7 +54,7 @@ pub(super) async fn why_missing(gate: &ArchiveGate) -> Option<ArchiveError> {
 
 /// Writes the password file for the engine, and creates the stanza where it is missing.
 pub(super) async fn prepare(gate: &ArchiveGate) -> Result<(), ArchiveError> {
-    let password = gate.passwords.borrow().first().map(|set| set.keeper.clone());
+    let password = gate.passwords.borrow().passwords.first().map(|set| set.keeper.clone());
     let path = passfile(&gate.state_dir);
     if let Some(password) = password {
         let (path, owner) = (path.clone(), gate.owner.clone());

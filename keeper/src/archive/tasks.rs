@@ -210,7 +210,7 @@ impl RunningTask<'_> {
         }
         let archived = gate.condition.borrow().known.archived.segment;
         // The passwords may have been rotated since the target.
-        let sql = gate.passwords.borrow().first().map(roles::create_sql);
+        let sql = gate.passwords.borrow().passwords.first().map(roles::create_sql);
         let job = RestoreJob {
             source,
             copy,

@@ -95,7 +95,11 @@ impl SurveyWatch {
         if self.running.is_some() || !(has_logins || has_databases) {
             return;
         }
-        let others = known.assignment.members.iter().filter(|member| member.id != local.id());
+        let others = known
+            .assignment
+            .members
+            .iter()
+            .filter(|member| member.id != local.id() && !local.state().lacks_roles);
         let logins: Vec<_> = others
             .map(|member| MemberLogin::at(local, server.instance().clone(), member))
             .collect();

@@ -8,7 +8,7 @@ use super::disk_space::{
 use super::error::CopyError;
 use super::job::{BackgroundJob, JobResult, begin_job};
 use super::own_files::SavedFiles;
-use super::{begin_rebuilding, check, discarded, logs, make, saved_files, sync};
+use super::{begin_rebuilding, check, discarded, logs, make, outside, saved_files, sync};
 use crate::auto_conf;
 use crate::disk::{disk, disk_in_task};
 use crate::error::StepError;
@@ -25,7 +25,7 @@ use postgres::backup::BackupOptions;
 use postgres::conninfo::CopySource;
 use postgres::instance::ServerInstance;
 use postgres::rewind::{self, EarlyWal, RewindOptions, RewindResult};
-use postgres::session::PostgresSession;
+use postgres::session::{COPY_APPLICATION_NAME, PostgresSession};
 use postgres::transfer::TransferProgress;
 use postgres::{storage, timelines, upgrade};
 use shared::backup::StoredBackup;
@@ -83,6 +83,7 @@ pub async fn begin_clone(
     let expected = check::ExpectedCopy::of(local.assignment()?, &upstream, major).await?;
     let plan = make::CopyTask {
         data_dir: server.instance().data_dir.clone(),
+        outside: None,
         request,
         ways,
         expected,
@@ -104,21 +105,13 @@ pub async fn begin_clone(
     Ok(job)
 }
 
-/// Restores the newest backup of the cluster that this one follows.
+/// Restores the newest backup of the cluster that this one follows, or copies its outside primary.
 pub async fn begin_restore(
     local: &mut LocalMember,
     server: &mut LocalServer,
 ) -> Result<BackgroundJob, StepError> {
-    let mut ways = copy_methods(local);
-    ways.retain(|way| !way.is_of_the_primary());
-    let archive = local.config().archive.as_ref();
-    if ways.is_empty() && archive.is_some_and(crate::engine::ArchiveConfig::is_pgbackrest) {
-        ways.push(CopyMethod::PgBackRest);
-    }
-    if ways.is_empty() {
-        let why = "a standby cluster begins with a backup: give the keeper a command that restores one, with --create-replica";
-        return Err(StepError::NotSo(why.to_owned()));
-    }
+    let outside = outside::source(local)?;
+    let ways = if outside.is_some() { outside::methods(local) } else { restore_methods(local)? };
     if let Some(major) = local.assignment()?.versions.of_backups {
         use_version(local, server, major).await?;
     }
@@ -127,17 +120,20 @@ pub async fn begin_restore(
     server.stop_for_new_data().await?;
     claim_wal_dir(local, server)?;
     begin_rebuilding(local, server, None)?;
+    local.set_lacks_roles(outside.is_some())?;
     let order = local.assignment()?.orders.copy;
     local.persist(|state| state.done.copy = order)?;
     logs::keep(server.instance()).await;
     let options = BackupOptions {
+        max_rate: local.config().max_rate.clone(),
         wal_dir: outside_wal_dir(local, server),
         tablespaces,
         ..BackupOptions::default()
     };
     let task = make::CopyTask {
         data_dir: server.instance().data_dir.clone(),
-        request: copy_request(local, server, None, options)?,
+        outside: outside.is_some().then(|| outside::ForeignCopy::of(local, server)),
+        request: CopyRequest { source: outside, ..copy_request(local, server, None, options)? },
         ways,
         expected: check::ExpectedCopy::of_archive(local.assignment()?, major_version(server)?),
         primary: None,
@@ -153,6 +149,20 @@ pub async fn begin_restore(
     let (sender, progress) = watch::channel(None);
     let task = task::spawn(async move { task.run(&sender).await });
     begin_job(local, PlanStep::Restore, CopyOrigin::Archive, progress, task)
+}
+
+fn restore_methods(local: &LocalMember) -> Result<Vec<CopyMethod>, StepError> {
+    let mut ways = copy_methods(local);
+    ways.retain(|way| !way.is_of_the_primary());
+    let archive = local.config().archive.as_ref();
+    if ways.is_empty() && archive.is_some_and(crate::engine::ArchiveConfig::is_pgbackrest) {
+        ways.push(CopyMethod::PgBackRest);
+    }
+    if ways.is_empty() {
+        let why = "a standby cluster begins with a backup: give the keeper a command that restores one, with --create-replica";
+        return Err(StepError::NotSo(why.to_owned()));
+    }
+    Ok(ways)
 }
 
 /// Starts a rewind. If it fails, or would be slower, a copy follows.
@@ -286,7 +296,7 @@ fn copy_request(
     environment.extend(waldir.map(|dir| ("PGTANDEM_WALDIR", dir)));
     Ok(CopyRequest {
         copy: server.instance().clone(),
-        source,
+        source: source.map(|source| source.conninfo(COPY_APPLICATION_NAME, &[])),
         options,
         archive: local.config().archive.clone(),
         environment,

@@ -84,6 +84,7 @@ pub(super) fn begin_job(
     let epoch = local.assignment()?.epoch;
     let source = match from {
         CopyOrigin::Node(from) => format!("node {from}"),
+        CopyOrigin::Archive if local.follows_outside() => "the outside primary".to_owned(),
         CopyOrigin::Archive => "the archive".to_owned(),
     };
     tracing::info!(node.id = local.id().0, "{} from {source} started", step.name());

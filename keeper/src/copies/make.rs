@@ -45,6 +45,7 @@ pub(super) struct CopyTask {
     /// The final place.
     pub(super) data_dir: DataDir,
     pub(super) request: CopyRequest,
+    pub(super) outside: Option<super::outside::ForeignCopy>,
     /// The methods to try, in order.
     pub(super) ways: Vec<CopyMethod>,
     pub(super) expected: ExpectedCopy,
@@ -72,7 +73,9 @@ impl CopyTask {
         let mut reasons = Vec::new();
         for way in self.ways.clone() {
             match self.by(&way, shown).await {
-                Ok(()) if way.is_of_the_primary() => return Ok(JobResult::Cloned),
+                Ok(()) if way.is_of_the_primary() && self.outside.is_none() => {
+                    return Ok(JobResult::Cloned);
+                }
                 Ok(()) => return Ok(JobResult::Restored { way: way.to_string() }),
                 Err(why) => {
                     let why = format!("{}: {}", way.name(), why.to_string().trim());
@@ -237,6 +240,10 @@ impl CopyTask {
     async fn finish(&self, way: &CopyMethod) -> Result<(), CopyError> {
         let copy = &self.request.copy;
         check::check(copy, &self.expected, way.is_of_the_primary()).await?;
+        if let Some(outside) = self.outside.clone() {
+            let copy = copy.clone();
+            disk_in_task(move || outside.prepare(&copy)).await?;
+        }
         self.own_files.bring_back(copy).await?;
         if !way.is_of_the_primary() {
             let copy = copy.clone();

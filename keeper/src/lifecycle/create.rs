@@ -32,6 +32,10 @@ pub async fn initialise(
     copies: &mut DataCopies,
     continuity: &mut ContinuityWatch,
 ) -> Result<(), StepError> {
+    if local.config().follow.is_some() {
+        let why = "--follow needs a formation that has never had data: create a new one, or remove the option to begin with an empty cluster";
+        return Err(StepError::NotSo(why.to_owned()));
+    }
     let auth = |default: &str| local.config().auth.clone().unwrap_or_else(|| default.to_owned());
     let options = InitOptions {
         superuser: local.config().superuser.clone(),
@@ -83,8 +87,9 @@ pub async fn adopt(
         // After a crash it begins with a recovery, which another attempt would only repeat.
         server.instance().single_user(&roles, Duration::MAX).await?;
     } else {
-        make_roles(local, server, &roles).await?;
+        // The keeper of a standby ends its stream as soon as the roles arrive there.
         record_sync_standbys(local, server).await?;
+        make_roles(local, server, &roles).await?;
     }
     server.forget_control();
     pgconfig.configure(local, server, &ManagedFile::SEALED).await

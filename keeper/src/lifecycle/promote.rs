@@ -143,6 +143,7 @@ pub async fn confirm_promotion(
             return Err(StepError::NotSo(format!("cannot read {}: {error}", path.display())));
         }
     };
+    crate::roles::stand_in::create_roles(local, server).await?;
     archive_skipped(local, server, &history).await?;
     local.persist(|state| {
         if let Some(persisted) = &mut state.persisted {

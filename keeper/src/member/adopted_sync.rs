@@ -26,8 +26,10 @@ impl LocalMember {
     /// `None` once the operator has accepted asynchronous commits.
     pub fn adopted_sync(&self) -> Option<&AdoptedSync> {
         let (adopted, assignment) = (self.state().adopted_sync.as_ref()?, self.assignment().ok()?);
-        let number = assignment.backup.as_ref().and_then(|it| it.settings.number_sync_standbys);
-        (adopted.epoch == assignment.epoch && number != Some(0)).then_some(adopted)
+        let is_accepted = assignment.backup.as_ref().is_some_and(|it| {
+            it.settings.number_sync_standbys == Some(0) || it.settings.max_data_loss.is_some()
+        });
+        (adopted.epoch == assignment.epoch && !is_accepted).then_some(adopted)
     }
 
     /// The value of `synchronous_standby_names` under this spec.

@@ -67,7 +67,7 @@ impl LocalMember {
         let Some(persisted) = self.persisted() else { return };
         let site = persisted.assignment.site.as_deref();
         let is_linked = site.is_some_and(|site| !site.link.is_empty()) && self.follows_archive();
-        if (is_linked || persisted.is_primary())
+        if (is_linked || self.follows_outside() || persisted.is_primary())
             && let Err(error) = self.record_other_wal()
         {
             tracing::warn!("cannot store that the log has to be compared: {}", error.in_full());

@@ -5,8 +5,10 @@ use super::LocalMember;
 use crate::clock;
 use crate::disk::disk;
 use crate::limits::SQL_LIMIT;
-use crate::roles::{self, KnownPasswords};
+use crate::options::config::KeeperConfig;
+use crate::roles::{self, KnownLogins, KnownPasswords};
 use crate::state::KeeperState;
+use crate::state::file::StateError;
 use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use futures::future::join_all;
@@ -27,7 +29,7 @@ const CHECK_MS: u64 = 1000;
 /// Which passwords the servers have.
 #[derive(Debug)]
 pub struct PasswordWatch {
-    known: watch::Sender<Vec<RolePasswords>>,
+    known: watch::Sender<KnownLogins>,
     /// The own server has the present ones.
     is_current: bool,
     /// The position in `known` of the set that each member has accepted.
@@ -37,9 +39,9 @@ pub struct PasswordWatch {
 }
 
 impl PasswordWatch {
-    pub(super) fn new(state: &KeeperState) -> Self {
+    pub(super) fn new(logins: KnownLogins) -> Self {
         Self {
-            known: watch::Sender::new(state.known_passwords()),
+            known: watch::Sender::new(logins),
             is_current: false,
             accepted: BTreeMap::new(),
             logins: None,
@@ -55,8 +57,15 @@ impl PasswordWatch {
     pub fn behind(&self) -> Vec<(NodeId, String)> {
         let known = self.known.borrow();
         let behind = self.accepted.iter().filter(|(_, position)| **position > 0);
-        behind.filter_map(|(id, at)| Some((*id, known.get(*at)?.replicator.clone()))).collect()
+        behind
+            .filter_map(|(id, at)| Some((*id, known.passwords.get(*at)?.replicator.clone())))
+            .collect()
     }
+}
+
+pub(super) fn logins(state: &KeeperState, config: &KeeperConfig) -> KnownLogins {
+    let stand_in = state.lacks_roles.then(|| config.superuser.clone());
+    KnownLogins { passwords: state.known_passwords(), stand_in }
 }
 
 impl LocalMember {
@@ -71,10 +80,16 @@ impl LocalMember {
         }
         tracing::info!("the monitor has sent new passwords of the roles");
         let known = self.passwords.known.clone();
-        known.send_replace(self.state.known_passwords());
-        self.passwords = PasswordWatch { known, ..PasswordWatch::new(&self.state) };
+        known.send_replace(logins(&self.state, &self.config));
+        self.passwords = PasswordWatch { known, ..PasswordWatch::new(KnownLogins::default()) };
         self.store_passfile();
         true
+    }
+
+    pub fn set_lacks_roles(&mut self, lacks: bool) -> Result<(), StateError> {
+        self.persist(|state| state.lacks_roles = lacks)?;
+        self.passwords.known.send_replace(logins(&self.state, &self.config));
+        Ok(())
     }
 
     pub fn held_passwords(&self) -> Option<HeldPasswords> {

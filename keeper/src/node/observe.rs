@@ -38,7 +38,11 @@ pub struct ObservationContext {
 
 impl LocalNode {
     pub async fn observe(&mut self, context: ObservationContext) -> NodeObservation {
-        let Some(held) = self.upgrade.held() else { return self.observe_anew(context).await };
+        let Some(held) = self.upgrade.held() else {
+            let mut observed = self.observe_anew(context).await;
+            self.outside.observe(&self.local, &self.server, &mut observed).await;
+            return observed;
+        };
         let upgrade = self.upgrade.view(&self.server, held.view.process);
         let view = LocalView { stopping: context.stopping, upgrade, ..held.view.clone() };
         NodeObservation { view, began: clock::now(), ..held.clone() }
@@ -138,6 +142,7 @@ impl LocalNode {
             tracing::debug!("cannot read the number of checksum failures: {error}");
         }
         self.cache.list(&mut self.server).await;
+        crate::roles::stand_in::end_if_replayed(&mut self.local, &mut self.server).await;
     }
 
     /// What the parts of the node contribute to the report.
@@ -150,6 +155,7 @@ impl LocalNode {
             features: pgconfig.features().cloned(),
             slots: self.slots.foreign(),
             adopted_standbys: local.adopted_sync().map(|it| it.required),
+            outside: self.outside.report(),
             ..self.checks.report()
         };
         let assigned = local.persisted().map(|known| &known.assignment.settings);

@@ -93,6 +93,7 @@ impl LocalNode {
                 Ok(())
             }
             PlanStep::Restore => {
+                self.outside.keep_wal(local, server).await?;
                 let job = begin_restore(local, server).await?;
                 self.copies.run(server, job);
                 Ok(())

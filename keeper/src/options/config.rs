@@ -66,6 +66,8 @@ pub struct KeeperConfig {
     pub archive: Option<ArchiveConfig>,
     /// What a new group begins with; `None`: an empty cluster.
     pub origin: Option<super::restore::GroupOrigin>,
+    /// What a new group follows in place of creating a cluster.
+    pub follow: Option<postgres::outside::OutsidePrimary>,
     pub hooks: Vec<Hook>,
     /// The time limit of each hook.
     pub hook_timeout: Duration,

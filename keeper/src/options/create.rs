@@ -7,7 +7,6 @@
 use crate::engine::ArchiveConfig;
 use crate::failure::KeeperFailure;
 use postgres::backup::{self, BackupOptions};
-use postgres::conninfo::CopySource;
 use postgres::instance::ServerInstance;
 use postgres::transfer::{ProgressReader, TransferProgress, parse_progress};
 use shared::api::ApiError;
@@ -23,8 +22,8 @@ const TIMEOUT: Duration = Duration::from_mins(5);
 pub struct CopyRequest {
     /// The instance whose directory is to be filled.
     pub copy: ServerInstance,
-    /// The connection to the primary with the replicator role; `None` in a standby cluster.
-    pub source: Option<CopySource>,
+    /// The connection string of the primary; `None` in a standby cluster of a site.
+    pub source: Option<String>,
     /// The places for WAL and tablespaces, and the transfer limit.
     pub options: BackupOptions,
     /// The archive with the backups.

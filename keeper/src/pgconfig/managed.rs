@@ -12,7 +12,7 @@ use super::given::GivenSettings;
 use crate::disk::disk;
 use crate::member::LocalMember;
 use crate::options::config::HbaOptions;
-use crate::roles::{KEEPER, MONITOR, REPLICATOR};
+use crate::roles::{KEEPER, MONITOR, REPLICATOR, stand_in};
 use crate::server::LocalServer;
 use fsm::node::view::PersistedState;
 use fsm::node::{ConfiguredUpstream, ManagedFile};
@@ -130,6 +130,9 @@ pub fn render(
         let restore = archive.restore_command(&local.config().state_dir);
         config.set("restore_command", if file.restore { restore } else { String::new() });
     }
+    if assignment.follows_outside() && file.restore {
+        write_outside(local, &mut config);
+    }
     given.write(&mut config);
     let is_set =
         config.setting("archive_timeout").is_some() || own.get("archive_timeout").is_some();
@@ -147,6 +150,16 @@ pub fn render(
         config.set(DELAY, ms.to_string());
     }
     config
+}
+
+/// All WAL comes from the outside primary. The slot there ends with the stream, so that a node which is forgotten fills
+/// no disk of production.
+fn write_outside(local: &LocalMember, config: &mut ManagedConfig) {
+    let name = format!("pgtandem-follow-{}", local.config().name);
+    let conninfo = local.config().follow.as_ref().map(|outside| outside.conninfo(&name));
+    config.set("primary_conninfo", conninfo.unwrap_or_default());
+    config.set("wal_receiver_create_temp_slot", "on");
+    config.set("restore_command", "");
 }
 
 /// Whether this is the file of a standby that gets no WAL. A primary has the same while it blocks commits.
@@ -263,7 +276,10 @@ pub fn hba_rules(
     known: &PersistedState,
     given: &GivenSettings,
 ) -> Vec<String> {
-    [own_rules(local.config().hba, known, local.id()), given.hba.clone()].concat()
+    let needs_stand_in = local.state().lacks_roles && local.config().hba != HbaOptions::Skip;
+    let stand_in =
+        Vec::from_iter(needs_stand_in.then(|| stand_in::rule(&local.config().superuser)));
+    [stand_in, own_rules(local.config().hba, known, local.id()), given.hba.clone()].concat()
 }
 
 pub fn keeper_rule() -> String {

@@ -76,6 +76,9 @@ impl ServerConfiguration {
         let changed = disk(|| -> Result<bool, StepError> {
             local.write_passfile()?;
             config::write_start_file(dir, owner)?;
+            if local.state().lacks_roles {
+                crate::roles::stand_in::write_map(server.instance(), &local.config().superuser)?;
+            }
             let written = [
                 config.write(dir, owner)?,
                 hba::apply(dir, &rules, owner)?,

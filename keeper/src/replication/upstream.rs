@@ -144,8 +144,16 @@ impl UpstreamWatch {
     }
 
     /// Detects a standby that may wait for a timeline that never existed. Its next start removes the cause.
-    pub async fn detect_skipped_timeline(&self, local: &LocalMember, server: &mut LocalServer) {
-        if self.question.as_ref().is_some_and(UpstreamQuestion::is_unexplained)
+    pub async fn detect_skipped_timeline(
+        &self,
+        local: &LocalMember,
+        server: &mut LocalServer,
+        has_receiver: bool,
+    ) {
+        // Beside the keeper's receiver it polls for that timeline, which counts as work.
+        let is_held =
+            has_receiver && server.replay().backlog.is_some() && server.replay().has_stood_still();
+        if (is_held || self.question.as_ref().is_some_and(UpstreamQuestion::is_unexplained))
             && let Ok(control) = server.known_control().await
             && disk(|| SkippedTimelines::find(&server.instance().data_dir, &control)).is_some()
             && server.record_fault(local, ServerFault::SkippedTimeline)

@@ -65,7 +65,7 @@ async fn reach_postgres(
         return word;
     }
     let certificate = snapshot.certificate.as_deref();
-    let target = replicator_at(member, &snapshot.passwords.borrow(), certificate);
+    let target = replicator_at(member, &snapshot.passwords.borrow().passwords, certificate);
     let left = LIMIT.saturating_sub(began.elapsed());
     let is_member = is_node_at(&target, member.id, system, left).await;
     if is_member.unwrap_or(true) { word } else { "silent" }

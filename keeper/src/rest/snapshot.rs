@@ -15,6 +15,7 @@ use shared::goal::{Assignment, NodeGoal};
 use shared::ids::{Epoch, NodeId};
 use shared::lsn::Lsn;
 use shared::report::NodeReport;
+use shared::report::OutsideState;
 use shared::settings::{GroupSettings, GroupTimers};
 use shared::spec::SyncSpec;
 use shared::state::NodeState;
@@ -136,6 +137,11 @@ impl NodeSnapshot {
         let goal_state = self.assignment().map_or(report.state, |assigned| assigned.goal_state);
         self.is_up()
             && (report.streaming || self.follows_archive())
+            && report
+                .readiness
+                .iter()
+                .flat_map(|it| &it.outside)
+                .all(|it| it.state != OutsideState::Stuck)
             && report.postgres.in_recovery == Some(true)
             && !report.leaving
             && report.damage.is_complete()

@@ -81,7 +81,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         report: Some(report),
         link_state,
         attachment: MonitorAttachment::default(),
-        passwords: tokio::sync::watch::channel(Vec::new()).1,
+        passwords: tokio::sync::watch::channel(crate::roles::KnownLogins::default()).1,
         step_limit_ms: None,
         observed_at: NOW.minus(100),
         now: NOW,

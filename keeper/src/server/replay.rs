@@ -118,6 +118,11 @@ impl ReplayWatch {
         self.stall().ms >= LAG_MS
     }
 
+    /// Whether the position has not changed since the keeper had to end pauses and queries.
+    pub fn has_stood_still(&self) -> bool {
+        self.released
+    }
+
     /// Bytes done and bytes in total.
     pub fn progress(&self) -> Option<(u64, u64)> {
         self.backlog.map(|backlog| (self.total.saturating_sub(backlog.bytes), self.total))

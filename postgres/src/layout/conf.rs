@@ -1,8 +1,10 @@
 //! Combines a `postgresql.conf` and all its included files into one text. Lines are bytes, since a comment may have
 //! any encoding.
 
-use super::LayoutError;
+use super::own::PLACES;
+use super::{LayoutError, OF_KEEPER};
 use crate::config::{FILE, quote};
+use crate::datadir::DataDir;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -26,12 +28,37 @@ pub(super) struct EffectiveConfig {
     pub(super) prevents_standbys: bool,
     /// Some settings do not come from files.
     has_more: bool,
+    /// The data directory, if it is a copy from a host that is no member.
+    copy: Option<PathBuf>,
 }
 
 impl EffectiveConfig {
     pub(super) fn read(path: &Path) -> Result<Self, LayoutError> {
         let mut conf = Self::default();
         conf.append(path, 0)?;
+        Ok(conf)
+    }
+
+    /// The same without the lines that are meant for another host.
+    pub(super) fn of_copy(dir: &DataDir, name: &str) -> Result<Self, LayoutError> {
+        let mut conf = Self { copy: Some(dir.path().to_owned()), ..Self::default() };
+        conf.append(&dir.join(name), 0)?;
+        if conf
+            .taken_out
+            .iter()
+            .any(|line| line.starts_with("ssl_cert_file") || line.starts_with("ssl_key_file"))
+        {
+            let text = std::mem::take(&mut conf.text);
+            let is_kept = |line: &&[u8]| {
+                setting(&String::from_utf8_lossy(line)).is_none_or(|it| it.0 != "ssl")
+            };
+            conf.text = text
+                .split_inclusive(|byte| *byte == b'\n')
+                .filter(is_kept)
+                .flatten()
+                .copied()
+                .collect();
+        }
         Ok(conf)
     }
 
@@ -85,7 +112,9 @@ impl EffectiveConfig {
     }
 
     fn set(&mut self, line: &[u8], name: &str, value: &str) {
-        if !cannot_stay(name, value) {
+        if !cannot_stay(name, value)
+            && !self.copy.as_ref().is_some_and(|dir| is_of_other_host(dir, name, value))
+        {
             return self.text.extend_from_slice(line);
         }
         self.record_place(name, value);
@@ -121,6 +150,14 @@ impl EffectiveConfig {
             // The managed file is written and included separately.
             _ if target.file_name() == Some(OsStr::new(FILE)) => Ok(()),
             "include_if_exists" if !target.exists() => Ok(()),
+            _ if self
+                .copy
+                .as_ref()
+                .is_some_and(|dir| !target.starts_with(dir) || !target.exists()) =>
+            {
+                self.comment(&format!("taken out by pgtandem: {name} '{}'", target.display()));
+                Ok(())
+            }
             "include_dir" => {
                 let mut files = conf_files(target).map_err(unreadable(target))?;
                 files.sort();
@@ -178,6 +215,16 @@ fn cannot_stay(name: &str, value: &str) -> bool {
         "wal_level" => value.eq_ignore_ascii_case("minimal"),
         "max_wal_senders" => value == "0",
         _ => false,
+    }
+}
+
+/// Whether a setting has the address of the server, or names a file that is not here.
+fn is_of_other_host(dir: &Path, name: &str, value: &str) -> bool {
+    let is_missing = !value.is_empty() && !dir.join(value).exists();
+    match name {
+        "external_pid_file" => true,
+        "log_directory" => is_missing && value.starts_with('/'),
+        _ => OF_KEEPER.contains(&name) || is_missing && PLACES.contains(&name),
     }
 }
 

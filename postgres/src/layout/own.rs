@@ -12,7 +12,7 @@ use std::path::{Component, Path, PathBuf};
 const USUAL: [&str; 6] =
     ["postgresql.conf", AUTO, "pg_hba.conf", "pg_ident.conf", "server.crt", "server.key"];
 /// Settings that name a file.
-const PLACES: [&str; 8] = [
+pub(super) const PLACES: [&str; 8] = [
     "hba_file",
     "ident_file",
     "ssl_cert_file",

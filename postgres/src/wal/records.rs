@@ -16,6 +16,8 @@ const MANAGER: usize = 17;
 const CHECKSUM: usize = 20;
 /// `RM_XLOG_ID` and `XLOG_SWITCH`: the rest of the segment belongs to this record.
 const SWITCH: (u8, u8) = (0, 0x40);
+/// `RM_XLOG_ID` and `XLOG_CHECKPOINT_SHUTDOWN`.
+const SHUTDOWN: (u8, u8) = (0, 0x00);
 /// The `xl_info` and `xl_rmid` of a restore point, and its `xl_tot_len` without and with the optional blocks.
 const RESTORE_POINT: [u8; 2] = [0x70, 0];
 const RESTORE_POINT_LENGTHS: RangeInclusive<u32> = 98..=106;
@@ -27,6 +29,13 @@ pub(super) fn read_to_end(
     limit: Lsn,
 ) -> io::Result<Option<LogExtent>> {
     RecordReader::new(pages).read_to_end(start, limit)
+}
+
+/// The end of the log from the record at `start` on, if its last record is a shutdown checkpoint.
+pub(super) fn shutdown_end(pages: &mut WalPages<'_>, start: Lsn) -> io::Result<Option<Lsn>> {
+    let mut reader = RecordReader::new(pages);
+    let extent = reader.read_to_end(start, Lsn(u64::MAX))?;
+    Ok(if reader.is_shut_down { extent.map(|it| it.written) } else { None })
 }
 
 /// The marks of the records from `start` on that begin before `limit`, each with the start of its record.
@@ -81,12 +90,14 @@ struct RecordReader<'a, 'b> {
     page: Option<WalPage>,
     /// The start of the last valid record.
     previous: Option<u64>,
+    /// That record is a shutdown checkpoint.
+    is_shut_down: bool,
     each: Option<&'a mut dyn FnMut(Lsn, WalMark)>,
 }
 
 impl<'a, 'b> RecordReader<'a, 'b> {
     fn new(pages: &'a mut WalPages<'b>) -> Self {
-        Self { pages, page: None, previous: None, each: None }
+        Self { pages, page: None, previous: None, is_shut_down: false, each: None }
     }
 
     fn read_to_end(&mut self, start: Lsn, limit: Lsn) -> io::Result<Option<LogExtent>> {
@@ -135,7 +146,7 @@ impl<'a, 'b> RecordReader<'a, 'b> {
         if !record.is_valid(self.previous) {
             return Ok(nothing);
         }
-        self.previous = Some(start);
+        (self.previous, self.is_shut_down) = (Some(start), record.is(SHUTDOWN));
         if let Some(each) = &mut self.each
             && let Some(mark) = record.decoder().and_then(|decode| decode(&record.data))
         {

@@ -93,6 +93,9 @@ pub struct NodeReadiness {
     /// For how many standbys the commits of a primary still wait as they did before its adoption.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub adopted_standbys: Option<usize>,
+    /// The outside primary that it follows, or is to follow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outside: Option<super::OutsideReport>,
 }
 
 /// When load balancers have checked a node, counted from the sending of the report.

@@ -110,6 +110,7 @@ mod tests {
         for (key, good, bad) in [
             (FormationKey::ForgetAfter, "90min", "0s"),
             (FormationKey::NodeCount, "3", "0"),
+            (FormationKey::MaxDataLoss, "16MB", "0"),
             (FormationKey::CrossZoneSync, "true", "a"),
             (FormationKey::PrimaryZone, "eu-west-1a", "a\nb"),
             (FormationKey::CertificateNames, "db-rw,10.0.0.1", "db:5432"),

@@ -9,6 +9,7 @@ pub mod cascading;
 pub mod catching_up;
 pub mod damage;
 pub mod other_data;
+mod outside_primaries;
 pub mod set_back;
 pub mod tablespaces;
 pub mod timelines;

@@ -1,5 +1,6 @@
 //! Processes, hosts, disks and networks fail.
 
+mod asynchronous;
 pub mod busy;
 pub mod cannot_run;
 pub mod chaos;

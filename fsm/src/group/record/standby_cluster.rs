@@ -11,6 +11,9 @@ use shared::state::NodeState;
 pub struct StandbyCluster {
     /// The name of the other cluster.
     pub of: String,
+    /// That is a primary which pgtandem does not manage, and each node streams from it (rule 31).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_outside: bool,
     /// The node from which the others stream. While there is none, or it fails, each node reads the archive.
     pub leader: Option<NodeId>,
     /// The leader replays the archive. Before that its log may differ, and no node streams from it.
@@ -44,14 +47,20 @@ pub struct SiteTakeover {
 impl StandbyCluster {
     /// A standby cluster of this cluster, without a leader.
     pub(crate) fn of(of: String) -> Self {
-        Self { of, leader: None, is_replaying: false, takeover: None }
+        Self { of, is_outside: false, leader: None, is_replaying: false, takeover: None }
+    }
+
+    /// The same for the outside primary at these hosts.
+    pub(crate) fn outside(of: String) -> Self {
+        Self { is_outside: true, ..Self::of(of) }
     }
 
     /// The goal of a node in service.
     pub(crate) fn goal_of(&self, id: NodeId) -> (NodeGoal, NodeState) {
         let is_leader = self.leader == Some(id);
         let state = if is_leader { NodeState::StandbyLeader } else { NodeState::Secondary };
-        let leader = if is_leader || self.is_replaying { self.leader } else { None };
+        let leader =
+            if is_leader || self.is_replaying && !self.is_outside { self.leader } else { None };
         (NodeGoal::FollowArchive { leader }, state)
     }
 }

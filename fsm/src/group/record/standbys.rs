@@ -17,7 +17,7 @@ impl GroupRecord {
         let standbys = self.eligible_standbys_below(primary).count();
         let wanted = match self.settings.number_sync_standbys {
             Some(number) => usize::try_from(number).unwrap_or(usize::MAX),
-            None => usize::from(self.demands_standby),
+            None => usize::from(self.demands_standby && self.settings.max_data_loss.is_none()),
         };
         wanted.min(standbys)
     }

@@ -47,7 +47,13 @@ fn has_shut_down(group: &GroupSnapshot<'_>) -> Option<OperationEnd> {
 /// A site has begun its turn when its primary takes writes.
 fn has_begun_turn(group: &GroupSnapshot<'_>, operation: &OperationRecord) -> Option<OperationEnd> {
     let record = group.record;
-    let site = record.site.as_ref()?;
+    let Some(site) = &record.site else {
+        let text = format!(
+            "{} is the primary, and the outside one is no longer followed",
+            record.primary_name()?
+        );
+        return is_settled(group).then_some((OperationOutcome::Done, text));
+    };
     // Without an archive, a new primary takes writes before its turn is declared.
     let is_declared =
         site.claim.is_none() || site.is_undeclared || record.epoch > operation.old_epoch;

@@ -6,12 +6,13 @@
 use anyhow::{Context as _, Result, bail};
 use fsm::Millis;
 use fsm::group::GroupSnapshot;
+use fsm::group::goals::goal_of;
 use fsm::group::{GroupRecord, GroupView};
 use fsm::node::plan;
 use fsm::node::view::PersistedState;
 use fsm::trace::{DecisionCause, KeeperDeed, KeeperLine, MonitorLine, PlannedAction};
 use serde::de::DeserializeOwned;
-use shared::goal::Assignment;
+use shared::goal::{Assignment, NodeGoal};
 use shared::ids::{FormationId, NodeId, Revision};
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -166,10 +167,14 @@ fn tell(assigned: &mut AssignedSince, record: &GroupRecord, at: Millis) {
 
 fn tell_as_seen(assigned: &mut AssignedSince, record: &GroupRecord, view: &GroupView, at: Millis) {
     let group = GroupSnapshot::new(record, view, sim::at(at.0));
-    for id in record.nodes.keys() {
-        if let Some(assignment) = group.assignment(*id) {
-            assigned.entry((*id, terms(&assignment))).or_insert(at);
+    for (id, node) in &record.nodes {
+        let Some(assignment) = group.assignment(*id).as_ref().map(terms) else { continue };
+        // Reports alone end a node's wait for its turn to copy, so no decision shows that moment.
+        if let (goal @ NodeGoal::FollowArchive { .. }, goal_state) = goal_of(record, *id, node) {
+            let following = Assignment { goal, goal_state, ..assignment.clone() };
+            assigned.entry((*id, following)).or_insert(at);
         }
+        assigned.entry((*id, assignment)).or_insert(at);
     }
 }
 
@@ -262,7 +267,6 @@ mod tests {
     use fsm::rules;
     use fsm::trace::{LoopPass, StepOutcome};
     use serde::Serialize;
-    use shared::goal::NodeGoal;
     use shared::ids::Ticket;
     use shared::lsn::{LogPosition, Lsn};
     use shared::state::NodeState;

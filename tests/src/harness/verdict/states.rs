@@ -66,6 +66,7 @@ fn incomplete_sync(status: &GroupStatus, up: &[String]) -> Vec<String> {
     let counts = |node: &&NodeStatus| {
         node.goal_state == NodeState::Secondary
             && node.replication_quorum
+            && status.sync.max_data_loss.is_none()
             && status.sync.outside_zone.as_ref().is_none_or(|zone| node.zone.as_ref() != Some(zone))
             && (node.upstream.is_none() || node.upstream == status.primary)
             && up.iter().any(|name| name == node.name.as_str())

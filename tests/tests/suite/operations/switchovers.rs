@@ -106,6 +106,16 @@ async fn without_a_candidate_is_refused() -> Result<()> {
 /// not yet that of the real one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_does_not_wait_for_a_skipped_timeline() -> Result<()> {
+    returns_with_a_skipped_timeline(false).await
+}
+
+/// The same if PostgreSQL runs before the admission, so that the keeper receives the WAL.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nor_does_one_whose_keeper_receives() -> Result<()> {
+    returns_with_a_skipped_timeline(true).await
+}
+
+async fn returns_with_a_skipped_timeline(is_running: bool) -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let workload = cluster.workload().await?;
     let away = *cluster.standbys().await?.first().context("no standby")?;
@@ -113,6 +123,9 @@ async fn a_standby_does_not_wait_for_a_skipped_timeline() -> Result<()> {
     cluster.perform(&["switchover"]).await?;
     let real = fs::read(cluster.primary().await?.pgdata().join("pg_wal/00000003.history"))?;
     fs::write(away.pgdata().join("pg_wal/00000002.history"), real)?;
+    if is_running {
+        away.start_by_hand()?;
+    }
     away.start_keeper()?;
     eventually("a standby on the new timeline", DEADLINE, async || {
         let status = cluster.monitor().status().await?;

@@ -1,0 +1,127 @@
+//! Elections without a proof that `max-data-loss` allows (rule 30).
+//!
+//! What must hold: WAL is given up only if the old primary cannot send it, and only after that primary has stopped
+//! writing. An unknown amount is never within the limit.
+
+use super::choice::{ElectionChoice, ElectionWait, choose_with_loss};
+use super::eligibility::has_data;
+use super::positions::min_position;
+use super::record::{ElectionKind, ElectionState};
+use super::snapshot::GroupSnapshot;
+use super::view::{GroupView, ProbeResult, WrittenLog};
+use shared::ids::NodeId;
+use shared::lsn::LogPosition;
+use shared::settings::GroupTimers;
+use shared::size::{ByteSize, format_bytes};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How many node timeouts before its take-over a monitor may have had the last report. Its predecessor may have renewed
+/// the lease since.
+const TAKE_OVER_TIMEOUTS: u64 = 3;
+
+impl GroupView {
+    /// Forgets the position of a primary whose PostgreSQL has answered after its lease: it may have written anything.
+    pub(super) fn forget_outlived_position(&mut self, timers: &GroupTimers) {
+        let nodes = &self.nodes;
+        self.written.take_if(|written| {
+            let lease_end = written.reported_at.plus(timers.node_timeout_ms);
+            let probe = nodes.get(&written.primary).map(|it| it.postgres.newer_than(lease_end));
+            matches!(probe, Some(ProbeResult::Answered(_)))
+        });
+    }
+}
+
+impl GroupSnapshot<'_> {
+    /// The limit, unless an upgrade has stopped the writes: that has its own way back.
+    pub(crate) fn loss_limit(&self) -> Option<ByteSize> {
+        if self.record.versions.in_outage().is_some() {
+            return None;
+        }
+        self.record.settings.max_data_loss
+    }
+
+    /// How much of the primary's known WAL a log lacks that ends here.
+    pub(crate) fn known_loss(&self, position: LogPosition) -> Option<u64> {
+        let (record, view) = (self.record, self.view);
+        let primary = record.primary?;
+        let WrittenLog { end: written, reported_at: at, .. } = view.written?;
+        // Without its keeper it has no lease that would end its writes.
+        if self.lacks_keeper(primary) && !self.is_dead(primary) {
+            return None;
+        }
+        let is_recent =
+            view.leading_since.since(at) <= TAKE_OVER_TIMEOUTS * self.timers.node_timeout_ms;
+        let reported = is_recent.then(|| record.lineage.shared_part(written));
+        let end = view.sealed_position(primary, record.ticket).max(Some(reported?));
+        let end = end.max(min_position(record, view, primary))?;
+        Some(end.lsn.bytes_since(record.lineage.shared_part(position).lsn))
+    }
+
+    fn is_within_limit(&self, position: LogPosition) -> bool {
+        self.loss_limit()
+            .is_some_and(|limit| self.known_loss(position).is_some_and(|bytes| bytes <= limit.0))
+    }
+
+    /// Whether these logs are enough for an election: they prove it, or lack no more than the limit.
+    pub(super) fn suffice(&self, logs: &BTreeMap<NodeId, LogPosition>) -> bool {
+        super::election::covers(&self.record.specs, logs)
+            || logs.values().any(|end| self.is_within_limit(*end))
+    }
+
+    /// Why the limit allows no failover to the nodes that are left.
+    pub(crate) fn why_beyond_limit(&self) -> Option<String> {
+        let (limit, best) = (self.loss_limit()?, self.successors().into_values().max()?);
+        let primary = self.record.name_of(self.record.primary?);
+        match self.known_loss(best) {
+            Some(bytes) if bytes <= limit.0 => None,
+            Some(bytes) => Some(format!(
+                "the standbys lack {} of the WAL of {primary}, and max-data-loss is {limit}",
+                format_bytes(bytes)
+            )),
+            None => Some(format!(
+                "this monitor has no recent position from the keeper of {primary}, so the loss may exceed max-data-loss"
+            )),
+        }
+    }
+
+    /// Whether the WAL of the old primary is out of reach. A sealed one that has its data can send it.
+    fn is_out_of_reach(&self, election: &ElectionState, old: NodeId) -> bool {
+        if self.is_dead(old) || self.silence(old).is_some() {
+            return true;
+        }
+        let has_failed = self.report(old).is_some_and(|report| {
+            !has_data(report) || report.end.is_some_and(|end| self.is_set_back(old, end))
+        });
+        let was_tried = election.without_primary && !election.cannot_fetch.is_empty();
+        self.is_sealed(old) && (has_failed || was_tried)
+    }
+
+    /// Only its keeper ends the lease of a primary. One whose PostgreSQL still answers may have none.
+    fn may_still_write(&self, old: NodeId) -> bool {
+        let is_down = self.view.nodes.get(&old).is_none_or(|evidence| {
+            let probe = evidence.postgres.newer_than(evidence.reported_at);
+            matches!(probe, ProbeResult::Refused(_) | ProbeResult::Silent(_))
+        });
+        !is_down && !self.is_sealed(old)
+    }
+}
+
+/// The choice of a candidate without a proof; `None` if the limit does not allow it.
+pub(super) fn choose(
+    group: &GroupSnapshot<'_>,
+    election: &ElectionState,
+    candidate: NodeId,
+    witnesses: &BTreeMap<NodeId, LogPosition>,
+) -> Option<ElectionChoice> {
+    let old = group.record.primary?;
+    let is_allowed = election.kind == ElectionKind::Lossless
+        && group.is_within_limit(*witnesses.get(&candidate)?)
+        && group.is_out_of_reach(election, old);
+    if !is_allowed {
+        return None;
+    }
+    if group.may_still_write(old) {
+        return Some(ElectionChoice::Wait(ElectionWait::Fencing(BTreeSet::new())));
+    }
+    Some(choose_with_loss(group, false, candidate, witnesses.clone()))
+}

@@ -1,0 +1,100 @@
+//! Rule 30: asynchronous commits with automatic failover.
+
+use crate::takeovers::{formed, serves, turns_until};
+use shared::ids::NodeId;
+use shared::settings::GroupSettings;
+use shared::size::ByteSize;
+use shared::spec::SyncSpec;
+use sim::ledger::BrokenPromise;
+use sim::world::MONITOR;
+use sim::{Mutation, SimWorld, walk};
+
+pub(crate) fn settings(limit: u64) -> GroupSettings {
+    GroupSettings { max_data_loss: Some(ByteSize(limit)), ..GroupSettings::default() }
+}
+
+/// The primary has reported commits that no standby has.
+fn ahead(limit: u64, mutation: Mutation) -> (SimWorld, NodeId, Vec<NodeId>) {
+    let (mut world, primary, standbys) = formed(3, settings(limit), mutation);
+    assert!(world.monitor.record.specs.iter().all(SyncSpec::is_asynchronous));
+    for id in &standbys {
+        world.set_cut(primary, *id, true);
+    }
+    (0..5).for_each(|_| world.write(primary));
+    (0..80).for_each(|_| walk::turns(&mut world));
+    (world, primary, standbys)
+}
+
+fn has_successor(world: &mut SimWorld, standbys: &[NodeId]) -> bool {
+    let has = |world: &SimWorld| standbys.iter().any(|id| serves(world, *id));
+    turns_until(world, has);
+    has(world)
+}
+
+fn blocker(world: &SimWorld) -> String {
+    fsm::explain::blockers(&world.monitor.snapshot(world.monitor_now())).remove(0).text
+}
+
+#[test]
+fn a_loss_within_the_limit_is_recorded() {
+    let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
+    world.crash_host(primary);
+    assert!(has_successor(&mut world, &standbys) && world.ledger.has_losses());
+    world.mend();
+    walk::converge(&mut world).unwrap();
+}
+
+#[test]
+fn no_prediction_promises_every_commit() {
+    let (mut world, primary, _) = formed(3, settings(1 << 20), Mutation::None);
+    (0..200).for_each(|_| walk::turns(&mut world));
+    let prediction =
+        fsm::whatif::if_dies(&world.monitor.snapshot(world.monitor_now()), &[primary].into());
+    assert!(prediction.primary.is_some() && prediction.bytes_at_risk.is_none(), "{prediction:?}");
+}
+
+#[test]
+fn a_greater_loss_waits_for_the_primary() {
+    let (mut world, primary, standbys) = ahead(1, Mutation::None);
+    world.crash_host(primary);
+    assert!(!has_successor(&mut world, &standbys));
+    assert!(blocker(&world).contains("and max-data-loss is 1;"), "{}", blocker(&world));
+    world.mend();
+    walk::converge(&mut world).unwrap();
+    assert!(!world.ledger.has_losses());
+}
+
+#[test]
+fn an_unknown_loss_is_not_within_any_limit() {
+    let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
+    world.crash_host(primary);
+    world.crash_monitor(true);
+    assert!(!has_successor(&mut world, &standbys));
+    assert!(blocker(&world).contains("no recent position"), "{}", blocker(&world));
+}
+
+/// C64: A runs without its keeper for a while, and then fails.
+#[test]
+fn nor_is_that_of_a_primary_that_has_outlived_its_lease() {
+    let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
+    world.end_keeper(primary);
+    (0..1000).for_each(|_| walk::turns(&mut world));
+    world.crash_host(primary);
+    assert!(!has_successor(&mut world, &standbys));
+    assert!(blocker(&world).contains("no recent position"), "{}", blocker(&world));
+}
+
+/// C62: A is cut off, and goes on acknowledging commits by itself.
+#[test]
+fn the_old_primary_has_stopped_before_another_one_writes() {
+    let violation = |mutation| {
+        let (mut world, primary, standbys) = ahead(1 << 30, mutation);
+        world.set_cut(primary, MONITOR, true);
+        assert!(has_successor(&mut world, &standbys));
+        world.write(primary);
+        walk::turns(&mut world);
+        world.violation()
+    };
+    assert_eq!(violation(Mutation::None), None);
+    assert!(matches!(violation(Mutation::NoLease), Some(BrokenPromise::TwoWriters { .. })));
+}
