@@ -24,10 +24,10 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm first-day second-day from-patroni from-repmgr test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
+.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm first-day second-day from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
 
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z_-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 setup: ## Install PostgreSQL and the build tools if they are missing
 	@.ci/setup
@@ -81,13 +81,21 @@ second-day: setup build ## Change a cluster by its file on hosts with systemd: a
 	@.ci/setup first-day
 	.ci/second-day
 
-from-patroni: setup build ## Take over a real Patroni on hosts with systemd, and give it back: SYNCHRONOUS=false LAYOUT=debian
+from-patroni: setup build ## Take over a real Patroni on hosts with systemd, and give it back: SYNCHRONOUS=false LAYOUT=debian INTERRUPT=1
 	@.ci/setup first-day
 	.ci/from-patroni
 
 from-repmgr: setup build ## Adopt Debian's clusters under a real repmgr, on hosts with systemd
 	@.ci/setup first-day
 	.ci/from-repmgr
+
+from-pg_auto_failover: setup build ## Take over a real pg_auto_failover, on hosts with systemd
+	@.ci/setup first-day
+	.ci/from-pg_auto_failover
+
+beside-production: setup build ## Follow an outside primary and take over from it, on hosts with systemd
+	@.ci/setup first-day
+	.ci/beside-production
 
 test-kubernetes: setup ## Build the image, and run compose.yaml and the chart on a real Kubernetes: STORIES='install roll'
 	@.ci/setup kubernetes
@@ -102,7 +110,7 @@ test-drivers: setup build ## Run pgjdbc, pgx and SQLAlchemy through a failover; 
 	$(NEXTEST) --run-ignored only -E 'test(/^applications::drivers::/)'
 
 soak: MINUTES = 30
-soak: setup build tools check-deep restorable test-drivers test-kubernetes first-day second-day from-patroni from-repmgr ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
+soak: setup build tools check-deep restorable test-drivers test-kubernetes first-day second-day from-patroni from-repmgr from-pg_auto_failover beside-production ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
 	target/debug/chaos --minutes $(MINUTES)
 	target/debug/chaos --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_NODE_TIMEOUT=1s target/debug/chaos --minutes $(MINUTES)

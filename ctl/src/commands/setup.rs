@@ -3,6 +3,7 @@
 
 mod applied;
 mod apply;
+mod auto_failover;
 mod cluster_file;
 mod formation;
 mod host_files;

@@ -5,6 +5,7 @@ use super::{refused, unusable};
 use crate::failure::CommandFailure;
 use crate::text::host_port;
 use net::secrets::{MonitorSecrets, NewSecrets};
+use postgres::outside::OutsidePrimary;
 use program::file::{self, OtherKeys};
 use serde_json::{Value, json};
 use shared::balancer::BalancerAddress;
@@ -41,6 +42,9 @@ pub struct ClusterOptions {
     /// The data directories have a primary and its standbys already. No new cluster is created
     #[arg(long)]
     pub adopt: bool,
+    /// The cluster begins as a standby cluster of this outside primary, such as 'host=db1 user=replicator'
+    #[arg(long, value_name = "CONNINFO", conflicts_with = "adopt")]
+    pub follow: Option<String>,
     /// The directory of PostgreSQL's binaries [default: those of the data's version, else the newest]
     #[arg(long, value_name = "DIR", value_parser = values::path)]
     pub bin_dir: Option<PathBuf>,
@@ -182,6 +186,7 @@ impl ClusterOptions {
                 ("pgdata", json!(self.pgdata), &json!(PGDATA).to_string()),
                 ("waldir", json!(self.waldir), r#""/mnt/wal/tandem""#),
                 ("adopt", json!(self.adopt.then_some(true)), "true"),
+                ("follow", json!(self.follow), ""),
                 ("former-slots", texts(&self.former_slots), ""),
                 ("bin-dir", json!(self.bin_dir), ""),
                 ("port", json!(self.port), ""),
@@ -209,6 +214,9 @@ impl ClusterOptions {
         self.group_settings()?;
         if self.adopt && self.pgdata.is_none() {
             return Err("adopt needs pgdata, the directory of the existing data".to_owned());
+        }
+        if let Some(Err(why)) = self.follow.as_deref().map(str::parse::<OutsidePrimary>) {
+            return Err(format!("cannot use follow: {why}"));
         }
         // pgBackRest would use a directory of each host.
         let is_place = |option: &String| {

@@ -196,6 +196,7 @@ fn keeper(cluster: &ClusterFile, host: &str, node: &str) -> HostFile {
         line("rest-listen", options.rest_port.map(|port| host_port(everywhere, port))),
         line("superuser", options.superuser.as_ref()),
         of_node("serve-reads"),
+        line("follow", options.follow.as_ref()),
     ];
     let mut first_start =
         ["candidate-priority", "replication-quorum", "zone"].map(of_node).concat();

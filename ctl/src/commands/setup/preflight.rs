@@ -6,6 +6,8 @@ use super::{output_of, refused, unusable};
 use crate::failure::CommandFailure;
 use postgres::config::quote;
 use postgres::datadir::DataDir;
+use postgres::outside::{OutsideAnswer, OutsidePrimary};
+use postgres::owner::SystemUser;
 use postgres::programs::{PostgresProgram, ProgramDirectory};
 use std::fs;
 use std::io::Write as _;
@@ -56,11 +58,12 @@ pub fn check_pgbackrest(options: &[String]) -> Result<(), String> {
     said.lines().find_map(complaint).map_or(Ok(()), Err)
 }
 
-/// The data that a new node finds. Returns whether their server has to be restarted once.
+/// The data that a new node finds. `replaced` are the names of a manager that is taken over. Returns whether the server has
+/// to be restarted once.
 pub fn check_data(
     options: &ClusterOptions,
     node: &str,
-    patroni: bool,
+    replaced: &[&str],
 ) -> Result<bool, CommandFailure> {
     let mut check = Command::new(KEEPER);
     check.args(["check", "--json", "--pgdata"]).arg(options.pgdata_of(node));
@@ -74,8 +77,9 @@ pub fn check_data(
         let said = String::from_utf8_lossy(&[printed.stdout, printed.stderr].concat()).into_owned();
         unusable(format!("`{KEEPER} check` failed: {}", said.trim()))
     })?;
-    let is_taken_over =
-        |it: &String| patroni && found.managers.contains(it) && it.starts_with("patroni");
+    let is_taken_over = |it: &String| {
+        found.managers.contains(it) && replaced.iter().any(|name| it.starts_with(name))
+    };
     match found.hindrances.iter().find(|it| !is_taken_over(it)) {
         Some(why) => Err(refused("cannot_adopt", format!("nothing was changed: {why}"))),
         None => Ok(found.needs_restart),
@@ -97,6 +101,27 @@ pub fn check_empty_node(cluster: &ClusterFile, node: &str) -> Result<(), Command
     }
     check_parameters(options, node)
         .map_err(|why| unusable(format!("PostgreSQL rejects the parameters: {why}")))
+}
+
+/// A node that cannot log in at the outside primary would hold up the copies of the others.
+pub async fn check_outside(options: &ClusterOptions, node: &str) -> Result<(), CommandFailure> {
+    let Some(Ok(outside)) = options.follow.as_deref().map(str::parse::<OutsidePrimary>) else {
+        return Ok(());
+    };
+    let (dir, bin_dir) = (DataDir::new(options.pgdata_of(node)), options.bin_dir_of(node));
+    let programs = ProgramDirectory::find_for(&dir, bin_dir.as_deref())
+        .map_err(|it| unusable(it.to_string()))?;
+    let owner = SystemUser::for_data_dir(dir.path()).map_err(|it| unusable(it.to_string()))?;
+    let why = match outside.probe(&programs, &owner).await {
+        OutsideAnswer::Runs(_) => return Ok(()),
+        OutsideAnswer::Down => "no primary runs there".to_owned(),
+        OutsideAnswer::Unknown(why) => why,
+    };
+    Err(unusable(format!(
+        "nothing was changed, since {} cannot log in at {} for replication: {why}",
+        owner.name,
+        outside.name()
+    )))
 }
 
 /// A cluster in the directories of packages that has ever had a table or a database of users.

@@ -62,7 +62,12 @@ pub fn stop_alone(
     systemctl(&["disable", "--no-reload", unit])?;
     add_to(unit, ALONE, Some(lines))?;
     let replaced = systemctl(&["stop", unit]).and_then(|_| successor());
-    add_to(unit, ALONE, None).and(replaced)
+    end_alone(unit).and(replaced)
+}
+
+/// The last step of [`stop_alone`], which may have been interrupted.
+pub fn end_alone(unit: &str) -> Result<(), CommandFailure> {
+    add_to(unit, ALONE, None)
 }
 
 /// The newest line in the journal of a unit's program.

@@ -9,6 +9,7 @@ use super::host_files::{self, KEEPER};
 use super::waiting::LiveCluster;
 use super::{leftovers, patroni, refused, services, unusable};
 use crate::config::state_dir;
+use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::{deadline_after, result_of};
 use postgres::config::{self, ManagedConfig, quote};
@@ -27,6 +28,9 @@ const HEADING: &str = "# From pgtandem, which has managed this cluster.";
 pub struct UndoOptions {
     /// The file from `pgtandem setup new`
     file: PathBuf,
+    /// States that all monitors are lost or stopped for good, so that failover need not be paused
+    #[arg(long)]
+    without_monitors: bool,
 }
 
 impl UndoOptions {
@@ -40,7 +44,21 @@ impl UndoOptions {
         })?;
         let dir = DataDir::new(file.options.pgdata_of(&node));
         if managed(&dir)?.is_some() {
-            pause(&LiveCluster::new(&file, TIMEOUT_S)?, &node).await?;
+            let cluster = LiveCluster::new(&file, TIMEOUT_S)?;
+            match (cluster.connect().await, self.without_monitors) {
+                (Ok(_), _) => pause(&cluster, &node).await?,
+                (Err(_), true) => check_runs(&dir)?,
+                (Err(why), false) => {
+                    let message = format!(
+                        "nothing was changed, since failover cannot be paused: {why}; if all monitors are gone for good, add --without-monitors"
+                    );
+                    return Err(CommandFailure::new(
+                        CommandExit::Unreachable,
+                        "no_monitor",
+                        message,
+                    ));
+                }
+            }
         }
         (record.is_undone, record.is_tidied, record.has_had_data) = (true, false, false);
         record.write(Path::new("/"))?;
@@ -76,6 +94,15 @@ impl UndoOptions {
 
 fn managed(dir: &DataDir) -> Result<Option<ManagedConfig>, CommandFailure> {
     ManagedConfig::read(dir).map_err(|error| unusable(in_full(&error)))
+}
+
+/// Without a monitor, the keeper stops a primary whose commits wait for no standby.
+fn check_runs(dir: &DataDir) -> Result<(), CommandFailure> {
+    if dir.join("postmaster.pid").exists() {
+        return Ok(());
+    }
+    let message = "nothing was changed, since PostgreSQL does not run here: on the primary, `pgtandem-keeper detach` starts it";
+    Err(refused("busy", message))
 }
 
 async fn pause(cluster: &LiveCluster<'_>, node: &str) -> Result<(), CommandFailure> {

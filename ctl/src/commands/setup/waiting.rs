@@ -124,7 +124,14 @@ impl<'a> LiveCluster<'a> {
         nodes.iter().find_map(|host| {
             let name = options.node_on(host)?;
             match status.nodes.iter().find(|node| node.name.as_str() == name) {
-                Some(node) => Some(format!("{name}: {}", why_unready(node)?)),
+                Some(node) => {
+                    // The nodes of an outside primary are copied one after the other.
+                    let waits =
+                        status.standby_cluster.is_some() && node.goal_state == NodeState::Init;
+                    let first =
+                        status.nodes.iter().find(|it| waits && it.step.is_some()).unwrap_or(node);
+                    Some(format!("{}: {}", first.name, why_unready(first).or(why_unready(node))?))
+                }
                 None => Some(format!("the keeper on {host}")),
             }
         })

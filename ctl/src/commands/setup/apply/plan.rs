@@ -6,7 +6,7 @@ use super::ApplyOptions;
 use crate::commands::setup::applied::{AppliedRecord, content};
 use crate::commands::setup::cluster_file::{ClusterFile, ClusterOptions};
 use crate::commands::setup::host_files::{self, HostFile, KEEPER, KEEPER_FILE, MONITOR, lasting};
-use crate::commands::setup::{refused, services, takeover, unusable};
+use crate::commands::setup::{auto_failover, refused, services, takeover, unusable};
 use crate::config::state_dir;
 use crate::failure::CommandFailure;
 use postgres::datadir::DataDir;
@@ -23,6 +23,8 @@ pub struct HostPlan {
     pub node: Option<String>,
     /// The unit that the keeper replaces.
     pub patroni_unit: Option<String>,
+    /// The same for pg_auto_failover.
+    pub auto_failover_unit: Option<String>,
     /// The node has had no other manager.
     is_cloned: bool,
     /// All hosts of the file.
@@ -68,38 +70,28 @@ impl HostPlan {
         let new: Vec<_> = has_data.into_iter().filter(|it| !it.1).map(|it| it.0).collect();
         let (files, mut changes) = (host_files::of(file, &host).map_err(unusable)?, Vec::new());
         for file in &files {
-            let path = root.join(file.path);
-            let before = content(&path)?;
-            let is_own = |text: &str| {
-                file.is_unused(text)
-                    || lasting(text) == file.lasting
-                    || record.has_content(lasting(text))
-            };
-            let (text, is_foreign) =
-                (file.text(&before, !new.contains(&file.program)), !is_own(&before));
-            // pgBackRest's own commands keep the operator's configuration.
-            let [default, older] = host_files::PGBACKREST_DEFAULTS;
-            let is_left =
-                file.path == default && (is_foreign || !is_own(&content(&root.join(older))?));
-            if text != before && !is_left {
-                changes.push(FileChange {
-                    path,
-                    program: file.program,
-                    reader: file.reader,
-                    before,
-                    text,
-                    is_foreign,
-                });
-            }
+            changes.extend(FileChange::of(file, root, record, !new.contains(&file.program))?);
         }
-        let takes_over = file.patroni.is_some() && new.contains(&KEEPER) && given.root.is_none();
+        let takes_over = options.adopt && new.contains(&KEEPER) && given.root.is_none();
         let dir =
             node.as_ref().filter(|_| takes_over).map(|it| DataDir::new(options.pgdata_of(it)));
-        let patroni_unit = dir.as_ref().map(takeover::patroni_unit).transpose()?.flatten();
+        let of_patroni = dir.as_ref().filter(|_| file.patroni.is_some());
+        let patroni_unit = of_patroni.map(takeover::patroni_unit).transpose()?.flatten();
+        let auto_failover_unit = dir.as_ref().and_then(auto_failover::unit);
         let is_cloned =
             node.as_ref().is_some_and(|it| !exists(options.pgdata_of(it).join("PG_VERSION")));
         let hosts = options.all_hosts().into_iter().map(str::to_owned).collect();
-        let plan = Self { host, node, patroni_unit, is_cloned, hosts, files, changes, new };
+        let plan = Self {
+            host,
+            node,
+            patroni_unit,
+            auto_failover_unit,
+            is_cloned,
+            hosts,
+            files,
+            changes,
+            new,
+        };
         plan.check_changes(given, has_node).map(|()| plan)
     }
 
@@ -119,8 +111,12 @@ impl HostPlan {
         self.new.contains(&program)
     }
 
+    /// A running monitor has its peers from its log. Its restart could cost the majority while a dead one is replaced.
     pub fn outdates(&self, program: &str) -> bool {
-        self.changes.iter().any(|it| it.program == program)
+        let counts = |line: &&str| !line.starts_with("peers = ");
+        let differs =
+            |it: &FileChange| !it.before.lines().filter(counts).eq(it.text.lines().filter(counts));
+        self.changes.iter().any(|it| it.program == program && differs(it))
     }
 
     /// Returns the copies of the operator's files.
@@ -207,6 +203,35 @@ impl HostPlan {
 }
 
 impl FileChange {
+    /// `None` if the file stays as it is.
+    fn of(
+        file: &HostFile,
+        root: &Path,
+        record: &AppliedRecord,
+        has_started: bool,
+    ) -> Result<Option<Self>, CommandFailure> {
+        let path = root.join(file.path);
+        let before = content(&path)?;
+        let is_own = |text: &str| {
+            file.is_unused(text)
+                || lasting(text) == file.lasting
+                || record.has_content(lasting(text))
+        };
+        let (text, is_foreign) = (file.text(&before, has_started), !is_own(&before));
+        // pgBackRest's own commands keep the operator's configuration.
+        let [default, older] = host_files::PGBACKREST_DEFAULTS;
+        let is_left = file.path == default && (is_foreign || !is_own(&content(&root.join(older))?));
+        let (program, reader) = (file.program, file.reader);
+        Ok((text != before && !is_left).then_some(Self {
+            path,
+            program,
+            reader,
+            before,
+            text,
+            is_foreign,
+        }))
+    }
+
     /// Returns the path of the copy, if one was needed.
     fn write(&self) -> io::Result<Option<String>> {
         std::fs::create_dir_all(durable::parent(&self.path))?;

@@ -6,12 +6,16 @@ use crate::commands::setup::applied::AppliedRecord;
 use crate::commands::setup::cluster_file::monitor_url;
 use crate::commands::setup::host_files::{KEEPER, MONITOR};
 use crate::commands::setup::waiting::LiveCluster;
-use crate::commands::setup::{formation, leftovers, refused, services, takeover};
+use crate::commands::setup::{auto_failover, formation, leftovers, refused, services, takeover};
 use crate::failure::CommandFailure;
 use client::ClientError;
 use shared::pgsettings::NodeConfig;
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// Enough for a monitor to restart and to catch up.
+const MONITOR_TURN_S: u64 = 10;
 
 pub struct HostRun<'a> {
     pub cluster: &'a LiveCluster<'a>,
@@ -23,9 +27,14 @@ pub struct HostRun<'a> {
 impl HostRun<'_> {
     pub async fn run(mut self) -> Result<(), CommandFailure> {
         for unit in self.plan.services() {
-            match &self.plan.patroni_unit {
-                Some(patroni) if unit == KEEPER => self.take_over(patroni).await?,
-                Some(_) | None => self.load(unit).await?,
+            match (&self.plan.patroni_unit, &self.plan.auto_failover_unit) {
+                (Some(patroni), _) if unit == KEEPER => self.take_over(patroni).await?,
+                (_, Some(former)) if unit == KEEPER => {
+                    if self.announce(format!("replace {former} by {KEEPER}")) {
+                        auto_failover::replace(self.cluster, former, &mut self.record).await?;
+                    }
+                }
+                _ => self.load(unit).await?,
             }
         }
         if self.plan.services().is_empty() && self.is_rejected().await {
@@ -65,6 +74,9 @@ impl HostRun<'_> {
             self.record.services.insert(unit.to_owned());
             self.save()?;
             services::start(unit)?;
+            if let (KEEPER, Some(former)) = (unit, &self.record.patroni_unit) {
+                services::end_alone(former)?;
+            }
         }
         if !["active", "activating"].contains(&state.as_str()) {
             self.announce(format!("start {unit}"));
@@ -78,6 +90,9 @@ impl HostRun<'_> {
     async fn reload(&self, unit: &str, is_new: bool) -> Result<(), CommandFailure> {
         let process = || services::systemctl(&["show", "--value", "--property=InvocationID", unit]);
         let before = process()?;
+        if unit == MONITOR && !is_new {
+            self.await_turn().await;
+        }
         match unit {
             // PostgreSQL continues.
             KEEPER if !is_new => {
@@ -89,6 +104,16 @@ impl HostRun<'_> {
         // The state of the former process must not count as that of the new one.
         let awaited = async || Ok((process()? == before).then(|| format!("the restart of {unit}")));
         self.cluster.until(&[], awaited).await
+    }
+
+    /// All hosts may be applied at once, and the monitors must keep their majority. So they take turns by the clock.
+    async fn await_turn(&self) {
+        let hosts = self.cluster.file.options.monitor_hosts();
+        let own = hosts.iter().position(|host| *host == self.plan.host).unwrap_or_default();
+        let seconds = |turns: usize| u64::try_from(turns).unwrap_or_default() * MONITOR_TURN_S;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let round = seconds(hosts.len().max(1));
+        tokio::time::sleep(Duration::from_secs((seconds(own) + round - now % round) % round)).await;
     }
 
     /// Whether the cluster may have a member that this machine replaces. Without a token, it cannot be asked.

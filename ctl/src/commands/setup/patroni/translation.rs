@@ -8,11 +8,15 @@ use crate::failure::CommandFailure;
 use fsm::pgsettings::managed::least;
 use serde_json::{Value, json};
 use shared::settings::FormationKey;
+use shared::size::ByteSize;
 use std::fmt;
 use std::path::Path;
 
 /// These stay in `postgresql.conf`: the archive is handed over later, and PostgreSQL 13 has renamed the last one.
 const LEFT: [&str; 4] = ["archive_mode", "archive_command", "archive_library", "wal_keep_segments"];
+
+/// Patroni's default of `maximum_lag_on_failover`, in bytes.
+const DEFAULT_LAG: u64 = 1 << 20;
 
 /// What a takeover keeps, and what it does not.
 #[derive(Debug, Default)]
@@ -47,7 +51,7 @@ pub fn describe(
     let mut summary = found
         .translate(options)
         .map_err(|why| refused("cannot_adopt", format!("no file was written: {why}")))?;
-    if preflight::check_data(options, "", true)? {
+    if preflight::check_data(options, "", &["patroni"])? {
         summary.not_carried.push(
             "the running server: it is restarted once, as `pgtandem-keeper check` explains"
                 .to_owned(),
@@ -208,9 +212,7 @@ impl PatroniCluster {
             self.text(key).is_some_and(|it| !["false", "off", "no", "0"].contains(&it.as_str()))
         };
         if !is_on("/synchronous_mode") {
-            return summary.not_carried.push(
-                "asynchronous commits: from now on each commit waits for one standby, so that a failover loses none".to_owned(),
-            );
+            return self.add_loss_limit(options, summary);
         }
         let count =
             self.text("/synchronous_node_count").and_then(|it| it.parse().ok()).unwrap_or(1_u32);
@@ -224,6 +226,21 @@ impl PatroniCluster {
         if !is_on("/synchronous_mode_strict") && self.members.len() > 2 {
             summary.not_carried.push("commits without a standby: they wait if too few are left, unless number-sync-standbys is 0".to_owned());
         }
+    }
+
+    fn add_loss_limit(&self, options: &mut ClusterOptions, summary: &mut TakeoverSummary) {
+        let modes = [FormationKey::NumberSyncStandbys, FormationKey::MaxDataLoss];
+        if options.settings.iter().any(|it| modes.contains(&it.0)) {
+            return summary
+                .not_carried
+                .push("asynchronous commits: your own setting applies".to_owned());
+        }
+        let lag = self.text("/maximum_lag_on_failover").and_then(|it| it.parse().ok());
+        let limit = ByteSize(lag.unwrap_or(DEFAULT_LAG).max(1));
+        options.settings.push((FormationKey::MaxDataLoss, limit.to_string()));
+        summary.carried.push(format!(
+            "asynchronous commits with automatic failover, as max-data-loss={limit}; without that setting, a failover loses no commit"
+        ));
     }
 
     fn add_parameters(&self, options: &mut ClusterOptions, summary: &mut TakeoverSummary) {
@@ -357,6 +374,16 @@ mod tests {
             ["rack", "hot_standby", "max_wal_senders"].iter().all(|it| left.contains(it)),
             "{left}"
         );
+    }
+
+    #[test]
+    fn an_asynchronous_cluster_keeps_its_limit() {
+        for (shared, limit) in [("ttl: 30", "1MB"), ("maximum_lag_on_failover: 33554432", "32MB")] {
+            let mut options = ClusterOptions::default();
+            let members = json!([member("a", "Leader", json!({}))]);
+            cluster(shared, members).translate(&mut options).unwrap();
+            assert_eq!(options.settings, [(FormationKey::MaxDataLoss, limit.to_owned())]);
+        }
     }
 
     #[test]

@@ -6,7 +6,9 @@ use crate::commands::setup::apply::ApplyOptions;
 use crate::commands::setup::cluster_file::{ClusterFile, ClusterOptions};
 use crate::commands::setup::host_files::{self, KEEPER, MONITOR};
 use crate::commands::setup::waiting::LiveCluster;
-use crate::commands::setup::{formation, preflight, refused, services, takeover, unusable};
+use crate::commands::setup::{
+    auto_failover, formation, preflight, refused, services, takeover, unusable,
+};
 use crate::failure::CommandFailure;
 use postgres::datadir::DataDir;
 use postgres::sizing::HostSize;
@@ -33,7 +35,7 @@ impl HostPlan {
         let Some(node) = &self.node else { return Ok(Vec::new()) };
         if !self.is_new(KEEPER) {
             if self.outdates(KEEPER) {
-                preflight::check_data(options, node, false)?;
+                preflight::check_data(options, node, &[])?;
             }
             return Ok(self
                 .other_repository()
@@ -60,12 +62,14 @@ impl HostPlan {
                 options.pgdata_of(node).display()
             )
         } else {
-            return Ok(Vec::from_iter(self.check_new_node(given, file, node, status.as_ref())?));
+            return Ok(Vec::from_iter(
+                self.check_new_node(given, file, node, status.as_ref()).await?,
+            ));
         };
         Err(refused("exists", format!("nothing was changed, since {why}")))
     }
 
-    fn check_new_node(
+    async fn check_new_node(
         &self,
         given: &ApplyOptions,
         file: &ClusterFile,
@@ -74,7 +78,15 @@ impl HostPlan {
     ) -> Result<Option<String>, CommandFailure> {
         let (options, has_primary) = (&file.options, status.is_some_and(|it| it.epoch.0 > 0));
         let dir = DataDir::new(options.pgdata_of(node));
-        let needs_restart = preflight::check_data(options, node, file.patroni.is_some())?;
+        let replaced: &[&str] = if self.auto_failover_unit.is_some() {
+            auto_failover::check_monitor_is_stopped(&dir)?;
+            auto_failover::NAMES
+        } else if file.patroni.is_some() {
+            &["patroni"]
+        } else {
+            &[]
+        };
+        let needs_restart = preflight::check_data(options, node, replaced)?;
         if dir.major().is_some() {
             if self.patroni_unit.is_none() {
                 takeover::check_stopped(file, &dir, &self.host, has_primary)?;
@@ -83,6 +95,9 @@ impl HostPlan {
             return Ok(needs_restart.then(|| note.to_owned()));
         }
         preflight::check_empty_node(file, node)?;
+        if options.follow.is_some() && status.is_none_or(|it| it.primary.is_none()) {
+            return preflight::check_outside(options, node).await.map(|()| None);
+        }
         if has_primary {
             return Ok(None);
         }
