@@ -1,6 +1,7 @@
 //! Replaces the `pg_autoctl` of this host by its keeper. PostgreSQL is its child, so an ordinary stop would end both.
 //!
-//! What must hold: its monitor is stopped first, so that it changes no node while some have keepers.
+//! What must hold: its monitor is stopped first, so that it changes no node while some have keepers. The primary goes
+//! first, then one standby after the other.
 
 use super::applied::AppliedRecord;
 use super::host_files::{KEEPER, MONITOR};
@@ -55,8 +56,16 @@ pub async fn replace(
     unit: &str,
     record: &mut AppliedRecord,
 ) -> Result<(), CommandFailure> {
-    let monitors = cluster.file.options.monitor_hosts();
-    cluster.until(&[MONITOR], async || Ok(cluster.awaited(&[], &monitors).await)).await?;
+    let (options, host) = (&cluster.file.options, record.host.as_str());
+    let dir = DataDir::new(options.pgdata_of(&options.node_on(host).unwrap_or_default()));
+    let monitors = options.monitor_hosts();
+    let hosts = options.members().into_iter().map(|it| it.1);
+    let earlier: Vec<_> = hosts.take_while(|other| *other != host).collect();
+    let awaited = async || match cluster.awaited(&[], &monitors).await {
+        None if dir.is_standby() => Ok(cluster.awaited_by_standby(&earlier).await),
+        awaited => Ok(awaited),
+    };
+    cluster.until(&[MONITOR], awaited).await?;
     record.services.insert(KEEPER.to_owned());
     record.outdated.remove(KEEPER);
     record.write(Path::new("/"))?;

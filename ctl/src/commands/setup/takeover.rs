@@ -67,11 +67,8 @@ pub async fn replace_patroni(
             pause(config).await?;
             return check_members(options, &patroni::members(config)?, host).map(|()| None);
         }
-        if !cluster.connect().await.is_ok_and(|(_, status)| status.primary.is_some()) {
-            return Ok(Some("`pgtandem setup apply` on the host of the primary".to_owned()));
-        }
         let members = patroni::members(config)?;
-        Ok(cluster.awaited(&earlier_standbys(&members, host), &[]).await)
+        Ok(cluster.awaited_by_standby(&earlier_standbys(&members, host)).await)
     };
     cluster.until(&[MONITOR], awaited).await?;
     record.patroni_unit = Some(unit.to_owned());

@@ -106,6 +106,15 @@ impl<'a> LiveCluster<'a> {
         }
     }
 
+    /// A running standby confirms no commit while its new keeper compares the logs, so the standbys of a takeover take turns
+    /// after the primary.
+    pub async fn awaited_by_standby(&self, earlier_hosts: &[&str]) -> Option<String> {
+        if !self.connect().await.is_ok_and(|(_, status)| status.primary.is_some()) {
+            return Some("`pgtandem setup apply` on the host of the primary".to_owned());
+        }
+        self.awaited(earlier_hosts, &[]).await
+    }
+
     /// What is missing until the nodes and the monitors of these hosts work.
     pub async fn awaited(&self, nodes: &[&str], monitors: &[&str]) -> Option<String> {
         let options = &self.file.options;
