@@ -150,7 +150,7 @@ impl UpstreamWatch {
         server: &mut LocalServer,
         has_receiver: bool,
     ) {
-        // Beside the keeper's receiver it polls for that timeline, which counts as work.
+        // Beside the keeper's receiver, PostgreSQL has no upstream that could be queried.
         let is_held =
             has_receiver && server.replay().backlog.is_some() && server.replay().has_stood_still();
         if (is_held || self.question.as_ref().is_some_and(UpstreamQuestion::is_unexplained))

@@ -16,10 +16,13 @@ use shared::ids::TimelineId;
 pub struct SkippedTimelines(Vec<(TimelineId, String)>);
 
 impl SkippedTimelines {
-    /// `None` if no such file is found after the server's own timeline.
+    /// `None` if no such file is found after the timeline of the replay. The keeper may have received later WAL.
     pub fn find(dir: &DataDir, control: &ControlData) -> Option<Self> {
-        let own = own_history(dir, control).ok()?.timeline;
-        let files = WalFiles::read(&dir.wal_dir()).ok()?.histories;
+        let own = control.timeline.max(control.min_recovery_timeline.unwrap_or(control.timeline));
+        let log = own_history(dir, control).ok()?;
+        let WalFiles { histories: files, segments } = WalFiles::read(&dir.wal_dir()).ok()?;
+        let is_real =
+            |it| segments.contains(&it) || log.ancestors.iter().any(|old| old.timeline == it);
         let later = files.iter().filter(|(timeline, size)| **timeline > own && **size > 0);
         let mut later = later.map(|(timeline, _)| *timeline);
         let newest = later.next_back().filter(|it| it.0 - own.0 <= MOST_PLACEHOLDERS)?;
@@ -27,8 +30,9 @@ impl SkippedTimelines {
         let history = ServerHistory::parse(newest, &content).ok()?;
         let file = |timeline| file_of(timeline, &history, &content);
         let repeats = |text: String| content.starts_with(&text);
-        let skipped =
-            later.filter(|it| file(*it).is_empty() && read_history(dir, *it).is_ok_and(repeats));
+        let skipped = later.filter(|it| {
+            !is_real(*it) && file(*it).is_empty() && read_history(dir, *it).is_ok_and(repeats)
+        });
         let mut skipped = skipped.peekable();
         skipped.peek()?;
         // The gaps come first, so that the rest is found again after a crash.

@@ -129,10 +129,15 @@ async fn returns_with_a_skipped_timeline(is_running: bool) -> Result<()> {
     away.start_keeper()?;
     eventually("a standby on the new timeline", DEADLINE, async || {
         let status = cluster.monitor().status().await?;
-        let follow = status.nodes.iter().all(|node| node.timeline.is_some_and(|it| it.0 == 3));
+        // A keeper that receives the WAL reports that timeline too.
+        let follow = status.nodes.iter().all(|node| {
+            node.timeline.is_some_and(|it| it.0 == 3) && node.reported_state == node.goal_state
+        });
         Ok(if follow { Ok(()) } else { Err(format!("{:?}", status.nodes)) })
     })
     .await?;
+    // The restart of any replay that stands still would help too, but only after 20 s.
+    ensure!(!is_running || away.keeper_log()?.contains("may wait for a skipped timeline"));
     cluster
         .checks()
         .expecting("may wait for a skipped timeline", "it does")
