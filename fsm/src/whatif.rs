@@ -231,7 +231,9 @@ fn bytes_at_risk(world: &PredictedWorld, has_primary: bool) -> Option<u64> {
         return Some(0);
     };
     let start = record.lineage.entry(record.epoch)?.start?.lsn;
-    end(old).map(|end| end.bytes_since(start))
+    let bytes = end(old)?.bytes_since(start);
+    // It may have written more since its last report.
+    (bytes > 0 || world.snapshot().is_reporting(old)).then_some(bytes)
 }
 
 fn best_left(group: &GroupSnapshot<'_>) -> Option<Lsn> {

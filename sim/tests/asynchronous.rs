@@ -1,6 +1,7 @@
 //! Rule 30: asynchronous commits with automatic failover.
 
 use crate::takeovers::{formed, serves, turns_until};
+use shared::api::OperatorAction;
 use shared::ids::NodeId;
 use shared::settings::GroupSettings;
 use shared::size::ByteSize;
@@ -84,7 +85,28 @@ fn nor_is_that_of_a_primary_that_has_outlived_its_lease() {
     assert!(blocker(&world).contains("no recent position"), "{}", blocker(&world));
 }
 
-/// C62: A is cut off, and goes on acknowledging commits by itself.
+/// C65: A runs without its keeper, and the operator accepts the loss of what it has written.
+#[test]
+fn an_accepted_loss_waits_until_a_primary_without_a_keeper_is_stopped() {
+    let after_failover = |fenced| {
+        let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
+        world.end_keeper(primary);
+        (0..1000).for_each(|_| walk::turns(&mut world));
+        world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced });
+        let is_replaced = (0..10).any(|_| has_successor(&mut world, &standbys));
+        assert_eq!(is_replaced, fenced, "{}", blocker(&world));
+        assert!(serves(&world, primary));
+        (world, primary, standbys)
+    };
+    // A false statement gives two primaries.
+    after_failover(true);
+    let (mut world, primary, standbys) = after_failover(false);
+    assert!(blocker(&world).contains("runs without its keeper"), "{}", blocker(&world));
+    world.crash_host(primary);
+    assert!(has_successor(&mut world, &standbys));
+}
+
+/// C62: A is cut off, and continues to acknowledge commits by itself.
 #[test]
 fn the_old_primary_has_stopped_before_another_one_writes() {
     let violation = |mutation| {

@@ -104,6 +104,18 @@ fn at_the_primary(fault: LastingFault, mutation: Mutation) -> ServiceSeen {
     watch(&mut world, WATCHED_MS)
 }
 
+/// Nothing limits what an asynchronous primary writes without its keeper (rule 30).
+fn follow_advice_to_accept_loss(world: &mut SimWorld, primary: NodeId) {
+    assert_eq!(watch(world, PROMISED_MS).changes, 0);
+    let text = status(world).summary.unwrap().text;
+    assert!(
+        text.contains("stop PostgreSQL there before `pgtandem failover --allow-data-loss`"),
+        "{text}"
+    );
+    world.crash_host(primary);
+    world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: false });
+}
+
 #[test]
 fn the_application_commits_again_after_each_fault_of_the_primary() {
     let (usual, asynchronous) = (GroupSettings::default(), crate::asynchronous::settings(1 << 30));
@@ -117,16 +129,15 @@ fn the_application_commits_again_after_each_fault_of_the_primary() {
     ];
     for (has_balancer, settings) in modes {
         for fault in LastingFault::all() {
-            // Nothing limits what such a primary writes (rule 30).
-            let is_unkept = [LastingFault::KeeperDead, LastingFault::Frozen(FrozenProcess::Keeper)]
-                .contains(&fault);
-            if is_unkept && has_balancer && settings.max_data_loss.is_some() {
-                continue;
-            }
             let (mut world, primary, _) = formed(3, settings.clone(), Mutation::None);
             world.has_balancer = has_balancer;
             watch(&mut world, 1000);
             fault.begin(&mut world, primary);
+            let is_unkept = [LastingFault::KeeperDead, LastingFault::Frozen(FrozenProcess::Keeper)]
+                .contains(&fault);
+            if is_unkept && has_balancer && settings.max_data_loss.is_some() {
+                follow_advice_to_accept_loss(&mut world, primary);
+            }
             let seen = watch(&mut world, WATCHED_MS);
             assert!(
                 seen.outage_ms <= PROMISED_MS && seen.changes <= 1,

@@ -5,7 +5,7 @@ use super::{blocker, damage, names, set_back, sites, upgrade};
 use crate::group::GroupSnapshot;
 use crate::group::election::{ElectionChoice, ElectionWait, choose, missing, witnesses};
 use crate::group::eligibility::{Ineligible, NodeJob, disk_full, has_data, has_old_data};
-use crate::group::record::{ElectionKind, GroupPhase, GroupRecord};
+use crate::group::record::{ElectionKind, GroupPhase};
 use crate::group::view::ServiceFault;
 use crate::recovery::rebuild;
 use shared::api::Blocker;
@@ -193,7 +193,7 @@ fn explain_waiting(group: &GroupSnapshot<'_>, waiting: &ElectionWait) -> Blocker
         ElectionWait::Lease => {
             ("lease", &nothing, "the old primary may hold its lease for another moment".to_owned())
         }
-        ElectionWait::Fencing(ids) => ("old_primary_not_fenced", ids, not_fenced(record, ids)),
+        ElectionWait::Fencing(ids) => ("old_primary_not_fenced", ids, not_fenced(group, ids)),
     };
     blocker(record, code, ids, text)
 }
@@ -206,7 +206,11 @@ fn lacks_witnesses(group: &GroupSnapshot<'_>, ids: &BTreeSet<NodeId>) -> String 
     // A dropped node does not return.
     let listed: BTreeSet<_> =
         ids.iter().copied().filter(|id| record.nodes.contains_key(id)).collect();
-    if listed.is_empty() {
+    if let Some(name) = running_without_keeper(group) {
+        format!(
+            "{lost}; PostgreSQL on {name} runs without its keeper, and needs no standby for its commits: start that keeper, or stop PostgreSQL there before `pgtandem failover --allow-data-loss`"
+        )
+    } else if listed.is_empty() {
         format!("{lost} that dropped nodes have; {give_up}")
     } else {
         let any = if listed.len() == 1 { "" } else { "one of " };
@@ -214,7 +218,15 @@ fn lacks_witnesses(group: &GroupSnapshot<'_>, ids: &BTreeSet<NodeId>) -> String 
     }
 }
 
-fn not_fenced(record: &GroupRecord, ids: &BTreeSet<NodeId>) -> String {
+/// The name of an asynchronous primary that does so.
+fn running_without_keeper(group: &GroupSnapshot<'_>) -> Option<String> {
+    let primary = group.record.primary?;
+    group.asynchronous_primary_answered_at()?;
+    group.lacks_keeper(primary).then(|| group.record.name_of(primary))
+}
+
+fn not_fenced(group: &GroupSnapshot<'_>, ids: &BTreeSet<NodeId>) -> String {
+    let record = group.record;
     let accepted = record
         .phase
         .election()
@@ -225,7 +237,14 @@ fn not_fenced(record: &GroupRecord, ids: &BTreeSet<NodeId>) -> String {
     };
     let are_members = !ids.is_empty() && ids.iter().all(|id| record.nodes.contains_key(id));
     let standbys = if are_members { record.names_of(ids) } else { "standbys".to_owned() };
-    let danger = if ids.is_empty() && record.settings.max_data_loss.is_some() {
+    if let Some(name) = running_without_keeper(group) {
+        return format!(
+            "PostgreSQL on {name} runs without its keeper, and could still acknowledge commits: start that keeper, or stop PostgreSQL there; if clients cannot reach it, confirm that with `pgtandem {command} --fenced`"
+        );
+    }
+    let is_asynchronous = record.settings.max_data_loss.is_some()
+        || group.asynchronous_primary_answered_at().is_some();
+    let danger = if ids.is_empty() && is_asynchronous {
         "the old primary could still acknowledge commits".to_owned()
     } else {
         format!("{standbys} could still acknowledge commits for the old primary")

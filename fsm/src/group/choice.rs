@@ -2,6 +2,7 @@
 
 use super::snapshot::GroupSnapshot;
 use super::view::ProbeResult;
+use crate::Millis;
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,6 +64,20 @@ impl GroupSnapshot<'_> {
             && !self.lacks_keeper(id)
     }
 
+    /// When a primary that may need no standby for its commits has answered a probe, if that was after its last report.
+    /// Only its keeper ends its lease, and it may have none (C65).
+    pub(crate) fn asynchronous_primary_answered_at(&self) -> Option<Millis> {
+        let primary = self.record.primary?;
+        let evidence = self.view.nodes.get(&primary)?;
+        let mut specs = self.record.specs.iter();
+        match evidence.postgres.newer_than(evidence.reported_at) {
+            ProbeResult::Answered(at) => {
+                specs.any(|spec| spec.primary == primary && spec.is_asynchronous()).then_some(at)
+            }
+            ProbeResult::Unknown | ProbeResult::Refused(_) | ProbeResult::Silent(_) => None,
+        }
+    }
+
     /// Whether a node's host answers, but neither its keeper nor its PostgreSQL is running.
     fn is_stopped(&self, id: NodeId) -> bool {
         self.view.nodes.get(&id).is_some_and(|evidence| {
@@ -96,7 +111,14 @@ pub(super) fn choose_with_loss(
     if !fenced && !is_stopped && group.now.mono < group.view.leases_end {
         return ElectionChoice::Wait(ElectionWait::Lease);
     }
-    ElectionChoice::Elect { candidate, witnesses }
+    match group.asynchronous_primary_answered_at() {
+        Some(at) if !fenced && !is_sealed => ElectionChoice::Wait(if at < group.view.leases_end {
+            ElectionWait::Lease
+        } else {
+            ElectionWait::Fencing(BTreeSet::new())
+        }),
+        Some(_) | None => ElectionChoice::Elect { candidate, witnesses },
+    }
 }
 
 /// The running standbys that could still acknowledge commits for the old primary.

@@ -253,7 +253,7 @@ impl GroupSnapshot<'_> {
     }
 
     /// The monitor reaches the host, so the silence is not that of the link between them.
-    pub(super) fn lacks_keeper(&self, id: NodeId) -> bool {
+    pub(crate) fn lacks_keeper(&self, id: NodeId) -> bool {
         self.view.nodes.get(&id).is_some_and(|evidence| {
             let postgres = evidence.postgres.newer_than(evidence.reported_at);
             match evidence.keeper.newer_than(evidence.reported_at) {
