@@ -18,10 +18,13 @@ const FIRST_MS: u64 = 100;
 const LONGEST_MS: u64 = 1000;
 /// The limit for a start of PostgreSQL, a copy or a rewind, which also put load on other nodes.
 const LONGEST_OF_HEAVY_MS: u64 = 5000;
+/// The limit for a copy of an outside primary. Each attempt forces a checkpoint and a new WAL segment in production.
+const LONGEST_OF_OUTSIDE_MS: u64 = 120_000;
 
 #[derive(Clone, Debug, Default)]
 pub struct Backoff {
     assigned: Option<(Ticket, NodeState)>,
+    follows_outside: bool,
     failures: BTreeMap<&'static str, FailureCount>,
 }
 
@@ -36,18 +39,19 @@ impl Backoff {
     pub fn assigned(&mut self, assignment: &Assignment) {
         let assigned = Some((assignment.order.ticket, assignment.goal_state));
         if self.assigned != assigned {
-            *self = Self { assigned, failures: BTreeMap::new() };
+            *self = Self { assigned, ..Self::default() };
         }
+        self.follows_outside = assignment.follows_outside();
     }
 
     /// Records a failure. It may come later than the step itself, for example if PostgreSQL ends during its start or
     /// a copy fails.
     pub fn failed(&mut self, step: &PlanStep, now: Millis) {
+        let delays = RetryDelays::from_millis(FIRST_MS, self.longest(step));
         let failures =
             self.failures.entry(step.name()).or_insert(FailureCount { count: 0, until: now });
         failures.count = failures.count.saturating_add(1);
-        failures.until =
-            now.plus(RetryDelays::from_millis(FIRST_MS, longest(step)).after_ms(failures.count));
+        failures.until = now.plus(delays.after_ms(failures.count));
     }
 
     pub fn succeeded(&mut self, step: &PlanStep) {
@@ -58,15 +62,21 @@ impl Backoff {
     pub fn left(&self, step: &PlanStep, now: Millis) -> u64 {
         self.failures.get(step.name()).map_or(0, |failures| failures.until.since(now))
     }
+
+    fn longest(&self, step: &PlanStep) -> u64 {
+        if self.follows_outside && step.kind() == StepKind::Copy {
+            LONGEST_OF_OUTSIDE_MS
+        } else if is_heavy(step) {
+            LONGEST_OF_HEAVY_MS
+        } else {
+            LONGEST_MS
+        }
+    }
 }
 
 /// Whether a step has further effects after it was carried out.
 pub fn is_heavy(step: &PlanStep) -> bool {
     matches!(step.kind(), StepKind::Start | StepKind::Copy)
-}
-
-fn longest(step: &PlanStep) -> u64 {
-    if is_heavy(step) { LONGEST_OF_HEAVY_MS } else { LONGEST_MS }
 }
 
 #[cfg(test)]
@@ -90,6 +100,13 @@ mod tests {
         let heavy = pauses(&PlanStep::StartStandby, 80);
         assert_eq!(heavy[..7], [100, 200, 400, 800, 1600, 3200, 5000]);
         assert_eq!(heavy.last(), Some(&5000));
+    }
+
+    #[test]
+    fn production_is_not_copied_every_few_seconds() {
+        let mut backoff = Backoff { follows_outside: true, ..Backoff::default() };
+        (0..20).for_each(|_| backoff.failed(&PlanStep::Restore, Millis(0)));
+        assert_eq!(backoff.left(&PlanStep::Restore, Millis(0)), 120_000);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::server::LocalServer;
 use crate::server::facts::NodeObservation;
 use crate::task::{self, OwnedTask};
 use fsm::Millis;
-use fsm::node::outside::OutsideDowntime;
+use fsm::node::outside::{CopyProgress, OutsideDowntime};
 use postgres::outside::{KeptWal, OutsideAnswer, OutsidePrimary};
 use postgres::session::overview::ServerRole;
 use postgres::wal::WalFiles;
@@ -44,8 +44,7 @@ pub struct OutsideWatch {
     began: (Millis, Ticket),
     /// The last one since the stream has ended, with its ticket.
     answer: Option<(OutsideAnswer, Ticket)>,
-    /// Since when the replay has stood at this position, without a stream.
-    waits: Option<(Option<Lsn>, Millis)>,
+    progress: CopyProgress,
     /// From the start of a copy until its stream. The slot of a base backup ends before that.
     kept: Option<KeptWal>,
     report: Option<OutsideReport>,
@@ -62,7 +61,7 @@ impl OutsideWatch {
         local: &LocalMember,
         server: &LocalServer,
     ) -> Result<(), StepError> {
-        (self.kept, self.waits) = (None, None);
+        (self.kept, self.progress) = (None, CopyProgress::default());
         let Some(outside) = local.config().follow.as_ref().filter(|_| local.follows_outside())
         else {
             return Ok(());
@@ -133,7 +132,8 @@ impl OutsideWatch {
         let streams =
             std::mem::replace(&mut self.receiver, receiver) == receiver && receiver.is_some();
         if streams {
-            (self.probe, self.answer, self.waits, self.kept) = (None, None, None, None);
+            (self.probe, self.answer, self.kept) = (None, None, None);
+            self.progress = CopyProgress::default();
             self.downtime.saw_stream(clock::now());
         }
         streams
@@ -149,14 +149,23 @@ impl OutsideWatch {
     ) -> (OutsideState, Option<String>) {
         let (now, postgres) = (clock::now(), &mut observed.postgres);
         let replayed = postgres.replayed.or(server.replay().position());
-        let waits = self.waits.filter(|it| it.0 == replayed).unwrap_or((replayed, now));
-        let waited_ms = now.since(self.waits.insert(waits).1);
+        // A server that crashes at each start works too, and must not keep WAL in production for ever.
+        let worked_at =
+            if server.crashes().down_since().is_some() { None } else { server.replay().worked_at };
+        let waited_ms = self.progress.standstill_ms(replayed, worked_at, now);
         self.kept.take_if(|_| waited_ms >= KEPT_MS);
         match &self.answer {
             Some((OutsideAnswer::Runs(end), _)) => {
                 postgres.upstream_end = Some(*end);
                 if waited_ms < PATIENCE_MS {
                     return (OutsideState::Runs, None);
+                }
+                if server.crashes().why().is_some() && server.crashes().down_since().is_some() {
+                    // The node's warning has the message of PostgreSQL.
+                    return (
+                        OutsideState::Stuck,
+                        Some("PostgreSQL does not start here".to_owned()),
+                    );
                 }
                 let why = format!(
                     "it runs, and may no longer have the WAL that this node needs: see the log of PostgreSQL; `pgtandem reinit {}` copies it again",
@@ -168,8 +177,7 @@ impl OutsideWatch {
                 if self.downtime.is_unbroken(now)
                     && ends_with_shutdown(server, history, postgres.lsn) =>
             {
-                let why =
-                    "it has shut down, and all its WAL is here: `pgtandem site promote` takes over";
+                let why = "it has shut down, and all its WAL is here: `pgtandem site promote` takes over; if it has run since where the nodes could not reach it, let them stream again first";
                 (OutsideState::Stopped(*ticket), Some(why.to_owned()))
             }
             Some((OutsideAnswer::Down, _)) => {

@@ -72,6 +72,8 @@ pub struct ControlData {
     pub checksums: bool,
     /// `wal_log_hints`, which `pg_rewind` needs if there are no checksums.
     pub wal_log_hints: bool,
+    /// The `wal_level` of the primary.
+    pub wal_level: String,
     /// Bytes per WAL segment.
     pub wal_segment_size: u64,
     /// Bytes per WAL page.
@@ -151,6 +153,7 @@ impl ControlData {
                 || backup_end != Lsn(0),
             checksums: lines.get::<u32>("Data page checksum version")? != 0,
             wal_log_hints: lines.yes("wal_log_hints setting")?,
+            wal_level: lines.get("wal_level setting")?,
             wal_segment_size: lines.size("Bytes per WAL segment", 1 << 20..=1 << 30)?,
             wal_block_size: lines.size("WAL block size", 1 << 10..=1 << 16)?,
             required: lines.required()?,
@@ -232,6 +235,7 @@ mod tests {
                 backup_end_required: false,
                 checksums: true,
                 wal_log_hints: true,
+                wal_level: "replica".to_owned(),
                 wal_segment_size: 16 << 20,
                 wal_block_size: 8192,
                 required: [

@@ -266,6 +266,7 @@ mod tests {
             backup_end_required: false,
             checksums: true,
             wal_log_hints: false,
+            wal_level: "replica".to_owned(),
             wal_segment_size: 16 << 20,
             wal_block_size: 8192,
             required: [].into(),
@@ -339,6 +340,16 @@ mod tests {
         assert_eq!(remove_trailing_placeholders(&wal.0, &control(4)).unwrap(), 2);
         assert_eq!(remove_trailing_placeholders(&wal.0, &control(2)).unwrap(), 2);
         assert!(history_path(&wal.0, TimelineId(2)).exists());
+    }
+
+    #[test]
+    fn a_skipped_timeline_is_found_before_wal_that_is_not_replayed() {
+        let files = [(2, "1\t0/64\tx\n"), (3, "1\t0/64\tx\n")];
+        let find = |segments| {
+            skipped::SkippedTimelines::find(&WalDirectory::new(&files, segments).0, &control(1))
+        };
+        assert!(find(&[1, 3]).is_some());
+        assert!(find(&[1, 2]).is_none(), "it has WAL, so it is real");
     }
 
     #[test]

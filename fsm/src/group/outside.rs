@@ -12,7 +12,7 @@ impl<'a> GroupSnapshot<'a> {
         self.report(id)?.readiness.as_ref()?.outside.as_ref()
     }
 
-    /// Whether an empty node lets another one copy first: production bears one base backup at a time. A copy begins anew
+    /// Whether an empty node lets another one copy first: production serves one base backup at a time. A copy starts again
     /// if the epoch changes, so it also waits for the timelines of the first one.
     pub(super) fn awaits_other_copy(&self, id: NodeId) -> bool {
         let data = |id| self.report(id).map(|report| report.data);

@@ -250,7 +250,8 @@ impl GroupRecord {
         self.standby_cluster().is_some()
     }
 
-    pub(crate) fn follows_outside(&self) -> bool {
+    /// Whether its primary is one that pgtandem does not manage (rule 31).
+    pub fn follows_outside(&self) -> bool {
         self.standby_cluster().is_some_and(|cluster| cluster.is_outside)
     }
 

@@ -240,9 +240,8 @@ impl CopyTask {
     async fn finish(&self, way: &CopyMethod) -> Result<(), CopyError> {
         let copy = &self.request.copy;
         check::check(copy, &self.expected, way.is_of_the_primary()).await?;
-        if let Some(outside) = self.outside.clone() {
-            let copy = copy.clone();
-            disk_in_task(move || outside.prepare(&copy)).await?;
+        if let Some(outside) = &self.outside {
+            outside.prepare(copy).await?;
         }
         self.own_files.bring_back(copy).await?;
         if !way.is_of_the_primary() {

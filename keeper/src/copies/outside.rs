@@ -1,10 +1,13 @@
 //! A copy of an outside primary. It has the configuration of production, and must not act as production.
 
+use super::error::CopyError;
+use crate::disk::disk_in_task;
 use crate::error::StepError;
 use crate::member::LocalMember;
 use crate::notices::NodeNotices;
 use crate::options::create::CopyMethod;
 use crate::pgconfig::inherited::{add_settings, disown, end_archiving};
+use crate::pgconfig::settings::lower_than_required;
 use crate::server::LocalServer;
 use crate::{auto_conf, disk};
 use postgres::instance::ServerInstance;
@@ -28,10 +31,23 @@ impl ForeignCopy {
         Self { first_parameters, notices: local.notices().clone() }
     }
 
+    pub(super) async fn prepare(&self, copy: &ServerInstance) -> Result<(), CopyError> {
+        let (foreign, own) = (self.clone(), copy.clone());
+        disk_in_task(move || foreign.prepare_files(&own)).await?;
+        // Its files may lack what production runs with, and the first restart of a primary would lower that.
+        let control = copy.control_data().await?;
+        let mut lines = lower_than_required(copy, &control).await;
+        lines.extend((control.wal_level == "logical").then(|| "wal_level=logical".to_owned()));
+        let own = copy.clone();
+        Ok(disk_in_task(move || add_settings(&own, "# As on the outside primary.", &lines)).await?)
+    }
+
     /// Blocks on the disk.
-    pub(super) fn prepare(&self, copy: &ServerInstance) -> Result<(), StepError> {
+    fn prepare_files(&self, copy: &ServerInstance) -> Result<(), StepError> {
         if fit_to_this_host(&copy.data_dir, &copy.owner)? {
             add_settings(copy, HEADING, &self.first_parameters)?;
+            // The rest of its settings for TLS is in the files that are missing.
+            auto_conf::forget(&copy.data_dir, &copy.owner, |name| name.starts_with("ssl"))?;
             self.notices.repaired(
                 "the outside primary has its configuration outside its data directory, so the copy lacks it: set its parameters with `pgtandem config set`, and its access rules with `pgtandem hba add`",
             );

@@ -23,6 +23,7 @@ use fsm::node::pgsettings::{LocalValue, ReplicationSide, cannot_replay, values};
 use fsm::pgsettings::managed::MARK;
 use postgres::config::{self, ManagedConfig};
 use postgres::control::{ClusterState, ControlData};
+use postgres::instance::ServerInstance;
 use postgres::run::ProgramError;
 use postgres::session::SessionError;
 use postgres::session::overview::ServerOverview;
@@ -372,9 +373,14 @@ pub async fn lacking_settings(server: &LocalServer, control: &ControlData) -> Ve
     {
         return Vec::new();
     }
+    lower_than_required(server.instance(), control).await
+}
+
+/// The same in any state of the data, as `name=value`.
+pub async fn lower_than_required(instance: &ServerInstance, control: &ControlData) -> Vec<String> {
     let mut lacking = Vec::new();
     for (name, required) in &control.required {
-        let configured = server.instance().configured(name).await.ok();
+        let configured = instance.configured(name).await.ok();
         if configured.and_then(|value| value.parse().ok()).is_some_and(|it: u64| it < *required) {
             lacking.push(format!("{name}={required}"));
         }

@@ -12,7 +12,7 @@ use fsm::node::plan;
 use fsm::node::view::PersistedState;
 use fsm::trace::{DecisionCause, KeeperDeed, KeeperLine, MonitorLine, PlannedAction};
 use serde::de::DeserializeOwned;
-use shared::goal::{Assignment, NodeGoal};
+use shared::goal::Assignment;
 use shared::ids::{FormationId, NodeId, Revision};
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -170,7 +170,8 @@ fn tell_as_seen(assigned: &mut AssignedSince, record: &GroupRecord, view: &Group
     for (id, node) in &record.nodes {
         let Some(assignment) = group.assignment(*id).as_ref().map(terms) else { continue };
         // Reports alone end a node's wait for its turn to copy, so no decision shows that moment.
-        if let (goal @ NodeGoal::FollowArchive { .. }, goal_state) = goal_of(record, *id, node) {
+        if record.follows_outside() {
+            let (goal, goal_state) = goal_of(record, *id, node);
             let following = Assignment { goal, goal_state, ..assignment.clone() };
             assigned.entry((*id, following)).or_insert(at);
         }
@@ -416,7 +417,7 @@ mod tests {
         line.view = view;
         let assigned =
             GroupSnapshot::new(&line.before, &line.view, sim::at(0)).assignment(NODE).unwrap();
-        assert_eq!(assigned.goal, NodeGoal::Seal { drain: false });
+        assert_eq!(assigned.goal, shared::goal::NodeGoal::Seal { drain: false });
         sample.seen().persisted.as_mut().unwrap().assignment = assigned;
         let wrong = sample.verdict();
         assert!(!wrong.iter().any(|line| line.contains("which no record gives")), "{wrong:?}");

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use shared::api::{GroupStatus, HealthLevel, NodeStatus};
+use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, NodeOptions, TestCluster};
 
 const ROWS: &str = "select count(*) from orders";
@@ -13,7 +14,11 @@ async fn following() -> Result<TestCluster> {
     outside.init_by_hand("work_mem = '7MB'\narchive_mode = on\narchive_command = 'true'")?;
     let hba = "host replication copier all scram-sha-256\nhost all postgres all trust\nlocal all all trust\n";
     std::fs::write(outside.pgdata().join("pg_hba.conf"), hba)?;
+    // As with files in /etc, it runs with values that a copy does not find.
+    let elsewhere = "max_connections = 200\nwal_level = logical\n";
+    std::fs::write(outside.pgdata().join("postgresql.auto.conf"), elsewhere)?;
     outside.start_by_hand()?;
+    outside.sql().await?.run("alter system reset all").await?;
     let sql = "create role copier login replication password 'secret'; create table orders as select generate_series(1, 1000) as id";
     outside.sql().await?.run(sql).await?;
     // The server writes it with the owner and the mode that libpq needs.
@@ -85,8 +90,9 @@ async fn it_takes_over_once_all_wal_has_arrived() -> Result<()> {
     cluster.perform(&["site", "promote"]).await?;
     cluster.settled().await?;
     let primary = cluster.primary().await?;
-    let kept =
-        "select current_setting('work_mem') = '7MB' and current_setting('archive_mode') = 'off'";
+    let kept = "select current_setting('work_mem') = '7MB' and current_setting('archive_mode') = 'off' \
+        and current_setting('wal_level') = 'logical' and exists (select from pg_file_settings \
+        where (name, setting) = ('max_connections', '200') and sourcefile like '%/postgresql.conf')";
     ensure!(primary.sql().await?.value::<bool>(kept, &[]).await?);
     primary.sql().await?.run("insert into orders values (0)").await?;
     cluster.perform(&["switchover"]).await?;
@@ -121,11 +127,18 @@ async fn a_node_whose_wal_is_gone_fails_the_check_until_it_is_copied() -> Result
     let cluster = following().await?;
     let (outside, node) = (cluster.node("node1")?.sql().await?, cluster.node("node4")?);
     node.stop_keeper().await?;
-    for statement in
-        ["insert into orders values (0)", "select pg_switch_wal()", "checkpoint"].repeat(4)
-    {
-        outside.run(statement).await?;
-    }
+    let needed: String =
+        outside.value("select pg_walfile_name(pg_current_wal_insert_lsn())", &[]).await?;
+    // The slots of the other nodes keep it for a moment.
+    let is_gone = format!("select not exists (select from pg_ls_waldir() where name = '{needed}')");
+    eventually("the removal of its WAL", DEADLINE, async || {
+        for statement in ["select txid_current()", "select pg_switch_wal()", "checkpoint"] {
+            outside.run(statement).await?;
+        }
+        Ok(if outside.value(&is_gone, &[]).await? { Ok(()) } else { Err(needed.clone()) })
+    })
+    .await?;
+    outside.run("insert into orders select generate_series(1, 4)").await?;
     node.start_keeper()?;
     cluster
         .wait_for_node("node4", "the advice", |it| {
@@ -138,6 +151,25 @@ async fn a_node_whose_wal_is_gone_fails_the_check_until_it_is_copied() -> Result
     );
     cluster.perform(&["reinit", "node4"]).await?;
     all_have(&cluster, 1004).await?;
+    cluster.checks().logs_only()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn production_raises_its_limits_and_no_node_is_copied_again() -> Result<()> {
+    let cluster = following().await?;
+    let outside = cluster.node("node1")?;
+    let marks = || members(&cluster).map(|node| node.pgdata().join("mark"));
+    marks().try_for_each(|mark| std::fs::write(mark, ""))?;
+    outside.sql().await?.run("alter system set max_connections = 321").await?;
+    outside.stop_by_hand()?;
+    outside.start_by_hand()?;
+    outside.sql().await?.run("insert into orders values (0)").await?;
+    let has_replayed = "select count(*) = 3 from pg_stat_replication where replay_lsn = pg_current_wal_flush_lsn()";
+    outside.sql().await?.wait_until(has_replayed).await?;
+    outside.stop_by_hand()?;
+    cluster.perform(&["site", "promote"]).await?;
+    cluster.settled().await?;
+    ensure!(marks().all(|mark| mark.exists()));
     cluster.checks().logs_only()
 }
 
