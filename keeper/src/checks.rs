@@ -18,6 +18,7 @@ use crate::lifecycle::skipped::maintain_skipped_timelines;
 use crate::member::LocalMember;
 use crate::options::config::HbaOptions;
 use crate::pgconfig::ServerConfiguration;
+use crate::pgconfig::archiving::check_own_command;
 use crate::pgconfig::files::are_files_busy;
 use crate::pgconfig::write::admit_keeper;
 use crate::scope::ScopedValue;
@@ -134,6 +135,7 @@ impl ReadinessChecks {
         *self.catalog_at = Some(clock::now());
         check_default_collations(local, server).await;
         maintain_skipped_timelines(local, server).await;
+        check_own_command(local, server).await;
         // An observation has the walsenders only of a primary.
         if matches!(overview.role, ServerRole::Standby(_))
             && let Ok(senders) = async { server.session().await?.replication().await }.await

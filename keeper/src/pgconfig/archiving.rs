@@ -1,5 +1,8 @@
 //! Whether the server archives as the managed file says.
 
+use crate::archive::queue;
+use crate::auto_conf;
+use crate::disk::disk;
 use crate::limits::SQL_LIMIT;
 use crate::member::LocalMember;
 use crate::server::LocalServer;
@@ -13,6 +16,26 @@ pub async fn check_archiving(local: &LocalMember, server: &mut LocalServer) {
         Ok(Ok(Some(fault))) => local.notices().warn("archiving", fault),
         Ok(Err(error)) => tracing::debug!("cannot read the archiving settings: {error}"),
         Err(_) => tracing::debug!("cannot read the archiving settings: no answer"),
+    }
+}
+
+/// Warns if the operator's own `archive_command` fails, as it does on a new host that lacks its configuration.
+pub async fn check_own_command(local: &LocalMember, server: &mut LocalServer) {
+    const SUBJECT: &str = "archive_command";
+    if local.config().archive.is_some() || !local.is_primary() {
+        return local.notices().clear(SUBJECT);
+    }
+    let Ok(failed) = async { server.session().await?.archiver_fails_at().await }.await else {
+        return;
+    };
+    match failed.filter(|file| disk(|| queue::is_waiting(&server.instance().data_dir, file))) {
+        Some(file) => local.notices().warn(
+            SUBJECT,
+            format!(
+                "archive_command fails for {file}, so WAL piles up and is missing in the archive: see the log of PostgreSQL"
+            ),
+        ),
+        None => local.notices().clear(SUBJECT),
     }
 }
 
@@ -31,8 +54,12 @@ async fn archiving_fault(
             )));
         }
         let Some(found) = session.setting(setting).await? else { continue };
-        let ours = found.source_file.is_none_or(|file| file.ends_with(postgres::config::FILE));
-        if !ours {
+        // A value that waits for a restart still names the file that it came from.
+        let is_overridden = found.source_file.is_some_and(|file| {
+            file.ends_with(auto_conf::FILE)
+                || !file.ends_with(postgres::config::FILE) && !found.pending_restart
+        });
+        if is_overridden {
             return Ok(Some(format!(
                 "{setting} is set outside pgtandem.conf, so the archive may miss files; remove it with ALTER SYSTEM RESET {setting}"
             )));

@@ -54,6 +54,13 @@ impl AppliedRecord {
             .map_err(|error| unusable(format!("cannot write {}: {error}", path.display())))
     }
 
+    /// Records that a service is about to start with its newest file.
+    pub fn write_start_of(&mut self, unit: &str) -> Result<(), CommandFailure> {
+        self.services.insert(unit.to_owned());
+        self.outdated.remove(unit);
+        self.write(Path::new("/"))
+    }
+
     pub fn add_content(&mut self, text: &str) {
         self.contents.insert(hash(text));
     }

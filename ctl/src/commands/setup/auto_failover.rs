@@ -12,7 +12,6 @@ use postgres::datadir::DataDir;
 use postgres::managers::{self, OtherManager};
 use postgres::owner::SystemUser;
 use rustix::process::{Pid, Signal, kill_process};
-use std::path::Path;
 
 const PROGRAM: &str = "pg_autoctl";
 /// How `pgtandem-keeper check` begins its lines about the program and its unit.
@@ -57,7 +56,7 @@ pub async fn replace(
     record: &mut AppliedRecord,
 ) -> Result<(), CommandFailure> {
     let (options, host) = (&cluster.file.options, record.host.as_str());
-    let dir = DataDir::new(options.pgdata_of(&options.node_on(host).unwrap_or_default()));
+    let dir = options.data_dir_on(host);
     let monitors = options.monitor_hosts();
     let hosts = options.members().into_iter().map(|it| it.1);
     let earlier: Vec<_> = hosts.take_while(|other| *other != host).collect();
@@ -66,9 +65,7 @@ pub async fn replace(
         awaited => Ok(awaited),
     };
     cluster.until(&[MONITOR], awaited).await?;
-    record.services.insert(KEEPER.to_owned());
-    record.outdated.remove(KEEPER);
-    record.write(Path::new("/"))?;
+    record.write_start_of(KEEPER)?;
     services::stop_alone(unit, || {
         for pid in managers::in_unit(PROGRAM, unit).into_iter().filter_map(Pid::from_raw) {
             // It may have ended by itself.

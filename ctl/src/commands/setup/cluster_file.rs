@@ -5,6 +5,7 @@ use super::{refused, unusable};
 use crate::failure::CommandFailure;
 use crate::text::host_port;
 use net::secrets::{MonitorSecrets, NewSecrets};
+use postgres::datadir::DataDir;
 use postgres::outside::OutsidePrimary;
 use program::file::{self, OtherKeys};
 use serde_json::{Value, json};
@@ -137,6 +138,10 @@ impl ClusterOptions {
         own.or_else(|| self.pgdata.clone()).unwrap_or_else(|| PGDATA.into())
     }
 
+    pub fn data_dir_on(&self, host: &str) -> DataDir {
+        DataDir::new(self.pgdata_of(&self.node_on(host).unwrap_or_default()))
+    }
+
     pub fn waldir_of(&self, node: &str) -> Option<PathBuf> {
         self.value_of(node, "waldir").map(PathBuf::from).or_else(|| self.waldir.clone())
     }
@@ -174,7 +179,8 @@ impl ClusterOptions {
 
     fn text(&self, more: &str, new: &NewSecrets) -> String {
         let settings = self.settings.iter().map(|(key, value)| format!("{key}={value}"));
-        let parameters = self.parameters.iter().map(|(name, value)| format!("{name}={value}"));
+        let parameters =
+            self.parameters.iter().map(|(name, value)| values::parameter_text(name, value));
         let balancer = json!(self.balancer.as_ref().map(ToString::to_string));
         format!(
             include_str!("cluster.txt"),

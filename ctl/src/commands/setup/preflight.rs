@@ -20,6 +20,8 @@ use tempfile::NamedTempFile;
 const PACKAGED: [&str; 2] = ["/var/lib/postgresql", "/var/lib/pgsql"];
 /// Objects of users have this number or a higher one (`FirstNormalObjectId`).
 const FIRST_OF_USERS: u64 = 16_384;
+/// The status in `pgbackrest info` if no repository has the stanza.
+const MISSING_STANZA: u8 = 1;
 
 /// What `pgtandem-keeper check` prints.
 #[derive(Debug, serde::Deserialize)]
@@ -56,6 +58,27 @@ pub fn check_pgbackrest(options: &[String]) -> Result<(), String> {
         (!text.contains("requires option")).then(|| format!("pgBackRest rejects an option: {text}"))
     };
     said.lines().find_map(complaint).map_or(Ok(()), Err)
+}
+
+/// The keeper would create a stanza that it does not find, and archive beside the backups of an adopted cluster.
+pub fn check_stanza(file: &ClusterFile, node: &str) -> Result<(), CommandFailure> {
+    let is_own = file.options.adopt && file.options.pgbackrest.is_empty();
+    let (true, Some(stanza)) = (is_own, &file.pgbackrest_stanza) else { return Ok(()) };
+    let owner = SystemUser::for_data_dir(&file.options.pgdata_of(node))
+        .map_err(|it| unusable(it.to_string()))?;
+    let mut info = owner.command("pgbackrest");
+    info.args(file.pgbackrest_config.iter().map(|path| format!("--config={}", path.display())));
+    info.args([&format!("--stanza={stanza}"), "--output=json", "info"]);
+    let printed = output_of(info.as_std_mut()).map_err(|why| {
+        unusable(format!("nothing was changed, since `pgbackrest info` failed: {why}"))
+    })?;
+    let found: serde_json::Value = serde_json::from_str(&printed).unwrap_or_default();
+    if found.pointer("/0/status/code") != Some(&MISSING_STANZA.into()) {
+        return Ok(());
+    }
+    Err(unusable(format!(
+        "nothing was changed, since pgBackRest on this host does not find the stanza {stanza}: copy its configuration from another host and mount its repository, or run `pgbackrest stanza-create` if it is new"
+    )))
 }
 
 /// The data that a new node finds. `replaced` are the names of a manager that is taken over. Returns whether the server has

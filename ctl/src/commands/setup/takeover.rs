@@ -47,7 +47,7 @@ pub async fn replace_patroni(
     record: &mut AppliedRecord,
 ) -> Result<(), CommandFailure> {
     let (options, host) = (&cluster.file.options, record.host.as_str());
-    let dir = DataDir::new(options.pgdata_of(&options.node_on(host).unwrap_or_default()));
+    let dir = options.data_dir_on(host);
     let Some(config) = &cluster.file.patroni else { return Ok(()) };
     let monitors = options.monitor_hosts();
     let awaited = async || {
@@ -72,9 +72,7 @@ pub async fn replace_patroni(
     };
     cluster.until(&[MONITOR], awaited).await?;
     record.patroni_unit = Some(unit.to_owned());
-    record.services.insert(KEEPER.to_owned());
-    record.outdated.remove(KEEPER);
-    record.write(Path::new("/"))?;
+    record.write_start_of(KEEPER)?;
     services::stop_alone(unit, || services::start(KEEPER))
 }
 

@@ -108,6 +108,15 @@ pub fn parameter(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// The text from which [`parameter`] reads this value. Spaces at its ends need quotes.
+pub fn parameter_text(name: &str, value: &str) -> String {
+    let plain = format!("{name}={value}");
+    match postgres::config::assignment(&plain) {
+        Ok((_, read)) if read != value => format!("{name}={}", postgres::config::quote(value)),
+        Ok(_) | Err(_) => plain,
+    }
+}
+
 pub fn node_value(text: &str) -> Result<NodeValue, String> {
     const FORM: &str = "write one value like node3.candidate-priority=0";
     let (place, value) = text.split_once('=').ok_or(FORM)?;

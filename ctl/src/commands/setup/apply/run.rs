@@ -16,6 +16,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Enough for a monitor to restart and to catch up.
 const MONITOR_TURN_S: u64 = 10;
+/// Enough for the keeper of a standby to copy a slot of its primary again.
+const SLOTS_COPIED: Duration = Duration::from_secs(4);
 
 pub struct HostRun<'a> {
     pub cluster: &'a LiveCluster<'a>,
@@ -170,20 +172,33 @@ impl HostRun<'_> {
 
     async fn tidy(&mut self) -> Result<(), CommandFailure> {
         let options = &self.cluster.file.options;
-        let Some(node) =
-            self.plan.node.as_ref().filter(|_| options.adopt && !self.record.is_tidied)
-        else {
+        let (true, Some(node)) = (options.adopt, &self.plan.node) else { return Ok(()) };
+        // Standbys copy the slots of the primary, so an early failover can bring them back.
+        let slots = leftovers::former_slots(options);
+        if self.record.is_tidied && !leftovers::has_slots(options, node, &slots) {
             return Ok(());
-        };
+        }
         if !self.announce("remove the former slots and parameters of replication".to_owned()) {
             return Ok(());
         }
-        // Until then, other hosts may still use their slots here.
-        let hosts: Vec<_> = options.members().into_iter().map(|it| it.1).collect();
-        self.cluster.until(&[KEEPER], async || Ok(self.cluster.awaited(&hosts, &[]).await)).await?;
-        leftovers::remove(options, node)?;
-        self.record.is_tidied = true;
-        self.save()
+        if !self.record.is_tidied {
+            // Until then, other hosts may still use their slots here.
+            let hosts: Vec<_> = options.members().into_iter().map(|it| it.1).collect();
+            self.cluster
+                .until(&[KEEPER], async || Ok(self.cluster.awaited(&hosts, &[]).await))
+                .await?;
+            leftovers::remove(self.cluster.file, node)?;
+            self.record.is_tidied = true;
+            self.save()?;
+        }
+        let awaited = async || {
+            leftovers::drop_slots(options, node, &slots)?;
+            tokio::time::sleep(SLOTS_COPIED).await;
+            let awaited =
+                "`pgtandem setup apply` on the host of the primary, which has the former slots";
+            Ok(leftovers::has_slots(options, node, &slots).then(|| awaited.to_owned()))
+        };
+        self.cluster.until(&[KEEPER], awaited).await
     }
 
     async fn change_cluster(&mut self) -> Result<(), CommandFailure> {

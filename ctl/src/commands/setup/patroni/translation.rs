@@ -81,9 +81,10 @@ impl PatroniCluster {
         self.add_sync_mode(options, &mut summary);
         self.add_parameters(options, &mut summary);
         self.add_archive(&mut summary);
-        summary
-            .carried
-            .push("access rules, certificates and permanent slots, as they are".to_owned());
+        summary.carried.push(
+            "access rules, certificates and permanent physical slots, as they are".to_owned(),
+        );
+        self.add_logical_slots(&mut summary);
         summary.not_carried.push(
             "ttl and the other timers: node-timeout, 3s by default, decides when a node has failed"
                 .to_owned(),
@@ -260,7 +261,7 @@ impl PatroniCluster {
                 continue;
             }
             let value = plain(value);
-            match (values::parameter(&format!("{name}={value}")), least(name)) {
+            match (values::parameter(&values::parameter_text(name, &value)), least(name)) {
                 (Ok(_), Some((least, why))) if value.parse().is_ok_and(|it: u16| it < least) => {
                     summary.not_carried.push(format!(
                         "{name} = {value} stays in postgresql.conf: raise it to {least}, {why}"
@@ -279,6 +280,15 @@ impl PatroniCluster {
         summary
             .carried
             .push("all other parameters, in the postgresql.conf of each host".to_owned());
+    }
+
+    fn add_logical_slots(&self, summary: &mut TakeoverSummary) {
+        let slots = self.value("/slots").and_then(Value::as_object).into_iter().flatten();
+        for (name, _) in slots.filter(|it| it.1.get("database").is_some()) {
+            summary.not_carried.push(format!(
+                "the copies of the logical slot {name}: it stays on the primary, and follows a failover only with the option failover of PostgreSQL 17"
+            ));
+        }
     }
 
     fn add_archive(&self, summary: &mut TakeoverSummary) {
@@ -345,8 +355,8 @@ mod tests {
 
     #[test]
     fn tags_modes_and_parameters_are_translated() {
-        let shared = "synchronous_mode: true\nsynchronous_mode_strict: on\npostgresql:\n  parameters:\n    work_mem: 2MB\n    \
-            jit: false\n    hot_standby: 'on'\n    max_wal_senders: 5\n    archive_command: pgbackrest --stanza=shop archive-push %p";
+        let shared = "synchronous_mode: true\nsynchronous_mode_strict: on\nslots: {cdc: {database: shop}}\npostgresql:\n  parameters:\n    work_mem: 2MB\n    \
+            jit: false\n    log_line_prefix: '%m '\n    hot_standby: 'on'\n    max_wal_senders: 5\n    archive_command: pgbackrest --stanza=shop archive-push %p";
         let members = json!([
             member("pg-1", "Leader", json!({ "failover_priority": 2, "nosync": false })),
             member("pg-2", "Sync Standby", json!({ "noloadbalance": true, "rack": "a" })),
@@ -362,7 +372,8 @@ mod tests {
         let wanted = "pg-1.candidate-priority=51 pg-2.serve-reads=false pg-3.candidate-priority=0 \
             pg-3.replication-quorum=false pg-3.replicate-from=pg-2";
         assert_eq!(nodes.join(" "), wanted);
-        assert_eq!(options.parameters, [("jit".to_owned(), "false".to_owned())]);
+        let parameters = [("jit", "false"), ("log_line_prefix", "%m ")];
+        assert_eq!(options.parameters, parameters.map(|it| (it.0.to_owned(), it.1.to_owned())));
         assert_eq!(options.settings, [(FormationKey::NumberSyncStandbys, "1".to_owned())]);
         assert_eq!(
             (options.ports(), options.former_slots.join(" ")),
@@ -371,7 +382,9 @@ mod tests {
         assert!(summary.lines.contains("#pgbackrest-stanza = \"shop\""), "{summary:?}");
         let left = summary.not_carried.concat();
         assert!(
-            ["rack", "hot_standby", "max_wal_senders"].iter().all(|it| left.contains(it)),
+            ["rack", "slot cdc", "hot_standby", "max_wal_senders"]
+                .iter()
+                .all(|it| left.contains(it)),
             "{left}"
         );
     }

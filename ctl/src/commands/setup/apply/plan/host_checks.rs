@@ -33,6 +33,9 @@ impl HostPlan {
             formation::check_routes(file, status, &settings, record)?;
         }
         let Some(node) = &self.node else { return Ok(Vec::new()) };
+        if self.outdates(KEEPER) || self.is_new(KEEPER) {
+            preflight::check_stanza(file, node)?;
+        }
         if !self.is_new(KEEPER) {
             if self.outdates(KEEPER) {
                 preflight::check_data(options, node, &[])?;
