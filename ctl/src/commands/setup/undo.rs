@@ -43,6 +43,9 @@ impl UndoOptions {
             unusable("`pgtandem setup apply` has set up no node of this file here")
         })?;
         let dir = DataDir::new(file.options.pgdata_of(&node));
+        if let (Some(config), None) = (&file.patroni, &record.patroni_unit) {
+            record.patroni_unit = Some(patroni_of_added_host(config, &dir)?);
+        }
         if managed(&dir)?.is_some() {
             let cluster = LiveCluster::new(&file, TIMEOUT_S)?;
             match (cluster.connect().await, self.without_monitors) {
@@ -81,7 +84,7 @@ impl UndoOptions {
                 lines.push("without synchronous_mode_strict, commits wait for no standby until one has its Patroni again".to_owned());
             }
             lines.push(format!(
-                "started {unit}, which is paused; {last}, and then `patronictl resume`"
+                "started {unit}, which is paused; {last}; run `patronictl resume` only when `patronictl list` shows all members"
             ));
         } else {
             lines.push(format!(
@@ -90,6 +93,23 @@ impl UndoOptions {
         }
         Ok(lines)
     }
+}
+
+/// The unit for a host that was not taken over. Without it, the others would elect a second primary.
+fn patroni_of_added_host(config: &Path, dir: &DataDir) -> Result<String, CommandFailure> {
+    const UNIT: &str = "patroni.service";
+    let local = patroni::local_config(config).unwrap_or_default();
+    let data_dir = local.pointer("/postgresql/data_dir").and_then(|it| it.as_str());
+    let loaded = services::systemctl(&["show", "--value", "--property=LoadState", UNIT])?;
+    if loaded == "loaded" && data_dir.map(Path::new) == Some(dir.path()) {
+        return Ok(UNIT.to_owned());
+    }
+    let message = format!(
+        "nothing was changed, since this host has no Patroni to go back to: install {UNIT} without starting it, and write {} with the data_dir {}",
+        config.display(),
+        dir.path().display()
+    );
+    Err(refused("no_patroni", message))
 }
 
 fn managed(dir: &DataDir) -> Result<Option<ManagedConfig>, CommandFailure> {

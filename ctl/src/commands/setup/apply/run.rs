@@ -277,7 +277,7 @@ impl HostRun<'_> {
 
     async fn add_restarts(&mut self) -> Result<(), CommandFailure> {
         let (client, _) = self.cluster.connect().await?;
-        let (formation, mut pending) = (&self.cluster.formation, BTreeSet::new());
+        let (formation, mut pending, mut only) = (&self.cluster.formation, BTreeSet::new(), None);
         let awaited = async || {
             let nodes = client.postgres_settings(formation).await?.nodes;
             if let Some((name, why)) =
@@ -290,6 +290,9 @@ impl HostRun<'_> {
             }
             let is_late = |it: &&NodeConfig| it.reachable && !it.applied && it.waits.is_empty();
             pending = nodes.iter().flat_map(|node| node.pending_restart.clone()).collect();
+            let mut waiting = nodes.iter().filter(|node| !node.pending_restart.is_empty());
+            only =
+                waiting.next().filter(|_| waiting.next().is_none()).map(|it| it.name.to_string());
             Ok(nodes
                 .iter()
                 .find(is_late)
@@ -298,9 +301,10 @@ impl HostRun<'_> {
         self.cluster.until(&[], awaited).await?;
         if !pending.is_empty() {
             let names = Vec::from_iter(pending).join(", ");
+            let nodes = only.as_deref().unwrap_or("--all");
             self.done
                 .notes
-                .push(format!("a restart is pending for {names}: run `pgtandem restart --all`"));
+                .push(format!("a restart is pending for {names}: run `pgtandem restart {nodes}`"));
         }
         Ok(())
     }
