@@ -1,4 +1,4 @@
-# Alert rules for Prometheus: docs/guides/monitoring.md. They assume one set of monitors.
+# Alert rules for Prometheus: docs/reference/metrics.md. They assume one set of monitors.
 groups:
   - name: pgtandem
     rules:
