@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm first-day second-day from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
+.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z_-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -72,7 +72,7 @@ all-besides:
 clean-machine: deb ## Run `make setup` on a new Debian, and a cluster from the packages
 	.ci/clean-machine
 
-first-day: deb ## Type the README on three new hosts with systemd, and check the packages with lintian
+first-day: dist ## Type the README on three new hosts with systemd, and check the packages with lintian
 	@.ci/setup first-day
 	lintian --fail-on error,warning target/deb/*.deb
 	.ci/first-day
@@ -187,6 +187,9 @@ lint: ## Check format and Clippy lints
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 
+deny: ## Check the licenses and the sources of the libraries, by deny.toml
+	.ci/deny
+
 doc: ## Check the documentation of the source
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --workspace --no-deps --document-private-items
 	$(CARGO) test $(TESTED) --doc
@@ -260,21 +263,33 @@ $(addprefix $(BUILT)/,$(PROGRAMS)) &:
 install: $(addprefix $(BUILT)/,$(PROGRAMS)) ## Install the programs that `make release` built: PREFIX=/usr/local
 	@for program in $^; do PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' deploy/install "$$program"; done
 
-deb: $(addprefix $(BUILT)/,$(PROGRAMS)) ## Build Debian packages of these programs in target/deb
+target/third-party.txt: Cargo.lock deploy/third-party
+	mkdir -p target
+	deploy/third-party >$@.new
+	mv $@.new $@
+
+deb: $(addprefix $(BUILT)/,$(PROGRAMS)) target/third-party.txt ## Build Debian packages of these programs in target/deb
 	@.ci/setup deb
 	rm -rf target/deb
 	install -d target/deb/source
 	cp -r deploy/debian target/deb/source/debian
 	cp LICENSE target/deb/source/debian/copyright
+	for program in $(PROGRAMS); do echo ../../third-party.txt >target/deb/source/debian/$$program.docs; done
 	printf 'pgtandem (%s) unstable; urgency=medium\n\n  * See CHANGELOG.md.\n\n -- %s  %s\n' \
 	  "$$($(BUILT)/pgtandem --version | cut -d ' ' -f 2 | tr - '~')" \
 	  "$$(sed -n 's/^Maintainer: //p' deploy/debian/control)" "$$(date --rfc-email)" >target/deb/source/debian/changelog
 	cd target/deb/source && INSTALL='$(CURDIR)/deploy/install' PROGRAMS_DIR='$(CURDIR)/$(BUILT)' \
 	  dpkg-buildpackage --build=binary --no-sign
 
-rpm: $(addprefix $(BUILT)/,$(PROGRAMS)) ## Build RPM packages of these programs in target/rpm
+rpm: $(addprefix $(BUILT)/,$(PROGRAMS)) target/third-party.txt ## Build RPM packages of these programs in target/rpm
 	@.ci/setup rpm
 	rm -rf target/rpm
 	rpmbuild --quiet -bb --define '_topdir $(CURDIR)/target/rpm' --define '_rpmdir %_topdir' \
 	  --define 'checkout $(CURDIR)' --define 'built $(CURDIR)/$(BUILT)' \
 	  --define "program_version $$($(BUILT)/pgtandem --version | cut -d ' ' -f 2 | tr - '~')" deploy/pgtandem.spec
+
+# In two steps, since `deb` and `rpm` would take programs that are out of date.
+dist: release ## Build all files of a release in target/dist, with an index for apt and checksums: SIGN=KEY
+	@.ci/setup dist
+	$(MAKE) --no-print-directory PROFILE=release deb rpm
+	deploy/dist target/release

@@ -48,7 +48,7 @@ Runs the PostgreSQL of a data host. Installing, upgrading or removing it starts 
 cd %{checkout}
 for program in pgtandem pgtandem-monitor pgtandem-keeper; do
   PREFIX=/usr DESTDIR=%{buildroot} deploy/install %{built}/$program
-  install -D -m 0644 -t %{buildroot}%{_datadir}/licenses/$program LICENSE
+  install -D -m 0644 -t %{buildroot}%{_datadir}/licenses/$program LICENSE target/third-party.txt
   [ $program = pgtandem ] || install -D -m 0644 deploy/debian/$program.logrotate %{buildroot}/etc/logrotate.d/$program
 done
 install -d %{buildroot}/var/lib/postgresql

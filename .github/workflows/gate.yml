@@ -1,0 +1,28 @@
+name: gate
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  gate:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95.0-bookworm
+      # The tests create network namespaces and loop devices, and their servers need a parent that reaps them.
+      options: --privileged --init --volume /dev:/dev
+    env:
+      PGTANDEM_CI_STRICT: "1"
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: cargo install --locked cargo-nextest@0.9.143
+      - run: .ci/run
