@@ -10,6 +10,7 @@ use super::host_files::{KEEPER, MONITOR};
 use super::patroni::{self, PatroniMember};
 use super::waiting::LiveCluster;
 use super::{refused, services};
+use crate::config::state_dir;
 use crate::failure::CommandFailure;
 use postgres::datadir::DataDir;
 use postgres::managers::{self, OtherManager};
@@ -102,6 +103,18 @@ pub fn check_stopped(
         return Ok(());
     };
     Err(refused("cannot_adopt", format!("nothing was changed, since {why}")))
+}
+
+/// A host that was removed from an earlier cluster, and has gone back to Patroni, still has the state of its keeper.
+pub fn check_no_former_node(dir: &DataDir) -> Result<(), CommandFailure> {
+    if patroni_unit(dir)?.is_none() {
+        return Ok(());
+    }
+    let message = format!(
+        "nothing was changed, since Patroni manages this host, and {} is left from an earlier cluster: delete it",
+        state_dir(dir.path()).display()
+    );
+    Err(refused("cannot_adopt", message))
 }
 
 /// Patroni has to agree that this host is the primary of all data hosts of the file.

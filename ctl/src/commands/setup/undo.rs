@@ -1,7 +1,7 @@
 //! The way back: ends the keeper of this host, and leaves an ordinary PostgreSQL that continues to run and to stream.
 //!
 //! What must hold: failover is paused before the first keeper ends, and that is the primary's, so that the sync set no
-//! longer changes.
+//! longer changes. No other node stays a candidate, since the monitors may take the released primary for a failed one.
 
 use super::applied::AppliedRecord;
 use super::cluster_file::ClusterFile;
@@ -16,7 +16,8 @@ use postgres::config::{self, ManagedConfig, quote};
 use postgres::datadir::DataDir;
 use postgres::durable;
 use program::causes::in_full;
-use shared::api::{HealthLevel, OperatorAction};
+use shared::api::{HealthLevel, NodeStatus, OperatorAction};
+use shared::settings::NodeKey;
 use shared::spec::SyncSpec;
 use std::path::{Path, PathBuf};
 
@@ -78,10 +79,13 @@ impl UndoOptions {
             "PostgreSQL on {node} continues without its keeper; it still needs the password and the certificate in {}",
             state.display()
         )];
+        if !dir.is_standby() {
+            lines.push("run this on the other hosts now, whatever `pgtandem status` says: it may take this primary for failed".to_owned());
+        }
         let last = "after the last host, run `systemctl disable --now pgtandem-monitor` on each";
         if let Some(unit) = &record.patroni_unit {
             if !dir.is_standby() {
-                lines.push("without synchronous_mode_strict, commits wait for no standby until one has its Patroni again".to_owned());
+                lines.push("without synchronous_mode_strict, commits wait for no standby until one has its Patroni again; if `SHOW synchronous_standby_names` is still empty at the end, turn synchronous_mode off and on".to_owned());
             }
             lines.push(format!(
                 "started {unit}, which is paused; {last}; run `patronictl resume` only when `patronictl list` shows all members"
@@ -134,15 +138,23 @@ async fn pause(cluster: &LiveCluster<'_>, node: &str) -> Result<(), CommandFailu
         ));
     };
     let is_first = primary.as_str() == node;
-    if !is_first && !status.paused {
+    let is_candidate = |it: &NodeStatus| it.name != *primary && it.candidate_priority > 0;
+    if !is_first && !status.paused && status.nodes.iter().any(is_candidate) {
         return Err(refused(
             "primary_first",
             format!("run this on the host of the primary {primary} first"),
         ));
     }
     if is_first {
-        result_of(&client, &cluster.formation, &OperatorAction::Pause, deadline_after(TIMEOUT_S))
-            .await?;
+        let others = status.nodes.iter().filter(|it| it.name != *primary);
+        let never = others.map(|it| OperatorAction::SetNode {
+            node: it.name.clone(),
+            key: NodeKey::CandidatePriority.as_str().to_owned(),
+            value: "0".to_owned(),
+        });
+        for action in [OperatorAction::Pause].into_iter().chain(never) {
+            result_of(&client, &cluster.formation, &action, deadline_after(TIMEOUT_S)).await?;
+        }
     }
     let awaited = async || {
         let (_, now) = cluster.connect().await?;

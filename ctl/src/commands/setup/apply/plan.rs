@@ -126,7 +126,7 @@ impl HostPlan {
         record: &mut AppliedRecord,
     ) -> Result<Vec<String>, CommandFailure> {
         record.host.clone_from(&self.host);
-        record.is_tidied |= self.is_cloned;
+        record.is_tidied = self.is_cloned || record.is_tidied && self.patroni_unit.is_none();
         record.is_undone = false;
         record.has_had_data = self.node.is_some() && !self.is_new(KEEPER);
         record.hosts.extend(self.hosts.iter().cloned());

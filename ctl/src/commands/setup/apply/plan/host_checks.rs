@@ -37,6 +37,9 @@ impl HostPlan {
             preflight::check_stanza(file, node)?;
         }
         if !self.is_new(KEEPER) {
+            if file.patroni.is_some() && !record.services.contains(KEEPER) {
+                takeover::check_no_former_node(&options.data_dir_on(&self.host))?;
+            }
             if self.outdates(KEEPER) {
                 preflight::check_data(options, node, &[])?;
             }
@@ -59,7 +62,7 @@ impl HostPlan {
                 "`setup undo` has ended the keeper of this host: to begin again, stop the monitors, and delete {} on each host",
                 host_files::MONITOR_DIR
             )
-        } else if record.has_had_data && !given.replace {
+        } else if record.has_had_data && self.is_cloned && !given.replace {
             format!(
                 "the data of {node} are not in {}: mount their disk, or wait for a running clone; --replace clones them again",
                 options.pgdata_of(node).display()
