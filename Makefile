@@ -81,7 +81,7 @@ second-day: setup build ## Change a cluster by its file on hosts with systemd: a
 	@.ci/setup first-day
 	.ci/second-day
 
-from-patroni: setup build ## Take over a real Patroni on hosts with systemd, and give it back: SYNCHRONOUS=false LAYOUT=debian INTERRUPT=1
+from-patroni: setup build ## Take over a real Patroni on hosts with systemd, and give it back: SYNCHRONOUS=false LAYOUT=debian INTERRUPT=1 HALFWAY=1
 	@.ci/setup first-day
 	.ci/from-patroni
 

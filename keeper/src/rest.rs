@@ -175,6 +175,7 @@ fn routes(source: SnapshotSource) -> Router {
     roles
         .route("/liveness", all(|snapshot, _, _| alive(snapshot)))
         .route("/node", all(|snapshot, _, _| show::node(snapshot)))
+        .route("/patroni", all(|snapshot, _, _| show::for_patroni(snapshot)))
         .route("/cluster", all(|snapshot, _, _| show::cluster(snapshot)))
         .route("/metrics", all(|snapshot, _, _| metrics::metrics(snapshot)))
         .route("/peers/{id}", get(peers::answer))

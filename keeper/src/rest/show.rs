@@ -3,6 +3,7 @@
 use super::snapshot::{LagOrigin, NodeSnapshot};
 use crate::state::attachment::MonitorAttachment;
 use axum::Json;
+use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 use shared::goal::GroupMember;
@@ -33,6 +34,15 @@ fn word(snapshot: &NodeSnapshot) -> &'static str {
     } else {
         "none"
     }
+}
+
+/// `/patroni`: before a Patroni promotes its standby, it asks the former leader. During a takeover, that is this keeper.
+pub(super) fn for_patroni(snapshot: &NodeSnapshot) -> Response {
+    let in_recovery = snapshot.report.as_ref().and_then(|report| report.postgres.in_recovery);
+    if !snapshot.is_primary() && in_recovery != Some(false) {
+        return StatusCode::NOT_FOUND.into_response();
+    }
+    Json(json!({ "state": "running", "role": "master", "xlog": { "location": 0 } })).into_response()
 }
 
 /// `/node`: the complete state of the keeper.

@@ -12,6 +12,7 @@ use super::waiting::LiveCluster;
 use super::{refused, services};
 use crate::config::state_dir;
 use crate::failure::CommandFailure;
+use crate::output;
 use postgres::datadir::DataDir;
 use postgres::managers::{self, OtherManager};
 use serde_json::Value;
@@ -66,6 +67,9 @@ pub async fn replace_patroni(
             // Patroni may fail over until it is paused.
             check_members(options, &patroni::members(config)?, host)?;
             pause(config).await?;
+            output::note(
+                "Patroni is paused: do not resume it; to go back, run `pgtandem setup undo` here first",
+            );
             return check_members(options, &patroni::members(config)?, host).map(|()| None);
         }
         let members = patroni::members(config)?;

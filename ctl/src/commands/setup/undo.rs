@@ -23,6 +23,8 @@ use std::path::{Path, PathBuf};
 
 /// The limit of each wait for the monitors.
 const TIMEOUT_S: u64 = 30;
+const LAST_STEP: &str =
+    "after the last host, run `systemctl disable --now pgtandem-monitor` on each";
 const HEADING: &str = "# From pgtandem, which has managed this cluster.";
 
 #[derive(Debug, clap::Args)]
@@ -41,9 +43,14 @@ impl UndoOptions {
         let (file, mut record) =
             (ClusterFile::read(&self.file)?, AppliedRecord::read(Path::new("/"))?);
         let node = file.options.node_on(&record.host).ok_or_else(|| {
-            unusable("`pgtandem setup apply` has set up no node of this file here")
+            unusable("`pgtandem setup apply` has set up no node of this file here; on a host that was removed from it, start the former manager yourself")
         })?;
         let dir = DataDir::new(file.options.pgdata_of(&node));
+        if !record.services.contains(KEEPER) && !state_dir(dir.path()).exists() {
+            return Ok(vec![format!(
+                "{node} has no keeper yet, so nothing was changed; {LAST_STEP}"
+            )]);
+        }
         if let (Some(config), None) = (&file.patroni, &record.patroni_unit) {
             record.patroni_unit = Some(patroni_of_added_host(config, &dir)?);
         }
@@ -82,17 +89,17 @@ impl UndoOptions {
         if !dir.is_standby() {
             lines.push("run this on the other hosts now, whatever `pgtandem status` says: it may take this primary for failed".to_owned());
         }
-        let last = "after the last host, run `systemctl disable --now pgtandem-monitor` on each";
+
         if let Some(unit) = &record.patroni_unit {
             if !dir.is_standby() {
                 lines.push("without synchronous_mode_strict, commits wait for no standby until one has its Patroni again; if `SHOW synchronous_standby_names` is still empty at the end, turn synchronous_mode off and on".to_owned());
             }
             lines.push(format!(
-                "started {unit}, which is paused; {last}; run `patronictl resume` only when `patronictl list` shows all members"
+                "started {unit}, which is paused; {LAST_STEP}; run `patronictl resume` only when `patronictl list` shows all members"
             ));
         } else {
             lines.push(format!(
-                "nothing starts it at boot, fails over or takes backups now; {last}"
+                "nothing starts it at boot, fails over or takes backups now; {LAST_STEP}"
             ));
         }
         Ok(lines)
