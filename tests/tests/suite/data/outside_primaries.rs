@@ -166,6 +166,14 @@ async fn production_raises_its_limits_and_no_node_is_copied_again() -> Result<()
     outside.sql().await?.run("insert into orders values (0)").await?;
     let has_replayed = "select count(*) = 3 from pg_stat_replication where replay_lsn = pg_current_wal_flush_lsn()";
     outside.sql().await?.wait_until(has_replayed).await?;
+    // A keeper counts a stream once it has observed it twice.
+    for _ in 0..2 {
+        let session = outside.sql().await?;
+        session.run("insert into orders values (0)").await?;
+        let end: String = session.value("select pg_current_wal_flush_lsn()::text", &[]).await?;
+        let end = Some(end.parse()?);
+        cluster.wait_until("the reports", |it| it.nodes.iter().all(|node| node.lsn >= end)).await?;
+    }
     outside.stop_by_hand()?;
     cluster.perform(&["site", "promote"]).await?;
     cluster.settled().await?;
