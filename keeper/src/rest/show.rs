@@ -38,11 +38,14 @@ fn word(snapshot: &NodeSnapshot) -> &'static str {
 
 /// `/patroni`: before a Patroni promotes its standby, it asks the former leader. During a takeover, that is this keeper.
 pub(super) fn for_patroni(snapshot: &NodeSnapshot) -> Response {
-    let in_recovery = snapshot.report.as_ref().and_then(|report| report.postgres.in_recovery);
-    if !snapshot.is_primary() && in_recovery != Some(false) {
+    let postgres = snapshot.report.as_ref().map(|report| &report.postgres);
+    if !snapshot.is_primary() && postgres.and_then(|it| it.in_recovery) != Some(false) {
         return StatusCode::NOT_FOUND.into_response();
     }
-    Json(json!({ "state": "running", "role": "master", "xlog": { "location": 0 } })).into_response()
+    // Only a primary has a `location`. With the role "master", Patroni 3.0.2 promotes all the same.
+    let location = postgres.and_then(|it| it.lsn).map_or(1, |lsn| lsn.0);
+    Json(json!({ "state": "running", "role": "leader", "xlog": { "location": location } }))
+        .into_response()
 }
 
 /// `/node`: the complete state of the keeper.
