@@ -1,15 +1,17 @@
 //! Keeps two Services of Kubernetes at the right nodes, by their `EndpointSlice` objects. `fsm::group::routing` decides.
 //!
 //! What must hold: a former leader cannot undo a change. Each write carries the ticket, which every new leader raises,
-//! and the version of the slice that was read. A slice with a higher ticket is left alone.
+//! and the version of the slice that was read. A higher ticket may be that of the cluster that this one was restored
+//! from, so such a slice is written only if a majority has confirmed this leader after the read.
 
 mod api;
 
 pub(crate) use api::KubernetesApi;
 
 use crate::group::GroupHandle;
+use crate::leadership::{LeadPeriod, Leadership};
 use api::{EndpointSlice, SliceAuthor};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -30,20 +32,23 @@ pub(crate) struct ServiceNames {
     pub reads: Option<String>,
 }
 
+/// By the name of a Service, why it may lead to the wrong nodes.
+pub(crate) type ServiceProblems = BTreeMap<String, Option<String>>;
+
 /// Writes the slices, until the task of the group ends. The two do not wait for each other's requests.
 pub(crate) async fn follow(
     api: &KubernetesApi,
     names: &ServiceNames,
-    group: &GroupHandle,
-    problem: &watch::Sender<Option<String>>,
+    (group, leadership, period): (&GroupHandle, &Leadership, LeadPeriod),
+    problems: &watch::Sender<ServiceProblems>,
 ) {
     let changed_at = watch::Sender::new(Instant::now());
     let keep = async |name: &Option<String>, is_for_reads: bool| match name {
         Some(name) => {
             let (known, error) = (None, None);
             let changed_at = &changed_at;
-            SliceWriter { api, name, is_for_reads, changed_at, known, error }
-                .run(group, problem)
+            SliceWriter { api, leadership, period, name, is_for_reads, changed_at, known, error }
+                .run(group, problems)
                 .await;
         }
         None => std::future::pending().await,
@@ -57,6 +62,8 @@ pub(crate) async fn follow(
 
 struct SliceWriter<'a> {
     api: &'a KubernetesApi,
+    leadership: &'a Leadership,
+    period: LeadPeriod,
     name: &'a str,
     is_for_reads: bool,
     /// When either slice was last changed.
@@ -67,7 +74,7 @@ struct SliceWriter<'a> {
 }
 
 impl SliceWriter<'_> {
-    async fn run(mut self, group: &GroupHandle, problem: &watch::Sender<Option<String>>) {
+    async fn run(mut self, group: &GroupHandle, problems: &watch::Sender<ServiceProblems>) {
         let mut seen = group.seen();
         while let Ok((routes, author)) =
             group.inspect(|group| (group.client_routes(), SliceAuthor::of(group.record))).await
@@ -83,7 +90,7 @@ impl SliceWriter<'_> {
                 if let Some(error) = &error {
                     tracing::warn!("{error}");
                 }
-                problem.send_replace(error.clone());
+                problems.send_modify(|all| drop(all.insert(self.name.to_owned(), error.clone())));
                 self.error = error;
             }
             if self.error.is_some() {
@@ -101,12 +108,14 @@ impl SliceWriter<'_> {
     ) -> Result<(), String> {
         let (mut slice, read_at) = match self.known.take() {
             Some((slice, at)) if at.elapsed() < COMPARISON => (slice, at),
-            Some(_) | None => (self.api.read(self.name).await?, Instant::now()),
+            Some(_) | None => (self.api.read_or_create(self.name).await?, Instant::now()),
         };
         let may_change = !self.is_for_reads || self.changed_at.borrow().elapsed() >= READS_PAUSE;
         if let Some(hosts) = hosts
             && may_change
             && slice.needs(&hosts, &author)?
+            && (!slice.is_newer_than(&author)
+                || self.leadership.confirm(self.period, Instant::now()).await)
         {
             slice = self.api.write(self.name, &slice, &hosts, &author).await?;
             self.changed_at.send_replace(Instant::now());

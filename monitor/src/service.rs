@@ -115,7 +115,7 @@ pub struct MonitorService {
     several: SeveralMonitors,
     pub(crate) lags: LagHistory,
     /// Why the Services of Kubernetes cannot be written.
-    services_problem: watch::Sender<Option<String>>,
+    service_problems: watch::Sender<kubernetes::ServiceProblems>,
 }
 
 impl MonitorService {
@@ -127,7 +127,7 @@ impl MonitorService {
             probes: Arc::new(SharedProbes::new(certificate.nodes())),
             catalogues: Arc::default(),
             lags: LagHistory::default(),
-            services_problem: watch::Sender::default(),
+            service_problems: watch::Sender::default(),
             stretch: ReportStretch::default(),
             runtime: Handle::current(),
             identity,
@@ -202,10 +202,10 @@ impl MonitorService {
                 && let Ok(group) = self.group(&formation)
             {
                 tokio::select! {
-                    () = kubernetes::follow(api, names, &group, &self.services_problem) => {}
+                    () = kubernetes::follow(api, names, (&group, &self.leadership, period), &self.service_problems) => {}
                     () = self.leadership.ended(period) => {}
                 }
-                self.services_problem.send_replace(None);
+                self.service_problems.send_modify(kubernetes::ServiceProblems::clear);
             }
             // The group may also be replaced, or created later.
             drop(tokio::time::timeout(kubernetes::RETRY, self.leadership.role().changed()).await);
@@ -382,7 +382,7 @@ impl MonitorService {
         status.warnings.extend(self.certificate.foreign_warning());
         status.warnings.extend(self.certificate.authority_warning());
         status.warnings.extend(self.missing_peers());
-        status.warnings.extend(self.services_problem.borrow().clone());
+        status.warnings.extend(self.service_problems.borrow().values().flatten().cloned());
         status.warnings.extend(self.stretch.warning());
         status.monitors = self.monitors_for(timers, !status.nodes.is_empty()).map(Box::new);
         status.warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));

@@ -1,9 +1,10 @@
-//! The two requests to the API server of Kubernetes, with the service account of this pod.
+//! The requests to the API server of Kubernetes, with the service account of this pod.
 
 use fsm::group::GroupRecord;
 use program::causes::in_full;
-use reqwest::RequestBuilder;
-use serde::Deserialize;
+use reqwest::{RequestBuilder, StatusCode};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use shared::ids::Ticket;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,8 @@ const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The annotation with the [`SliceAuthor`].
 const ANNOTATION: &str = "pgtandem/ticket";
 
+const GONE: &str = "its EndpointSlice was deleted";
+
 /// A request usually takes milliseconds. A longer one is probably on a connection to a lost server.
 const SHORTEST_LIMIT: Duration = Duration::from_secs(2);
 
@@ -29,6 +32,8 @@ pub(crate) struct KubernetesApi {
     http: reqwest::Client,
     /// The URL of the slices of this namespace.
     slices: String,
+    /// The same for its Services.
+    services: String,
     account: PathBuf,
     /// Separate, since a slow etcd may delay only the writes, and each retry begins with a read.
     read_limit: RequestLimit,
@@ -75,6 +80,32 @@ struct SliceEndpoint {
 }
 
 #[derive(Debug, Deserialize)]
+struct ServiceObject {
+    metadata: ServiceMetadata,
+    spec: ServiceSpec,
+}
+
+#[derive(Debug, Deserialize)]
+struct ServiceMetadata {
+    uid: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ServiceSpec {
+    ip_families: Vec<String>,
+    ports: Vec<ServicePort>,
+}
+
+/// The slice has the port of the pods.
+#[derive(Debug, Deserialize, Serialize)]
+struct ServicePort {
+    name: Option<String>,
+    #[serde(rename(deserialize = "targetPort"))]
+    port: u16,
+}
+
+#[derive(Debug, Deserialize)]
 struct ApiRefusal {
     message: String,
 }
@@ -93,7 +124,7 @@ impl SliceAuthor {
 }
 
 impl EndpointSlice {
-    /// Whether this author is to write these hosts. Monitors without a cluster may only have lost its record.
+    /// Whether it has to be changed for these hosts. Monitors without a cluster may only have lost its record.
     pub(super) fn needs(
         &self,
         hosts: &BTreeSet<String>,
@@ -105,13 +136,17 @@ impl EndpointSlice {
             let kind = &self.address_type;
             return Err(format!("{host} is no {kind} address: give --host the address of the pod"));
         }
-        let Some(own) = &author.cluster else { return Ok(false) };
-        let written = self.metadata.annotations.get(ANNOTATION).and_then(|it| it.split_once('/'));
-        let is_newer = written.is_some_and(|(cluster, ticket)| {
-            cluster == own && ticket.parse().is_ok_and(|it: u64| it > author.ticket.0)
-        });
         let present = self.endpoints.iter().flatten().flat_map(|it| &it.addresses);
-        Ok(!is_newer && present.collect::<BTreeSet<_>>() != hosts.iter().collect())
+        Ok(author.cluster.is_some() && present.collect::<BTreeSet<_>>() != hosts.iter().collect())
+    }
+
+    /// Whether a later leader may have written it.
+    pub(super) fn is_newer_than(&self, author: &SliceAuthor) -> bool {
+        let written = self.metadata.annotations.get(ANNOTATION).and_then(|it| it.split_once('/'));
+        written.is_some_and(|(cluster, ticket)| {
+            Some(cluster) == author.cluster.as_deref()
+                && ticket.parse().is_ok_and(|it: u64| it > author.ticket.0)
+        })
     }
 }
 
@@ -125,19 +160,45 @@ impl KubernetesApi {
             (of_account(account, "namespace")?, of_account(account, "ca.crt")?);
         let http = net::trust::foreign_client(&authority).map_err(|it| in_full(&it))?;
         let http = http.no_proxy().build().map_err(|it| in_full(&it))?;
-        let slices = format!(
-            "https://{server}/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"
-        );
-        Ok(Self::new(http, slices, account))
+        Ok(Self::new(http, &format!("https://{server}"), &namespace, account))
     }
 
-    fn new(http: reqwest::Client, slices: String, account: &Path) -> Self {
-        let (read_limit, write_limit) = (RequestLimit::new(), RequestLimit::new());
-        Self { http, slices, account: account.to_owned(), read_limit, write_limit }
+    fn new(http: reqwest::Client, server: &str, namespace: &str, account: &Path) -> Self {
+        Self {
+            http,
+            slices: format!(
+                "{server}/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"
+            ),
+            services: format!("{server}/api/v1/namespaces/{namespace}/services"),
+            account: account.to_owned(),
+            read_limit: RequestLimit::new(),
+            write_limit: RequestLimit::new(),
+        }
     }
 
-    pub(super) async fn read(&self, name: &str) -> Result<EndpointSlice, String> {
-        self.send(self.http.get(format!("{}/{name}", self.slices)), &self.read_limit).await
+    /// Argo CD applies no slices. One that is created here ends with its Service.
+    pub(super) async fn read_or_create(&self, name: &str) -> Result<EndpointSlice, String> {
+        let read = |of: &str| self.http.get(format!("{of}/{name}"));
+        if let Some(slice) = self.send(read(&self.slices), &self.read_limit).await? {
+            return Ok(slice);
+        }
+        let service = self.send(read(&self.services), &self.read_limit).await?;
+        let service: ServiceObject = service.ok_or("it does not exist")?;
+        let owner = json!({ "apiVersion": "v1", "kind": "Service", "name": name, "uid": service.metadata.uid });
+        let slice = json!({
+            "metadata": {
+                "name": name,
+                "labels": {
+                    "kubernetes.io/service-name": name,
+                    "endpointslice.kubernetes.io/managed-by": "pgtandem-monitor",
+                },
+                "ownerReferences": [owner],
+            },
+            "addressType": service.spec.ip_families.first(),
+            "ports": service.spec.ports,
+        });
+        let request = self.http.post(format!("{}?fieldManager=pgtandem", self.slices)).json(&slice);
+        self.send(request, &self.write_limit).await?.ok_or_else(|| GONE.to_owned())
     }
 
     /// Fails if the slice has changed since it was read.
@@ -159,15 +220,16 @@ impl KubernetesApi {
         });
         let request = self.http.patch(format!("{}/{name}?fieldManager=pgtandem", self.slices));
         let request = request.header("content-type", "application/merge-patch+json");
-        self.send(request.body(patch.to_string()), &self.write_limit).await
+        let written = self.send(request.body(patch.to_string()), &self.write_limit).await?;
+        written.ok_or_else(|| GONE.to_owned())
     }
 
-    /// The kubelet replaces the token regularly, so it is read for each request.
-    async fn send(
+    /// `None` if the object does not exist. The kubelet replaces the token regularly, so it is read for each request.
+    async fn send<T: DeserializeOwned>(
         &self,
         request: RequestBuilder,
         limit: &RequestLimit,
-    ) -> Result<EndpointSlice, String> {
+    ) -> Result<Option<T>, String> {
         let request = request.bearer_auth(of_account(&self.account, "token")?);
         let began = Instant::now();
         let failed = |error: reqwest::Error| {
@@ -180,14 +242,17 @@ impl KubernetesApi {
         let answer =
             answer.map_err(|error| format!("cannot reach the API server: {}", failed(error)))?;
         let status = answer.status();
+        if status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
         // A quick refusal does not show how long the work takes.
         if !status.is_success() {
             let refusal = answer.json::<ApiRefusal>().await;
             return Err(refusal.map_or_else(|_| status.to_string(), |it| it.message));
         }
-        let slice = answer.json().await.map_err(failed)?;
+        let object = answer.json().await.map_err(failed)?;
         limit.follow(began.elapsed());
-        Ok(slice)
+        Ok(Some(object))
     }
 }
 
@@ -213,6 +278,8 @@ mod tests {
         let routes = axum::Router::new()
             .route("/slow", get(move || answer(true)).patch(move || answer(true)))
             .route("/quick", get(move || answer(false)).patch(move || answer(false)));
+        let routes = axum::Router::new()
+            .nest("/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices", routes);
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(axum::serve(listener, routes).into_future());
@@ -220,13 +287,13 @@ mod tests {
         std::fs::write(account.path().join("token"), "token").unwrap();
         let http = net::trust::TrustedAuthorities::from_iter(None).web_client().unwrap();
         let http = http.no_proxy().build().unwrap();
-        let api = KubernetesApi::new(http, url, account.path());
+        let api = KubernetesApi::new(http, &url, "shop", account.path());
 
-        assert!(api.read("slow").await.is_err());
-        api.read("slow").await.unwrap();
+        assert!(api.read_or_create("slow").await.is_err());
+        api.read_or_create("slow").await.unwrap();
         let (hosts, author) = (BTreeSet::new(), SliceAuthor { cluster: None, ticket: Ticket(1) });
         let update = async |name: &str| {
-            api.write(name, &api.read("quick").await.unwrap(), &hosts, &author).await
+            api.write(name, &api.read_or_create("quick").await.unwrap(), &hosts, &author).await
         };
         assert!(update("slow").await.is_err());
         update("slow").await.expect("a quick read does not shorten the limit of writes");
@@ -242,7 +309,7 @@ mod tests {
         }))
         .unwrap();
         let author = SliceAuthor { cluster: cluster.map(Into::into), ticket: Ticket(ticket) };
-        slice.needs(&[host.to_owned()].into(), &author)
+        Ok(slice.needs(&[host.to_owned()].into(), &author)? && !slice.is_newer_than(&author))
     }
 
     #[test]
