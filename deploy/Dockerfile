@@ -18,6 +18,8 @@ RUN apt-get update \
 COPY --from=build /src/target/release/pgtandem /usr/local/bin/
 COPY --from=build /src/target/release/pgtandem-monitor /usr/local/bin/
 COPY --from=build /src/target/release/pgtandem-keeper /usr/local/bin/
+# Only postgres could read these, and pgBackRest would fail for another user, as on OpenShift. It needs neither.
+RUN rm -rf /etc/pgbackrest.conf /var/spool/pgbackrest
 # The keeper makes a new copy beside the old data, so the data directory must be a subdirectory of the volume.
 RUN install --directory --owner=postgres --group=postgres --mode=0700 /var/lib/pgtandem /run/pgtandem
 # With this file, `pgtandem` finds a monitor in its container.

@@ -49,6 +49,10 @@ hba:
 # Names for the certificates beside those of the two Services.
 certificateNames: []
 
+# Pods are spread over all machines that `nodeSelector` admits, also those that are drained or tainted. With true, only
+# over those that take pods now, so two nodes or two monitors may stay on one machine after a drain.
+shareMachines: false
+
 zones:
   # Where topology.kubernetes.io/zone is read: none; node, which needs a ClusterRole; or pod, if the cluster copies the
   # label there. With zones, commits wait for a standby in another one.

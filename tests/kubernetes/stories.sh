@@ -2,7 +2,7 @@
 # What a platform does to a release of the chart. No story has a command of an operator unless it is about one.
 
 # Each story leaves the cluster whole.
-STORIES=(compose install values switchovers delete drain roll all-pods empty-volumes scale api-down node-off sites
+STORIES=(compose from-release install values slices switchovers delete drain roll all-pods empty-volumes scale api-down node-off sites
   monitor-volumes data-volumes upgrade)
 
 t() { kn exec "${MONITOR:-db-monitor-0}" -- pgtandem "$@"; }
@@ -12,7 +12,7 @@ primary() { t status --json | jq --raw-output .primary; }
 standby() { t status --json | jq --raw-output 'first(.nodes[] | select(.role == "standby")).name'; }
 of_pod() { kn get pod "$1" --output "jsonpath={.$2}"; }
 is_all_ready() { kn get statefulsets --output json | jq --exit-status 'all(.items[]; .status.readyReplicas == .spec.replicas)'; }
-helm_db() { in_hub helm "$1" db "$ROOT/deploy/chart" --namespace "$SITE" --timeout 3m "${@:2}" >/dev/null; }
+helm_db() { in_hub helm "$1" db "${CHART:-$ROOT/deploy/chart}" --namespace "$SITE" --timeout 3m "${@:2}" >/dev/null; }
 
 # Waits for so many nodes, three by default, and for three monitors.
 whole() {
@@ -96,6 +96,38 @@ story_install() {
   client curl --silent --fail --cacert "$LAB/$SITE.crt" --connect-to "localhost:7432:$(of_pod db-monitor-0 status.podIP):7432" \
     https://localhost:7432/metrics | grep -c ^pgtandem_ >/dev/null
   within 60 t check || fail "$(t check)"
+}
+
+# The chart and the programs of 0.3.0 are upgraded under load, in a namespace of their own.
+story_from_release() {
+  local SITE=former password
+  git -C "$ROOT" archive --prefix released/ c8672615:deploy/chart | tar -x -C "$LAB"
+  CHART=$LAB/released install_site --set site.name=,backup.s3.path=/former,image=localhost/pgtandem:released
+  whole
+  read_uris
+  sql 'create table ledger (id uuid primary key default gen_random_uuid())'
+  client pgbench --initialize --scale 1 --quiet "$WRITE" 2>/dev/null
+  password=$(secret password)
+  begin
+  helm_db upgrade --reuse-values --set image=localhost/pgtandem:1
+  kn rollout status statefulset db db-monitor --timeout 300s >/dev/null
+  whole
+  verdict
+  holds "all(.monitors.monitors[]; .machine)" || fail "the monitors are not new"
+  [ "$(secret password)" = "$password" ] || fail "the password has changed"
+  [[ $(secret pgx-uri) == *verify-full*connect_timeout=2\&target_session_attrs=* ]] || fail "the Secret has no URI for pgx"
+  [ "$(kn get secret db-app db-secrets --output yaml | grep -c Prune=false)" = 2 ] || fail "Argo CD would prune the Secrets"
+  k delete namespace $SITE --timeout 180s >/dev/null
+}
+
+# As with Argo CD, which applies none.
+story_slices() {
+  kn delete endpointslice db-rw db-ro >/dev/null
+  read_uris
+  within 30 sql 'select 1' || fail "the Service leads nowhere: $(t status)"
+  within 30 leads_to_standbys || fail "the Service for reads is not restored"
+  helm_db upgrade --reuse-values
+  sql 'select 1' >/dev/null
 }
 
 story_values() {
@@ -204,6 +236,7 @@ story_scale() {
   begin
   helm_db upgrade --reuse-values --set nodes.count=4
   whole 4
+  t check | grep -c 'run on the same machine' >/dev/null || fail "two nodes share a machine without a warning"
   helm_db upgrade --reuse-values --set nodes.count=3
   whole
   # Its volume has the identity of a node that was forgotten.

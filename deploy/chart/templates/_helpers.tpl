@@ -107,7 +107,8 @@ template:
       - topologyKey: {{ $key }}
         maxSkew: 1
         whenUnsatisfiable: {{ or (hasSuffix "hostname" $key) (ne $root.Values.zones.source "none") | ternary "DoNotSchedule" "ScheduleAnyway" }}
-        nodeTaintsPolicy: Honor
+        # A drained machine counts too: a pod that moved to another member's machine would stay there.
+        nodeTaintsPolicy: {{ if $root.Values.shareMachines }}Honor{{ else }}Ignore{{ end }}
         labelSelector:
           matchLabels: {{- include "pgtandem.selector" $ | nindent 12 }}
       {{- end }}
@@ -155,6 +156,7 @@ template:
 {{- define "pgtandem.env" -}}
 - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
 - {name: PGTANDEM_NAME, value: $(POD)}
+- {name: PGTANDEM_MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
 - {name: PGTANDEM_REPLACE, value: "true"}
 {{- if eq .Values.zones.source "pod" }}
 - name: PGTANDEM_ZONE

@@ -22,6 +22,9 @@ rules:
     resources: [endpointslices]
     resourceNames: [{{ .Release.Name }}-rw, {{ .Release.Name }}-ro]
     verbs: [get, patch]
+  # For tools that apply no slices, such as Argo CD. This right cannot be limited by names.
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create]}
+  - {apiGroups: [""], resources: [services], resourceNames: [{{ .Release.Name }}-rw, {{ .Release.Name }}-ro], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
