@@ -29,20 +29,23 @@ pub enum ProgramBuild {
     /// That of this tree.
     #[default]
     Ours,
-    /// That of the last release, which `.ci/released` builds.
-    Released,
+    /// That of the release with this commit, which `.ci/released` builds.
+    Released(&'static str),
     /// A build with this protocol version.
     Other(u32),
 }
 
 impl ProgramBuild {
+    /// 0.3.0.
+    pub const LAST_RELEASE: Self = Self::Released("c8672615");
+
     /// A command that runs a program of this build. Another protocol version exists only for monitor and keeper.
     pub fn command(self, program: &str) -> Result<Command> {
         let protocol = match self {
             Self::Ours => return Ok(command(&ours(program)?)),
-            Self::Released => {
-                let path = ours(&format!("released/{program}"));
-                return Ok(command(&path.context("`.ci/released` builds the last release")?));
+            Self::Released(commit) => {
+                let path = ours(&format!("released/{commit}/{program}"));
+                return Ok(command(&path.context("`.ci/released` builds the releases")?));
             }
             Self::Other(protocol) => protocol,
         };

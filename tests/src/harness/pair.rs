@@ -84,7 +84,8 @@ impl SitePair {
         Self::start_as(TestCluster::timed, archive, nodes).await
     }
 
-    async fn start_as(
+    /// The same with the builder of each site.
+    pub async fn start_as(
         builder: fn() -> ClusterBuilder,
         archive: SharedArchive,
         nodes: usize,

@@ -144,10 +144,10 @@ impl ClusterBuilder {
         self
     }
 
-    /// All programs are those of the last release. Their traces cannot be replayed.
+    /// All programs are those of a release. Their traces cannot be replayed.
     #[must_use]
-    pub fn released(mut self) -> Self {
-        self.build = ProgramBuild::Released;
+    pub fn released(mut self, release: ProgramBuild) -> Self {
+        self.build = release;
         self.untraced()
     }
 

@@ -1,12 +1,16 @@
 //! Programs are replaced by those of another release under load.
 
+use crate::two_sites::site_turns::write;
+use crate::two_sites::sites::have_rows;
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use serde_json::Value;
 use shared::PROTOCOL;
 use std::time::{Duration, Instant};
 use tests::harness::binaries::{self, ProgramBuild};
+use tests::harness::pair::{SharedArchive, SitePair, fill_segment, following};
 use tests::harness::process::command;
+use tests::harness::repository::BackupRepository;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, NodeOptions, TestCluster};
 
@@ -82,10 +86,52 @@ async fn keepers_are_replaced_under_their_postgres() -> Result<()> {
     Ok(())
 }
 
-/// The steps of docs/guides/upgrade.md, with failovers while the versions are mixed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_the_programs_of_the_last_release() -> Result<()> {
-    let cluster = TestCluster::builder().released().nodes(3).three_monitors().start().await?;
+    from_the_programs_of(ProgramBuild::LAST_RELEASE).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_the_programs_before_the_last_release() -> Result<()> {
+    from_the_programs_of(ProgramBuild::Released("8b7536a")).await
+}
+
+/// The standby site goes first, and each site is active once beside the other release.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_sites_of_the_last_release_one_after_the_other() -> Result<()> {
+    let released = || TestCluster::builder().released(ProgramBuild::LAST_RELEASE);
+    let archive = SharedArchive::Repository(BackupRepository::new()?);
+    let sites = SitePair::start_as(released, archive, 2).await?;
+    let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
+    tokyo.primary().await?.sql().await?.run("create table t1 (id int)").await?;
+    let workload = sites.workload().await?;
+    for (active, standby, rows) in [(tokyo, osaka, 10), (osaka, tokyo, 20)] {
+        ensure!(standby.monitor().stop().await?.success());
+        standby.monitor().install(ProgramBuild::Ours);
+        standby.monitor().start()?;
+        for node in standby.nodes() {
+            by_usr2(node).await?;
+            node.install(ProgramBuild::Ours);
+            node.start_keeper()?;
+            has_taken_over(node).await?;
+        }
+        following(standby).await?;
+        write(active, rows - 9).await?;
+        fill_segment(active.primary().await?).await?;
+        have_rows(standby, rows.into()).await?;
+        active.perform(&["site", "demote"]).await?;
+        standby.perform(&["site", "promote"]).await?;
+        standby.settled().await?;
+        following(active).await?;
+        workload.goes_on().await?;
+    }
+    sites.verdict(tokyo, workload).await
+}
+
+/// The steps of docs/guides/upgrade.md, with failovers while the versions are mixed.
+async fn from_the_programs_of(release: ProgramBuild) -> Result<()> {
+    let cluster =
+        TestCluster::builder().released(release).nodes(3).three_monitors().start().await?;
     cluster.perform(&["set", "formation", "node-timeout", "10s"]).await?;
     cluster.perform(&["config", "set", "work_mem=7MB"]).await?;
     cluster.perform(&["switchover"]).await?;
@@ -101,6 +147,9 @@ async fn from_the_programs_of_the_last_release() -> Result<()> {
         monitor.start()?;
         cluster.monitors_settled().await?;
         workload.goes_on().await?;
+        if release == ProgramBuild::LAST_RELEASE {
+            continue;
+        }
         // The former programs could not read new passwords.
         cluster.make_leader(monitor).await?;
         let mut rotate = ProgramBuild::Ours.command("pgtandem")?;
@@ -133,7 +182,7 @@ async fn from_the_programs_of_the_last_release() -> Result<()> {
     second.start_keeper()?;
     cluster.settled().await?;
 
-    let mut switchover = ProgramBuild::Released.command("pgtandem")?;
+    let mut switchover = release.command("pgtandem")?;
     cluster.monitor().access().of_operator(&mut switchover);
     switchover.args(["--monitor", &cluster.monitor().url(), "switchover", "--to", second.name()]);
     let output = tokio::process::Command::from(switchover).output().await?;
