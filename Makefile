@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
+.PHONY: help setup build tools release demo test can-test nextest test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z_-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -50,15 +50,19 @@ demo: ## Run a cluster on this machine, kill its primary and measure the outage
 	@echo 'demo: starting a cluster and killing its primary, which takes about half a minute'
 	target/demo/pgtandem demo
 
-test: setup build ## Run the fast tests, and each promise and feature on real clusters: the gate
-	@if $(CARGO) nextest --version >/dev/null 2>&1; then \
-	  set -x; $(NEXTEST) --profile gate; \
-	else \
-	  echo 'cargo-nextest is not installed: all tests by cargo test instead, which takes over an hour'; \
-	  set -x; .ci/in-memory $(CARGO) test $(TESTED) --lib --bins --tests -- --test-threads 1 --skip last_release; \
-	fi
+test: can-test nextest build ## Run the fast tests, and each promise and feature on real clusters: the gate
+	$(NEXTEST) --profile gate
 
-test-all: setup build release ## Run all tests on the release build, the upgrade from the last release, and the packages
+# Before the long steps.
+can-test:
+	@[ "$$(id -u)" = 0 ] || { echo 'the cluster tests need root, for network namespaces and loop disks: `cargo test` runs the others' >&2; exit 1; }
+
+nextest: setup
+	@$(CARGO) nextest --version >/dev/null 2>&1 || { \
+	  echo 'compiling cargo-nextest, which takes some minutes'; \
+	  CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off $(CARGO) install --quiet --locked cargo-nextest@0.9.143; }
+
+test-all: can-test nextest build release ## Run all tests on the release build, the upgrades from the releases, and the packages
 	.ci/released
 	$(MAKE) --no-print-directory --jobs 2 --keep-going all-by-nextest all-besides
 
@@ -81,7 +85,7 @@ second-day: setup build ## Change a cluster by its file on hosts with systemd: a
 	@.ci/setup first-day
 	.ci/second-day
 
-from-patroni: setup build ## Take over a real Patroni on hosts with systemd, and give it back: SYNCHRONOUS=false LAYOUT=debian INTERRUPT=1 HALFWAY=1
+from-patroni: setup build ## Take over a real Patroni on hosts with systemd, and give it back: SYNCHRONOUS=false LAYOUT=debian INTERRUPT=1 HALFWAY=1 ABORT=1 LOST=1
 	@.ci/setup first-day
 	.ci/from-patroni
 
@@ -100,6 +104,7 @@ beside-production: setup build ## Follow an outside primary and take over from i
 test-kubernetes: setup ## Build the image, and run compose.yaml and the chart on a real Kubernetes: STORIES='install roll'
 	@.ci/setup kubernetes
 	$(CARGO) build --locked --profile $(PROFILE) $(addprefix --package ,$(PROGRAMS))
+	.ci/released
 	tests/kubernetes/run $(BUILT) $(STORIES)
 
 lint-chart: setup ## Check the chart with helm, and its scripts and those of its test with shellcheck

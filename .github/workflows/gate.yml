@@ -24,5 +24,4 @@ jobs:
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: cargo install --locked cargo-nextest@0.9.143
       - run: .ci/run

@@ -116,6 +116,7 @@ fn action(command: &str) -> Option<OperatorAction> {
         ["cancel"] => OperatorAction::Cancel { id: None },
         ["cancel", id] => OperatorAction::Cancel { id: Some(id.parse().ok()?) },
         ["pause"] => OperatorAction::Pause,
+        ["resume"] if force => OperatorAction::WayBack { on: false },
         ["resume"] => OperatorAction::Resume,
         _ => return None,
     })

@@ -114,5 +114,7 @@ fn decide(request: &RequestContext<'_>, action: &OperatorAction) -> Result<Reque
         OperatorAction::Reinit { node } => request.reinit(node),
         OperatorAction::Pause => Ok(request.pause()),
         OperatorAction::Resume => Ok(request.resume()),
+        OperatorAction::WayBack { on: true } => request.begin_way_back(),
+        OperatorAction::WayBack { on: false } => request.end_way_back(),
     }
 }

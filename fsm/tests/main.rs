@@ -38,6 +38,7 @@ mod rig;
 mod standby_clusters;
 mod summaries;
 mod warm_caches;
+mod way_back;
 mod ways_out;
 mod writes_go_on;
 mod zones;

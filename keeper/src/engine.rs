@@ -497,6 +497,7 @@ mod tests {
 
     /// While the lock is taken, pgBackRest expects another process to bring the segment.
     #[test]
+    #[cfg_attr(not(feature = "servers"), ignore = "needs pgBackRest: `make test`")]
     fn a_fetch_in_the_background_is_not_awaited_for_a_minute() {
         let dir = tempfile::tempdir().unwrap();
         let (pgdata, config) = (dir.path(), dir.path().join("pgbackrest.conf"));

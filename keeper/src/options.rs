@@ -62,6 +62,9 @@ pub(crate) struct KeeperOptions {
     /// The part of the platform that may fail as a whole, such as a data center.
     #[arg(long, env = "PGTANDEM_ZONE")]
     pub(crate) zone: Option<String>,
+    /// The machine that this container runs on. `pgtandem check` warns of two nodes on one.
+    #[arg(long, env = "PGTANDEM_MACHINE", value_name = "NAME")]
+    pub(crate) machine: Option<String>,
     /// Without a state, this node takes the place of a lost member with its name or address, and waits until that is
     /// safe. A node that was forgotten or dropped by force joins again [default: false].
     #[arg(long, env = "PGTANDEM_REPLACE", value_name = "BOOL", value_parser = BoolishValueParser::new())]
@@ -228,6 +231,7 @@ impl KeeperOptions {
             candidate_priority: own.candidate_priority.or(file.candidate_priority),
             replication_quorum: own.replication_quorum.or(file.replication_quorum),
             zone: own.zone.or(file.zone),
+            machine: own.machine.or(file.machine),
             replace: own.replace.or(file.replace),
             forward_postgres_log: own.forward_postgres_log.or(file.forward_postgres_log),
             join_token: own.join_token.or(file.join_token),
@@ -328,6 +332,7 @@ impl KeeperOptions {
             candidate_priority: candidate_priority(options.candidate_priority)?,
             replication_quorum: options.replication_quorum.unwrap_or(true),
             zone: options.zone.filter(|zone| !zone.is_empty()),
+            machine: options.machine,
             replaces: options.replace.unwrap_or(false),
             forwards_postgres_log: options.forward_postgres_log.unwrap_or(false),
             join_token: options.join_token,

@@ -32,4 +32,5 @@ mod store;
 mod trace;
 
 #[cfg(test)]
+#[cfg(feature = "servers")]
 mod tests;

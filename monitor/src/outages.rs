@@ -7,7 +7,7 @@ use shared::api::{
     Prediction,
 };
 use shared::ids::NodeId;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The nodes and the zones that fail.
 #[derive(Debug, Default)]
@@ -102,6 +102,28 @@ pub(crate) fn crowded_zone(record: &GroupRecord, monitors: &MonitorList) -> Opti
         count(zone),
         monitors.voters
     ))
+}
+
+/// A warning for each machine that has several nodes, or several monitors.
+pub(crate) fn crowded_machines(group: &GroupSnapshot<'_>, monitors: &MonitorList) -> Vec<String> {
+    let nodes = group.record.nodes.iter().filter_map(|(id, node)| {
+        let machine = group.report(*id)?.readiness.as_ref()?.machine.as_deref()?;
+        Some(((machine, "nodes"), node.name.to_string()))
+    });
+    let monitors = voters(monitors)
+        .filter_map(|it| Some(((it.machine.as_deref()?, "monitors"), it.name.to_string())));
+    let mut members = BTreeMap::<_, Vec<_>>::new();
+    for (place, name) in nodes.chain(monitors).filter(|((machine, _), _)| !machine.is_empty()) {
+        members.entry(place).or_default().push(name);
+    }
+    let warning = |((machine, kind), names): ((&str, _), Vec<String>)| {
+        format!(
+            "the {kind} {} run on the same machine {}, and would fail together: move one of them",
+            names.join(" and "),
+            machine.escape_debug()
+        )
+    };
+    members.into_iter().filter(|(_, names)| names.len() > 1).map(warning).collect()
 }
 
 fn voters(monitors: &MonitorList) -> impl Iterator<Item = &MonitorStatus> {

@@ -79,6 +79,8 @@ pub(crate) struct MonitorFacts {
     pub authority: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
     /// It gets the leader's heartbeats, but its large requests to the leader fail.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub cannot_call_leader: bool,

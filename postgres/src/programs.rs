@@ -333,6 +333,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(feature = "servers"), ignore = "needs PostgreSQL: `make test`")]
     fn the_installed_programs_are_found() {
         let programs = ProgramDirectory::find(None).unwrap();
         programs.version().unwrap().refuse_if_too_old().unwrap();

@@ -302,6 +302,9 @@ pub struct NodeStatus {
     pub application_name: String,
     /// The slot that it streams from.
     pub slot_name: Option<String>,
+    /// The replication slots of other programs on it; `None` if they are not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_slots: Option<Vec<String>>,
     /// operator, shutdown or upgrade.
     pub maintenance_cause: Option<MaintenanceCause>,
     /// Why its data wait for an operator.

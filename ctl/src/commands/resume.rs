@@ -9,12 +9,17 @@ use shared::api::OperatorAction;
 /// Resumes automation
 #[derive(Debug, clap::Args)]
 pub struct ResumeCommand {
+    /// Also ends a `setup undo`: states that the primary still has its keeper, or is off for good
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     wait: WaitOptions,
 }
 
 impl ResumeCommand {
     pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
-        operation::perform(context, &OperatorAction::Resume, &self.wait).await
+        let action =
+            if self.force { OperatorAction::WayBack { on: false } } else { OperatorAction::Resume };
+        operation::perform(context, &action, &self.wait).await
     }
 }

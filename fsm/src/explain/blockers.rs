@@ -21,6 +21,9 @@ pub fn blockers(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
     if let Some(text) = record.standstill() {
         return vec![blocker(record, "other_monitor", &record.nodes_elsewhere(), text)];
     }
+    if let Some(text) = group.way_back_advice() {
+        return vec![blocker(record, "way_back", &BTreeSet::new(), text)];
+    }
     if record.quarantined {
         let missing = rebuild(group).err().unwrap_or_default().into_iter();
         return missing.map(|it| blocker(record, it.code, &it.nodes, it.text)).collect();
@@ -318,6 +321,10 @@ pub(super) fn explain_fault(group: &GroupSnapshot<'_>, fault: ServiceFault) -> S
 fn lacking_standbys(group: &GroupSnapshot<'_>, primary: NodeId) -> Option<Blocker> {
     let record = group.record;
     let spec = record.newest_spec()?;
+    if group.readiness(primary).is_some_and(|it| it.lacks_adopted_standbys) {
+        let text = "commits wait for the standbys from before the adoption, and too few of them stream: start their keepers, as `pgtandem setup apply` does, or accept commits without a copy with `pgtandem set formation number-sync-standbys 0`";
+        return Some(blocker(record, "waiting_for_standbys", &BTreeSet::new(), text.to_owned()));
+    }
     let absent: BTreeSet<_> =
         spec.standbys.iter().copied().filter(|id| !group.confirms(*id)).collect();
     if spec.standbys.len() - absent.len() >= spec.required {

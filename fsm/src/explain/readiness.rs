@@ -20,7 +20,8 @@ pub fn readiness(group: &GroupSnapshot<'_>, check: Option<u64>) -> GroupReadines
     let record = group.record;
     let mut failed: Vec<_> = checks::of_group(group).into_iter().collect();
     if record.paused.is_some() {
-        let text = "automation is paused: `pgtandem resume` ends the pause".to_owned();
+        let paused = || "automation is paused: `pgtandem resume` ends the pause".to_owned();
+        let text = group.way_back_advice().unwrap_or_else(paused);
         failed.push(FailedCheck { node: None, rule: "not-paused".to_owned(), text });
     }
     let (mut warnings, mut waiting_for) =

@@ -146,6 +146,9 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
         replay: report.and_then(NodeReport::replay),
         sync_state: sync_state(group, id, node),
         application_name: id.application_name(),
+        other_slots: group
+            .readiness(id)
+            .and_then(|it| Some(it.slots.as_ref()?.iter().map(|slot| slot.name.clone()).collect())),
         slot_name: (record.primary != Some(id)).then(|| id.admission_slot(node.admission)),
         kept: group.kept_data(id),
         maintenance_cause: maintenance_cause(group, id),
@@ -357,6 +360,10 @@ fn reported_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth)
 
 fn warnings(group: &GroupSnapshot<'_>) -> Vec<String> {
     let record = group.record;
+    // No other advice can be followed.
+    if let Some(advice) = group.way_back_advice() {
+        return vec![advice];
+    }
     let mut warnings: Vec<_> = record.standstill().into_iter().collect();
     let candidates =
         record.nodes.values().filter(|node| node.preferences.candidate_priority > 0).count();

@@ -20,6 +20,7 @@ pub(super) fn summary(group: &GroupSnapshot<'_>, nodes: &[NodeStatus]) -> GroupS
             Bad,
             "this monitor decides nothing, so there is no failover: see the warnings".to_owned(),
         ),
+        _ if let Some(advice) = group.way_back_advice() => (Warn, advice),
         (GroupPhase::Serving, Some(primary)) => serving(group, primary, nodes),
         (GroupPhase::Following(_), _) => with_nodes(&explain_phase(record), nodes),
         (GroupPhase::Forming | GroupPhase::Serving, _) => (Warn, explain_phase(record)),

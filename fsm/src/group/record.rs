@@ -155,6 +155,15 @@ pub struct AutomationPause {
     pub since: Timestamp,
     /// The rule that would begin an election without the pause, as long as its condition holds.
     pub withheld: Option<String>,
+    /// The keepers leave their servers to another manager, so a primary that seems to have failed may still commit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_way_back: bool,
+}
+
+impl AutomationPause {
+    pub(crate) fn begin(since: Timestamp) -> Self {
+        Self { since, withheld: None, is_way_back: false }
+    }
 }
 
 /// A record that violates an invariant, because of a damaged store or a bug.

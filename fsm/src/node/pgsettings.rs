@@ -86,6 +86,16 @@ fn required(
     (!released).then_some(value)
 }
 
+/// The values that a standby has only because its log needs them, as `name=value`. As a primary it would give them up.
+pub fn raised_for_log(assigned: &NodeSettings, local: &BTreeMap<&str, LocalValue>) -> Vec<String> {
+    let raised = |(name, local): (&&str, &LocalValue)| {
+        let wanted = assigned.values.get(*name).and_then(|it| it.parse().ok()).or(local.beneath)?;
+        let needed = local.file.min(local.control).filter(|it| *it > wanted)?;
+        Some(format!("{name}={needed}"))
+    };
+    local.iter().filter_map(raised).collect()
+}
+
 /// Detects a standby whose value is lower than the log of its primary requires. It does not replay WAL until it is
 /// restarted. This happens, for example, if a node that was already restarted with a higher value is elected. A value
 /// that pgtandem manages has to be in the file first; any other is raised for that start. Returns the setting and both

@@ -47,7 +47,7 @@ pub(super) fn restore_settings(next: &mut GroupRecord, state: &RecoveredState<'_
     if !backup.paused {
         next.paused = None;
     } else if next.paused.is_none() {
-        next.paused = Some(AutomationPause { since: now.wall, withheld: None });
+        next.paused = Some(AutomationPause::begin(now.wall));
     }
 }
 

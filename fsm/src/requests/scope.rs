@@ -4,6 +4,11 @@ use crate::group::GroupSnapshot;
 use shared::api::{ActionScope, ApiError, ErrorReason, OperatorAction};
 
 pub(super) fn refusal(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Option<ApiError> {
+    if !matches!(action, OperatorAction::WayBack { .. } | OperatorAction::Pause)
+        && let Some(advice) = group.way_back_advice()
+    {
+        return Some(ApiError::new(ErrorReason::InMaintenance, advice));
+    }
     match action.scope() {
         ActionScope::Record => None,
         ActionScope::Nodes => other_monitor(group, action),

@@ -3,6 +3,7 @@
 //! ones. That is stricter than the monitor's record, so no election relies on it.
 
 use super::LocalMember;
+use postgres::session::primary::WalsenderRow;
 use serde::{Deserialize, Serialize};
 use shared::ids::Epoch;
 use shared::spec::SyncSpec;
@@ -49,6 +50,11 @@ impl LocalMember {
 }
 
 impl AdoptedSync {
+    pub fn is_met_by(&self, senders: &[WalsenderRow]) -> bool {
+        let confirms = |it: &&WalsenderRow| it.state == "streaming" && it.sync_priority > 0;
+        senders.iter().filter(confirms).count() >= self.required
+    }
+
     pub fn warning(&self) -> String {
         format!(
             "as before the adoption, commits wait for {} of {} or of the new standbys, and there is no automatic failover: start the keepers of the standbys, or end that wait with `pgtandem set formation number-sync-standbys 0`",

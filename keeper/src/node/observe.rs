@@ -155,6 +155,10 @@ impl LocalNode {
             features: pgconfig.features().cloned(),
             slots: self.slots.foreign(),
             adopted_standbys: local.adopted_sync().map(|it| it.required),
+            lacks_adopted_standbys: local
+                .adopted_sync()
+                .is_some_and(|it| !it.is_met_by(&observed.walsenders)),
+            machine: local.config().machine.clone(),
             outside: self.outside.report(),
             ..self.checks.report()
         };

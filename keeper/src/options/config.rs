@@ -38,6 +38,7 @@ pub struct KeeperConfig {
     /// Whether the node may be in the sync set.
     pub replication_quorum: bool,
     pub zone: Option<String>,
+    pub machine: Option<String>,
     /// The node may take the place of a lost member, and joins again if it was given up.
     pub replaces: bool,
     pub forwards_postgres_log: bool,

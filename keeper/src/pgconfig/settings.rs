@@ -19,7 +19,7 @@ use crate::server::LocalServer;
 use durability::DurabilityWatch;
 use fsm::Millis;
 use fsm::node::ServerFault;
-use fsm::node::pgsettings::{LocalValue, ReplicationSide, cannot_replay, values};
+use fsm::node::pgsettings::{LocalValue, ReplicationSide, cannot_replay, raised_for_log, values};
 use fsm::pgsettings::managed::MARK;
 use postgres::config::{self, ManagedConfig};
 use postgres::control::{ClusterState, ControlData};
@@ -262,6 +262,7 @@ impl ServerConfiguration {
     pub fn detect_low_settings(&self, local: &LocalMember, server: &mut LocalServer) {
         let Some(known) = local.persisted() else { return };
         let assigned = known.assignment.settings.clone();
+        self.warn_of_outside_limits(local, server, &assigned);
         if assigned.limits.is_empty() && self.settings.run.demanded.is_none() {
             return;
         }
@@ -276,6 +277,25 @@ impl ServerConfiguration {
             node.id = local.id().0,
             "restarting PostgreSQL: it runs with {name} {running}, and cannot replay WAL written with {demanded}"
         );
+    }
+
+    fn warn_of_outside_limits(
+        &self,
+        local: &LocalMember,
+        server: &LocalServer,
+        assigned: &NodeSettings,
+    ) {
+        const SUBJECT: &str = "outside limits";
+        let here =
+            local.follows_outside().then(|| self.required_here(server, &given_settings(server)));
+        let raised = raised_for_log(assigned, &here.unwrap_or_default()).join(" ");
+        if raised.is_empty() {
+            return local.notices().clear(SUBJECT);
+        }
+        let text = format!(
+            "the outside primary has higher limits, which would fall at the first restart after a takeover: keep them with `pgtandem config set {raised}`"
+        );
+        local.notices().warn(SUBJECT, text);
     }
 
     /// A standby exits if it has to synchronize slots and runs without `wal_level = logical`.

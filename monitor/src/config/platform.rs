@@ -12,6 +12,9 @@ pub struct PlatformOptions {
     /// The part of the platform that may fail as a whole, such as a data center
     #[arg(long, env = "PGTANDEM_ZONE", value_name = "ZONE")]
     zone: Option<String>,
+    /// The machine that this container runs on. `pgtandem check` warns of two monitors on one
+    #[arg(long, env = "PGTANDEM_MACHINE", value_name = "NAME")]
+    machine: Option<String>,
     /// In a pod of Kubernetes: the leader points the `EndpointSlice` of this name to the first formation's primary
     #[arg(long, env = "PGTANDEM_WRITE_SERVICE", value_name = "NAME")]
     write_service: Option<String>,
@@ -31,6 +34,8 @@ pub struct PlatformOptions {
 pub struct PlatformConfig {
     /// The zone of this monitor.
     pub zone: Option<String>,
+    /// The machine that its container runs on.
+    pub machine: Option<String>,
     /// The Services of Kubernetes that the leader writes.
     pub(crate) services: Option<(KubernetesApi, ServiceNames)>,
     /// The site that the first formation follows.
@@ -43,6 +48,7 @@ impl PlatformOptions {
     pub fn or(self, file: Self) -> Self {
         Self {
             zone: self.zone.or(file.zone),
+            machine: self.machine.or(file.machine),
             write_service: self.write_service.or(file.write_service),
             read_service: self.read_service.or(file.read_service),
             standby_site: self.standby_site.or(file.standby_site),
@@ -74,7 +80,7 @@ impl PlatformOptions {
                 return Err(MonitorConfigError::Missing("standby-site", "STANDBY_SITE"));
             }
         };
-        Ok(PlatformConfig { zone, services, first_site })
+        Ok(PlatformConfig { zone, machine: self.machine, services, first_site })
     }
 }
 

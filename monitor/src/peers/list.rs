@@ -108,6 +108,7 @@ impl MemberView {
             nodes: facts.map(|facts| facts.nodes),
             version: facts.map(|facts| facts.version.clone()),
             zone: facts.and_then(|facts| facts.zone.clone()),
+            machine: facts.and_then(|facts| facts.machine.clone()),
         })
     }
 }

@@ -2,4 +2,5 @@
 
 mod elections;
 mod memory;
+#[cfg(feature = "servers")]
 mod storage;

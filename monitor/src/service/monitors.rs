@@ -101,6 +101,7 @@ impl MonitorService {
             hooks: net::token::hex(&Sha256::digest(String::from_iter(hooks))),
             needs_tokens: self.identity.access.needs_tokens,
             zone: self.identity.platform.zone.clone(),
+            machine: self.identity.platform.machine.clone(),
             authority: self.certificate.fingerprints().into_iter().next().unwrap_or_default(),
         });
     }

@@ -108,6 +108,11 @@ pub enum OperatorAction {
     Pause,
     /// Ends the pause.
     Resume,
+    /// Begins or ends a pause in which the keepers leave their servers to another manager, so that no other request is safe.
+    WayBack {
+        /// To end it, the operator states that the primary still has its keeper, or is stopped for good.
+        on: bool,
+    },
     /// Removes a node for good.
     Drop {
         /// The node.
@@ -281,6 +286,7 @@ impl OperatorAction {
             Self::SetNode { .. }
             | Self::SetFormation { .. }
             | Self::SetSiteFailover { .. }
+            | Self::WayBack { .. }
             | Self::Pause
             | Self::Resume => (Operator, Record),
             Self::Drop { force, .. } => (Admin, if *force { Record } else { Nodes }),

@@ -78,6 +78,9 @@ pub struct MonitorStatus {
     /// Its zone, if it has one and is connected.
     #[serde(default)]
     pub zone: Option<String>,
+    /// The machine that its container runs on, if it names one and is connected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
 }
 
 named! {

@@ -93,6 +93,12 @@ pub struct NodeReadiness {
     /// For how many standbys the commits of a primary still wait as they did before its adoption.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub adopted_standbys: Option<usize>,
+    /// Fewer than these stream.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_adopted_standbys: bool,
+    /// The machine that its container runs on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
     /// The outside primary that it follows, or is to follow.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outside: Option<super::OutsideReport>,

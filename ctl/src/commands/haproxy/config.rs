@@ -236,6 +236,7 @@ mod tests {
 
     /// With IPv6, host names, several listen addresses, and another user.
     #[test]
+    #[cfg_attr(not(feature = "servers"), ignore = "needs HAProxy: `make test`")]
     fn haproxy_itself_accepts_it() {
         let timers = GroupSettings::default().timers();
         let mut status = fixture::status();
@@ -251,6 +252,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(feature = "servers"), ignore = "needs HAProxy: `make test`")]
     fn sessions_that_outlast_a_reload_have_keepalives() {
         for (grace, has_end, has_keepalives) in
             [(None, true, false), (Some(60_000), true, true), (Some(0), false, true)]
@@ -266,6 +268,7 @@ mod tests {
 
     /// One HAProxy for two formations, with as many nodes as the names allow.
     #[test]
+    #[cfg_attr(not(feature = "servers"), ignore = "needs HAProxy: `make test`")]
     fn haproxy_itself_accepts_several_formations() {
         let timers = GroupSettings::default().timers();
         let mut other = fixture::status();

@@ -34,6 +34,8 @@ pub struct AppliedRecord {
     pub is_tidied: bool,
     /// `setup undo` has ended the keeper.
     pub is_undone: bool,
+    /// Patroni's `synchronous_mode`, while `setup undo` has turned it off.
+    pub synchronous_mode: Option<String>,
 }
 
 impl AppliedRecord {

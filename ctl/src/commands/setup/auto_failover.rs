@@ -4,9 +4,9 @@
 //! first, then one standby after the other.
 
 use super::applied::AppliedRecord;
-use super::host_files::{KEEPER, MONITOR};
+use super::host_files::MONITOR;
 use super::waiting::LiveCluster;
-use super::{output_of, refused, services, unusable};
+use super::{output_of, refused, takeover, unusable};
 use crate::failure::CommandFailure;
 use postgres::datadir::DataDir;
 use postgres::managers::{self, OtherManager};
@@ -65,12 +65,10 @@ pub async fn replace(
         awaited => Ok(awaited),
     };
     cluster.until(&[MONITOR], awaited).await?;
-    record.write_start_of(KEEPER)?;
-    services::stop_alone(unit, || {
+    takeover::replace_unit(unit, record, || {
         for pid in managers::in_unit(PROGRAM, unit).into_iter().filter_map(Pid::from_raw) {
             // It may have ended by itself.
             kill_process(pid, Signal::KILL).unwrap_or_default();
         }
-        services::start(KEEPER)
     })
 }

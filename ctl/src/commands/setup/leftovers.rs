@@ -1,14 +1,13 @@
 //! Removes what the former manager of an adopted node has left: its slots, its parameters of replication, its headers.
 
-use super::applied::content;
 use super::cluster_file::{ClusterFile, ClusterOptions};
-use super::{output_of, unusable};
+use super::waiting::LiveCluster;
+use super::{psql, unusable};
 use crate::failure::CommandFailure;
 use postgres::datadir::DataDir;
 use postgres::owner::SystemUser;
-use postgres::pidfile::PidFile;
-use postgres::programs::{PostgresProgram, ProgramDirectory};
 use program::causes::in_full;
+use shared::ids::NodeName;
 
 /// Only the keeper sets these from now on.
 const OF_REPLICATION: [&str; 5] = [
@@ -52,14 +51,36 @@ pub fn remove(file: &ClusterFile, node: &str) -> Result<(), CommandFailure> {
     drop_slots(options, node, &format!("slot_type = 'logical' AND {has_copies}"))
 }
 
-/// The condition for the slots by which the former manager has replicated.
-pub fn former_slots(options: &ClusterOptions) -> String {
-    let names: Vec<_> =
-        options.former_slots.iter().map(|it| format!("'{}'", it.replace('\'', "''"))).collect();
-    format!(
-        "slot_type = 'physical' AND (slot_name = ANY (ARRAY[{}]::text[]) OR slot_name ~ '^pgautofailover_standby_')",
-        names.join(", ")
-    )
+/// Drops the slots by which the former manager has replicated. A standby copies them again as long as the primary has
+/// them, so this returns what is awaited until then.
+pub async fn drop_former_slots(
+    cluster: &LiveCluster<'_>,
+    node: &str,
+) -> Result<Option<String>, CommandFailure> {
+    let options = &cluster.file.options;
+    let Ok((_, status)) = cluster.connect().await else {
+        return Ok(Some("the monitors".to_owned()));
+    };
+    let slots_of = |name: Option<&str>| {
+        let node = status.nodes.iter().find(|it| Some(it.name.as_str()) == name)?;
+        let is_former = |slot: &&String| {
+            options.former_slots.contains(slot) || slot.starts_with("pgautofailover_standby_")
+        };
+        Some(node.other_slots.as_ref()?.iter().filter(is_former).cloned().collect::<Vec<_>>())
+    };
+    let primary = status.primary.as_ref().map(NodeName::as_str);
+    let (Some(own), Some(of_primary)) = (slots_of(Some(node)), slots_of(primary)) else {
+        return Ok(Some("the lists of the replication slots".to_owned()));
+    };
+    let names = own.join(",");
+    drop_slots(
+        options,
+        node,
+        &format!("slot_type = 'physical' AND slot_name = ANY ('{{{names}}}')"),
+    )?;
+    Ok(of_primary.first().or(own.first()).map(|slot| {
+        format!("the end of the former slot {slot}, which `pgtandem setup apply` drops on each host once it is unused")
+    }))
 }
 
 /// Keeps some lines of a file in the data directory, and appends others.
@@ -84,41 +105,10 @@ pub fn drop_slots(
     node: &str,
     condition: &str,
 ) -> Result<(), CommandFailure> {
-    let selected = "pg_reload_conf(), count(pg_drop_replication_slot(slot_name))";
-    query_slots(options, node, selected, condition).map(drop)
-}
-
-/// Whether an unused slot meets the condition. A server that cannot be queried has none.
-pub fn has_slots(options: &ClusterOptions, node: &str, condition: &str) -> bool {
-    query_slots(options, node, "count(*) > 0", condition).is_ok_and(|it| it == "t")
-}
-
-fn query_slots(
-    options: &ClusterOptions,
-    node: &str,
-    selected: &str,
-    condition: &str,
-) -> Result<String, CommandFailure> {
-    let (dir, bin_dir) = (DataDir::new(options.pgdata_of(node)), options.bin_dir_of(node));
-    let sql =
-        format!("SELECT {selected} FROM pg_replication_slots WHERE NOT active AND {condition}");
-    let failed = |why: String| unusable(format!("cannot drop the former replication slots: {why}"));
-    let server = PidFile::parse(&content(&dir.join("postmaster.pid"))?);
-    let place = server.and_then(|it| it.socket_dir.zip(it.port));
-    let (socket_dir, port) = place.ok_or_else(|| failed("PostgreSQL does not run".to_owned()))?;
-    let programs = ProgramDirectory::find_for(&dir, bin_dir.as_deref())
-        .map_err(|it| failed(it.to_string()))?;
-    let owner = SystemUser::of(dir.path()).map_err(|it| failed(it.to_string()))?;
-    let mut psql = owner.command(programs.path(PostgresProgram::Psql));
-    psql.args([
-        "-XAtqw",
-        "-d",
-        "postgres",
-        "-c",
-        &sql,
-        "-U",
-        options.superuser.as_deref().unwrap_or("postgres"),
-    ]);
-    psql.args(["-p", &port.to_string(), "-h"]).arg(dir.join(socket_dir));
-    output_of(psql.as_std_mut()).map_err(failed)
+    let sql = format!(
+        "SELECT pg_reload_conf(), count(pg_drop_replication_slot(slot_name)) FROM pg_replication_slots WHERE NOT active AND {condition}"
+    );
+    psql::query(options, node, &sql)
+        .map(drop)
+        .map_err(|why| unusable(format!("cannot drop the former replication slots: {why}")))
 }

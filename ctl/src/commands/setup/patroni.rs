@@ -11,6 +11,10 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
+
+/// Patroni's default of `loop_wait`.
+const DEFAULT_CYCLE_S: u64 = 10;
 
 /// A row of `patronictl list`.
 #[derive(Clone, Debug, Deserialize)]
@@ -67,6 +71,21 @@ pub fn shared_config(config: &Path) -> Result<Value, CommandFailure> {
     yaml(&patronictl(config, &["show-config"])?).map_err(|why| {
         unusable(format!("cannot read the output of `patronictl show-config`: {why}"))
     })
+}
+
+pub fn is_paused(config: &Path) -> Result<bool, CommandFailure> {
+    Ok(shared_config(config)?.get("pause") == Some(&Value::Bool(true)))
+}
+
+/// The time between two rounds of a member, with a margin.
+pub fn cycle(config: &Path) -> Result<Duration, CommandFailure> {
+    let seconds = shared_config(config)?.get("loop_wait").and_then(Value::as_u64);
+    Ok(Duration::from_secs(seconds.unwrap_or(DEFAULT_CYCLE_S).saturating_add(1)))
+}
+
+/// Changes the configuration that all members share. Unlike `patronictl pause`, this needs none of them to run.
+pub fn set(config: &Path, assignment: &str) -> Result<(), CommandFailure> {
+    patronictl(config, &["edit-config", "--force", "--quiet", "--set", assignment]).map(drop)
 }
 
 /// The file of this host.

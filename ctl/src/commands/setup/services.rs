@@ -6,6 +6,7 @@ use postgres::owner::SystemUser;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+const UNITS: &str = "/etc/systemd/system";
 /// The additions to a unit. They end with a reboot.
 const FIRST_START: &str = "pgtandem-first-start.conf";
 const ALONE: &str = "pgtandem-alone.conf";
@@ -63,6 +64,33 @@ pub fn stop_alone(
     add_to(unit, ALONE, Some(lines))?;
     let replaced = systemctl(&["stop", unit]).and_then(|_| successor());
     end_alone(unit).and(replaced)
+}
+
+/// Keeps a former manager from starting while the keeper is enabled, whether by hand or by an old playbook. systemd reads
+/// this at its next reload.
+pub fn exclude_beside(unit: &str, keeper: &str) -> Result<(), CommandFailure> {
+    let path = exclusion(unit);
+    let text = format!(
+        "# {keeper} manages this PostgreSQL until `pgtandem setup undo`.\n[Unit]\nAssertPathExists=!{UNITS}/multi-user.target.wants/{keeper}.service\n"
+    );
+    std::fs::create_dir_all(postgres::durable::parent(&path))
+        .and_then(|()| crate::user_file::replace(&path, text.as_bytes(), 0o644))
+        .map_err(|error| unusable(format!("cannot write {}: {error}", path.display())))
+}
+
+/// Ends [`exclude_beside`], from the next reload on.
+pub fn end_exclusion(unit: &str) -> Result<(), CommandFailure> {
+    let path = exclusion(unit);
+    match std::fs::remove_file(&path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(unusable(format!("cannot remove {}: {error}", path.display())))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+fn exclusion(unit: &str) -> PathBuf {
+    format!("{UNITS}/{}.service.d/pgtandem.conf", unit.trim_end_matches(".service")).into()
 }
 
 /// The last step of [`stop_alone`], which may have been interrupted.

@@ -15,14 +15,10 @@ use crate::failure::CommandFailure;
 use crate::output;
 use postgres::datadir::DataDir;
 use postgres::managers::{self, OtherManager};
-use serde_json::Value;
 use std::net::TcpListener;
 use std::path::Path;
-use std::time::Duration;
 use tokio::time::sleep;
 
-/// Patroni's default of `loop_wait`.
-const DEFAULT_CYCLE_S: u64 = 10;
 const NOT_LEADER: &str = "this host has the data of a primary, but is not the leader in `patronictl list`: let Patroni make it a standby first";
 
 /// The unit of this directory's Patroni, if that runs or is enabled.
@@ -73,12 +69,30 @@ pub async fn replace_patroni(
             return check_members(options, &patroni::members(config)?, host).map(|()| None);
         }
         let members = patroni::members(config)?;
-        Ok(cluster.awaited_by_standby(&earlier_standbys(&members, host)).await)
+        let awaited = cluster.awaited_by_standby(&earlier_standbys(&members, host)).await;
+        if awaited.is_none() && !patroni::is_paused(config)? {
+            pause(config).await?;
+            output::note("Patroni was resumed, and is paused again");
+        }
+        Ok(awaited)
     };
     cluster.until(&[MONITOR], awaited).await?;
     record.patroni_unit = Some(unit.to_owned());
+    replace_unit(unit, record, || ())
+}
+
+/// Ends a former manager, by `end` if that takes more than its unit, and starts the keeper.
+pub fn replace_unit(
+    unit: &str,
+    record: &mut AppliedRecord,
+    end: impl FnOnce(),
+) -> Result<(), CommandFailure> {
     record.write_start_of(KEEPER)?;
-    services::stop_alone(unit, || services::start(KEEPER))
+    services::exclude_beside(unit, KEEPER)?;
+    services::stop_alone(unit, || {
+        end();
+        services::start(KEEPER)
+    })
 }
 
 /// A host with data whose Patroni was not found: an earlier run has stopped it, or the operator.
@@ -96,7 +110,7 @@ pub fn check_stopped(
         )
     } else if has_primary {
         return Ok(());
-    } else if !is_paused(config)? {
+    } else if !patroni::is_paused(config)? {
         "this host has no running Patroni: start it, and wait until `patronictl list` shows it"
             .to_owned()
     } else if !dir.is_standby()
@@ -146,23 +160,18 @@ fn check_members(
 
 /// A member that would fail over reads the pause first, however late it is.
 async fn pause(config: &Path) -> Result<(), CommandFailure> {
-    if is_paused(config)? {
+    if patroni::is_paused(config)? {
         // The wait of an earlier run may have been interrupted, and this host's Patroni disarms its watchdog only in its
         // next cycle. `patronictl` does not show that.
-        let cycle = patroni::shared_config(config)?.get("loop_wait").and_then(Value::as_u64);
-        sleep(Duration::from_secs(cycle.unwrap_or(DEFAULT_CYCLE_S).saturating_add(1))).await;
+        sleep(patroni::cycle(config)?).await;
         return Ok(());
     }
     let said = patroni::patronictl(config, &["pause", "--wait"])?;
-    if !is_paused(config)? {
+    if !patroni::is_paused(config)? {
         let last = said.lines().last().unwrap_or_default();
         return Err(refused("cannot_adopt", format!("Patroni has not paused: {last}")));
     }
     Ok(())
-}
-
-fn is_paused(config: &Path) -> Result<bool, CommandFailure> {
-    Ok(patroni::shared_config(config)?.get("pause") == Some(&Value::Bool(true)))
 }
 
 /// The hosts of the standbys that are taken over before this one.

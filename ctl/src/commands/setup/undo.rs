@@ -1,31 +1,35 @@
 //! The way back: ends the keeper of this host, and leaves an ordinary PostgreSQL that continues to run and to stream.
 //!
-//! What must hold: failover is paused before the first keeper ends, and that is the primary's, so that the sync set no
-//! longer changes. No other node stays a candidate, since the monitors may take the released primary for a failed one.
+//! What must hold: the monitors have recorded the way back before the first keeper ends, and that is the primary's, so
+//! that the sync set no longer changes. Patroni is paused before it starts.
+
+mod files;
+mod patroni_sync;
 
 use super::applied::AppliedRecord;
 use super::cluster_file::ClusterFile;
-use super::host_files::{self, KEEPER};
+use super::host_files::KEEPER;
 use super::waiting::LiveCluster;
 use super::{leftovers, patroni, refused, services, unusable};
 use crate::config::state_dir;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::{deadline_after, result_of};
-use postgres::config::{self, ManagedConfig, quote};
+use crate::output;
 use postgres::datadir::DataDir;
 use postgres::durable;
 use program::causes::in_full;
-use shared::api::{HealthLevel, NodeStatus, OperatorAction};
-use shared::settings::NodeKey;
-use shared::spec::SyncSpec;
+use shared::api::{HealthLevel, OperatorAction};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 /// The limit of each wait for the monitors.
 const TIMEOUT_S: u64 = 30;
+const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 const LAST_STEP: &str =
     "after the last host, run `systemctl disable --now pgtandem-monitor` on each";
-const HEADING: &str = "# From pgtandem, which has managed this cluster.";
 
 #[derive(Debug, clap::Args)]
 pub struct UndoOptions {
@@ -54,56 +58,77 @@ impl UndoOptions {
         if let (Some(config), None) = (&file.patroni, &record.patroni_unit) {
             record.patroni_unit = Some(patroni_of_added_host(config, &dir)?);
         }
-        if managed(&dir)?.is_some() {
-            let cluster = LiveCluster::new(&file, TIMEOUT_S)?;
-            match (cluster.connect().await, self.without_monitors) {
-                (Ok(_), _) => pause(&cluster, &node).await?,
-                (Err(_), true) => check_runs(&dir)?,
-                (Err(why), false) => {
-                    let message = format!(
-                        "nothing was changed, since failover cannot be paused: {why}; if all monitors are gone for good, add --without-monitors"
-                    );
-                    return Err(CommandFailure::new(
-                        CommandExit::Unreachable,
-                        "no_monitor",
-                        message,
-                    ));
-                }
-            }
+        let is_managed = files::managed(&dir)?.is_some();
+        let lost_primary = if is_managed { self.prepare(&file, &node, &dir).await? } else { None };
+        let is_back = !is_managed
+            && record.is_undone
+            && record.patroni_unit.as_deref().is_some_and(|it| services::state(it) == "active");
+        if !is_back {
+            end_keeper(&file, &dir, &mut record)?;
         }
-        (record.is_undone, record.is_tidied, record.has_had_data) = (true, false, false);
-        record.write(Path::new("/"))?;
-        let state = state_dir(dir.path());
-        services::stop_alone(KEEPER, || {
-            release(&file, &dir)?;
-            for path in [state.join("keeper.json"), dir.join("pgtandem.claim")] {
-                durable::remove(&path).map_err(|error| unusable(in_full(&error)))?;
-            }
-            record.patroni_unit.as_deref().map_or(Ok(()), services::start)
-        })?;
         leftovers::drop_slots(&file.options, &node, "slot_name LIKE 'pgtandem\\_%\\_keep'")?;
-        let mut lines = vec![format!(
+        if lost_primary.is_none() {
+            patroni_sync::restore(&file, &node, &mut record).await?;
+        }
+        if is_back {
+            return Ok(vec![format!("{node} is back with Patroni already")]);
+        }
+        let left = format!(
             "PostgreSQL on {node} continues without its keeper; it still needs the password and the certificate in {}",
-            state.display()
-        )];
-        if !dir.is_standby() {
-            lines.push("run this on the other hosts now, whatever `pgtandem status` says: it may take this primary for failed".to_owned());
-        }
-
-        if let Some(unit) = &record.patroni_unit {
-            if !dir.is_standby() {
-                lines.push("without synchronous_mode_strict, commits wait for no standby until one has its Patroni again; if `SHOW synchronous_standby_names` is still empty at the end, turn synchronous_mode off and on".to_owned());
-            }
-            lines.push(format!(
-                "started {unit}, which is paused; {LAST_STEP}; run `patronictl resume` only when `patronictl list` shows all members"
-            ));
-        } else {
-            lines.push(format!(
-                "nothing starts it at boot, fails over or takes backups now; {LAST_STEP}"
-            ));
-        }
-        Ok(lines)
+            state_dir(dir.path()).display()
+        );
+        let others = (!dir.is_standby()).then(|| "run this on the other hosts now".to_owned());
+        let last = record.patroni_unit.map_or_else(
+            || format!("nothing starts it at boot, fails over or takes backups now; {LAST_STEP}"),
+            |unit| format!("started {unit}, which is paused; {LAST_STEP}; run `patronictl resume` only when `patronictl list` shows all members"),
+        );
+        Ok([Some(left), others, Some(last), lost_primary].into_iter().flatten().collect())
     }
+
+    /// Makes sure that neither the monitors nor Patroni promote a node. Returns advice if the primary seems to be lost.
+    async fn prepare(
+        &self,
+        file: &ClusterFile,
+        node: &str,
+        dir: &DataDir,
+    ) -> Result<Option<String>, CommandFailure> {
+        // A Patroni that cannot read its store stops its primary.
+        let is_paused = file.patroni.as_deref().map(patroni::is_paused).transpose()?;
+        let cluster = LiveCluster::new(file, TIMEOUT_S)?;
+        let advice = match (cluster.connect().await, self.without_monitors) {
+            (Ok(_), _) => begin_way_back(&cluster, node).await?,
+            (Err(_), true) => check_runs(dir).map(|()| None)?,
+            (Err(why), false) => {
+                let message = format!(
+                    "nothing was changed, since failover cannot be paused: {why}; if all monitors are gone for good, add --without-monitors"
+                );
+                return Err(CommandFailure::new(CommandExit::Unreachable, "no_monitor", message));
+            }
+        };
+        if let (Some(config), Some(false)) = (&file.patroni, is_paused) {
+            patroni::set(config, "pause=true")?;
+            output::note("Patroni was resumed, and is paused again");
+        }
+        Ok(advice)
+    }
+}
+
+fn end_keeper(
+    file: &ClusterFile,
+    dir: &DataDir,
+    record: &mut AppliedRecord,
+) -> Result<(), CommandFailure> {
+    (record.is_undone, record.is_tidied, record.has_had_data) = (true, false, false);
+    record.write(Path::new("/"))?;
+    services::stop_alone(KEEPER, || {
+        files::release(file, dir)?;
+        for path in [state_dir(dir.path()).join("keeper.json"), dir.join("pgtandem.claim")] {
+            durable::remove(&path).map_err(|error| unusable(in_full(&error)))?;
+        }
+        let Some(unit) = &record.patroni_unit else { return Ok(()) };
+        services::start(unit)?;
+        services::end_exclusion(unit)
+    })
 }
 
 /// The unit for a host that was not taken over. Without it, the others would elect a second primary.
@@ -123,10 +148,6 @@ fn patroni_of_added_host(config: &Path, dir: &DataDir) -> Result<String, Command
     Err(refused("no_patroni", message))
 }
 
-fn managed(dir: &DataDir) -> Result<Option<ManagedConfig>, CommandFailure> {
-    ManagedConfig::read(dir).map_err(|error| unusable(in_full(&error)))
-}
-
 /// Without a monitor, the keeper stops a primary whose commits wait for no standby.
 fn check_runs(dir: &DataDir) -> Result<(), CommandFailure> {
     if dir.join("postmaster.pid").exists() {
@@ -136,94 +157,47 @@ fn check_runs(dir: &DataDir) -> Result<(), CommandFailure> {
     Err(refused("busy", message))
 }
 
-async fn pause(cluster: &LiveCluster<'_>, node: &str) -> Result<(), CommandFailure> {
+async fn begin_way_back(
+    cluster: &LiveCluster<'_>,
+    node: &str,
+) -> Result<Option<String>, CommandFailure> {
     let (client, status) = cluster.connect().await?;
-    let (Some(primary), None) = (&status.primary, &status.operation) else {
-        return Err(refused(
-            "busy",
-            "the cluster has no primary, or an operation is in progress: see `pgtandem status`",
-        ));
-    };
-    let is_first = primary.as_str() == node;
-    let is_candidate = |it: &NodeStatus| it.name != *primary && it.candidate_priority > 0;
-    if !is_first && !status.paused && status.nodes.iter().any(is_candidate) {
-        return Err(refused(
-            "primary_first",
-            format!("run this on the host of the primary {primary} first"),
-        ));
-    }
-    if is_first {
-        let others = status.nodes.iter().filter(|it| it.name != *primary);
-        let never = others.map(|it| OperatorAction::SetNode {
-            node: it.name.clone(),
-            key: NodeKey::CandidatePriority.as_str().to_owned(),
-            value: "0".to_owned(),
-        });
-        for action in [OperatorAction::Pause].into_iter().chain(never) {
-            result_of(&client, &cluster.formation, &action, deadline_after(TIMEOUT_S)).await?;
+    let primary = status.nodes.iter().find(|it| Some(&it.name) == status.primary.as_ref());
+    let primary = primary
+        .ok_or_else(|| refused("busy", "the cluster has no primary: see `pgtandem status`"))?;
+    let name = &primary.name;
+    if name.as_str() == node {
+        let action = OperatorAction::WayBack { on: true };
+        result_of(&client, &cluster.formation, &action, deadline_after(TIMEOUT_S)).await?;
+        if cluster.connect().await?.1.epoch != status.epoch {
+            let message = "the primary has just changed: run this on the host of the new one";
+            return Err(refused("busy", message));
         }
+        return Ok(None);
+    }
+    let explained = client.explain(&cluster.formation, None).await?;
+    if explained.blocked_by.iter().all(|it| it.code != "way_back") {
+        let message = format!("run this on the host of the primary {name} first");
+        return Err(refused("primary_first", message));
     }
     let awaited = async || {
         let (_, now) = cluster.connect().await?;
-        if now.epoch != status.epoch || now.primary != status.primary {
-            return Err(refused("busy", "the primary has just changed: try again"));
-        }
-        let reports =
-            now.nodes.iter().any(|it| it.name == *primary && it.health == HealthLevel::Ok);
-        Ok((reports && !is_first)
-            .then(|| format!("`pgtandem setup undo` on the host of the primary {primary}")))
+        let reports = now.nodes.iter().any(|it| it.name == *name && it.health == HealthLevel::Ok);
+        Ok(reports.then(|| format!("`pgtandem setup undo` on the host of the primary {name}")))
     };
-    cluster.until(&[], awaited).await
-}
-
-/// Moves the managed parameters and access rules into the ordinary files.
-fn release(file: &ClusterFile, dir: &DataDir) -> Result<(), CommandFailure> {
-    let Some(managed) = managed(dir)? else { return Ok(()) };
-    if !dir.is_standby()
-        && managed.setting("synchronous_standby_names") == Some(&SyncSpec::blocking_setting())
-    {
-        services::start(KEEPER)?;
-        return Err(refused("busy", "the primary was changing its sync set: try again"));
+    cluster.until(&[], awaited).await?;
+    let connecting = TcpStream::connect((primary.host.as_str(), primary.port));
+    if timeout(CONNECT_LIMIT, connecting).await.is_ok_and(|it| it.is_ok()) {
+        return Ok(None);
     }
-    let has_archive = host_files::stanza(file).0.is_some()
-        && managed.setting("archive_command").is_some_and(|it| it.contains(KEEPER));
-    let plain = |(name, value): (&str, &str)| {
-        let value = match name {
-            "synchronous_standby_names" if dir.is_standby() => return None,
-            "restart_after_crash" | "restore_command" => return None,
-            _ if name.starts_with("pgtandem.") || name.starts_with("recovery_target") => {
-                return None;
-            }
-            "archive_mode" if has_archive => "on".to_owned(),
-            "archive_command" if has_archive => archive_command(file, dir),
-            _ => value.to_owned(),
-        };
-        Some(format!("{name} = {}\n", quote(&value)))
-    };
-    let lines =
-        format!("\n{HEADING}\n{}", managed.settings().filter_map(plain).collect::<String>());
-    let is_own = |line: &[u8]| {
-        !line.starts_with(b"# pgtandem: ")
-            && !String::from_utf8_lossy(line).contains(&format!("'{}'", config::FILE))
-    };
-    leftovers::edit(dir, "postgresql.conf", is_own, &lines)?;
-    leftovers::edit(dir, "pg_hba.conf", is_own, "")?;
-    // A server that the keeper has started reads this file, and has to follow the one that Patroni writes.
-    let patroni = file.patroni.as_deref().and_then(|it| patroni::local_config(it).ok());
-    let config_dir = patroni.as_ref().and_then(|it| it.pointer("/postgresql/config_dir")?.as_str());
-    let settings = config_dir.map_or(dir.path(), Path::new).join("postgresql.conf");
-    let include = format!("include = {}\n", quote(&settings.to_string_lossy()));
-    leftovers::edit(dir, config::START_FILE, |_| false, &include)?;
-    durable::remove(&dir.join(config::FILE)).map(drop).map_err(|error| unusable(in_full(&error)))
-}
-
-/// The keeper's own command works only while it runs.
-fn archive_command(file: &ClusterFile, dir: &DataDir) -> String {
-    let (stanza, config) = host_files::stanza(file);
-    let config = config.map(|path| format!(" --config=\"{}\"", path.display())).unwrap_or_default();
-    format!(
-        "pgbackrest{config} --stanza={} --pg1-path=\"{}\" archive-push %p",
-        stanza.unwrap_or("main"),
-        dir.path().display()
-    )
+    let lost = format!("PostgreSQL on the primary {name} does not answer");
+    if status.nodes.iter().any(|it| it.name != *name && it.health != HealthLevel::Ok) {
+        return Ok(Some(format!(
+            "{lost}. If it is lost, promote the standby with the highest `select pg_last_wal_receive_lsn()`: Patroni may elect none, and may show no lag for one that lacks commits"
+        )));
+    }
+    let message = format!(
+        "nothing was changed, since {lost}: start it. If its host is off for good, `pgtandem resume --force` elects the standby with the most WAL; then begin again there"
+    );
+    Err(refused("no_primary", message))
 }

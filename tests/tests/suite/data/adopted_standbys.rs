@@ -39,6 +39,11 @@ async fn with_waiting_commit() -> Result<(TestCluster, tokio::task::JoinHandle<R
     let session = primary.sql().await?;
     let commit = tokio::spawn(async move { session.run("create table waiting ()").await });
     primary.sql().await?.wait_until(WAITS).await?;
+    cluster
+        .wait_until("the cause", |it| {
+            !it.writable && format!("{:?}", it.summary).contains("too few of them stream")
+        })
+        .await?;
     Ok((cluster, commit))
 }
 

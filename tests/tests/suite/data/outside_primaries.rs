@@ -166,6 +166,10 @@ async fn production_raises_its_limits_and_no_node_is_copied_again() -> Result<()
     outside.sql().await?.run("insert into orders values (0)").await?;
     let has_replayed = "select count(*) = 3 from pg_stat_replication where replay_lsn = pg_current_wal_flush_lsn()";
     outside.sql().await?.wait_until(has_replayed).await?;
+    let advice = "`pgtandem config set max_connections=321`";
+    cluster.wait_until("the advice", |it| format!("{it:?}").contains(advice)).await?;
+    cluster.perform(&["config", "set", "max_connections=321"]).await?;
+    cluster.wait_until("no advice", |it| !format!("{it:?}").contains(advice)).await?;
     // A keeper counts a stream once it has observed it twice.
     for _ in 0..2 {
         let session = outside.sql().await?;

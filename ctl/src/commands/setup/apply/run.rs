@@ -16,8 +16,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Enough for a monitor to restart and to catch up.
 const MONITOR_TURN_S: u64 = 10;
-/// Enough for the keeper of a standby to copy a slot of its primary again.
-const SLOTS_COPIED: Duration = Duration::from_secs(4);
 
 pub struct HostRun<'a> {
     pub cluster: &'a LiveCluster<'a>,
@@ -173,32 +171,20 @@ impl HostRun<'_> {
     async fn tidy(&mut self) -> Result<(), CommandFailure> {
         let options = &self.cluster.file.options;
         let (true, Some(node)) = (options.adopt, &self.plan.node) else { return Ok(()) };
-        // Standbys copy the slots of the primary, so an early failover can bring them back.
-        let slots = leftovers::former_slots(options);
-        if self.record.is_tidied && !leftovers::has_slots(options, node, &slots) {
+        let text = "remove the former slots and parameters of replication";
+        if self.record.is_tidied || !self.announce(text.to_owned()) {
             return Ok(());
         }
-        if !self.announce("remove the former slots and parameters of replication".to_owned()) {
-            return Ok(());
-        }
-        if !self.record.is_tidied {
-            // Until then, other hosts may still use their slots here.
-            let hosts: Vec<_> = options.members().into_iter().map(|it| it.1).collect();
-            self.cluster
-                .until(&[KEEPER], async || Ok(self.cluster.awaited(&hosts, &[]).await))
-                .await?;
-            leftovers::remove(self.cluster.file, node)?;
-            self.record.is_tidied = true;
-            self.save()?;
-        }
-        let awaited = async || {
-            leftovers::drop_slots(options, node, &slots)?;
-            tokio::time::sleep(SLOTS_COPIED).await;
-            let awaited =
-                "`pgtandem setup apply` on the host of the primary, which has the former slots";
-            Ok(leftovers::has_slots(options, node, &slots).then(|| awaited.to_owned()))
-        };
-        self.cluster.until(&[KEEPER], awaited).await
+        // Until then, other hosts may still use their slots here.
+        let (cluster, members) = (self.cluster, options.members());
+        let hosts: Vec<_> = members.into_iter().map(|it| it.1).collect();
+        cluster.until(&[KEEPER], async || Ok(cluster.awaited(&hosts, &[]).await)).await?;
+        leftovers::remove(cluster.file, node)?;
+        cluster
+            .until(&[KEEPER], async || leftovers::drop_former_slots(cluster, node).await)
+            .await?;
+        self.record.is_tidied = true;
+        self.save()
     }
 
     async fn change_cluster(&mut self) -> Result<(), CommandFailure> {

@@ -7,12 +7,14 @@ use crate::commands::setup::cluster_file::{ClusterFile, ClusterOptions};
 use crate::commands::setup::host_files::{self, KEEPER, MONITOR};
 use crate::commands::setup::waiting::LiveCluster;
 use crate::commands::setup::{
-    auto_failover, formation, preflight, refused, services, takeover, unusable,
+    auto_failover, formation, platform, preflight, refused, services, takeover, unusable,
 };
 use crate::failure::CommandFailure;
+use crate::output;
 use postgres::datadir::DataDir;
 use postgres::sizing::HostSize;
 use shared::api::GroupStatus;
+use std::path::Path;
 
 impl HostPlan {
     /// Returns what the operator should know.
@@ -25,6 +27,13 @@ impl HostPlan {
         let (file, options) = (cluster.file, &cluster.file.options);
         services::check_host()?;
         preflight::check_programs(&self.files)?;
+        if self.services().contains(&"haproxy") {
+            platform::check_haproxy(Path::new(platform::SELINUX))?;
+        }
+        // At once, since it may explain the waits that follow.
+        if let Some(advice) = platform::firewall_advice(options, &self.host) {
+            output::note(&advice);
+        }
         preflight::check_pgbackrest(&options.pgbackrest).map_err(unusable)?;
         let live = cluster.connect().await.ok();
         if let Some((client, status)) = &live {
@@ -59,8 +68,9 @@ impl HostPlan {
         let is_remembered = status.iter().flat_map(|it| &it.nodes).any(|it| it.host == self.host);
         let why = if record.is_undone && (is_remembered || !self.is_new(MONITOR)) {
             format!(
-                "`setup undo` has ended the keeper of this host: to begin again, stop the monitors, and delete {} on each host",
-                host_files::MONITOR_DIR
+                "`setup undo` has ended the keeper of this host: to begin again, stop the monitors, and delete {} and /{} on each host",
+                host_files::MONITOR_DIR,
+                host_files::SECRETS
             )
         } else if record.has_had_data && self.is_cloned && !given.replace {
             format!(

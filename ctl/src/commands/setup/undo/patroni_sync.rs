@@ -1,0 +1,112 @@
+//! Makes commits synchronous again under Patroni. Version 3.0 empties `synchronous_standby_names` at its start, and sets it
+//! only when it chooses another standby than its store has. So it can show a synchronous standby that no commit waits for.
+
+use crate::commands::setup::applied::AppliedRecord;
+use crate::commands::setup::cluster_file::ClusterFile;
+use crate::commands::setup::patroni::{self, PatroniMember};
+use crate::commands::setup::psql;
+use crate::commands::setup::waiting::LiveCluster;
+use crate::failure::CommandFailure;
+use crate::output;
+use serde_json::Value;
+use std::path::Path;
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+
+const MODE: &str = "synchronous_mode";
+const NAMES: &str = "synchronous_standby_names";
+/// The limit of a wait, in cycles of Patroni. It has to start first.
+const CYCLES: u64 = 20;
+const CYCLES_TO_CHOOSE: u32 = 3;
+
+/// Waits until Patroni manages this host, and until commits wait for the standby that it shows as synchronous.
+pub async fn restore(
+    file: &ClusterFile,
+    node: &str,
+    record: &mut AppliedRecord,
+) -> Result<(), CommandFailure> {
+    let Some(config) = &file.patroni else { return Ok(()) };
+    let cycle = patroni::cycle(config)?;
+    let cluster = LiveCluster::new(file, cycle.as_secs().saturating_mul(CYCLES))?;
+    let is_standby = file.options.data_dir_on(&record.host).is_standby();
+    let is_own = |it: &PatroniMember| it.address().0 == record.host && it.is_running();
+    let starts = async || {
+        // The list may still have the entry from before a short takeover.
+        let answers =
+            TcpStream::connect((record.host.as_str(), file.options.ports().1)).await.is_ok();
+        let is_up = answers
+            && patroni::members(config)?
+                .iter()
+                .any(|it| is_own(it) && (is_standby || it.is_leader()));
+        Ok((!is_up).then(|| format!("{node} in `patronictl list`")))
+    };
+    cluster.until(&Vec::from_iter(record.patroni_unit.as_deref()), starts).await?;
+    let names = || {
+        if is_standby {
+            return psql::of_upstream(&file.options, node, NAMES);
+        }
+        psql::query(&file.options, node, &format!("SHOW {NAMES}"))
+    };
+    // A cascade does not show what the primary has.
+    let is_cascade = file.options.value_of(node, "replicate-from").is_some();
+    let is_unset = || !is_cascade && names().is_ok_and(|it| it.is_empty());
+    let Some(mode) = record.synchronous_mode.clone().or(mode(config)?) else { return Ok(()) };
+    // Patroni may have no standby that it can choose.
+    let is_chosen = async |counts_shown: bool| {
+        let limit = Instant::now() + cycle * CYCLES_TO_CHOOSE;
+        let awaited = async || {
+            let members = patroni::members(config)?;
+            let is_shown = counts_shown && members.iter().any(PatroniMember::is_synchronous);
+            let waits = members.len() > 1 && !is_shown && is_unset() && Instant::now() < limit;
+            Ok(waits.then(|| "Patroni to make commits synchronous".to_owned()))
+        };
+        cluster.until(&[], awaited).await
+    };
+    is_chosen(true).await?;
+    if record.synchronous_mode.is_some() || shows_synchronous(config)? && is_unset() {
+        forget_choice(&cluster, config, &mode, record).await?;
+        is_chosen(false).await?;
+    }
+    if is_unset() {
+        output::note(
+            "commits are asynchronous until Patroni runs on a standby that it may wait for",
+        );
+    }
+    Ok(())
+}
+
+/// The record has the mode until it is set again, so an interrupted run is completed by the next one.
+async fn forget_choice(
+    cluster: &LiveCluster<'_>,
+    config: &Path,
+    mode: &str,
+    record: &mut AppliedRecord,
+) -> Result<(), CommandFailure> {
+    output::note(&format!(
+        "no commit waits for Patroni's synchronous standby, so {MODE} is turned off and on; if this is interrupted, run it again"
+    ));
+    record.synchronous_mode = Some(mode.to_owned());
+    record.write(Path::new("/"))?;
+    patroni::set(config, &format!("{MODE}=false"))?;
+    let awaited =
+        async || Ok(shows_synchronous(config)?.then(|| format!("Patroni to apply {MODE}")));
+    let forgotten = cluster.until(&[], awaited).await;
+    patroni::set(config, &format!("{MODE}={mode}"))?;
+    record.synchronous_mode = None;
+    record.write(Path::new("/")).and(forgotten)
+}
+
+/// `None` if it is off.
+fn mode(config: &Path) -> Result<Option<String>, CommandFailure> {
+    Ok(match patroni::shared_config(config)?.get(MODE) {
+        Some(Value::Bool(true)) => Some("true".to_owned()),
+        Some(Value::String(mode)) if !["off", "false"].contains(&mode.as_str()) => {
+            Some(mode.clone())
+        }
+        Some(_) | None => None,
+    })
+}
+
+fn shows_synchronous(config: &Path) -> Result<bool, CommandFailure> {
+    Ok(patroni::members(config)?.iter().any(PatroniMember::is_synchronous))
+}
