@@ -9,6 +9,7 @@
 {{- range $key, $value := .Values.formation }}{{ $_ := set $settings $key $value }}{{ end }}
 {{- .Files.Get "files/configure" }}
 apply set formation node-count {{ include "pgtandem.word" (get $settings "node-count") }}
+await_monitors
 await_data
 {{- range $key, $value := omit $settings "node-count" }}
 apply set formation {{ include "pgtandem.word" $key }} {{ include "pgtandem.word" $value }}
