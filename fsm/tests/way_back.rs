@@ -36,6 +36,8 @@ fn it_ends_unless_the_primary_answers_without_its_keeper() {
     world.crash_host(former);
     run_for(&mut world, 30);
     assert_eq!(primary(&world), former);
+    let status = format!("{:?}", fsm::advice::status(&world.monitor.snapshot(world.now)));
+    assert!(status.contains("resume --force") && !status.contains("start its keeper"), "{status}");
 
     let mut released = world.clone();
     let now = released.monitor.snapshot(released.now).now.mono;

@@ -19,7 +19,8 @@ metadata:
     kubernetes.io/service-name: {{ $name }}
     endpointslice.kubernetes.io/managed-by: pgtandem-monitor
 addressType: {{ $.Values.services.ipFamily }}
-ports: [{name: postgres, port: 5432}, {name: rest, port: 8008}]
+# As the API server stores them, so that they do not conflict with those of a slice that a monitor has created.
+ports: [{name: postgres, port: 5432, protocol: TCP}, {name: rest, port: 8008, protocol: TCP}]
 {{- end }}
 {{- range $part := list "nodes" "monitors" }}
 {{- $own := dict "root" $ "part" $part }}

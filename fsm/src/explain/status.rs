@@ -307,6 +307,9 @@ fn unchecked_log(group: &GroupSnapshot<'_>, id: NodeId, report: &NodeReport) -> 
 }
 
 fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> Vec<String> {
+    if group.way_back_advice().is_some() && !group.is_reporting(id) {
+        return Vec::new();
+    }
     let kept = group.kept_data(id).zip(group.node(id));
     let kept = kept.map(|(why, node)| super::kept::describe(why, &node.name));
     kept.into_iter().chain(reported_warnings(group, id, health)).collect()

@@ -85,7 +85,9 @@ pub fn cycle(config: &Path) -> Result<Duration, CommandFailure> {
 
 /// Changes the configuration that all members share. Unlike `patronictl pause`, this needs none of them to run.
 pub fn set(config: &Path, assignment: &str) -> Result<(), CommandFailure> {
-    patronictl(config, &["edit-config", "--force", "--quiet", "--set", assignment]).map(drop)
+    let edit = || patronictl(config, &["edit-config", "--force", "--quiet", "--set", assignment]);
+    // It fails if another host changes something at the same moment.
+    edit().or_else(|_| edit()).or_else(|_| edit()).map(drop)
 }
 
 /// The file of this host.

@@ -61,7 +61,7 @@ impl UndoOptions {
         let is_managed = files::managed(&dir)?.is_some();
         let lost_primary = if is_managed { self.prepare(&file, &node, &dir).await? } else { None };
         let is_back = !is_managed
-            && record.is_undone
+            && services::state(KEEPER) != "active"
             && record.patroni_unit.as_deref().is_some_and(|it| services::state(it) == "active");
         if !is_back {
             end_keeper(&file, &dir, &mut record)?;
@@ -71,7 +71,7 @@ impl UndoOptions {
             patroni_sync::restore(&file, &node, &mut record).await?;
         }
         if is_back {
-            return Ok(vec![format!("{node} is back with Patroni already")]);
+            return Ok(vec![format!("{node} is with Patroni already")]);
         }
         let left = format!(
             "PostgreSQL on {node} continues without its keeper; it still needs the password and the certificate in {}",

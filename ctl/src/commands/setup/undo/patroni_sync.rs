@@ -4,8 +4,8 @@
 use crate::commands::setup::applied::AppliedRecord;
 use crate::commands::setup::cluster_file::ClusterFile;
 use crate::commands::setup::patroni::{self, PatroniMember};
-use crate::commands::setup::psql;
 use crate::commands::setup::waiting::LiveCluster;
+use crate::commands::setup::{psql, unusable};
 use crate::failure::CommandFailure;
 use crate::output;
 use serde_json::Value;
@@ -26,6 +26,7 @@ pub async fn restore(
     record: &mut AppliedRecord,
 ) -> Result<(), CommandFailure> {
     let Some(config) = &file.patroni else { return Ok(()) };
+    turn_on(config, record)?;
     let cycle = patroni::cycle(config)?;
     let cluster = LiveCluster::new(file, cycle.as_secs().saturating_mul(CYCLES))?;
     let is_standby = file.options.data_dir_on(&record.host).is_standby();
@@ -50,7 +51,7 @@ pub async fn restore(
     // A cascade does not show what the primary has.
     let is_cascade = file.options.value_of(node, "replicate-from").is_some();
     let is_unset = || !is_cascade && names().is_ok_and(|it| it.is_empty());
-    let Some(mode) = record.synchronous_mode.clone().or(mode(config)?) else { return Ok(()) };
+    let Some(mode) = mode(config)? else { return Ok(()) };
     // Patroni may have no standby that it can choose.
     let is_chosen = async |counts_shown: bool| {
         let limit = Instant::now() + cycle * CYCLES_TO_CHOOSE;
@@ -63,7 +64,7 @@ pub async fn restore(
         cluster.until(&[], awaited).await
     };
     is_chosen(true).await?;
-    if record.synchronous_mode.is_some() || shows_synchronous(config)? && is_unset() {
+    if shows_synchronous(config)? && is_unset() {
         forget_choice(&cluster, config, &mode, record).await?;
         is_chosen(false).await?;
     }
@@ -91,9 +92,15 @@ async fn forget_choice(
     let awaited =
         async || Ok(shows_synchronous(config)?.then(|| format!("Patroni to apply {MODE}")));
     let forgotten = cluster.until(&[], awaited).await;
-    patroni::set(config, &format!("{MODE}={mode}"))?;
-    record.synchronous_mode = None;
-    record.write(Path::new("/")).and(forgotten)
+    turn_on(config, record).and(forgotten)
+}
+
+fn turn_on(config: &Path, record: &mut AppliedRecord) -> Result<(), CommandFailure> {
+    let Some(mode) = record.synchronous_mode.take() else { return Ok(()) };
+    patroni::set(config, &format!("{MODE}={mode}")).map_err(|why| {
+        unusable(format!("Patroni's {MODE} may still be off, so run this command again: {why}"))
+    })?;
+    record.write(Path::new("/"))
 }
 
 /// `None` if it is off.
