@@ -11,10 +11,12 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Patroni's default of `loop_wait`.
 const DEFAULT_CYCLE_S: u64 = 10;
+/// `patronictl` waits for its store without a limit.
+const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
 /// A row of `patronictl list`.
 #[derive(Clone, Debug, Deserialize)]
@@ -57,8 +59,16 @@ impl PatroniMember {
 }
 
 pub fn patronictl(config: &Path, arguments: &[&str]) -> Result<String, CommandFailure> {
-    output_of(Command::new("patronictl").arg("-c").arg(config).args(arguments))
-        .map_err(|why| unusable(format!("`patronictl {}` failed: {why}", arguments.join(" "))))
+    let limit = if arguments.contains(&"--wait") { ANSWER_LIMIT * 10 } else { ANSWER_LIMIT };
+    let (mut command, began) = (Command::new("timeout"), Instant::now());
+    command.args(["--foreground", &limit.as_secs().to_string(), "patronictl", "-c"]);
+    output_of(command.arg(config).args(arguments)).map_err(|mut why| {
+        if began.elapsed() >= limit {
+            why =
+                format!("no answer in {} s; check Patroni's store, such as etcd", limit.as_secs());
+        }
+        unusable(format!("`patronictl {}` failed: {why}", arguments.join(" ")))
+    })
 }
 
 pub fn members(config: &Path) -> Result<Vec<PatroniMember>, CommandFailure> {
