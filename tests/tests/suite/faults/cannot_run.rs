@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 use tests::harness::cluster::node_of;
-use tests::harness::process::signal;
+use tests::harness::process::{is_alive, signal};
 use tests::harness::wait::{DEADLINE, eventually, eventually_every};
 use tests::harness::{ClientWorkload, ClusterNode, TestCluster};
 
@@ -164,13 +164,18 @@ async fn the_data_of_the_primary_is_removed() -> Result<()> {
                 remove(&old.pgdata())?;
             } else {
                 old.kill_both()?;
+                // Until then it has the port, and without its data no keeper knows whose that is.
+                eventually("the end of the postmaster", DEADLINE, async || {
+                    Ok(if is_alive(postmaster) { Err("it runs".to_owned()) } else { Ok(()) })
+                })
+                .await?;
                 remove(&old.pgdata())?;
                 old.start_keeper()?;
             }
             cluster.wait_until("another primary", another(old)).await?;
             workload.goes_on().await?;
             cluster.settled().await?;
-            ensure!(!tests::harness::process::is_alive(postmaster), "the old server still runs");
+            ensure!(!is_alive(postmaster), "the old server still runs");
             Ok(())
         };
         cluster.phase(name, &workload, scenario).await?;
