@@ -122,8 +122,7 @@ pub struct KeeperAgent {
     /// Records the run for a replay; only in tests.
     trace: Option<KeeperTrace>,
     action: acting::CurrentAction,
-    /// The last observed change of an idle server.
-    idle: ScopedValue<Option<idle::IdleServer>>,
+    steady: ScopedValue<idle::SteadyServer>,
     /// Set from the start, as long as this may be a primary whose log has to be confirmed.
     returning: Option<returning::PrimaryReturn>,
     started_at: Millis,
@@ -156,7 +155,7 @@ impl KeeperAgent {
                 .map(|gate| gate.serve(local, server, channels.link.clone(), lease.clone())),
             line: NotifyLine::open(),
             action: acting::CurrentAction::default(),
-            idle: server.scopes().configuration.value(),
+            steady: server.scopes().configuration.value(),
             returning: Some(returning::PrimaryReturn::default()),
             started_at: clock::now(),
             claimed_at: Millis(0),

@@ -1,9 +1,10 @@
-//! Waiting while the node has reached its goal. No event reports that a standby starts or stops streaming, so the
-//! keeper queries PostgreSQL four times in each report interval, with cheap statements. A complete observation, with files
-//! and a plan, follows only after a difference other than in positions, or shortly before the next report.
+//! Waiting while the node has reached its goal. No event reports that a standby starts streaming, so while the streams
+//! change, the keeper queries PostgreSQL four times in each report interval, with cheap statements. The end of an
+//! established stream is that of its process. A complete observation, with files and a plan, follows only after a difference
+//! other than in positions, or shortly before the next report.
 //!
-//! An idle server is queried once for each answer of the monitor, and the end of a stream is that of its process. Its
-//! complete observation follows after a difference, or after some intervals.
+//! An idle server is queried once for each answer of the monitor. Its complete observation follows after a difference, or
+//! after some intervals.
 //!
 //! What must hold: the proof of the lease is as fresh as rule 12 of docs/internals/safety.md requires. While the
 //! monitor grants the lease, the replies of the standbys add nothing to it.
@@ -42,13 +43,29 @@ enum Positions {
     Move,
 }
 
-/// The replication processes and the overview of an idle server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IdleServer {
-    streams: Vec<i32>,
-    overview: ServerOverview,
-    /// When this state was first observed.
-    since: Millis,
+/// The streams and the overview of a server that has reached its goal.
+#[derive(Clone, Debug, Default)]
+pub struct SteadyServer {
+    streams: LastChange<Vec<i32>>,
+    overview: LastChange<ServerOverview>,
+}
+
+/// A value, and when it was first observed.
+#[derive(Clone, Debug)]
+struct LastChange<T>(Option<(T, Millis)>);
+
+impl<T> Default for LastChange<T> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<T: PartialEq> LastChange<T> {
+    /// For how long the value has been this one.
+    fn age(&mut self, value: T, now: Millis) -> Duration {
+        self.0.take_if(|(known, _)| *known != value);
+        Duration::from_millis(now.since(self.0.get_or_insert((value, now)).1))
+    }
 }
 
 impl KeeperAgent {
@@ -67,14 +84,27 @@ impl KeeperAgent {
         plan: &NodePlan,
         pause: Duration,
     ) {
-        if let Some(streams) = self.idle_streams(observed) {
-            let mut ends: FuturesUnordered<_> = streams.iter().map(ProcessHandle::exited).collect();
-            tokio::select! {
-                Some(()) = ends.next() => *self.idle = None,
-                () = self.wait_while_idle(observed, plan) => {}
+        let (Some(overview), now) = (observed.overview.clone(), clock::now()) else { return };
+        let is_idle = self.steady.overview.age(overview, now) >= self.interval();
+        let Some(streams) = self.established_streams(observed) else {
+            return self.wait_for_report(pause, Some(observed)).await;
+        };
+        let mut ends: FuturesUnordered<_> = streams.iter().map(ProcessHandle::exited).collect();
+        let waited = async {
+            if is_idle {
+                self.wait_while_idle(observed, plan).await;
+            } else {
+                self.wait_for_report(pause, None).await;
             }
-            return;
+        };
+        tokio::select! {
+            Some(()) = ends.next() => *self.steady = SteadyServer::default(),
+            () = waited => {}
         }
+    }
+
+    /// Waits until shortly before the next report. Meanwhile the server is compared with `polled`.
+    async fn wait_for_report(&mut self, pause: Duration, polled: Option<&NodeObservation>) {
         let interval = self.interval().min(self.line.pause());
         let (mut until, mut is_answered) = (Instant::now() + interval, false);
         loop {
@@ -82,9 +112,13 @@ impl KeeperAgent {
                 WakeCause::Answer if !is_answered && self.is_answer_known() => {
                     (until, is_answered) = (Instant::now() + interval * 2 / 3, true);
                 }
-                WakeCause::Time
-                    if Instant::now() < until
-                        && self.is_unchanged(observed, Positions::Move).await => {}
+                WakeCause::Time if Instant::now() < until && self.is_steady() => {
+                    if let Some(observed) = polled
+                        && !self.is_unchanged(observed, Positions::Move).await
+                    {
+                        return;
+                    }
+                }
                 WakeCause::Time | WakeCause::Answer | WakeCause::Event => return,
             }
         }
@@ -135,28 +169,19 @@ impl KeeperAgent {
         true
     }
 
-    /// The processes of the streams, if all are established and the server has been unchanged for an interval.
-    fn idle_streams(&mut self, observed: &NodeObservation) -> Option<Vec<ProcessHandle>> {
-        let (overview, now, interval) =
-            (observed.overview.as_ref()?, clock::now(), self.interval());
+    /// The processes of the streams, if all are established and have been the same for an interval.
+    fn established_streams(&mut self, observed: &NodeObservation) -> Option<Vec<ProcessHandle>> {
         let mut streams: Vec<_> = observed.streaming().map(|(_, sender)| sender.pid).collect();
         if observed.walsenders.iter().any(|it| it.state != "streaming") {
             return None;
         }
-        if let ServerRole::Standby(standby) = &overview.role {
+        if let ServerRole::Standby(standby) = &observed.overview.as_ref()?.role {
             streams.push(standby.receiver?);
         }
-        let stands = &mut *self.idle;
-        stands.take_if(|known| known.streams != streams || known.overview != *overview);
-        let known = stands.get_or_insert_with(|| IdleServer {
-            streams,
-            overview: overview.clone(),
-            since: now,
-        });
-        if Duration::from_millis(now.since(known.since)) < interval {
+        if self.steady.streams.age(streams.clone(), clock::now()) < self.interval() {
             return None;
         }
-        known.streams.iter().map(|pid| ProcessHandle::open(*pid).ok()?).collect()
+        streams.into_iter().map(|pid| ProcessHandle::open(pid).ok()?).collect()
     }
 }
 
