@@ -36,15 +36,15 @@ use tests::network::TestNetwork;
 #[derive(Debug, clap::Parser)]
 struct BenchOptions {
     /// The columns of the table
-    #[arg(long, value_delimiter = ',', default_value = "empty,tenth,full")]
+    #[arg(long, value_delimiter = ',', default_value = "empty,full,large")]
     size: Vec<DatabaseSize>,
-    /// The programs to measure, each in columns of its own
+    /// The programs to measure, each in columns of its own; Patroni only at the sizes `tenth` and `full`
     #[arg(long, value_delimiter = ',', default_value = "pgtandem,patroni")]
     manager: Vec<ClusterManager>,
     /// Only the rows whose names contain one of these texts
     #[arg(long, value_delimiter = ',', default_value = "")]
     only: Vec<String>,
-    /// How often each row is measured
+    /// How often most rows are measured
     #[arg(long, default_value_t = 1)]
     rounds: usize,
 }
@@ -58,9 +58,8 @@ impl BenchOptions {
     fn scenarios(&self, column: &ResultColumn) -> VecDeque<LoadScenario> {
         let is_wanted =
             |it: &LoadScenario| it.applies_to(column.size, column.manager) && self.wants(it.row());
-        let rounds = |scenario| {
-            let most = if scenario == LoadScenario::OwnRecovery { 1 } else { usize::MAX };
-            std::iter::repeat_n(scenario, self.rounds.min(most))
+        let rounds = |it: LoadScenario| {
+            std::iter::repeat_n(it, it.rounds(self.rounds, column.size, column.manager))
         };
         LoadScenario::ALL.into_iter().filter(is_wanted).flat_map(rounds).collect()
     }
@@ -75,13 +74,14 @@ fn main() -> Result<()> {
     let begun = Instant::now();
     let of_manager = |it| options.size.iter().map(move |size| ResultColumn::of(*size, it));
     let mut columns: Vec<_> = options.manager.iter().copied().flat_map(of_manager).collect();
+    columns.retain(ResultColumn::is_measured);
     let measured = columns.iter_mut().try_for_each(|column| measure(&options, column));
     // After an error too, since the rows so far took minutes.
     say(&format!("\n{}", table::render(&columns)))?;
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    let (rounds, seconds) = (options.rounds, begun.elapsed().as_secs());
+    let seconds = begun.elapsed().as_secs();
     say(&format!(
-        "In seconds; the median and the worst of {rounds} rounds, on {cores} cores. The run took {seconds} s."
+        "In seconds; the median and the worst of the rounds, on {cores} cores. The run took {seconds} s."
     ))?;
     measured?;
     ensure!(
@@ -112,7 +112,9 @@ fn measure(options: &BenchOptions, column: &mut ResultColumn) -> Result<()> {
         })?;
     }
     for scenario in CacheScenario::ALL {
-        if size == DatabaseSize::Full && options.wants(scenario.row) {
+        // Patroni's standbys are equally cold in all of them.
+        let applies = is_ours || scenario.row == ResultRow::CacheSwitchover;
+        if applies && size == DatabaseSize::Full && options.wants(scenario.row) {
             scenario.measure(options.rounds, column)?;
         }
     }

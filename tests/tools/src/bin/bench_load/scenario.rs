@@ -75,10 +75,30 @@ impl LoadScenario {
         match size {
             DatabaseSize::Empty => self.lagging() == 0,
             DatabaseSize::Tenth | DatabaseSize::Full => true,
-            // The others measure replay, and it has no more WAL.
+            // It differs in the sessions that have to end.
             DatabaseSize::Large => {
-                self.lagging() == 0 && !matches!(self, Self::PowerCut | Self::OwnRecovery)
+                matches!(self, Self::Switchover | Self::PostmasterKilled | Self::SessionKilled)
             }
+        }
+    }
+
+    /// How often it runs, if most scenarios have the `usual` number of rounds.
+    pub fn rounds(self, usual: usize, size: DatabaseSize, manager: ClusterManager) -> usize {
+        let is_loaded = size == DatabaseSize::Full && manager == ClusterManager::Pgtandem;
+        match self {
+            // Its slow rounds are rare.
+            Self::Switchover if is_loaded => usual * 4,
+            // They take long, and almost all of it is PostgreSQL's replay.
+            Self::OwnReplay | Self::HostOff { lagging: 2 } | Self::PowerCut if is_loaded => {
+                usual.div_ceil(5)
+            }
+            Self::OwnRecovery => 1,
+            Self::Switchover
+            | Self::HostOff { .. }
+            | Self::PostmasterKilled
+            | Self::SessionKilled
+            | Self::OwnReplay
+            | Self::PowerCut => usual,
         }
     }
 

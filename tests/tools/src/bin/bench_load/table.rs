@@ -87,6 +87,11 @@ impl ResultColumn {
         }
     }
 
+    pub fn is_measured(&self) -> bool {
+        self.manager == ClusterManager::Pgtandem
+            || matches!(self.size, DatabaseSize::Tenth | DatabaseSize::Full)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.values.is_empty()
     }
