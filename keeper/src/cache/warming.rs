@@ -80,6 +80,8 @@ impl BlockReader {
     async fn run(mut self) {
         let mut seen = None;
         loop {
+            // Also at first: a new primary may still have the list of an earlier term, and its commits wait for this host.
+            sleep(POLL).await;
             let StandbyFacts { primary, end, .. } = self.facts.borrow().clone();
             if seen != Some(end) || self.pass.is_some_and(|pass| !pass.is_whole) {
                 match self.look(&primary).await {
@@ -87,7 +89,6 @@ impl BlockReader {
                     Err(error) => tracing::debug!("cannot warm the cache: {error}"),
                 }
             }
-            sleep(POLL).await;
         }
     }
 
