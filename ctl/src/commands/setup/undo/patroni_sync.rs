@@ -31,11 +31,11 @@ pub async fn restore(
     let cluster = LiveCluster::new(file, cycle.as_secs().saturating_mul(CYCLES))?;
     let is_standby = file.options.data_dir_on(&record.host).is_standby();
     let is_own = |it: &PatroniMember| it.address().0 == record.host && it.is_running();
+    let local = patroni::local_config(config).unwrap_or_default();
+    let api = (api_host(&local).unwrap_or(&record.host), file.options.ports().1);
     let starts = async || {
         // The list may still have the entry from before a short takeover.
-        let answers =
-            TcpStream::connect((record.host.as_str(), file.options.ports().1)).await.is_ok();
-        let is_up = answers
+        let is_up = TcpStream::connect(api).await.is_ok()
             && patroni::members(config)?
                 .iter()
                 .any(|it| is_own(it) && (is_standby || it.is_leader()));
@@ -68,10 +68,15 @@ pub async fn restore(
         forget_choice(&cluster, config, &mode, record).await?;
         is_chosen(false).await?;
     }
-    if is_unset() {
-        output::note(
+    match names() {
+        _ if is_cascade => {}
+        Ok(names) if names.is_empty() => output::note(
             "commits are asynchronous until Patroni runs on a standby that it may wait for",
-        );
+        ),
+        Ok(_) => {}
+        Err(why) => output::note(&format!(
+            "commits may be asynchronous, so check that `SHOW {NAMES}` on the primary names a standby; the query failed from here: {why}"
+        )),
     }
     Ok(())
 }
@@ -116,4 +121,24 @@ fn mode(config: &Path) -> Result<Option<String>, CommandFailure> {
 
 fn shows_synchronous(config: &Path) -> Result<bool, CommandFailure> {
     Ok(patroni::members(config)?.iter().any(PatroniMember::is_synchronous))
+}
+
+/// Where the API of this host's Patroni listens, unless that is everywhere.
+fn api_host(local: &Value) -> Option<&str> {
+    let (host, _) = local.pointer("/restapi/listen")?.as_str()?.rsplit_once(':')?;
+    Some(host.trim_matches(['[', ']'])).filter(|it| !["", "*", "0.0.0.0", "::"].contains(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_api_may_listen_on_another_address() {
+        let host = |listen| api_host(&json!({"restapi": {"listen": listen}})).map(str::to_owned);
+        assert_eq!(host("127.0.0.1:8008").as_deref(), Some("127.0.0.1"));
+        assert_eq!(host("[fd00::1]:8008").as_deref(), Some("fd00::1"));
+        assert_eq!(["0.0.0.0:8008", "*:8008", "[::]:8008"].map(host), [None, None, None]);
+    }
 }
