@@ -1,7 +1,8 @@
 //! The throughput of pgbench under pgtandem, as a ratio to that of the same servers without keepers and monitor.
 //!
 //! The speed of a machine drifts by more than the difference. So keepers and monitor are suspended and continued in
-//! turns during one run of pgbench. Work that they make up for after a pause counts against them.
+//! turns during one run of pgbench. A suspension is a fault to them: reports time out, and the lease may end. So the
+//! time in which they recover from it counts for neither side.
 
 use crate::say;
 use anyhow::{Result, ensure};
@@ -13,7 +14,8 @@ use tokio::time::sleep;
 
 /// Shorter than a lease.
 const TURN: Duration = Duration::from_secs(1);
-const PAIRS: u32 = 40;
+const RECOVERY: Duration = Duration::from_secs(1);
+const PAIRS: u32 = 25;
 /// The time in which pgbench fills the caches.
 const WARM_UP: Duration = Duration::from_secs(5);
 
@@ -24,11 +26,14 @@ pub async fn ratio(cluster: &TestCluster) -> Result<f64> {
         sleep(WARM_UP).await;
         let (mut with, mut without) = (0.0, 0.0);
         for _ in 0..PAIRS {
-            with += per_second(&sql).await? / f64::from(PAIRS);
+            // With turns of one length, periodic work could always fall into the recovery.
+            let turn = TURN.mul_f64(rand::random_range(1.0..2.0));
+            with += per_second(&sql, turn).await? / f64::from(PAIRS);
             signal_pgtandem(cluster, Signal::STOP)?;
-            let alone = per_second(&sql).await;
+            let alone = per_second(&sql, TURN).await;
             signal_pgtandem(cluster, Signal::CONT)?;
             without += alone? / f64::from(PAIRS);
+            sleep(RECOVERY).await;
         }
         anyhow::Ok((with, without))
     };
@@ -49,11 +54,11 @@ fn signal_pgtandem(cluster: &TestCluster, what: Signal) -> Result<()> {
 }
 
 /// Each transaction of pgbench takes one transaction ID.
-async fn per_second(sql: &SqlSession) -> Result<f64> {
+async fn per_second(sql: &SqlSession, turn: Duration) -> Result<f64> {
     let query = "select pg_snapshot_xmax(pg_current_snapshot())::text::float8";
     let before: f64 = sql.value(query, &[]).await?;
     let began = Instant::now();
-    sleep(TURN).await;
+    sleep(turn).await;
     let after: f64 = sql.value(query, &[]).await?;
     Ok((after - before) / began.elapsed().as_secs_f64())
 }
