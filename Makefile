@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test can-test nextest test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
+.PHONY: help setup build tools release demo test can-test nextest test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-commits bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z_-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -89,7 +89,7 @@ from-patroni: setup build ## Take over a real Patroni on hosts with systemd, and
 	@.ci/setup first-day
 	.ci/from-patroni
 
-from-repmgr: setup build ## Adopt Debian's clusters under a real repmgr, on hosts with systemd
+from-repmgr: setup build ## Adopt Debian's clusters under a real repmgr, and give them back, on hosts with systemd
 	@.ci/setup first-day
 	.ci/from-repmgr
 
@@ -211,6 +211,9 @@ bench-load: setup ## Measure outages of a large, busy database: SIZE=empty,tenth
 	@.ci/setup patroni
 	$(CARGO) build --locked --profile $(PROFILE) --workspace $(addprefix --bin ,$(PROGRAMS) bench_load)
 	$(BUILT)/bench_load --rounds $(ROUNDS) $(addprefix --size ,$(SIZE)) $(addprefix --manager ,$(MANAGER)) $(if $(ONLY),--only "$(ONLY)")
+
+bench-commits: setup tools ## Measure how long a commit waits for its standby
+	target/debug/bench_commits
 
 bench-clients: ROUNDS = 10
 bench-clients: setup ## Measure the outage for real clients at a failover, for docs/reference/performance.md: ROUNDS=10
