@@ -1,7 +1,7 @@
 //! The primary lists its shared buffers after their contents have changed.
 
 use crate::clock;
-use crate::disk::disk_in_task;
+use crate::disk::{disk, disk_in_task};
 use crate::error::StepError;
 use crate::limits::SQL_LIMIT;
 use crate::server::LocalServer;
@@ -17,6 +17,8 @@ use tokio::time::sleep;
 
 /// How often the statistics are read.
 pub(super) const POLL_MS: u64 = 5000;
+/// The buffers of a new primary say little about its working set, and its clients need the processors to fill them.
+const FIRST_PAUSE_MS: u64 = 10_000;
 /// A new primary reads fewer blocks than this in about a second.
 const NOTABLE_BLOCKS: u64 = 4096;
 /// The usual cause of a failure is a missing package, and each attempt leaves an error in PostgreSQL's log.
@@ -26,7 +28,7 @@ const BUFFERS_PER_FREE_BYTE: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct BufferListing {
-    polled_at: Option<Millis>,
+    next_poll: Option<Millis>,
     /// When the last list began, and the turnover then.
     listed_at: Option<Millis>,
     turnover: u64,
@@ -38,10 +40,10 @@ impl BufferListing {
     pub(super) async fn poll(&mut self, server: &mut LocalServer) -> Result<(), SessionError> {
         let now = clock::now();
         let is_busy = self.task.as_ref().is_some_and(|task| !task.is_finished());
-        if is_busy || self.polled_at.is_some_and(|at| now.since(at) < POLL_MS) {
+        if is_busy || now < *self.next_poll.get_or_insert(now.plus(FIRST_PAUSE_MS)) {
             return Ok(());
         }
-        self.polled_at = Some(now);
+        self.next_poll = Some(now.plus(POLL_MS));
         let session = server.session().await?;
         let turnover = session.buffer_turnover().await?;
         if turnover.abs_diff(self.turnover) < NOTABLE_BLOCKS {
@@ -49,6 +51,9 @@ impl BufferListing {
         }
         if let Some(age_ms) = self.listed_at.map(|at| now.since(at)) {
             let BufferPool { buffers, streamed_ms, .. } = session.buffer_pool().await?;
+            let list = server.instance().data_dir.join(FILE);
+            let bytes = disk(|| list.metadata().map_or(0, |it| it.len()));
+            let buffers = costly_buffers(buffers, bytes);
             if (ListAge { buffers, age_ms, streamed_ms }).overdue_ms().is_none() {
                 return Ok(());
             }
@@ -65,6 +70,12 @@ impl BufferListing {
     }
 }
 
+/// The number of used buffers that cost as much as the last list did, so that lists follow soon while the buffers fill.
+/// A used buffer takes at least two bytes, and an empty one is much cheaper to list.
+fn costly_buffers(buffers: u64, list_bytes: u64) -> u64 {
+    (list_bytes / 2).clamp(buffers / 8, buffers)
+}
+
 async fn list(target: &SessionTarget, dir: DataDir) -> Result<(), StepError> {
     // The list counts as made already, and the next one may be half an hour away.
     let session = loop {
@@ -74,8 +85,8 @@ async fn list(target: &SessionTarget, dir: DataDir) -> Result<(), StepError> {
         }
     };
     let pool = session.buffer_pool().await?;
-    let disk = dir.clone();
-    let free = disk_in_task(move || disk.free_bytes()).await.unwrap_or_default();
+    let data = dir.clone();
+    let free = disk_in_task(move || data.free_bytes()).await.unwrap_or_default();
     if free < pool.buffers * pool.block_size / BUFFERS_PER_FREE_BYTE {
         return Err(StepError::NotSo("the disk of the data is almost full".to_owned()));
     }
@@ -84,4 +95,18 @@ async fn list(target: &SessionTarget, dir: DataDir) -> Result<(), StepError> {
     disk_in_task(move || std::fs::rename(dir.join(NEW_FILE), dir.join(FILE)))
         .await
         .map_err(|error| StepError::NotSo(format!("cannot rename {NEW_FILE}: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_of_empty_buffers_is_replaced_sooner() {
+        let is_due = |list_bytes| {
+            let buffers = costly_buffers(262_144, list_bytes);
+            ListAge { buffers, age_ms: 15_000, streamed_ms: 0 }.overdue_ms().is_some()
+        };
+        assert_eq!([is_due(6000), is_due(400_000)], [true, false]);
+    }
 }

@@ -22,6 +22,8 @@ use tokio::time::{Instant, sleep};
 
 /// How often a standby that gets WAL looks for another list.
 const POLL: Duration = Duration::from_secs(10);
+/// Each look is a login. They become this rare while the primary's buffers do not change.
+const LATE_POLL: Duration = Duration::from_mins(1);
 /// How often it reads the same list again, since its replay and its queries displace blocks.
 const REPEAT: Duration = Duration::from_mins(10);
 /// The blocks that are requested together. A write of WAL may have to wait for them.
@@ -71,24 +73,30 @@ struct ListPass {
     written: u64,
     began: Instant,
     block_size: u64,
-    /// The primary would have replaced the list by now if its buffers still changed.
-    is_whole: bool,
+    /// For how long the primary could have replaced the list.
+    overdue: Duration,
     progress: WarmingProgress,
+}
+
+impl ListPass {
+    /// Whether the primary would have replaced the list by now if its buffers still changed.
+    fn is_whole(&self) -> bool {
+        self.overdue > 2 * Duration::from_millis(listing::POLL_MS)
+    }
 }
 
 impl BlockReader {
     async fn run(mut self) {
         let mut seen = None;
         loop {
-            // Also at first: a new primary may still have the list of an earlier term, and its commits wait for this host.
-            sleep(POLL).await;
             let StandbyFacts { primary, end, .. } = self.facts.borrow().clone();
-            if seen != Some(end) || self.pass.is_some_and(|pass| !pass.is_whole) {
+            if seen != Some(end) || self.pass.is_some_and(|pass| !pass.is_whole()) {
                 match self.look(&primary).await {
                     Ok(()) => seen = Some(end),
                     Err(error) => tracing::debug!("cannot warm the cache: {error}"),
                 }
             }
+            sleep(self.pass.map_or(POLL, |pass| pass.overdue.clamp(POLL, LATE_POLL))).await;
         }
     }
 
@@ -100,11 +108,12 @@ impl BlockReader {
         };
         let BufferPool { buffers, block_size, streamed_ms } = session.buffer_pool().await?;
         let overdue_ms = ListAge { buffers, age_ms: stamp.age * 1000, streamed_ms }.overdue_ms();
-        let is_whole = overdue_ms > Some(2 * listing::POLL_MS);
+        // The list may have become due only by the connection of a standby.
+        let overdue = Duration::from_millis(overdue_ms.unwrap_or(0).min(streamed_ms));
         let is_read =
             |pass: &ListPass| pass.written == stamp.written && pass.began.elapsed() < REPEAT;
         let pass = if let Some(pass) = self.pass.filter(is_read) {
-            ListPass { is_whole, ..pass }
+            ListPass { overdue, ..pass }
         } else {
             let list = session.buffer_list().await?;
             drop(session);
@@ -112,7 +121,7 @@ impl BlockReader {
                 written: stamp.written,
                 began: Instant::now(),
                 block_size,
-                is_whole,
+                overdue,
                 progress: WarmingProgress::default(),
             };
             self.read_list(&list, &mut pass).await;
@@ -167,7 +176,7 @@ impl BlockReader {
 
     fn show(&self, pass: &ListPass) {
         let bytes = pass.progress.listed * pass.block_size;
-        let percent = pass.progress.percent(pass.is_whole);
+        let percent = pass.progress.percent(pass.is_whole());
         self.shown.send_replace(percent.map(|percent| CacheWarmth { bytes, percent }));
     }
 }

@@ -74,10 +74,10 @@ impl PostgresSession {
         self.execute_as("list the shared buffers", LIST, LIST_LIMIT).await
     }
 
-    /// `None` if the server has no list.
+    /// `None` if the server has written no list since its start. An older one may be of an earlier term as the primary.
     pub async fn buffer_list_stamp(&self) -> Result<Option<ListStamp>, SessionError> {
         let sql = "SELECT extract(epoch FROM modification)::int8, extract(epoch FROM now() - modification)::int8 \
-                     FROM pg_stat_file($1, true) WHERE modification IS NOT NULL";
+                     FROM pg_stat_file($1, true) WHERE modification >= date_trunc('second', pg_postmaster_start_time())";
         let rows = self.rows("look for the list of buffers", sql, &[&FILE]).await?;
         let Some(row) = rows.first() else { return Ok(None) };
         let number = |index| column(row, index, "modification").map(i64::unsigned_abs);

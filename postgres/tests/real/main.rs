@@ -7,6 +7,7 @@
     reason = "a test may fail by panicking, in its helpers too"
 )]
 
+mod buffers;
 mod embedded;
 mod fencing;
 mod harness;
