@@ -122,10 +122,22 @@ story_from_release() {
 
 # As with Argo CD, which applies none.
 story_slices() {
+  local service
   kn delete endpointslice db-rw db-ro >/dev/null
   read_uris
   within 30 sql 'select 1' || fail "the Service leads nowhere: $(t status)"
   within 30 leads_to_standbys || fail "the Service for reads is not restored"
+  # The return of one Service leaves the warning of the other.
+  warned() { echo "[.warnings[] | capture(\"the Service db-(?<it>r.) \").it] | sort == [$1]"; }
+  for service in db-rw db-ro; do
+    kn get service $service --output json | jq 'del(.metadata.resourceVersion, .metadata.uid)' >"$LAB/$service.json"
+  done
+  kn delete service db-rw db-ro >/dev/null
+  await "$(warned '"ro", "rw"')"
+  kn create --filename "$LAB/db-rw.json" >/dev/null
+  await "$(warned '"ro"')"
+  kn create --filename "$LAB/db-ro.json" >/dev/null
+  await "$(warned '')"
   helm_db upgrade --reuse-values
   sql 'select 1' >/dev/null
 }
