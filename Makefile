@@ -62,9 +62,10 @@ nextest: setup
 	  echo 'compiling cargo-nextest, which takes some minutes'; \
 	  CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off $(CARGO) install --quiet --locked cargo-nextest@0.9.143; }
 
-test-all: can-test nextest build release ## Run all tests on the release build, the upgrades from the releases, and the packages
+test-all: can-test nextest build release ## Run all tests on the release build, the upgrades from the releases, the packages, and the gate on PostgreSQL 18
 	.ci/released
 	$(MAKE) --no-print-directory --jobs 2 --keep-going all-by-nextest all-besides
+	PGTANDEM_TEST_PROGRAMS=$(CURDIR)/target/release $(MAKE) --no-print-directory test-on POSTGRES=18
 
 all-by-nextest:
 	PGTANDEM_TEST_PROGRAMS=$(CURDIR)/target/release $(NEXTEST) --profile all
@@ -124,15 +125,16 @@ soak: setup build tools check-deep restorable test-drivers test-kubernetes first
 	target/debug/chaos calm --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_DIR=/tmp $(NEXTEST) --profile gate -E 'binary(suite)'
 	$(NEXTEST) -E 'binary(facts) + test(/^versions::major_kills::/)'
-	for major in 16 17 18; do $(MAKE) --no-print-directory test-on POSTGRES=$$major; done
+	for major in 16 17; do $(MAKE) --no-print-directory test-on POSTGRES=$$major; done
 
-# Debian's pgBackRest does not know newer versions, and the tutorial shows the packaged one.
+# The tutorial shows the packaged PostgreSQL.
 test-on: POSTGRES = 17
-test-on: setup build ## Run the cluster tests of the gate on another PostgreSQL: POSTGRES=17
+test-on: setup build ## Run the cluster tests of the gate on another PostgreSQL, with the newest pgBackRest: POSTGRES=17
 	@[ -x /opt/pgtandem-test/$(POSTGRES)/bin/postgres ] || \
 	  { echo 'no PostgreSQL $(POSTGRES) in /opt/pgtandem-test: install micromamba, and run make setup' >&2; exit 1; }
-	PGTANDEM_TEST_BIN_DIR=/opt/pgtandem-test/$(POSTGRES)/bin $(NEXTEST) --profile gate \
-	  -E 'binary(suite) - test(/::(archive_conflicts::|first_hour::|site_turns::)/)'
+	@.ci/setup pgbackrest
+	PATH=/opt/pgtandem-test/pgbackrest/newest:$$PATH PGTANDEM_TEST_BIN_DIR=/opt/pgtandem-test/$(POSTGRES)/bin \
+	  $(NEXTEST) --profile gate -E 'binary(suite) - test(/::first_hour::/)'
 
 # A test that does not end is stopped, and leaves its input in target/damage/.
 fuzz: MINUTES = 10
@@ -162,7 +164,7 @@ chaos-sites: setup tools ## Inject faults into two sites and their archive: MINU
 	target/debug/chaos_sites $(CHAOS_OPTIONS)
 
 restorable: setup build ## Draw histories of clusters, and restore the times that they show: MINUTES=60 SEED=1
-	@.ci/setup restorable
+	@.ci/setup pgbackrest
 	MINUTES=$(MINUTES) SEED=$(SEED) .ci/in-memory $(CARGO) test $(TESTED) --test suite -- --ignored --nocapture random_histories::many
 
 calm: setup tools ## Inject faults shorter than node-timeout and check that none causes a failover: MINUTES=60 SEED=1 BUSY=1

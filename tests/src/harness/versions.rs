@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 /// Finds a pgBackRest that can read PostgreSQL 17.
 pub const PATH_WITH_LATER_PGBACKREST: &str = "/opt/pgtandem-test/pgbackrest/bin:/usr/bin:/bin";
-/// Finds that of Debian testing, after `.ci/setup restorable`.
+/// Finds that of Debian testing, after `.ci/setup pgbackrest`.
 pub const PATH_WITH_NEWEST_PGBACKREST: &str = "/opt/pgtandem-test/pgbackrest/newest:/usr/bin:/bin";
 
 const HOOK: &str = "#!/bin/sh\ncd \"${0%/*}\"\nwhile [ -e hold ]; do : >held; sleep 0.05; done\n";

@@ -9,16 +9,24 @@ use tests::harness::wait::{DEADLINE, eventually};
 use tests::network::{PacketMatch, TestNetwork, WireQuality};
 use tokio::process::Command;
 
-/// `.ci/setup drivers` unpacks it.
-const CURRENT_PGJDBC: &str = "/opt/pgtandem-test/pgjdbc/postgresql.jar";
+/// Where `.ci/setup drivers` unpacks the newest drivers.
+const NEWEST: &str = "/opt/pgtandem-test";
 
-/// Each program inserts the numbers from 1 on, and prints those that were acknowledged with the server's port.
-const PROGRAMS: [(&str, &str); 3] = [
+/// The name and the command of each program, for Debian's release of its driver and for the newest. It inserts the numbers from 1 on, and
+/// prints those that were acknowledged with the server's port.
+const PROGRAMS: [(&str, &str); 6] = [
     ("jdbc", r#"exec java -cp /usr/share/java/postgresql.jar JdbcRows.java "$1""#),
+    ("jdbc_newest", r#"exec java -cp "$NEWEST/pgjdbc/postgresql.jar" JdbcRows.java "$1""#),
     ("sqlalchemy", r#"exec /usr/bin/python3 sqlalchemy_rows.py "$1""#),
     (
-        "pgx",
-        r#"GO111MODULE=off GOPATH=/usr/share/gocode go build -o "$0" pgx_rows.go && exec "$0" "$1""#,
+        "sqlalchemy_newest",
+        r#"PYTHONPATH="$NEWEST/clients/python" exec /usr/bin/python3 sqlalchemy_rows.py "$1""#,
+    ),
+    ("pgx", r#"GOPATH=/usr/share/gocode go build -o "$0" pgx_rows.go && exec "$0" "$1""#),
+    (
+        "pgx_newest",
+        r#"sed s,pgx/v4,pgx/v5, pgx_rows.go >"$0.go" &&
+           GOPATH="$NEWEST/pgx/share/gocode" "$NEWEST"/pgx/lib/go-*/bin/go build -o "$0" "$0.go" && exec "$0" "$1""#,
     ),
 ];
 
@@ -29,10 +37,15 @@ async fn write_to_each_primary() -> Result<()> {
     let (workload, dir) = (cluster.workload().await?, cluster.sandbox().dir("drivers")?);
     let (root, mut running) = (format!("--save-root={}/root.crt", dir.display()), Vec::new());
     for (name, script) in PROGRAMS {
-        let created = cluster.pgtandem(&["app", "create", name, "--client", name, &root]).await?;
+        let driver = name.trim_end_matches("_newest");
+        let created = cluster.pgtandem(&["app", "create", name, "--client", driver, &root]).await?;
         ensure!(created.code == 0, "{created:?}");
         let mut program = Command::new("sh");
-        program.args(["-c", script]).arg(dir.join("program")).arg(created.text("uri"));
+        program
+            .args(["-c", script])
+            .arg(dir.join(format!("{name}-program")))
+            .arg(created.text("uri"));
+        program.env("NEWEST", NEWEST).env("GO111MODULE", "off");
         program.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/clients"));
         running.push(program.stdout(File::create(dir.join(name))?).kill_on_drop(true).spawn()?);
     }
@@ -98,7 +111,8 @@ fn a_current_pgjdbc_gets_past_a_silent_host() -> Result<()> {
         let distance = WireQuality { delay_ms: 20, rate_kbit: None };
         let wire = network.slow_link(host_of(cluster.primary().await?)?, distance)?;
         let mut java = Command::new("java");
-        java.args(["-cp", CURRENT_PGJDBC, "JdbcRows.java", created.text("uri")]);
+        let jar = format!("{NEWEST}/pgjdbc/postgresql.jar");
+        java.args(["-cp", &jar, "JdbcRows.java", created.text("uri")]);
         java.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/clients"));
         let running = java.stdout(File::create(dir.join("rows"))?).kill_on_drop(true).spawn()?;
         eventually("a row", DEADLINE, async || {
