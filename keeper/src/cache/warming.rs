@@ -104,6 +104,7 @@ impl BlockReader {
         let session = PostgresSession::connect(primary, SQL_LIMIT).await?;
         let Some(stamp) = session.buffer_list_stamp().await? else {
             self.pass = None;
+            self.shown.send_replace(None);
             return Ok(());
         };
         let BufferPool { buffers, block_size, streamed_ms } = session.buffer_pool().await?;
