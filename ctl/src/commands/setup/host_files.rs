@@ -1,6 +1,6 @@
 //! The files that one host derives from the file of its cluster.
 //!
-//! What must hold: the lasting lines depend on nothing else, and are the same in each release for the same file.
+//! What must hold: the lasting lines depend on nothing else, and each release recognises those of the earlier ones.
 
 use super::cluster_file::{ClusterFile, ClusterOptions, PGDATA, monitor_url};
 use crate::commands::haproxy;
@@ -53,6 +53,13 @@ impl HostFile {
             return !lines.any(|line| line.starts_with("bind"));
         }
         lines.all(|line| self.packaged.lines().any(|it| it == line))
+    }
+
+    /// Whether these are its lasting lines, or those of 0.3.0, which kept no record of what it wrote.
+    pub fn is_derived(&self, lasting: &str) -> bool {
+        let is_new =
+            |line: &&str| line.contains("hard-stop-after") || line.contains("# After a reload");
+        lasting == self.lasting || lasting.lines().eq(self.lasting.lines().filter(|it| !is_new(it)))
     }
 
     /// The content that replaces `before`.

@@ -76,6 +76,7 @@ fn a_host_of_the_release_keeps_its_files() -> Result<()> {
         (tempfile::tempdir()?, concat!(env!("CARGO_MANIFEST_DIR"), "/released/c8672615/setup"));
     let (dir, released) = (temp.path(), Path::new(released));
     for data in [
+        "etc/haproxy",
         "etc/pgtandem",
         "var/lib/pgtandem-monitor/pgdata",
         "var/lib/postgresql/tandem/PG_VERSION",
@@ -86,6 +87,7 @@ fn a_host_of_the_release_keeps_its_files() -> Result<()> {
     for name in ["keeper.toml", "monitor.toml", "monitor-secrets", "pgbackrest.conf"] {
         fs::copy(released.join(name), dir.join("etc/pgtandem").join(name))?;
     }
+    fs::copy(released.join("haproxy.cfg"), dir.join("etc/haproxy/haproxy.cfg"))?;
     fs::copy(released.join("cluster.toml"), dir.join("cluster.toml"))?;
     let (code, said) = run(dir, APPLY)?;
     ensure!(

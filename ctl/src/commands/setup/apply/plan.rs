@@ -214,7 +214,7 @@ impl FileChange {
         let before = content(&path)?;
         let is_own = |text: &str| {
             file.is_unused(text)
-                || lasting(text) == file.lasting
+                || file.is_derived(lasting(text))
                 || record.has_content(lasting(text))
         };
         let (text, is_foreign) = (file.text(&before, has_started), !is_own(&before));
