@@ -68,11 +68,9 @@ pub fn summary(backups: &BackupStatus, now: Timestamp) -> Vec<String> {
         (Some(age), None) => format!("{age}; no time is known to be restorable"),
         (None, _) => "none".to_owned(),
     };
-    last.extend(
-        backups
-            .unarchived_commit_ms
-            .map(|ms| format!("; oldest unarchived commit: {} ago", duration(ms.max(1000)))),
-    );
+    last.extend(backups.unarchived_commit_ms.map(|ms| {
+        format!("; oldest unarchived commit: {} ago", duration(ms.max(1000) / 1000 * 1000))
+    }));
     let tasks = backups.tasks.iter();
     let tasks =
         tasks.map(|it| format!("operation {}: {} on {}: {}", it.id, it.kind, it.node, it.step));
