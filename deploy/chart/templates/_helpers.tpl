@@ -83,7 +83,7 @@ volumeClaimTemplates:
       accessModes: [ReadWriteOnce]
       resources: {requests: {storage: {{ $own.storage.size }}}}
       {{- with $own.storage.class }}
-      storageClassName: {{ . }}
+      storageClassName: {{ quote . }}
       {{- end }}
 template:
   metadata:

@@ -19,6 +19,13 @@
 {{- if not (has $values.zones.source (list "none" "node" "pod")) }}
 {{- fail "zones.source must be none, node or pod" }}
 {{- end }}
+{{- $s3 := $values.backup.s3 }}
+{{- if and (not $s3.bucket) (or $s3.endpoint $s3.accessKey $s3.keysSecret) }}
+{{- fail "backup.s3.bucket is missing, so there would be no backups" }}
+{{- end }}
+{{- if and (not $s3.keysSecret) (ne (empty $s3.accessKey) (empty $s3.secretKey)) }}
+{{- fail "give both backup.s3.accessKey and backup.s3.secretKey, or backup.s3.keysSecret" }}
+{{- end }}
 {{- if and $values.site.name (not $values.backup.s3.bucket) }}
 {{- fail "sites share an archive: set backup.s3" }}
 {{- end }}

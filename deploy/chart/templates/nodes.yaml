@@ -37,7 +37,7 @@ spec:
               valueFrom: {secretKeyRef: {name: {{ include "pgtandem.secrets" . }}, key: join-token}}
             - {name: PGTANDEM_PGDATA, value: /var/lib/pgtandem/data}
             - {name: PGTANDEM_FORWARD_POSTGRES_LOG, value: "true"}
-            {{- if dig "limits" "memory" "" .Values.nodes.resources }}
+            {{- if dig "limits" "memory" "" (.Values.nodes.resources | default dict) }}
             - {name: PGTANDEM_SIZE_FOR_HOST, value: "true"}
             {{- end }}
             - {name: PGTANDEM_DBNAME, value: {{ .Values.app.database | quote }}}
