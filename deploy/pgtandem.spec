@@ -20,14 +20,14 @@ Requires: postgresql-server >= 15
 Recommends: pgtandem
 
 %description monitor
-Decides which server takes the writes. Installing, upgrading or removing it starts and stops nothing.
+Decides which server takes the writes. Installing or upgrading it starts and stops nothing.
 
 %post monitor
 [ ! -d /run/systemd/system ] || systemctl daemon-reload || true
 
 %preun monitor
 %include %{checkout}/deploy/before-removal
-[ "$1" != 0 ] || warn_if_running pgtandem-monitor
+[ "$1" != 0 ] || refuse_if_running pgtandem-monitor
 
 %package keeper
 Summary: High availability for PostgreSQL: the keeper
@@ -35,14 +35,14 @@ Requires: postgresql-server >= 15
 Recommends: pgtandem
 
 %description keeper
-Runs the PostgreSQL of a data host. Installing, upgrading or removing it starts and stops nothing.
+Runs the PostgreSQL of a data host. Installing or upgrading it starts and stops nothing.
 
 %post keeper
 [ ! -d /run/systemd/system ] || systemctl daemon-reload || true
 
 %preun keeper
 %include %{checkout}/deploy/before-removal
-[ "$1" != 0 ] || warn_if_running pgtandem-keeper
+[ "$1" != 0 ] || refuse_if_running pgtandem-keeper
 
 %install
 cd %{checkout}
