@@ -286,16 +286,20 @@ impl BackupRepository {
 
     /// Takes the lock that a backup on the node's host holds until its end: `stanza-create` and other backups fail
     /// meanwhile.
-    pub fn backup_lock(&self, name: &str) -> Result<File> {
+    pub fn backup_lock(&self, name: &str) -> Result<Vec<File>> {
         let dir = self.dir.path().join("lock").join(name);
         if !dir.exists() {
             directory(&dir)?;
         }
-        let path = dir.join(format!("{STANZA}-backup.lock"));
-        let file = File::options().create(true).append(true).open(&path)?;
-        give_to_postgres(&path)?;
-        file.lock()?;
-        Ok(file)
+        let lock = |suffix| {
+            let path = dir.join(format!("{STANZA}-backup{suffix}.lock"));
+            let file = File::options().create(true).append(true).open(&path)?;
+            give_to_postgres(&path)?;
+            file.lock()?;
+            Ok(file)
+        };
+        // Later versions have one for each repository.
+        ["", "-1"].into_iter().map(lock).collect()
     }
 
     /// The files of the archive, by their names in `pg_wal`.
