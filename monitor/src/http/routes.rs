@@ -17,7 +17,10 @@ const DELETE: MethodFilter = MethodFilter::DELETE;
 
 /// A method and a path.
 pub(crate) struct ApiRoute {
-    #[cfg_attr(not(test), expect(dead_code, reason = "the tests call each route"))]
+    #[cfg_attr(
+        not(all(test, feature = "servers")),
+        expect(dead_code, reason = "the tests call each route")
+    )]
     pub(crate) method: MethodFilter,
     pub(crate) path: String,
     pub(super) access: RouteAccess,

@@ -8,7 +8,7 @@ mod log;
 mod tables;
 
 pub(crate) use history::LogHistory;
-#[cfg(test)]
+#[cfg(all(test, feature = "servers"))]
 pub(crate) use tables::COPIED_TABLES;
 
 use super::{StoreEntry, StoreError, damaged};
