@@ -165,6 +165,7 @@ async fn swallows_writes(cluster: TestCluster) -> Result<String> {
     cluster
         .checks()
         .expecting("this node cannot serve: its storage has not finished", "it says so")
+        .expecting("has not accepted a new connection", "a new session needs that disk too")
         .expecting("the lease has expired", "it may hang for longer than its lease")
         .of(workload)
         .await?;

@@ -66,7 +66,8 @@ fn with_cluster(
         };
         let site = NetworkSite::start(&network, TestCluster::timed(), 3, add).await?;
         test(site.cluster(), &hold).await?;
-        site.cluster().checks().logs_only()
+        let checks = site.cluster().checks();
+        checks.expecting("rewind failed, retrying: cannot connect", "its source is off").logs_only()
     })
 }
 
