@@ -49,7 +49,7 @@ async fn startup_of(node: &ClusterNode) -> Result<i32> {
     Ok(startup.context("no startup process")?.pid)
 }
 
-/// Each promotion waits while the file `hold` exists.
+/// Each promotion waits while the file `hold` exists. The test ends with the check of the logs.
 fn with_cluster(
     storage: NodeStorage,
     test: impl AsyncFnOnce(&TestCluster, &std::path::Path) -> Result<()>,
@@ -65,9 +65,7 @@ fn with_cluster(
             builder.node(NodeOptions { place, ..options.clone() })
         };
         let site = NetworkSite::start(&network, TestCluster::timed(), 3, add).await?;
-        test(site.cluster(), &hold).await?;
-        let checks = site.cluster().checks();
-        checks.expecting("rewind failed, retrying: cannot connect", "its source is off").logs_only()
+        test(site.cluster(), &hold).await
     })
 }
 
@@ -85,7 +83,7 @@ fn postgres_takes_over_without_a_restart() -> Result<()> {
         sql.run("set synchronous_commit = remote_apply").await?;
         sql.run("insert into t values (1)").await?;
         ensure!(held.sql().await?.value::<i64>("select sum(id) from t", &[]).await? == 43);
-        Ok(())
+        cluster.checks().logs_only()
     })
 }
 
@@ -96,7 +94,8 @@ fn commits_continue_after_the_connection_was_ended() -> Result<()> {
         let sql = cluster.node("node2")?.sql().await?;
         sql.run(COMMIT).await?;
         sql.run("select pg_terminate_backend(pid, 10000) from pg_stat_replication").await?;
-        tokio::time::timeout(DEADLINE, sql.run("insert into t values (1)")).await?
+        tokio::time::timeout(DEADLINE, sql.run("insert into t values (1)")).await??;
+        cluster.checks().logs_only()
     })
 }
 
@@ -116,6 +115,7 @@ fn a_commit_outlasts_a_power_cut_of_both_nodes_that_have_it() -> Result<()> {
         };
         cluster.wait_until("another primary", is_third).await?;
         ensure!(cluster.primary().await?.sql().await?.value::<i32>("table t", &[]).await? == 42);
-        Ok(())
+        let checks = cluster.checks();
+        checks.expecting("rewind failed, retrying: cannot connect", "its source is off").logs_only()
     })
 }
