@@ -303,10 +303,10 @@ impl StepHarm {
     }
 }
 
-/// How many of a test's walks are made: an eighth in `make test`, otherwise all.
+/// How many of a test's walks are made: an eighth in `make test` and in a plain `cargo test`, otherwise all.
 pub fn in_this_tier(walks: u64) -> u64 {
     let is_gate = std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "gate");
-    if is_gate { walks / 8 } else { walks }
+    if cfg!(feature = "long") && !is_gate { walks } else { walks / 8 }
 }
 
 /// One action, which may be a fault.

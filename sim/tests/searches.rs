@@ -54,6 +54,7 @@ fn each_fault_alone_finds_back() {
 
 /// A primary returns, and its keeper loses the record of the promotion meanwhile.
 #[test]
+#[cfg_attr(not(feature = "long"), ignore = "takes minutes: make test-all")]
 fn a_crash_and_a_lost_state_find_back() {
     let family = deep().unwrap();
     let both = |member: &&FamilyMember| {
@@ -71,6 +72,7 @@ fn is_small(budget: &FaultBudget) -> bool {
 }
 
 #[test]
+#[cfg_attr(not(feature = "long"), ignore = "takes minutes: make test-all")]
 fn what_is_broken_is_found() {
     let family = deep().unwrap();
     let drops = |member: &&FamilyMember| member.budget.to_string() == "writes=1,drops=1";
