@@ -2,6 +2,28 @@
 {{- if gt (len .Release.Name) 40 }}
 {{- fail "the name of the release may have 40 characters, since those of the pods are made from it" }}
 {{- end }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]*$" .Release.Name) }}
+{{- fail "the name of the release must begin with a letter and have no dot, since those of the Services are made from it" }}
+{{- end }}
+{{- range $part := list "nodes" "monitors" }}
+{{- $own := get $values $part }}
+{{- $amounts := dict "storage.size" $own.storage.size }}
+{{- range $kind, $resources := omit ($own.resources | default dict) "claims" }}
+{{- range $name, $amount := $resources }}{{ $_ := set $amounts (print "resources." $kind "." $name) ($amount | default 0) }}{{ end }}
+{{- end }}
+{{- range $key, $amount := $amounts }}
+{{- if not (regexMatch "^[+]?[0-9.]+([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$" (toString $amount)) }}
+{{- fail (printf "%s.%s is %s, which is no quantity of Kubernetes, such as 10Gi or 500m" $part $key (toJson $amount)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- range $part, $settings := dict "formation" $values.formation "postgresql" $values.postgresql "backup.options" $values.backup.options }}
+{{- range $key, $value := $settings }}
+{{- if has (kindOf $value) (list "invalid" "slice" "map") }}
+{{- fail (printf "%s.%s needs one value: put a list or an empty text in quotes" $part $key) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- if lt (int $values.nodes.count) 1 }}
 {{- fail "nodes.count must be at least 1; `pgtandem site shutdown` or `kubectl scale` stops a cluster" }}
 {{- end }}
