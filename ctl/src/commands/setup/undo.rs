@@ -1,7 +1,7 @@
 //! The way back: ends the keeper of this host, and leaves an ordinary PostgreSQL that continues to run and to stream.
 //!
 //! What must hold: the monitors have recorded the way back before the first keeper ends, and that is the primary's, so
-//! that the sync set no longer changes. Patroni is paused before it starts.
+//! that the sync set no longer changes. Patroni is paused before it starts. No load balancer loses its checks unasked.
 
 mod files;
 mod patroni_sync;
@@ -20,6 +20,8 @@ use postgres::datadir::DataDir;
 use postgres::durable;
 use program::causes::in_full;
 use shared::api::{HealthLevel, OperatorAction};
+use shared::balancer::BalancerAddress;
+use shared::host::host_port;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -38,6 +40,9 @@ pub struct UndoOptions {
     /// States that all monitors are lost or stopped for good, so that failover need not be paused
     #[arg(long)]
     without_monitors: bool,
+    /// States that applications no longer connect through the load balancer, which needs the keepers
+    #[arg(long)]
+    without_balancer: bool,
 }
 
 impl UndoOptions {
@@ -95,7 +100,18 @@ impl UndoOptions {
         // A Patroni that cannot read its store stops its primary.
         let is_paused = file.patroni.as_deref().map(patroni::is_paused).transpose()?;
         let cluster = LiveCluster::new(file, TIMEOUT_S)?;
-        let advice = match (cluster.connect().await, self.without_monitors) {
+        let live = cluster.connect().await;
+        // Patroni answers the same checks.
+        if file.patroni.is_none() && !self.without_balancer {
+            let set = match &live {
+                Ok((client, _)) => client.settings(&cluster.formation).await?.settings.balancer,
+                Err(_) => None,
+            };
+            if let Some(balancer) = set.as_deref().or(file.options.balancer.as_ref()) {
+                return Err(balancer_in_use(file, balancer));
+            }
+        }
+        let advice = match (live, self.without_monitors) {
             (Ok(_), _) => begin_way_back(&cluster, node).await?,
             (Err(_), true) => check_runs(dir).map(|()| None)?,
             (Err(why), false) => {
@@ -111,6 +127,16 @@ impl UndoOptions {
         }
         Ok(advice)
     }
+}
+
+fn balancer_in_use(file: &ClusterFile, balancer: &BalancerAddress) -> CommandFailure {
+    let port = file.options.ports().0;
+    let hosts: Vec<_> = file.options.members().iter().map(|it| host_port(it.1, port)).collect();
+    let message = format!(
+        "nothing was changed, since the load balancer at {balancer} finds no server without the keepers: let applications connect to {} with target_session_attrs=read-write, stop the load balancer, and add --without-balancer",
+        hosts.join(",")
+    );
+    refused("balancer_in_use", message)
 }
 
 fn end_keeper(
