@@ -196,6 +196,7 @@ async fn kill(play: &mut FirstHour<'_>) -> Result<()> {
         let cut = if rest.is_empty() { "" } else { " an election: ..." };
         play.tell(&format!("{line}{cut}"), KeptDetail::Volatile);
     }
+    play.prose("The dead node still shows the state that it last reported:");
     play.ask("explain node2", KeptDetail::Volatile).await?;
     play.prose("When it runs again it follows the new primary:");
     play.typed("systemctl unmask --runtime pgtandem-keeper && systemctl start pgtandem-keeper");

@@ -11,7 +11,7 @@ const HEAD: &str = "# Lasting faults
 `make faults` writes this page. It causes one fault at a time, and measures while the fault stays.
 `make faults ONLY=keeper-dead/primary,port` runs the cells with these texts in their names, and writes no page.
 
-The cluster is that of the README: three hosts with a keeper and a monitor each, HTTPS, host names and default timers.
+The cluster has three hosts with a keeper and a monitor each, HTTPS, host names and default timers.
 One client writes through HAProxy, which runs on a fourth host, and one has all hosts in its connection string. Each
 commits 20 times a second, keeps its session like a pool, and has no time limit for statements.
 
