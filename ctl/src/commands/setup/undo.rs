@@ -8,7 +8,7 @@ mod patroni_sync;
 
 use super::applied::AppliedRecord;
 use super::cluster_file::ClusterFile;
-use super::host_files::KEEPER;
+use super::host_files::{self, KEEPER};
 use super::waiting::LiveCluster;
 use super::{leftovers, patroni, refused, services, unusable};
 use crate::config::state_dir;
@@ -16,12 +16,13 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::{deadline_after, result_of};
 use crate::output;
+use client::MonitorClient;
 use postgres::datadir::DataDir;
 use postgres::durable;
 use program::causes::in_full;
 use shared::api::{HealthLevel, OperatorAction};
-use shared::balancer::BalancerAddress;
 use shared::host::host_port;
+use shared::settings::FormationKey;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -64,7 +65,8 @@ impl UndoOptions {
             record.patroni_unit = Some(patroni_of_added_host(config, &dir)?);
         }
         let is_managed = files::managed(&dir)?.is_some();
-        let lost_primary = if is_managed { self.prepare(&file, &node, &dir).await? } else { None };
+        let lost_primary =
+            if is_managed { self.prepare(&file, &record, &node, &dir).await? } else { None };
         let is_back = !is_managed
             && services::state(KEEPER) != "active"
             && record.patroni_unit.as_deref().is_some_and(|it| services::state(it) == "active");
@@ -82,18 +84,26 @@ impl UndoOptions {
             "PostgreSQL on {node} continues without its keeper; it still needs the password and the certificate in {}",
             state_dir(dir.path()).display()
         );
+        let archive = host_files::stanza(&file).1;
+        let archive = archive.map(|path| format!("its archiving needs {}", path.display()));
+        let monitors = self.without_monitors.then(|| {
+            "disable the monitors before they can start again: they would replace the primary"
+                .to_owned()
+        });
         let others = (!dir.is_standby()).then(|| "run this on the other hosts now".to_owned());
         let last = record.patroni_unit.map_or_else(
             || format!("nothing starts it at boot, fails over or takes backups now; {LAST_STEP}"),
             |unit| format!("started {unit}, which is paused; {LAST_STEP}; run `patronictl resume` only when `patronictl list` shows all members"),
         );
-        Ok([Some(left), others, Some(last), lost_primary].into_iter().flatten().collect())
+        let lines = [Some(left), archive, monitors, others, Some(last), lost_primary];
+        Ok(lines.into_iter().flatten().collect())
     }
 
     /// Makes sure that neither the monitors nor Patroni promote a node. Returns advice if the primary seems to be lost.
     async fn prepare(
         &self,
         file: &ClusterFile,
+        record: &AppliedRecord,
         node: &str,
         dir: &DataDir,
     ) -> Result<Option<String>, CommandFailure> {
@@ -103,13 +113,7 @@ impl UndoOptions {
         let live = cluster.connect().await;
         // Patroni answers the same checks.
         if file.patroni.is_none() && !self.without_balancer {
-            let set = match &live {
-                Ok((client, _)) => client.settings(&cluster.formation).await?.settings.balancer,
-                Err(_) => None,
-            };
-            if let Some(balancer) = set.as_deref().or(file.options.balancer.as_ref()) {
-                return Err(balancer_in_use(file, balancer));
-            }
+            check_no_balancer(&cluster, live.as_ref().ok().map(|it| &it.0), record).await?;
         }
         let advice = match (live, self.without_monitors) {
             (Ok(_), _) => begin_way_back(&cluster, node).await?,
@@ -129,14 +133,28 @@ impl UndoOptions {
     }
 }
 
-fn balancer_in_use(file: &ClusterFile, balancer: &BalancerAddress) -> CommandFailure {
+/// The file may be another one than was applied, so the monitors count, and without them the record of this host.
+async fn check_no_balancer(
+    cluster: &LiveCluster<'_>,
+    client: Option<&MonitorClient>,
+    record: &AppliedRecord,
+) -> Result<(), CommandFailure> {
+    let file = cluster.file;
+    let in_force = match client {
+        Some(client) => {
+            client.settings(&cluster.formation).await?.settings.balancer.map(|it| it.to_string())
+        }
+        None => record.values.get(&format!("setting {}", FormationKey::Balancer)).cloned(),
+    };
+    let listed = file.options.balancer.as_ref().map(ToString::to_string);
+    let Some(balancer) = in_force.or(listed) else { return Ok(()) };
     let port = file.options.ports().0;
     let hosts: Vec<_> = file.options.members().iter().map(|it| host_port(it.1, port)).collect();
     let message = format!(
         "nothing was changed, since the load balancer at {balancer} finds no server without the keepers: let applications connect to {} with target_session_attrs=read-write, stop the load balancer, and add --without-balancer",
         hosts.join(",")
     );
-    refused("balancer_in_use", message)
+    Err(refused("balancer_in_use", message))
 }
 
 fn end_keeper(
