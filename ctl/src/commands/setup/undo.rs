@@ -16,13 +16,11 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::{deadline_after, result_of};
 use crate::output;
-use client::MonitorClient;
 use postgres::datadir::DataDir;
 use postgres::durable;
 use program::causes::in_full;
 use shared::api::{HealthLevel, OperatorAction};
 use shared::host::host_port;
-use shared::settings::FormationKey;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -41,7 +39,7 @@ pub struct UndoOptions {
     /// States that all monitors are lost or stopped for good, so that failover need not be paused
     #[arg(long)]
     without_monitors: bool,
-    /// States that applications no longer connect through the load balancer, which needs the keepers
+    /// States that no application connects through a load balancer, which needs the keepers; required unless Patroni takes over
     #[arg(long)]
     without_balancer: bool,
 }
@@ -65,8 +63,7 @@ impl UndoOptions {
             record.patroni_unit = Some(patroni_of_added_host(config, &dir)?);
         }
         let is_managed = files::managed(&dir)?.is_some();
-        let lost_primary =
-            if is_managed { self.prepare(&file, &record, &node, &dir).await? } else { None };
+        let lost_primary = if is_managed { self.prepare(&file, &node, &dir).await? } else { None };
         let is_back = !is_managed
             && services::state(KEEPER) != "active"
             && record.patroni_unit.as_deref().is_some_and(|it| services::state(it) == "active");
@@ -103,19 +100,17 @@ impl UndoOptions {
     async fn prepare(
         &self,
         file: &ClusterFile,
-        record: &AppliedRecord,
         node: &str,
         dir: &DataDir,
     ) -> Result<Option<String>, CommandFailure> {
+        // No setting proves that there is no load balancer. Patroni answers the same checks.
+        if file.patroni.is_none() && !self.without_balancer {
+            return Err(checks_would_end(file));
+        }
         // A Patroni that cannot read its store stops its primary.
         let is_paused = file.patroni.as_deref().map(patroni::is_paused).transpose()?;
         let cluster = LiveCluster::new(file, TIMEOUT_S)?;
-        let live = cluster.connect().await;
-        // Patroni answers the same checks.
-        if file.patroni.is_none() && !self.without_balancer {
-            check_no_balancer(&cluster, live.as_ref().ok().map(|it| &it.0), record).await?;
-        }
-        let advice = match (live, self.without_monitors) {
+        let advice = match (cluster.connect().await, self.without_monitors) {
             (Ok(_), _) => begin_way_back(&cluster, node).await?,
             (Err(_), true) => check_runs(dir).map(|()| None)?,
             (Err(why), false) => {
@@ -133,28 +128,14 @@ impl UndoOptions {
     }
 }
 
-/// The file may be another one than was applied, so the monitors count, and without them the record of this host.
-async fn check_no_balancer(
-    cluster: &LiveCluster<'_>,
-    client: Option<&MonitorClient>,
-    record: &AppliedRecord,
-) -> Result<(), CommandFailure> {
-    let file = cluster.file;
-    let in_force = match client {
-        Some(client) => {
-            client.settings(&cluster.formation).await?.settings.balancer.map(|it| it.to_string())
-        }
-        None => record.values.get(&format!("setting {}", FormationKey::Balancer)).cloned(),
-    };
-    let listed = file.options.balancer.as_ref().map(ToString::to_string);
-    let Some(balancer) = in_force.or(listed) else { return Ok(()) };
+fn checks_would_end(file: &ClusterFile) -> CommandFailure {
     let port = file.options.ports().0;
     let hosts: Vec<_> = file.options.members().iter().map(|it| host_port(it.1, port)).collect();
     let message = format!(
-        "nothing was changed, since the load balancer at {balancer} finds no server without the keepers: let applications connect to {} with target_session_attrs=read-write, stop the load balancer, and add --without-balancer",
+        "nothing was changed, since a load balancer would find no server without the keepers: if you have one, let applications connect to {} with target_session_attrs=read-write, and stop it; then add --without-balancer",
         hosts.join(",")
     );
-    Err(refused("balancer_in_use", message))
+    refused("health_checks_end", message)
 }
 
 fn end_keeper(
