@@ -14,7 +14,7 @@
 {{- range $key, $amount := $amounts }}
 {{- if not (regexMatch "^[+]?[0-9.]+([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$" (toString $amount)) }}
 {{- fail (printf "%s.%s is %s, which is no quantity of Kubernetes, such as 10Gi or 0.5" $part $key (toJson $amount)) }}
-{{- else if and (regexMatch "[.](size|memory)$" $key) (hasSuffix "m" (toString $amount)) }}
+{{- else if and (hasSuffix ".memory" $key) (hasSuffix "m" (toString $amount)) }}
 {{- fail (printf "%s.%s is %s, which means thousandths of a byte: write Mi for megabytes" $part $key $amount) }}
 {{- end }}
 {{- end }}
