@@ -17,6 +17,7 @@ pub mod node;
 pub mod operations;
 pub mod pgsettings;
 pub mod recovery;
+pub mod replaceable;
 pub mod requests;
 pub mod rules;
 pub mod trace;
