@@ -21,6 +21,8 @@ tests:
       - {series: 'pgtandem_node_state{formation="a",node="away",goal="maintenance"}', values: 1x70 1x70}
       - {series: 'pgtandem_keeper_monitor_reachable', values: 1x70 0x70}
       - {series: 'pgtandem_group_epoch{formation="a"}', values: 1x70 2+1x70}
+      - {series: 'pgtandem_group_rejected_promotions{formation="a"}', values: 1x120 2x20}
+      - {series: 'pgtandem_node_data_kept{formation="a",node="n"}', values: 0x70 1x70}
       - {series: 'pgtandem_group_paused{formation="a"}', values: 0x70 1x70}
       - {series: 'pgtandem_group_at_risk_bytes{formation="a"}', values: 0x70 100000000x70}
       - {series: 'pgtandem_node_failed_conditions{formation="a",node="n"}', values: 0x70 1x70}

@@ -48,6 +48,17 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Formation {{ $labels.formation }} has elected a primary: see pgtandem events."
+      - alert: PgtandemPromotionRejected
+        expr: max by (formation) (delta(pgtandem_group_rejected_promotions[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A promotion in {{ $labels.formation }} has left out WAL, and was rejected: see pgtandem events."
+      - alert: PgtandemDataKept
+        expr: max by (formation, node) (pgtandem_node_data_kept) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node }} of {{ $labels.formation }} may have commits that the primary lacks: see pgtandem status."
       - alert: PgtandemPaused
         expr: pgtandem_group_paused == 1
         for: 1h

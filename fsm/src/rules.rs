@@ -4,6 +4,7 @@
 mod application;
 mod backups;
 mod cascading;
+mod early_fork;
 mod forgetting;
 mod in_force;
 mod leases;
@@ -311,6 +312,14 @@ pub const RULES: &[GroupRule] = &[
         conditions: "the turn of this site has begun, and the leader has replayed the log of the other one",
         next: "electing",
         fire: sites::turn_begun,
+    },
+    GroupRule {
+        name: "promotion-rejected",
+        phase: Any,
+        effect: Records,
+        conditions: "the new timeline of an elected node begins before the position that won the election",
+        next: "electing if it is still being promoted; the node is no witness",
+        fire: early_fork::promotion_rejected,
     },
     GroupRule {
         name: "promoted",

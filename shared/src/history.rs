@@ -3,6 +3,10 @@
 //! PostgreSQL numbers timelines; pgtandem numbers epochs. The lineage maps each epoch to the timeline number that was
 //! reserved for it and, once its primary has reported, to the location where the timeline begins.
 
+mod forks;
+
+pub use forks::EarlyFork;
+
 use crate::ids::{Epoch, NodeId, TimelineId};
 use crate::lsn::{LogPosition, Lsn};
 use serde::{Deserialize, Serialize};
@@ -100,6 +104,12 @@ pub struct LineageEntry {
     /// An operator has accepted that this epoch may lack acknowledged commits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accepts_loss: bool,
+    /// The position that won its election. Its timeline must not begin before that (rule 7).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub elected_at: Option<LogPosition>,
+    /// Its timeline did, so the monitor has rejected the promotion.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rejected: bool,
 }
 
 impl LineageEntry {
@@ -112,6 +122,8 @@ impl LineageEntry {
             accepted: None,
             consecutive: None,
             accepts_loss: false,
+            elected_at: None,
+            is_rejected: false,
         }
     }
 }

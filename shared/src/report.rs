@@ -30,7 +30,7 @@ pub use service::{BalancerKind, NodePort, PortCheck, RoundTrip, ServiceReport};
 use crate::Timestamp;
 use crate::backup::BackupReport;
 use crate::goal::{Assignment, AssignmentVersion, PendingCommands};
-use crate::history::{HistorySegment, ServerHistory};
+use crate::history::{EarlyFork, HistorySegment, ServerHistory};
 use crate::ids::{Epoch, Gen, NodeId, Revision, SystemIdentifier, Ticket, TimelineId};
 use crate::lsn::{LogPosition, Lsn};
 use crate::pgsettings::{SettingCatalogue, SettingsReport};
@@ -182,6 +182,9 @@ pub struct NodeReport {
     /// The `recovery_min_apply_delay` in the operator's files of this node, unless it is 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_delay_ms: Option<u64>,
+    /// Its promotion has left out WAL. The keeper has not verified it, so it has acknowledged no commit (rule 7).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub early_fork: Option<EarlyFork>,
 }
 
 /// The certificate with which the servers of a node answer.
@@ -351,6 +354,7 @@ impl NodeReport {
             kept: None,
             is_unchecked: false,
             own_delay_ms: None,
+            early_fork: None,
         }
     }
 }

@@ -101,6 +101,9 @@ impl SimMachine {
             return None;
         };
         next.own = Some(self.id);
+        if mutation == Mutation::TrustsPromotion {
+            next.assignment.lineage.0.iter_mut().for_each(|entry| entry.elected_at = None);
+        }
         if let Some(before) = before.as_ref()
             && mutation == Mutation::Unordered
         {

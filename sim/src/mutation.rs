@@ -169,11 +169,13 @@ pub enum Mutation {
     ConfirmsUnflushed,
     /// PostgreSQL's receiver streams beside the keeper's, through another slot.
     ReceivesTwice,
+    /// A keeper does not compare the fork of its promotion with the position that won the election.
+    TrustsPromotion,
 }
 
 impl Mutation {
     /// All mutations, and `None`.
-    pub const ALL: [Self; 80] = [
+    pub const ALL: [Self; 81] = [
         Self::None,
         Self::IgnoreCovers,
         Self::DropInherited,
@@ -254,6 +256,7 @@ impl Mutation {
         Self::ForgetsReceived,
         Self::ConfirmsUnflushed,
         Self::ReceivesTwice,
+        Self::TrustsPromotion,
     ];
 }
 

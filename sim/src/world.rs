@@ -90,6 +90,8 @@ pub struct SimWorld {
     pub is_streamed: bool,
     /// Keepers receive WAL themselves after an admission. Otherwise each such receiver fails at once.
     pub has_receivers: bool,
+    /// So many of the next promotions end the recovery before the last commit.
+    pub early_promotions: u8,
     /// WAL archiving is configured.
     pub archives: bool,
     /// Set if keepers take backups and restore them.
@@ -146,6 +148,7 @@ impl SimWorld {
             hooks: false,
             is_streamed: false,
             has_receivers: false,
+            early_promotions: 0,
             archives: false,
             tasks: None,
             archive: None,

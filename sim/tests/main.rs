@@ -9,6 +9,7 @@
 
 mod asynchronous;
 mod counterexamples;
+mod early_forks;
 mod elections;
 mod histories;
 mod lasting;

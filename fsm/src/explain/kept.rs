@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 pub(crate) fn describe(why: KeptData, name: &NodeName) -> String {
     let (cause, way_to_keep) = match why {
         KeptData::OtherHistory => (
-            "the other nodes were set back to an older state, and this one",
+            "the other nodes were set back to an older state or have lost WAL, and this one",
             "; to continue with them, see \"Two histories\" in docs/guides/troubleshooting.md",
         ),
         KeptData::Newer => (

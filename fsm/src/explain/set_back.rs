@@ -11,6 +11,14 @@ use std::collections::BTreeSet;
 /// What the log of a node lacks. A standby that was just restarted also lacks WAL until it has replayed its own log.
 /// For the primary, the established end of its log decides (`missing_from_primary`).
 pub(crate) fn set_back(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
+    if let Some(early) = group.report(id).and_then(|report| report.early_fork) {
+        return Some(format!(
+            "the promotion of {} has left out the WAL from {} to {}",
+            group.record.name_of(id),
+            early.fork.lsn,
+            early.elected_at.lsn
+        ));
+    }
     if group.record.primary == Some(id) {
         return None;
     }

@@ -38,7 +38,7 @@ impl GroupSnapshot<'_> {
     }
 
     /// Why only an operator may discard the data of this node. The record has it for a node that does not report.
-    pub(crate) fn kept_data(&self, id: NodeId) -> Option<KeptData> {
+    pub fn kept_data(&self, id: NodeId) -> Option<KeptData> {
         self.report(id).and_then(NodeReport::kept_data).or(self.node(id)?.kept)
     }
 

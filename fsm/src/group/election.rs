@@ -41,6 +41,7 @@ pub fn witnesses(record: &GroupRecord, view: &GroupView) -> BTreeMap<NodeId, Log
     for id in record.nodes.keys() {
         if let Some(position) = view.sealed_position(*id, record.ticket)
             && !is_set_back(record, view, *id, position)
+            && !record.lineage.is_rejected(position.epoch)
         {
             witnesses.insert(*id, position);
         }

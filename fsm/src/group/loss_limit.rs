@@ -90,7 +90,9 @@ impl GroupSnapshot<'_> {
             return true;
         }
         let has_failed = self.report(old).is_some_and(|report| {
-            !has_data(report) || report.end.is_some_and(|end| self.is_set_back(old, end))
+            !has_data(report)
+                || report.early_fork.is_some()
+                || report.end.is_some_and(|end| self.is_set_back(old, end))
         });
         let was_tried = election.without_primary && !election.cannot_fetch.is_empty();
         self.is_sealed(old) && (has_failed || was_tried)

@@ -8,7 +8,8 @@ use super::record::{GroupPhase, GroupRecord};
 use super::view::{GroupView, MissingLog, WrittenLog};
 use crate::Millis;
 use shared::ids::{Epoch, NodeId};
-use shared::lsn::LogPosition;
+use shared::lsn::{LogPosition, Lsn};
+use shared::report::ReplicaRow;
 
 /// Updates the positions from the report of a node. Only complete records count, replayed or not:
 /// what a standby has received, and what a primary has flushed, may end within a record, and may be less after a
@@ -23,11 +24,8 @@ pub(super) fn record_positions(
     note_written(view, record, id, now);
     let Some(report) = view.report(id).filter(|report| !report.behind) else { return };
     let postgres = &report.postgres;
-    let own = if postgres.running {
-        postgres.timeline.zip(postgres.replayed.max(postgres.complete))
-    } else {
-        None
-    };
+    let replayed = if postgres.running { postgres.replayed } else { None };
+    let own = postgres.timeline.zip(replayed.max(postgres.complete));
     let mut reached: Vec<_> = own.into_iter().map(|at| (id, at)).collect();
     if let Some(timeline) = postgres.timeline
         && record.primary == Some(id)
@@ -82,7 +80,8 @@ fn expects_standbys(record: &GroupRecord, view: &GroupView, now: Millis) -> bool
         && !record.nodes.keys().filter(|id| record.is_sync_member(**id)).all(has_reported)
 }
 
-/// Up to where enough members of the spec in force have the log. What they have replayed ends with a complete record.
+/// Up to where enough members of the spec in force have the log. What a member has confirmed may end within a record,
+/// so it counts up to the last record that is known to be complete.
 pub fn acknowledged(record: &GroupRecord, view: &GroupView) -> Option<LogPosition> {
     let spec = record.confirmed_spec()?;
     let report = view.report(spec.primary)?;
@@ -90,10 +89,16 @@ pub fn acknowledged(record: &GroupRecord, view: &GroupView) -> Option<LogPositio
         return None;
     }
     let members = report.replicas.iter().filter(|row| spec.standbys.contains(&row.node));
-    let mut replayed: Vec<_> = members.filter_map(|row| row.replayed).collect();
-    replayed.sort_unstable();
-    let lsn = replayed.into_iter().nth_back(spec.required.checked_sub(1)?)?;
-    record.lineage.position_on(report.postgres.timeline?, lsn)
+    let position = |lsn: Option<Lsn>| record.lineage.position_on(report.postgres.timeline?, lsn?);
+    let complete = |row: &ReplicaRow| {
+        let stored = view.reached.get(&row.node).copied();
+        let confirmed =
+            stored.filter(|end| end.epoch == spec.epoch && Some(*end) <= position(row.flushed));
+        position(row.replayed).max(confirmed)
+    };
+    let mut ends: Vec<_> = members.filter_map(complete).collect();
+    ends.sort_unstable();
+    ends.into_iter().nth_back(spec.required.checked_sub(1)?)
 }
 
 /// The position that a node's log must reach to count: the highest one known of it, as far as the group's history

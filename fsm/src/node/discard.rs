@@ -19,6 +19,9 @@ impl PersistedState {
         if matches!(self.assignment.goal, NodeGoal::FollowArchive { .. }) {
             return self.has_left_other_site(view).then_some(KeptData::OtherSite);
         }
+        if self.has_counted_wal(view) {
+            return Some(KeptData::OtherHistory);
+        }
         let why = self.why_kept_at_rest()?;
         Some(if why == KeptData::Unproven && self.is_later(view) { KeptData::Newer } else { why })
     }
@@ -80,11 +83,17 @@ impl PersistedState {
         let server = view.server.as_ref()?;
         let own = self.assignment.lineage.position(&server.history, server.end?)?;
         let is_current = own.epoch == self.assignment.epoch && group.epoch == own.epoch;
-        if !is_current || !(server.streaming || self.is_primary()) {
+        if !is_current || !(server.streaming || view.receiver.is_some() || self.is_primary()) {
             return None;
         }
         let reached = Some(own.min(group));
         if reached > self.log.acknowledged() { reached } else { None }
+    }
+
+    fn has_counted_wal(&self, view: &LocalView) -> bool {
+        let assignment = &self.assignment;
+        let end = self.claimed_position(view);
+        end.is_some_and(|end| assignment.lineage.has_counted_wal(end, assignment.epoch))
     }
 
     /// Whether a log is on a timeline that is neither the group's nor older than it. An older one is compared.

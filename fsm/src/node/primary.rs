@@ -18,6 +18,9 @@ use shared::state::NodeState;
 /// What an elected node waits for if its log continues on a timeline that is not the group's.
 const PROMOTED_OUTSIDE: &str = "another primary: this node was promoted outside pgtandem";
 
+/// What an elected node waits for if its new timeline begins too early.
+const FORKED_EARLY: &str = "another primary: the promotion of this node has left out WAL";
+
 /// Why a primary does not continue to serve.
 const FOREIGN: &str = "PostgreSQL ran here without the keeper, and the log that this primary wrote is gone: another node has to prove what was committed";
 
@@ -83,6 +86,13 @@ pub(super) fn be_primary(
 /// Rule 7: from the elected, sealed standby to a verified new timeline.
 fn promote(view: &LocalView, persisted: &PersistedState, reserved: TimelineId) -> NodePlan {
     let (state, lineage) = (NodeState::PreparePromotion, &persisted.assignment.lineage);
+    if persisted.early_fork(view).is_some_and(|early| early.epoch == persisted.assignment.epoch) {
+        return if view.is_primary() {
+            NodePlan::step(NodeState::Demoted, PlanStep::StopImmediate)
+        } else {
+            NodePlan::wait(NodeState::Demoted, FORKED_EARLY)
+        };
+    }
     match &view.server {
         Some(server) if !server.in_recovery => {
             // A server on another timeline is either a primary of an older epoch that was elected again, which needs

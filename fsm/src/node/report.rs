@@ -43,6 +43,9 @@ pub fn report(
         failed: cannot_serve(view, persisted).map(str::to_owned).or(report.failed),
         diverged: diverged_log(view, persisted),
         behind: persisted.is_behind(view),
+        early_fork: persisted.early_fork(view).filter(|early| {
+            persisted.promoted.as_ref().is_none_or(|promoted| promoted.epoch < early.epoch)
+        }),
         old_data: persisted.has_old_data(view),
         kept: if is_unchecked { None } else { why_kept },
         is_unchecked: is_unchecked && matches!(assignment.goal, NodeGoal::Follow { .. }),

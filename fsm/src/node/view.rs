@@ -8,7 +8,7 @@ pub use trust::{LogDifference, LogEvent, LogProof, LogTrust, ProvenAdmission};
 
 use serde::{Deserialize, Serialize};
 use shared::goal::{Assignment, NodeGoal, PendingCommands};
-use shared::history::ServerHistory;
+use shared::history::{EarlyFork, ServerHistory};
 use shared::ids::{Epoch, Gen, NodeId, SystemIdentifier, Ticket};
 use shared::lsn::{LogPosition, Lsn};
 use shared::report::VerifiedPromotion;
@@ -135,7 +135,14 @@ impl PersistedState {
 
     /// Whether the log is known to be the group's.
     pub fn is_proven(&self, view: &LocalView) -> bool {
-        self.log.proof() == LogProof::Proven && !self.may_have_restored_stray(view)
+        self.log.proof() == LogProof::Proven
+            && !self.may_have_restored_stray(view)
+            && self.early_fork(view).is_none()
+    }
+
+    /// A promotion in this log that has left out WAL which its election had counted (rule 7).
+    pub fn early_fork(&self, view: &LocalView) -> Option<EarlyFork> {
+        self.assignment.lineage.early_fork(view.history()?)
     }
 
     /// The end of the log according to its numbers, without a proof. The log of another version has none (rule 26).

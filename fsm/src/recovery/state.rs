@@ -360,6 +360,8 @@ fn merge_entry(known: &mut LineageEntry, entry: &LineageEntry) -> bool {
     known.accepted = known.accepted.or(entry.accepted);
     known.consecutive = known.consecutive.or(entry.consecutive);
     known.accepts_loss |= entry.accepts_loss;
+    known.elected_at = known.elected_at.or(entry.elected_at);
+    known.is_rejected |= entry.is_rejected;
     match (known.start, entry.start) {
         (None, Some(_)) => {
             (known.timeline, known.start) = (entry.timeline, entry.start);

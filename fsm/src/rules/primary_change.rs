@@ -286,7 +286,11 @@ fn reserve_timeline(next: &mut GroupRecord, group: &GroupSnapshot<'_>) {
     let free = TimelineId(highest.0.saturating_add(if consecutive.is_some() { 1 } else { 2 }));
     next.highest_timeline = next.site.as_ref().map_or(free, |site| site.own_timeline(free));
     let entry = LineageEntry::reserved(next.epoch, next.highest_timeline);
-    next.lineage.0.push(LineageEntry { consecutive, ..entry });
+    // Keepers before 0.3.0, which report no upgrades, count the bytes of an incomplete record too.
+    let report = next.primary.and_then(|id| group.report(id));
+    let is_exact = report.is_some_and(|report| report.upgrade.is_some());
+    let elected_at = if is_exact { next.elected_at } else { None };
+    next.lineage.0.push(LineageEntry { consecutive, elected_at, ..entry });
 }
 
 /// Whether an election has no proof, and rests on `max-data-loss`.
@@ -497,7 +501,11 @@ pub(super) fn candidate_refused(context: &RuleContext<'_>) -> Option<RuleChange>
 }
 
 /// Begins another election. If an operator requested this candidate, the operation ends with the reason.
-fn elect_another(context: &RuleContext<'_>, candidate: NodeId, reason: String) -> RuleChange {
+pub(super) fn elect_another(
+    context: &RuleContext<'_>,
+    candidate: NodeId,
+    reason: String,
+) -> RuleChange {
     let mut next = begin(context.group.record, ElectionState::because(context.rule));
     if let Some(operation) = next.operation.as_mut().filter(|it| it.target == Some(candidate)) {
         operation.refused = Some(reason.clone());

@@ -143,6 +143,12 @@ pub async fn confirm_promotion(
             return Err(StepError::NotSo(format!("cannot read {}: {error}", path.display())));
         }
     };
+    // The plan has compared the fork too, unless it could not read this file.
+    let assignment = local.assignment()?;
+    if assignment.lineage.early_fork(&history).is_some_and(|early| early.epoch == assignment.epoch)
+    {
+        return Err(StepError::NotSo("the promotion has left out WAL".to_owned()));
+    }
     crate::roles::stand_in::create_roles(local, server).await?;
     archive_skipped(local, server, &history).await?;
     local.persist(|state| {

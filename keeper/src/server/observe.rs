@@ -190,6 +190,7 @@ impl LocalServer {
             postgres.in_recovery = standby_signal.then_some(true);
             postgres.timeline = Some(end.map_or(history.timeline, |end| history.timeline_at(end)));
             postgres.lsn = end;
+            postgres.complete = if self.is_receiving { end } else { None };
         }
     }
 

@@ -51,6 +51,8 @@ fn of_group(text: &mut GaugeText, group: &GroupSnapshot<'_>, status: &GroupStatu
     text.add("nodes", "The number of nodes.", status.nodes.len());
     text.add("writable", "Whether the group accepts writes.", u8::from(status.writable));
     text.add("paused", "Whether automation is paused.", u8::from(status.paused));
+    let rejected = group.record.lineage.0.iter().filter(|entry| entry.is_rejected).count();
+    text.add("rejected_promotions", "Promotions that have left out WAL.", rejected);
     let follows = u8::from(status.standby_cluster.is_some());
     text.add("standby_cluster", "Whether the group follows another cluster.", follows);
     text.add_with(
@@ -149,6 +151,8 @@ fn of_node(text: &mut GaugeText, group: &GroupSnapshot<'_>, node: &NodeStatus) {
     }
     let help = "Conditions of a failover that the node does not meet.";
     text.add("failed_conditions", help, group.failed_conditions(node.id).len());
+    let help = "Whether the node may have the only copy of commits, and waits for an operator.";
+    text.add("data_kept", help, u8::from(group.kept_data(node.id).is_some()));
     let help = "How far a standby is behind the primary.";
     text.add_known("lag_bytes", help, node.lag_bytes);
     text.add_known("lag_seconds", help, node.lag_ms.map(seconds));

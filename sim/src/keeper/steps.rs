@@ -47,6 +47,7 @@ impl SimWorld {
             PlanStep::Clone { from } | PlanStep::Rewind { from } => self.begin_job(id, *from, step),
             PlanStep::CompareLogs { with } => self.compare_logs(id, *with),
             PlanStep::Promote { timeline } => self.promote(id, *timeline),
+            PlanStep::ConfirmPromotion => self.confirm_promotion(id),
             PlanStep::StopFast => {
                 self.send_all(id);
                 self.simple(id, step);
@@ -67,7 +68,6 @@ impl SimWorld {
             | PlanStep::StartStandby
             | PlanStep::StartPrimary
             | PlanStep::StopImmediate
-            | PlanStep::ConfirmPromotion
             | PlanStep::CatchUp
             | PlanStep::PrepareStop
             | PlanStep::ReleaseReplay
@@ -131,6 +131,12 @@ impl SimWorld {
         if mutation != Mutation::NumberedPositions && has_strayed(machine) {
             self.ledger.accuse(BrokenPromise::NoEpoch { node: id });
         }
+        let last_commit = machine.log.records().iter().rposition(|record| record.is_commit());
+        let early_end = if self.early_promotions > 0 { last_commit } else { None };
+        if let Some(records) = early_end {
+            self.early_promotions -= 1;
+            machine.log = machine.log.up_to(records);
+        }
         machine.log.fork(timeline);
         if interrupted == 0 {
             // The history file exists, but no record on the new timeline yet.
@@ -157,9 +163,25 @@ impl SimWorld {
                 machine.server.spec = Some(asynchronous(id, epoch));
             }
         }
-        if let Some(epoch) = epoch {
+        if let Some(epoch) = epoch
+            && early_end.is_none()
+        {
             self.ledger.promote(epoch, &log);
         }
+    }
+
+    /// An early promotion breaks P1 only if the keeper lets it serve.
+    fn confirm_promotion(&mut self, id: NodeId) {
+        if let Some(machine) = self.machines.get(id)
+            && let Some(persisted) = &machine.persisted
+            && persisted
+                .assignment
+                .elected_at
+                .is_some_and(|at| machine.log.history().start() < at.lsn)
+        {
+            self.ledger.promote(persisted.assignment.epoch, machine.log.records());
+        }
+        self.simple(id, &PlanStep::ConfirmPromotion);
     }
 
     fn barrier(&mut self, id: NodeId, spec: &SyncSpec) {

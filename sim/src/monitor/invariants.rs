@@ -91,7 +91,8 @@ pub fn check(before: &GroupRecord, decision: &GroupDecision) -> Result<(), Strin
     let is_standby = |record: &GroupRecord| record.is_following();
     let confirmed =
         rules.contains(&"sync-confirmed") || rules.contains(&"adopted") || is_standby(after);
-    if !kept && !confirmed && !after.nodes.is_empty() {
+    let is_unused = rules.contains(&"promotion-rejected");
+    if !kept && !confirmed && !is_unused && !after.nodes.is_empty() {
         return Err(format!("a spec was dropped {}", because()));
     }
     check_cascade(before, after).map_err(|why| format!("{why} {}", because()))?;
