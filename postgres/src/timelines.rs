@@ -238,7 +238,7 @@ fn timeline_number(digits: &str) -> Option<TimelineId> {
 }
 
 /// 24 digits, the first eight of which are the timeline (`XLogFileName`).
-fn segment_timeline(name: &str) -> Option<TimelineId> {
+pub(crate) fn segment_timeline(name: &str) -> Option<TimelineId> {
     let fine = name.len() == 24 && is_hex(name);
     fine.then(|| name.get(..8).and_then(timeline_number)).flatten()
 }

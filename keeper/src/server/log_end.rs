@@ -135,10 +135,13 @@ impl LocalServer {
         }
         let Some(extent) = log.extent.as_mut() else { return };
         extent.end = extent.end.max(replayed.unwrap_or_default());
-        // Without SQL the last segment is enough: a promotion and a new stream both begin after the last record.
-        let slack = if replayed.is_some() { 0 } else { size };
-        log.is_replayed |=
-            is_running && reached.is_some_and(|at| extent.end.bytes_since(at) <= slack);
+        log.is_replayed = if let Some(replayed) = replayed {
+            replayed == extent.end
+        } else {
+            // Without SQL the last file is enough: a promotion and a new stream both begin after its last record.
+            let is_near = mark.is_some_and(|mark| mark.reads_last_file(history, extent.end, size));
+            log.is_replayed || is_running && is_near
+        };
     }
 
     /// Removes an earlier mark, once. The configuration has no upstream.
