@@ -7,13 +7,16 @@ use crate::owner::{OwnerError, SystemUser};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io::{self, BufRead as _, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Far more than the files of a node, apart from the marks of its archive, which are written once.
 const REMEMBERED_FILES: usize = 256;
+
+/// How much of a file is written again with one call.
+const REWRITTEN_BYTES: usize = 1 << 20;
 
 /// The end of the name of a file that is being written. A crash can leave it.
 pub(crate) const TEMPORARY: &str = ".pgtandem-new";
@@ -81,7 +84,8 @@ pub fn write_if(
         let found = FileVersion::of(path);
         if found.is_none() || synced_files().get(path) != found.as_ref() {
             let file = File::open(path).map_err(DurableError::io("open", path))?;
-            file.sync_all().map_err(DurableError::io("sync", path))?;
+            let synced = file.sync_all().inspect_err(|_| drop(write_again(path, u64::MAX)));
+            synced.map_err(DurableError::io("sync", path))?;
             sync_dir(dir)?;
             record_synced(path, found);
         }
@@ -164,6 +168,27 @@ pub fn create_dir(path: &Path, mode: u32, owner: &SystemUser) -> Result<WriteRes
     sync_dir(path)?;
     missing.into_iter().try_for_each(|dir| sync_dir(parent(dir)))?;
     Ok(WriteResult::Changed)
+}
+
+/// Flushes a file whose first `length` bytes no process changes any more. Linux reports a failed write only once, and then
+/// treats those pages as written. So they are written again after an error: the next flush stores them, or fails too.
+pub fn flush(file: &File, path: &Path, length: u64) -> io::Result<()> {
+    file.sync_data().inspect_err(|_| drop(write_again(path, length)))
+}
+
+/// Writes the first `length` bytes of a file as they can be read now, without a flush.
+pub fn write_again(path: &Path, length: u64) -> io::Result<File> {
+    let mut file = OpenOptions::new().write(true).open(path)?;
+    let mut source = io::BufReader::with_capacity(REWRITTEN_BYTES, File::open(path)?.take(length));
+    // Not `io::copy`: a file system may share the blocks instead of writing them.
+    loop {
+        let part = source.fill_buf()?;
+        if part.is_empty() {
+            return Ok(file);
+        }
+        let written = file.write(part)?;
+        source.consume(written);
+    }
 }
 
 /// Syncs the entries of a directory.

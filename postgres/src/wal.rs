@@ -141,7 +141,7 @@ impl WalFiles<'_> {
             if ControlFile::read(self.dir)?.redo != before.redo {
                 continue;
             }
-            pages.flush()?;
+            found.iter().try_for_each(|found| pages.flush(found.end))?;
             return Ok(found.filter(|found| found.end > before.checkpoint));
         }
     }

@@ -177,7 +177,7 @@ pub(super) fn ended_before(
     NodePlan::step(NodeState::Catchingup, PlanStep::EndReceiver)
 }
 
-fn is_beside_standby(view: &LocalView) -> bool {
+pub(super) fn is_beside_standby(view: &LocalView) -> bool {
     let gets_no_wal = view.file.upstream.is_none() && !view.file.restore;
     view.process == PostmasterState::Running && !view.is_primary() && gets_no_wal
 }

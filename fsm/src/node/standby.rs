@@ -174,6 +174,14 @@ fn stream(
     let state = NodeState::Catchingup;
     let member =
         ConfiguredUpstream::Member { node: admitted.upstream, admission: admitted.admission };
+    // PostgreSQL's receiver confirms what it has replayed. The keeper's may have failed to flush that, and an end is
+    // established only with a flush.
+    if receiver::is_beside_standby(view)
+        && view.established().is_none()
+        && let Some(plan) = sealed_standby(view, state)
+    {
+        return plan;
+    }
     if !view.file_is(Some(&member)) {
         let file = ManagedFile { upstream: Some(member), ..ManagedFile::SEALED };
         return NodePlan::step(state, PlanStep::Configure(file));

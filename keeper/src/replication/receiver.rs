@@ -122,6 +122,7 @@ struct ReceivingTask {
 
 impl ReceivingTask {
     async fn run(&self, login: StreamLogin) -> io::Result<Infallible> {
+        self.write(|writer| writer.secure_last_segment()).await?;
         let mut stream = login.await??;
         self.shown.send_modify(|(_, since)| *since = Some(clock::now()));
         loop {
@@ -162,10 +163,7 @@ impl ReceivingTask {
             }
         }
         if bytes > 0 {
-            let writer = Arc::clone(&self.writer);
-            let flushed = disk_in_task(move || {
-                let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
-                let writer = writer.as_mut().ok_or(io::ErrorKind::Interrupted)?;
+            let flushed = self.write(move |writer| {
                 parts.iter().try_for_each(|(at, part)| writer.append(*at, part))?;
                 writer.flush()
             });
@@ -173,6 +171,18 @@ impl ReceivingTask {
             self.shown.send_modify(|(stored, _)| *stored = flushed);
         }
         Ok(next == Some(StreamMessage::TimelineEnd))
+    }
+
+    async fn write<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut WalWriter) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let writer = Arc::clone(&self.writer);
+        disk_in_task(move || {
+            let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
+            work(writer.as_mut().ok_or(io::ErrorKind::Interrupted)?)
+        })
+        .await
     }
 
     fn stored(&self) -> Lsn {

@@ -2,7 +2,7 @@
 //! `xlogrecovery.c`). Their header, `XLogPageHeaderData` in `xlog_internal.h`, is the same in all supported versions.
 
 use super::WalFiles;
-use crate::segment;
+use crate::{durable, segment};
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
 use shared::lsn::Lsn;
@@ -201,9 +201,9 @@ impl<'a> WalPages<'a> {
             && let Some(file) = self.file(*timeline, segment)?
         {
             if self.open.len() >= MOST_OPEN
-                && let Some((_, oldest)) = self.open.pop_first()
+                && let Some((start, oldest)) = self.open.pop_first()
             {
-                oldest.sync_data()?;
+                self.flush_segment(start, &oldest, Lsn(segment))?;
             }
             self.open.insert(segment, file);
         }
@@ -235,7 +235,13 @@ impl<'a> WalPages<'a> {
     }
 
     /// A process that was killed may have written records without flushing them.
-    pub(super) fn flush(&self) -> io::Result<()> {
-        self.open.values().try_for_each(File::sync_data)
+    pub(super) fn flush(&self, end: Lsn) -> io::Result<()> {
+        self.open.iter().try_for_each(|(start, file)| self.flush_segment(*start, file, end))
+    }
+
+    fn flush_segment(&self, start: u64, file: &File, end: Lsn) -> io::Result<()> {
+        let timeline = self.timelines.get(&start).ok_or(io::ErrorKind::NotFound)?;
+        let path = self.dir.join(segment::name(*timeline, Lsn(start), self.segment_size));
+        durable::flush(file, &path, end.bytes_since(Lsn(start)))
     }
 }

@@ -51,6 +51,25 @@ impl WalWriter {
         Self { log, file: None }
     }
 
+    /// Stores the last segment of the log again. That it can be read proves nothing, since the flush of its last writer
+    /// may have failed. A segment with a fork needs no such write: the next timeline begins with a copy of it.
+    pub fn secure_last_segment(&self) -> io::Result<()> {
+        let ContinuedLog { timeline, end, segment_size, ref history, .. } = self.log;
+        let last_timeline = history.timeline_at(Lsn(end.0.next_multiple_of(segment_size)));
+        if last_timeline > timeline {
+            return Ok(());
+        }
+        let (path, length) = self.last_file(last_timeline);
+        let file = match durable::write_again(&path, length) {
+            // A restart point has removed the complete segment.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && length == segment_size => {
+                return Ok(());
+            }
+            written => written?,
+        };
+        durable::flush(&file, &path, length)
+    }
+
     /// Writes WAL that begins at the end of the log.
     pub fn append(&mut self, at: Lsn, mut bytes: &[u8]) -> io::Result<()> {
         if at != self.log.end {
@@ -79,11 +98,22 @@ impl WalWriter {
 
     /// Returns the end of the log, which is on disk now. Fails if the server is no standby any more.
     pub fn flush(&mut self) -> io::Result<Lsn> {
-        self.file.iter().try_for_each(File::sync_data)?;
+        self.flush_file()?;
         if !self.log.dir.is_standby() {
             return Err(io::Error::other("the data directory is no longer that of a standby"));
         }
         Ok(self.log.end)
+    }
+
+    fn flush_file(&self) -> io::Result<()> {
+        let (path, length) = self.last_file(self.log.timeline);
+        self.file.iter().try_for_each(|file| durable::flush(file, &path, length))
+    }
+
+    /// The file with the last byte of the log, and how much of it is written.
+    fn last_file(&self, timeline: TimelineId) -> (PathBuf, u64) {
+        let last = Lsn(self.log.end.0.saturating_sub(1));
+        (self.path(&self.name(timeline, last)), last.0 % self.log.segment_size + 1)
     }
 
     /// The first segment of a timeline begins with a copy of its parent's last one.
@@ -155,7 +185,8 @@ impl WalWriter {
     }
 
     fn close(&mut self, name: &str) -> io::Result<()> {
-        self.file.take().iter().try_for_each(File::sync_data)?;
+        self.flush_file()?;
+        self.file = None;
         self.mark(name, self.log.archives)
     }
 
@@ -224,6 +255,23 @@ mod tests {
             assert_eq!(read(name).as_deref(), Some(content), "{name}");
         }
         assert_eq!(read("archive_status/000000050000000000000002.ready"), None);
+    }
+
+    #[test]
+    fn the_last_segment_is_written_again_unless_a_fork_copies_it() {
+        for (history, is_written) in [(HISTORY, false), ("1\t0/20\tx\n", true)] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut writer = standby(&dir);
+            writer.log.history = ServerHistory::parse(TimelineId(5), history).unwrap();
+            let path = writer.path("000000010000000000000001");
+            File::open(&path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+            writer.secure_last_segment().unwrap();
+            assert_eq!(
+                fs::metadata(&path).unwrap().modified().unwrap() > std::time::UNIX_EPOCH,
+                is_written
+            );
+            assert_eq!(fs::read_to_string(&path).unwrap(), "ab..............");
+        }
     }
 
     #[test]
