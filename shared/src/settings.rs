@@ -23,6 +23,7 @@ macro_rules! text_keys {
             | FormationKey::Balancer
             | FormationKey::CertificateNames
             | FormationKey::ForgetAfter
+            | FormationKey::KeeperReceiver
             | FormationKey::MaxDataLoss
             | FormationKey::NodeCount
             | FormationKey::CrossZoneSync
@@ -51,6 +52,9 @@ macro_rules! timers {
             /// How long a node may be silent before it can be considered dead, in milliseconds.
             pub node_timeout_ms: u64,
             $(#[doc = $description] pub $field: Option<u64>,)*
+            /// `keeper-receiver` is false.
+            #[serde(skip_serializing_if = "std::ops::Not::not")]
+            pub is_keeper_receiver_off: bool,
             /// The schedules and the retention of backups.
             #[serde(skip_serializing_if = "BackupSettings::is_default")]
             pub backups: BackupSettings,
@@ -81,6 +85,8 @@ macro_rules! timers {
                 $(#[doc = $description] $key => $name,)*
                 /// Makes commits asynchronous: how much WAL an automatic failover may lose
                 MaxDataLoss => "max-data-loss",
+                /// Whether a standby's keeper confirms commits while its PostgreSQL still replays
+                KeeperReceiver => "keeper-receiver",
                 /// When full backups are taken, as for cron and in UTC
                 BackupFull => "backup-full",
                 /// When incremental backups are taken, as for cron and in UTC
@@ -161,6 +167,7 @@ macro_rules! timers {
                 Self {
                     number_sync_standbys: None,
                     max_data_loss: None,
+                    is_keeper_receiver_off: false,
                     node_timeout_ms: DEFAULT_NODE_TIMEOUT_MS,
                     $($field: None,)*
                     backups: BackupSettings::default(),
@@ -327,6 +334,9 @@ impl GroupSettings {
         if key == FormationKey::MaxDataLoss {
             return Some(self.max_data_loss.map_or_else(|| "none".to_owned(), |it| it.to_string()));
         }
+        if key == FormationKey::KeeperReceiver {
+            return Some((!self.is_keeper_receiver_off).to_string());
+        }
         self.backups.get(key).or_else(|| self.platform.get(key))
     }
 
@@ -334,6 +344,15 @@ impl GroupSettings {
     pub fn set_text(&mut self, key: FormationKey, text: &str) -> Result<(), String> {
         if BackupSettings::KEYS.contains(&key) {
             return self.backups.set(key, text).map_err(|error| error.to_string());
+        }
+        if key == FormationKey::KeeperReceiver {
+            // `none` would read as "no receiver", and must not turn it on.
+            self.is_keeper_receiver_off = match text.trim() {
+                "true" | "default" => false,
+                "false" => true,
+                other => return Err(format!("'{other}' is not true or false")),
+            };
+            return Ok(());
         }
         let value = Some(text.trim()).filter(|value| !["default", "none"].contains(value));
         if key == FormationKey::MaxDataLoss {

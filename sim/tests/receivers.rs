@@ -72,6 +72,20 @@ fn a_keeper_receives_again_after_its_restart() {
     assert!(commits(&mut stage, b, c));
 }
 
+#[test]
+fn a_setting_ends_the_receiver_and_allows_no_other() {
+    let (mut stage, a, b, c) = stage(1, LONG, Mutation::None);
+    for is_on in [false, true] {
+        stage.set_formation("keeper-receiver", &is_on.to_string());
+        stage.act_until(&[a, b, c], |_| false);
+        stage.world.crash_host(a);
+        stage.act_until(&[b, c], |world| receives(world, c));
+        assert_eq!(receives(&stage.world, c), is_on);
+        stage.world.restart(a);
+        stage.world.add_backlog(c, LONG);
+    }
+}
+
 /// C58: B is cut off from the monitor, and A is elected. The keeper of C still receives from B.
 #[test]
 fn a_seal_ends_the_receiver_of_the_keeper() {

@@ -126,7 +126,10 @@ pub(super) fn is_possible(
 ) -> bool {
     // A log may end before a timeline whose first segment it has in part.
     let is_on_its_timeline = view.established().is_some_and(|(log, end)| log.start() <= end);
-    is_beside_standby(view) && is_on_its_timeline && may_be_awaited(persisted, upstream)
+    is_beside_standby(view)
+        && is_on_its_timeline
+        && may_be_awaited(persisted, upstream)
+        && is_allowed(persisted)
 }
 
 /// Whether an admitted standby returns to its admission, for a new receiver: the last one has ended early, or commits
@@ -144,11 +147,18 @@ pub(super) fn is_needed_again(
         && replays
         && (is_beside_standby(view) || is_awaited)
         && may_be_awaited(persisted, upstream)
+        && is_allowed(persisted)
 }
 
 /// Commits wait neither for a delayed standby nor for a cascaded one.
 fn may_be_awaited(persisted: &PersistedState, upstream: &StandbyUpstream) -> bool {
     persisted.assignment.replay_delay_ms.unwrap_or(0) == 0 && !upstream.is_standby()
+}
+
+/// The setting `keeper-receiver`.
+fn is_allowed(persisted: &PersistedState) -> bool {
+    let backup = persisted.assignment.backup.as_ref();
+    backup.is_none_or(|backup| !backup.settings.is_keeper_receiver_off)
 }
 
 /// The next action of an admitted standby; `None` if it has no receiver, or that has to end.
@@ -171,7 +181,8 @@ pub(super) fn ended_before(
     persisted: Option<&PersistedState>,
 ) -> NodePlan {
     let follows = persisted.is_some_and(|it| matches!(it.assignment.goal, NodeGoal::Follow { .. }));
-    if view.receiver.is_none() || follows && beside_receiver(view).as_ref() == Some(&plan) {
+    let may_continue = follows && persisted.is_some_and(is_allowed);
+    if view.receiver.is_none() || may_continue && beside_receiver(view).as_ref() == Some(&plan) {
         return plan;
     }
     NodePlan::step(NodeState::Catchingup, PlanStep::EndReceiver)

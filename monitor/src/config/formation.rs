@@ -6,7 +6,8 @@ use shared::settings::{FormationKey, GroupSettings, parse_duration};
 use std::collections::BTreeMap;
 
 /// For `--help`.
-const VALUE_NAMES: [(FormationKey, &str); 8] = [
+const VALUE_NAMES: [(FormationKey, &str); 9] = [
+    (FormationKey::KeeperReceiver, "BOOL"),
     (FormationKey::MaxDataLoss, "SIZE"),
     (FormationKey::BackupRetention, "N"),
     (FormationKey::Balancer, "HOST[:PORT]"),

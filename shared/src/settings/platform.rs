@@ -111,6 +111,7 @@ mod tests {
             (FormationKey::ForgetAfter, "90min", "0s"),
             (FormationKey::NodeCount, "3", "0"),
             (FormationKey::MaxDataLoss, "16MB", "0"),
+            (FormationKey::KeeperReceiver, "false", "none"),
             (FormationKey::CrossZoneSync, "true", "a"),
             (FormationKey::PrimaryZone, "eu-west-1a", "a\nb"),
             (FormationKey::CertificateNames, "db-rw,10.0.0.1", "db:5432"),
