@@ -73,6 +73,12 @@ fn serving(
                 ),
             )
         }
+        NodeHealth::Good if !group.record.is_sync_settled() && commits_alone(group, primary) => (
+            Warn,
+            format!(
+                "the primary {name} is changing its sync set, and no standby confirms its writes"
+            ),
+        ),
         NodeHealth::Good if !group.record.is_sync_settled() && cause(group).is_empty() => (
             Warn,
             format!("the primary {name} is changing its sync set; writes continue after that"),
@@ -108,6 +114,13 @@ fn serving(
         }
         NodeHealth::Good => with_nodes(&format!("the primary {name} takes writes"), nodes),
     }
+}
+
+/// By the value in force on the server, whatever the record has.
+fn commits_alone(group: &GroupSnapshot<'_>, id: NodeId) -> bool {
+    let names =
+        group.report(id).and_then(|report| report.postgres.synchronous_standby_names.as_deref());
+    names == Some("")
 }
 
 fn is_read_only(group: &GroupSnapshot<'_>, id: NodeId) -> bool {

@@ -250,7 +250,7 @@ impl SyncChange {
         }
     }
 
-    /// For a change to asynchronous replication, a probe must return by itself without a warning. Otherwise a late
+    /// For a change to asynchronous replication, a probe must return by itself. Otherwise a late
     /// checkpointer could release commits of a later spec (C18).
     async fn await_release(&mut self, server: &LocalServer) -> Result<(), StepError> {
         let mut probe = if let Some(probe) = self.probe.take() {
@@ -325,7 +325,7 @@ async fn await_signs(
     }
 }
 
-/// Returns whether a probe commit ended without a warning.
+/// Returns whether a probe commit was released.
 async fn probe(session: PostgresSession) -> bool {
     let outcome: Result<ProbeCommit, SessionError> = session.probe(PROBE_LIMIT).await;
     matches!(outcome, Ok(ProbeCommit::Released))
@@ -336,6 +336,6 @@ async fn probe(session: PostgresSession) -> bool {
 struct ProbeTask {
     /// The process ID of the backend.
     pid: i32,
-    /// Returns whether the commit was released without a warning.
+    /// Returns whether the commit was released.
     task: OwnedTask<bool>,
 }

@@ -11,6 +11,9 @@ use tokio_postgres::Row;
 /// The wait event of a commit that waits for standbys.
 pub const SYNC_WAIT: &str = "SyncRep";
 
+/// The function of PostgreSQL that warns of a cancelled wait. A commit can get other warnings, as near a wraparound.
+const SYNC_ROUTINE: &str = "SyncRepWaitForLSN";
+
 /// The size of a tablespace takes a system call for each of its files, of which there may be millions. Sizes are
 /// estimates for a copy, which can do without them.
 const SIZE_LIMIT: Duration = Duration::from_secs(10);
@@ -72,7 +75,7 @@ pub struct OutsideTablespace {
 /// The result of the probe commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProbeCommit {
-    /// The commit returned without a warning: commits are released.
+    /// The commit returned by itself: commits are released.
     Released,
     /// The commit returned with the warning that its wait was cancelled, which proves nothing.
     Cancelled(ServerNotice),
@@ -207,7 +210,7 @@ impl PostgresSession {
         drop(self.take_notices());
         let sql = "SELECT pg_logical_emit_message(true, 'pgtandem', '')";
         self.execute_as("commit the probe", sql, limit).await?;
-        let warning = self.take_notices().into_iter().find(|notice| notice.is_warning);
+        let warning = self.take_notices().into_iter().find(|notice| notice.routine == SYNC_ROUTINE);
         Ok(warning.map_or(ProbeCommit::Released, ProbeCommit::Cancelled))
     }
 
