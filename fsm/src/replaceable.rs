@@ -4,6 +4,7 @@
 //! Not here: an operator who accepts a loss, or states that the primary is fenced.
 
 use crate::group::GroupRecord;
+use crate::node::view::PersistedState;
 use shared::goal::Assignment;
 use shared::settings::GroupSettings;
 use shared::site::DeclaredTerm;
@@ -48,5 +49,15 @@ impl Replaceability {
             after_lease: settings.and_then(|settings| settings.max_data_loss),
             by_other_site: turns.any(|turn| turn.active && turn.lease_ms.is_some()),
         }
+    }
+}
+
+impl PersistedState {
+    /// Whether this is a primary that the monitors replace if it only stops reporting, and that would continue to commit
+    /// without its lease.
+    pub fn is_replaced_after_lease(&self) -> bool {
+        let spec = self.assignment.goal.spec();
+        spec.is_some()
+            && Replaceability::of_assignment(&self.assignment, spec).after_lease.is_some()
     }
 }

@@ -56,6 +56,8 @@ pub struct MonitorLink {
     pub keeper: String,
     /// The newest report. Receivers are notified only of urgent changes.
     pub outgoing: watch::Receiver<Option<NodeReport>>,
+    /// When the agent began its last observation; `None` without an agent.
+    pub observed_at: Option<watch::Receiver<Millis>>,
     /// Whether PostgreSQL answers. The agent may be blocked and unable to report it.
     pub health: watch::Receiver<HealthFindings>,
     pub balancer_checks: watch::Receiver<BalancerChecks>,
@@ -240,7 +242,9 @@ impl MonitorLink {
 
     /// The report to send, if there is one yet.
     fn newest(&mut self, seq: u64) -> Option<NodeReport> {
+        let age_ms = self.observed_at.as_ref().map(|at| clock::now().since(*at.borrow()));
         let mut report = self.outgoing.borrow_and_update().clone()?;
+        report.is_stale = age_ms > Some(self.link_state.borrow().timers().fresh_report_ms());
         self.health.borrow_and_update().clone().add_to(&mut report, clock::now());
         report.seq = seq;
         if let Some(readiness) = &mut report.readiness {

@@ -105,6 +105,11 @@ impl LocalMember {
         self.persisted().is_some_and(PersistedState::is_primary)
     }
 
+    /// Whether this is a primary that an election may replace within `max-data-loss`.
+    pub fn may_lose_commits(&self) -> bool {
+        self.persisted().is_some_and(PersistedState::is_replaced_after_lease)
+    }
+
     /// Whether this primary has to stop so that another node can take over.
     pub fn drains(&self) -> bool {
         self.persisted().is_some_and(|it| it.assignment.goal == NodeGoal::Seal { drain: true })

@@ -81,17 +81,15 @@ pub struct WalFiles<'a> {
 impl WalFiles<'_> {
     /// The end of the log, which is known to reach `known`. `None` if its last checkpoint cannot be read.
     pub fn extent(&self, known: Option<Lsn>) -> io::Result<Option<LogExtent>> {
-        let near = known.map(|known| Lsn(known.0.saturating_sub(self.control.wal_segment_size)));
-        self.read(|pages, redo| {
-            let mut from = |first: Lsn| {
-                let Some(last) = pages.last_segment(first)? else { return Ok(None) };
-                let start = pages.complete_record_before(last.max(known.unwrap_or(last)), redo)?;
-                records::read_to_end(pages, start, Lsn(u64::MAX))
-            };
-            // The last records may be so long that they begin before `near`.
-            let found = near.filter(|near| *near > redo).map(&mut from).transpose()?.flatten();
-            found.map_or_else(|| from(redo), |found| Ok(Some(found)))
-        })
+        self.read(|pages, redo| self.find_end(pages, redo, known))
+    }
+
+    /// How far a running primary has written. Nothing is flushed, so this is no position of a witness.
+    pub fn readable_end(&self, known: Option<Lsn>) -> io::Result<Option<Lsn>> {
+        let redo = ControlFile::read(self.dir)?.redo;
+        let found = self.find_end(&mut WalPages::new(*self), redo, known)?;
+        let is_whole = ControlFile::read(self.dir)?.redo == redo;
+        Ok(if is_whole { found.map(|found| found.end) } else { None })
     }
 
     /// The end of the log if it is within two segments after `replayed`, whatever the later files contain. A damaged
@@ -126,6 +124,23 @@ impl WalFiles<'_> {
             }
         })?;
         Ok(dropped)
+    }
+
+    fn find_end(
+        &self,
+        pages: &mut WalPages<'_>,
+        redo: Lsn,
+        known: Option<Lsn>,
+    ) -> io::Result<Option<LogExtent>> {
+        let near = known.map(|known| Lsn(known.0.saturating_sub(self.control.wal_segment_size)));
+        let mut from = |first: Lsn| {
+            let Some(last) = pages.last_segment(first)? else { return Ok(None) };
+            let start = pages.complete_record_before(last.max(known.unwrap_or(last)), redo)?;
+            records::read_to_end(pages, start, Lsn(u64::MAX))
+        };
+        // The last records may be so long that they begin before `near`.
+        let found = near.filter(|near| *near > redo).map(&mut from).transpose()?.flatten();
+        found.map_or_else(|| from(redo), |found| Ok(Some(found)))
     }
 
     /// A restart point removes older segments after it has changed the control file. The log would seem to end there,

@@ -185,6 +185,9 @@ pub struct NodeReport {
     /// Its promotion has left out WAL. The keeper has not verified it, so it has acknowledged no commit (rule 7).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub early_fork: Option<EarlyFork>,
+    /// It repeats an observation from more than two report intervals ago.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stale: bool,
 }
 
 /// The certificate with which the servers of a node answer.
@@ -355,6 +358,7 @@ impl NodeReport {
             is_unchecked: false,
             own_delay_ms: None,
             early_fork: None,
+            is_stale: false,
         }
     }
 }

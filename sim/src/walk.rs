@@ -42,6 +42,8 @@ pub struct WalkPlan {
     pub cascades: bool,
     /// Another program streams the WAL, so timeline numbers are consecutive.
     pub is_streamed: bool,
+    /// Firewalls refuse connections across each cut, and the first promotion leaves out WAL.
+    pub misleads: bool,
     /// Whether the groups have to converge at the end.
     pub heals: bool,
     /// The rule that is switched off.
@@ -115,6 +117,7 @@ impl WalkPlan {
             loses_messages: true,
             cascades: false,
             is_streamed: false,
+            misleads: false,
             heals: true,
             mutation: Mutation::None,
             settings,
@@ -199,6 +202,8 @@ impl WalkPlan {
             world.lags = self.lags;
             world.hooks = self.hooks;
             world.is_streamed = self.is_streamed;
+            world.cuts_reject = self.misleads;
+            world.early_promotions = self.misleads.into();
             (world.archives, world.has_receivers) = (true, true);
             if self.mix.iter().any(|(_, it)| *it == Disturbance::AnyAction) {
                 world.tasks.get_or_insert_default();

@@ -15,6 +15,7 @@ use fsm::group::view::ProbeResult;
 use fsm::group::{GroupRecord, detector, join};
 use shared::api::{JoinRequest, NodeIdentity};
 use shared::ids::{Epoch, FormationId, GroupId, NodeId, NodeName};
+use shared::lsn::Lsn;
 use shared::report::{DataState, NodeReport, ReportAnswer};
 use shared::settings::GroupSettings;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -70,6 +71,10 @@ pub struct SimWorld {
     pub late: Vec<WorldMessage>,
     /// Pairs of hosts without a connection.
     pub cut: BTreeSet<(NodeId, NodeId)>,
+    /// Firewalls make these cuts, and refuse each connection.
+    pub cuts_reject: bool,
+    /// The nodes whose keepers repeat the position of an old observation.
+    pub stale_positions: BTreeMap<NodeId, Lsn>,
     /// The parts of hosts that do not work, and since when.
     pub partial: BTreeMap<(NodeId, PartialFault), u64>,
     /// A load balancer checks the keepers.
@@ -138,6 +143,8 @@ impl SimWorld {
             messages: Vec::new(),
             late: Vec::new(),
             cut: BTreeSet::new(),
+            cuts_reject: false,
+            stale_positions: BTreeMap::new(),
             partial: BTreeMap::new(),
             has_balancer: false,
             ledger: CommitLedger::default(),
@@ -501,6 +508,9 @@ impl SimWorld {
             Some(machine) if self.reaches(from, to) && !there(machine) => ProbeResult::Refused(at),
             Some(machine) if self.reaches(from, to) && answers(machine) => {
                 ProbeResult::Answered(at)
+            }
+            Some(_) if self.cuts_reject && self.cut.contains(&(from.min(to), from.max(to))) => {
+                ProbeResult::Refused(at)
             }
             Some(_) | None => ProbeResult::Silent(at),
         }

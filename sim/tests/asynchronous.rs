@@ -120,3 +120,26 @@ fn the_old_primary_has_stopped_before_another_one_writes() {
     assert_eq!(violation(Mutation::None), None);
     assert!(matches!(violation(Mutation::NoLease), Some(BrokenPromise::TwoWriters { .. })));
 }
+
+/// C67: the keeper of A renews its lease, and does not observe what A writes.
+#[test]
+fn an_old_position_says_nothing_about_the_loss() {
+    let (mut world, primary, standbys) = ahead(1000, Mutation::None);
+    let end = world.machines.get(primary).unwrap().log.end();
+    world.stale_positions.insert(primary, end);
+    (0..20).for_each(|_| world.write(primary));
+    (0..300).for_each(|_| walk::turns(&mut world));
+    world.crash_host(primary);
+    assert!(!has_successor(&mut world, &standbys));
+    assert!(blocker(&world).contains("no recent position"), "{}", blocker(&world));
+}
+
+/// C68: a firewall on the host of A refuses the connections of all other hosts.
+#[test]
+fn a_refused_connection_does_not_end_the_lease() {
+    let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
+    world.cuts_reject = true;
+    world.set_cut(primary, MONITOR, true);
+    assert!(has_successor(&mut world, &standbys));
+    assert!(!serves(&world, primary));
+}

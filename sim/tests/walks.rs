@@ -64,6 +64,17 @@ fn asynchronous_commits() {
     }
 }
 
+/// Rules 7 and 12.
+#[test]
+fn with_early_promotions_and_rejecting_firewalls() {
+    for nodes in [2, 3, 4] {
+        let mut plan = WalkPlan { misleads: true, ..short(nodes) };
+        walk(&plan, 400);
+        plan.settings.set_text(FormationKey::MaxDataLoss, "1GB").unwrap();
+        walk(&plan, 400);
+    }
+}
+
 #[test]
 fn four_nodes() {
     walk(&short(4), 2000);

@@ -77,20 +77,11 @@ impl GroupSnapshot<'_> {
             ProbeResult::Unknown | ProbeResult::Refused(_) | ProbeResult::Silent(_) => None,
         }
     }
-
-    /// Whether a node's host answers, but neither its keeper nor its PostgreSQL is running.
-    fn is_stopped(&self, id: NodeId) -> bool {
-        self.view.nodes.get(&id).is_some_and(|evidence| {
-            let since = evidence.reported_at;
-            matches!(evidence.keeper.newer_than(since), ProbeResult::Refused(_))
-                && matches!(evidence.postgres.newer_than(since), ProbeResult::Refused(_))
-        })
-    }
 }
 
 /// Rule 12: without proof, the election waits until no lease can be held any more. Also, the old primary must not be
-/// able to prove itself by standbys that are not sealed, unless the operator states that it is fenced. A stopped
-/// standby does not count: when it starts, it waits for the monitor's answer.
+/// able to prove itself by standbys that are not sealed, unless the operator states that it is fenced. A refused
+/// connection replaces neither condition, since a firewall refuses them too (C68).
 pub(super) fn choose_with_loss(
     group: &GroupSnapshot<'_>,
     fenced: bool,
@@ -100,28 +91,24 @@ pub(super) fn choose_with_loss(
     let old = group.record.primary;
     // The seal is enough, even if the log has no position: the node acknowledges nothing any more.
     let is_sealed = old.is_none_or(|id| id == candidate || group.is_sealed(id));
-    // A stopped primary holds no lease, but it may start automatically and rely on standbys that stream (C14).
-    let is_stopped = is_sealed || old.is_none_or(|id| group.is_stopped(id));
-    if !fenced && !is_sealed {
-        let free = free_standbys(group);
-        if !free.is_empty() || (group.view.unlimited_lease && !is_stopped) {
-            return ElectionChoice::Wait(ElectionWait::Fencing(free));
-        }
+    if fenced || is_sealed {
+        return ElectionChoice::Elect { candidate, witnesses };
     }
-    if !fenced && !is_stopped && group.now.mono < group.view.leases_end {
+    let free = free_standbys(group);
+    if !free.is_empty() || group.view.unlimited_lease {
+        return ElectionChoice::Wait(ElectionWait::Fencing(free));
+    }
+    if group.now.mono < group.view.leases_end {
         return ElectionChoice::Wait(ElectionWait::Lease);
     }
     match group.asynchronous_primary_answered_at() {
-        Some(at) if !fenced && !is_sealed => ElectionChoice::Wait(if at < group.view.leases_end {
-            ElectionWait::Lease
-        } else {
-            ElectionWait::Fencing(BTreeSet::new())
-        }),
-        Some(_) | None => ElectionChoice::Elect { candidate, witnesses },
+        Some(at) if at < group.view.leases_end => ElectionChoice::Wait(ElectionWait::Lease),
+        Some(_) => ElectionChoice::Wait(ElectionWait::Fencing(BTreeSet::new())),
+        None => ElectionChoice::Elect { candidate, witnesses },
     }
 }
 
-/// The running standbys that could still acknowledge commits for the old primary.
+/// The standbys that could still acknowledge commits for the old primary.
 fn free_standbys(group: &GroupSnapshot<'_>) -> BTreeSet<NodeId> {
     let mut free = BTreeSet::new();
     for spec in &group.record.specs {
@@ -129,7 +116,7 @@ fn free_standbys(group: &GroupSnapshot<'_>) -> BTreeSet<NodeId> {
         let unsealed: Vec<_> = unsealed.collect();
         let is_of_old_primary = group.record.primary == Some(spec.primary);
         if is_of_old_primary && !spec.is_asynchronous() && unsealed.len() >= spec.required {
-            free.extend(unsealed.into_iter().filter(|id| !group.is_stopped(*id)));
+            free.extend(unsealed);
         }
     }
     free

@@ -5,10 +5,13 @@
 
 use super::choice::{ElectionChoice, ElectionWait, choose_with_loss};
 use super::eligibility::has_data;
+use super::goals::lease;
 use super::positions::min_position;
-use super::record::{ElectionKind, ElectionState};
+use super::record::{ElectionKind, ElectionState, GroupPhase, GroupRecord};
 use super::snapshot::GroupSnapshot;
 use super::view::{GroupView, ProbeResult, WrittenLog};
+use crate::Millis;
+use crate::replaceable::Replaceability;
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
 use shared::settings::GroupTimers;
@@ -20,6 +23,34 @@ use std::collections::{BTreeMap, BTreeSet};
 const TAKE_OVER_TIMEOUTS: u64 = 3;
 
 impl GroupView {
+    /// Takes the position from a report of the primary. A report renews the lease also without a fresh position. The last
+    /// one is forgotten then, unless the server cannot have written since (C67).
+    pub(super) fn note_written(&mut self, record: &GroupRecord, id: NodeId, now: Millis) {
+        if record.settings.max_data_loss.is_none() || record.is_following() {
+            self.written = None;
+            return;
+        }
+        let Some(report) = self.report(id) else { return };
+        let postgres = &report.postgres;
+        let has_server = postgres.running || postgres.pid.is_some();
+        let may_write = has_server && postgres.in_recovery != Some(true);
+        if record.primary != Some(id) || !may_write && !report.is_stale {
+            return;
+        }
+        let fresh = if report.is_stale { None } else { postgres.timeline.zip(postgres.lsn) };
+        if let Some(position) =
+            fresh.and_then(|(timeline, lsn)| record.lineage.position_on(timeline, lsn))
+            && report.early_fork.is_none()
+        {
+            let before = self.written.map(|before| record.lineage.shared_part(before.end));
+            let end = before.map_or(position, |before| before.max(position));
+            self.written = Some(WrittenLog { primary: id, end, reported_at: now });
+        } else if record.phase != GroupPhase::Promoting && lease(record, id).is_some() {
+            let fresh_ms = record.settings.timers().fresh_report_ms();
+            self.written.take_if(|written| now.since(written.reported_at) > fresh_ms);
+        }
+    }
+
     /// Forgets the position of a primary whose PostgreSQL has answered after its lease: it may have written anything.
     pub(super) fn forget_outlived_position(&mut self, timers: &GroupTimers) {
         let nodes = &self.nodes;
@@ -37,7 +68,7 @@ impl GroupSnapshot<'_> {
         if self.record.versions.in_outage().is_some() {
             return None;
         }
-        self.record.settings.max_data_loss
+        Replaceability::of_record(self.record).after_lease
     }
 
     /// How much of the primary's known WAL a log lacks that ends here.

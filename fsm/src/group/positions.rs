@@ -5,7 +5,7 @@
 //! The monitor stores these positions, so that they survive its restart.
 
 use super::record::{GroupPhase, GroupRecord};
-use super::view::{GroupView, MissingLog, WrittenLog};
+use super::view::{GroupView, MissingLog};
 use crate::Millis;
 use shared::ids::{Epoch, NodeId};
 use shared::lsn::{LogPosition, Lsn};
@@ -21,7 +21,7 @@ pub(super) fn record_positions(
     last_end: Option<LogPosition>,
     now: Millis,
 ) {
-    note_written(view, record, id, now);
+    view.note_written(record, id, now);
     let Some(report) = view.report(id).filter(|report| !report.behind) else { return };
     let postgres = &report.postgres;
     let replayed = if postgres.running { postgres.replayed } else { None };
@@ -51,22 +51,6 @@ pub(super) fn record_positions(
     if is_primary && (!is_repeated || view.awaits_standbys) {
         view.missing = find_missing(record, view, id);
         view.awaits_standbys = is_returning && expects_standbys(record, view, now);
-    }
-}
-
-/// The next report of a failed primary may have no position.
-fn note_written(view: &mut GroupView, record: &GroupRecord, id: NodeId, now: Millis) {
-    if record.settings.max_data_loss.is_none() || record.is_following() {
-        view.written = None;
-    } else if record.primary == Some(id)
-        && let Some(postgres) = view.report(id).map(|report| &report.postgres)
-        && let Some((timeline, lsn)) = postgres.timeline.zip(postgres.lsn)
-        && let Some(position) = record.lineage.position_on(timeline, lsn)
-        && postgres.in_recovery == Some(false)
-    {
-        let before = view.written.map(|before| record.lineage.shared_part(before.end));
-        let end = before.map_or(position, |before| before.max(position));
-        view.written = Some(WrittenLog { primary: id, end, reported_at: now });
     }
 }
 

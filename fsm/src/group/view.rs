@@ -114,7 +114,7 @@ pub enum ProbeResult {
     Unknown,
     /// It answered.
     Answered(Millis),
-    /// The host answers, but the process is not running.
+    /// The connection was refused: the process is not running, or a firewall rejects it.
     Refused(Millis),
     /// No answer arrived in time.
     Silent(Millis),

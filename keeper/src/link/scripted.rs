@@ -43,6 +43,7 @@ impl ScriptedLink {
             attachment: attachment.subscribe(),
             keeper: "scripted".to_owned(),
             outgoing: outgoing.subscribe(),
+            observed_at: None,
             health: health.subscribe(),
             link_state,
             lease: lease.clone(),

@@ -117,6 +117,7 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
         attachment: channels.attachment.clone(),
         keeper: identity::process().to_owned(),
         outgoing: channels.outgoing.subscribe(),
+        observed_at: Some(channels.observed_at.subscribe()),
         health: channels.health.clone(),
         balancer_checks: channels.balancer_checks.subscribe(),
         link_state: tasks.link,

@@ -3,9 +3,11 @@
 use super::LocalServer;
 use super::log_end::SealedStandby;
 use crate::clock;
+use crate::disk::disk;
 use crate::member::LocalMember;
 use fsm::node::{LocalData, ManagedFile, PostmasterState};
 use postgres::session::overview::{ServerRole, StandbyOverview};
+use postgres::wal::WalFiles;
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
 
@@ -43,6 +45,7 @@ impl LocalServer {
         let standby = match found.role {
             Some(ServerRole::Standby(standby)) => Some(standby),
             None if recovers => None,
+            None if local.may_lose_commits() => return self.observe_silent_primary(history),
             Some(ServerRole::Primary { .. }) | None => return self.ignore_log(),
         };
         let replayed = standby.and_then(|standby| standby.replayed);
@@ -92,6 +95,15 @@ impl LocalServer {
         let state = self.run.control.as_ref().map(|control| control.state);
         matches!(data, LocalData::Present { standby_signal: false, .. })
             && state == Some(postgres::control::ClusterState::ShutDown)
+    }
+
+    /// A primary that does not answer its keeper may still commit, and `max-data-loss` needs its position (rule 30).
+    fn observe_silent_primary(&mut self, history: &ServerHistory) -> Option<Lsn> {
+        self.ignore_log();
+        let control = self.run.control.as_ref()?;
+        let files = WalFiles { dir: &self.instance.data_dir, control, history };
+        self.written = Some(disk(|| files.readable_end(self.written)).ok()??);
+        self.written
     }
 
     fn ignore_log(&mut self) -> Option<Lsn> {

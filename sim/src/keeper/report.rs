@@ -23,6 +23,10 @@ impl SimWorld {
         let Some(machine) = self.machines.get_mut(id) else { return };
         let now = machine.time(self.now);
         let Some(mut report) = machine.describe(plan, now, mutation) else { return };
+        if let Some(lsn) = self.stale_positions.get(&id) {
+            report.postgres.lsn = Some(*lsn);
+            report.is_stale = true;
+        }
         if self.is_streamed {
             let readiness = NodeReadiness { is_streamed: true, ..NodeReadiness::default() };
             report.readiness = Some(Box::new(readiness));

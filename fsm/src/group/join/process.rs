@@ -85,7 +85,10 @@ pub fn admit(
     let is_after = |accepted: &KeeperProcess| {
         joining.and_then(|joining| joining.after.as_ref()) == Some(&accepted.id)
     };
-    let has_ended = is_next && (!last.is_connected() || accepted.is_some_and(is_after));
+    // A firewall closes and refuses connections too, and the primary behind it still has its lease.
+    let may_be_hidden = found == AddressOccupant::Nothing && group.record.primary == Some(id);
+    let is_gone = !last.is_connected() && !may_be_hidden;
+    let has_ended = is_next && (is_gone || accepted.is_some_and(is_after));
     // The disk of the former process may have been taken from it, and be the one of this process.
     let may_lack_disk = group.report(id).is_some_and(|report| report.silent_ms >= fresh_ms);
     let may_live = match found {
