@@ -6,6 +6,7 @@ mod answers;
 mod describe;
 mod ending;
 mod idle;
+mod later_epoch;
 mod lease;
 mod returning;
 
@@ -125,6 +126,8 @@ pub struct KeeperAgent {
     steady: ScopedValue<idle::SteadyServer>,
     /// Set from the start, as long as this may be a primary whose log has to be confirmed.
     returning: Option<returning::PrimaryReturn>,
+    /// Set while this is the primary.
+    epochs: Option<later_epoch::EpochWatch>,
     started_at: Millis,
     /// When this process last claimed a lease (rule 13).
     claimed_at: Millis,
@@ -157,6 +160,7 @@ impl KeeperAgent {
             action: acting::CurrentAction::default(),
             steady: server.scopes().configuration.value(),
             returning: Some(returning::PrimaryReturn::default()),
+            epochs: None,
             started_at: clock::now(),
             claimed_at: Millis(0),
             leaving_since: None,
@@ -181,10 +185,12 @@ impl KeeperAgent {
     }
 
     async fn reconcile(&mut self) -> AgentEnd {
+        self.recall_later_epoch();
         self.claim_lease(self.node.local().state().claimed);
         loop {
             self.follow_attachment();
             self.accept_assignment();
+            self.watch_epochs();
             self.obey_site_without_archive();
             if let Some(ended) = self.should_end().await {
                 return ended;

@@ -108,7 +108,7 @@ struct SiteKeyOptions {
 /// Leave a lost monitor.
 #[derive(Debug, Args)]
 struct DetachOptions {
-    /// Detaches even if the monitor responds and knows this node: it may promote another one.
+    /// Detaches even if a monitor may promote another node: one responds, or max-data-loss is set.
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -43,6 +43,7 @@ failures! {
     Dropped => "dropped", 3;
     IsPrimary => "is_primary", 3;
     MayBeNeeded => "may_be_needed", 3;
+    MayBeReplaced => "may_be_replaced", 3;
     MonitorIsAlive => "monitor_is_alive", 3;
     NotANode => "not_a_node", 3;
     NotDestroyed => "not_destroyed", 3;

@@ -32,6 +32,7 @@ mod notices;
 mod options;
 mod output;
 mod outside;
+mod peer;
 mod pgconfig;
 mod replication;
 mod rest;

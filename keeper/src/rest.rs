@@ -235,7 +235,11 @@ fn in_role(snapshot: &NodeSnapshot, role: RequestedRole, query: &QueryParameters
 }
 
 fn alive(snapshot: &NodeSnapshot) -> Response {
-    let body = json!({ "look_age_ms": snapshot.look_age_ms(), "monitor": show::monitor(snapshot) });
+    let body = json!({
+        "look_age_ms": snapshot.look_age_ms(),
+        "monitor": show::monitor(snapshot),
+        "cluster": show::cluster_epoch(snapshot),
+    });
     (status(snapshot.is_alive()), Json(body)).into_response()
 }
 

@@ -100,6 +100,9 @@ pub struct KeeperState {
     /// An operator has declared the monitor lost, and no other one has answered since. If commits do not wait for
     /// standbys, no lease is needed.
     pub suspended: bool,
+    /// This primary has found another member in a later epoch, and no monitor has answered since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_replaced: bool,
     /// The node was dropped and never starts again with this identity.
     pub dropped: bool,
     /// Set from the adoption of a primary with synchronous standbys until its first spec that has standbys.
@@ -165,6 +168,7 @@ impl KeeperState {
             installs_clone: None,
             claimed: false,
             suspended: false,
+            is_replaced: false,
             adopted_sync: None,
             done: PendingCommands::default(),
             ..former

@@ -33,6 +33,7 @@ impl SimWorld {
         }
         let copying = self.look_after_job(id);
         self.note_replies(id);
+        self.ask_for_epochs(id);
         let lacks = self.upstream_lacks(id);
         self.look_at_archive(id);
         self.confirm_return(id);

@@ -143,3 +143,17 @@ fn a_refused_connection_does_not_end_the_lease() {
     assert!(has_successor(&mut world, &standbys));
     assert!(!serves(&world, primary));
 }
+
+/// C69: A is cut off and replaced. Its operator takes the monitors for lost.
+#[test]
+fn a_detached_primary_needs_force_and_stops_at_a_later_epoch() {
+    let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
+    world.set_cut(primary, MONITOR, true);
+    assert!(has_successor(&mut world, &standbys));
+    assert!(!world.detach(primary, false));
+    assert!(world.detach(primary, true));
+    assert!(has_successor(&mut world, &[primary]), "a false statement gives two primaries");
+    world.set_cut(primary, standbys[0], false);
+    turns_until(&mut world, |world| !serves(world, primary));
+    assert!(!has_successor(&mut world, &[primary]));
+}

@@ -3,6 +3,7 @@
 
 use super::view::PersistedState;
 use crate::Millis;
+use crate::replaceable::Replaceability;
 use shared::goal::AssignmentVersion;
 use shared::ids::NodeId;
 use shared::report::{Lease, ReportAnswer};
@@ -22,6 +23,10 @@ pub struct PrimaryLease {
     replies: BTreeMap<NodeId, MonitorReply>,
     /// It limits both: neither the monitor nor the standbys know whether another site has taken over (rule 24).
     turn: TurnRight,
+    /// An operator has declared the monitor lost, and no election can end the commits of this primary by seals.
+    is_waived: bool,
+    /// When another member was found in a later epoch. That overrides everything but a lease requested afterwards.
+    replaced_at: Option<Millis>,
 }
 
 /// Whether a primary may serve in the turn of its site.
@@ -158,11 +163,20 @@ impl PersistedState {
     pub fn may_claim_lease(&self, has_claimed: bool) -> bool {
         self.is_primary() && !has_claimed
     }
+
+    /// Whether `detach` lets this node serve without a lease, under the spec in its file. A primary that seals can
+    /// replace has the replies of its standbys instead.
+    pub fn may_waive_lease(&self, written_spec: Option<&SyncSpec>) -> bool {
+        self.is_primary() && !Replaceability::of_assignment(&self.assignment, written_spec).by_seals
+    }
 }
 
 impl PrimaryLease {
     /// The lease that a primary claims.
     pub fn claim(&mut self, persisted: &PersistedState, now: Millis) {
+        if self.is_replaced() {
+            return;
+        }
         let ms = persisted.assignment.timers.lease_ms;
         self.grant(Some(Lease::For { ms }), persisted.assignment.order, now);
     }
@@ -171,6 +185,10 @@ impl PrimaryLease {
     /// `None` withdraws nothing: the old lease expires.
     pub fn grant(&mut self, lease: Option<Lease>, order: AssignmentVersion, sent: Millis) {
         let Some(lease) = lease else { return };
+        if self.replaced_at.is_some_and(|at| sent <= at) {
+            return;
+        }
+        self.replaced_at = None;
         let granted = match (lease, self.granted) {
             (Lease::Unlimited, _) => GrantedLease::Unlimited,
             (Lease::For { ms }, Some((_, GrantedLease::Until(before)))) => {
@@ -181,6 +199,27 @@ impl PrimaryLease {
             }
         };
         self.granted = Some((order, granted));
+    }
+
+    /// See [`PersistedState::may_waive_lease`].
+    pub fn waive(&mut self, is_waived: bool) {
+        self.is_waived = is_waived;
+    }
+
+    /// Whether the primary needs no lease.
+    pub fn is_waived(&self) -> bool {
+        self.is_waived && !self.is_replaced()
+    }
+
+    /// Another member has accepted a later epoch, so this primary stops in any mode (rule 32).
+    pub fn saw_later_epoch(&mut self, now: Millis) {
+        self.replaced_at = Some(now);
+        self.granted = None;
+    }
+
+    /// Whether that still holds.
+    pub fn is_replaced(&self) -> bool {
+        self.replaced_at.is_some()
     }
 
     /// Sets the right of the site.
@@ -209,6 +248,7 @@ impl PrimaryLease {
     pub fn end(&mut self, accepted: AssignmentVersion) {
         self.granted = self.granted.filter(|(order, _)| *order > accepted);
         self.replies.clear();
+        self.replaced_at = None;
     }
 
     /// Stores the reply time of a standby's walsender. The first observation proves nothing, since the row can
@@ -233,6 +273,9 @@ impl PrimaryLease {
     }
 
     fn group_until(&self, in_force: Option<&SyncSpec>, lease_ms: u64) -> Option<Millis> {
+        if self.is_waived() {
+            return None;
+        }
         let granted = match self.granted {
             Some((_, GrantedLease::Unlimited)) => return None,
             Some((_, GrantedLease::Until(until))) => until,
@@ -252,7 +295,8 @@ impl PrimaryLease {
         woke: Option<Millis>,
     ) -> Option<Millis> {
         let by_group = self.group_until(in_force, lease_ms).map(|until| {
-            let needs_standbys = in_force.is_some_and(|spec| spec.required > 0);
+            let needs_standbys =
+                in_force.is_some_and(|spec| spec.required > 0) && !self.is_replaced();
             let moment =
                 if needs_standbys { woke.map(|woke| woke.plus(lease_ms / MOMENT)) } else { None };
             let in_time = until.minus(lease_ms / STOP);
@@ -269,7 +313,7 @@ impl PrimaryLease {
         in_force: Option<&SyncSpec>,
         timers: &GroupTimers,
     ) -> Option<Millis> {
-        if in_force.is_none_or(SyncSpec::is_asynchronous) {
+        if in_force.is_none_or(SyncSpec::is_asynchronous) || self.is_replaced() {
             return None;
         }
         let until = self.group_until(in_force, timers.lease_ms)?;
@@ -315,6 +359,9 @@ impl PrimaryLease {
     /// `required` members have replied within the last lease. To elect another node, one of them would have to be
     /// sealed.
     fn proof_until(&self, in_force: Option<&SyncSpec>, lease_ms: u64) -> Millis {
+        if self.is_replaced() {
+            return Millis(0);
+        }
         let Some(spec) = in_force.filter(|spec| spec.required > 0) else { return Millis(0) };
         let mut times: Vec<_> =
             spec.standbys.iter().filter_map(|node| self.replies.get(node)?.advanced).collect();
@@ -454,6 +501,20 @@ mod tests {
         assert_eq!(lease.fence_at(None, 2000, None), Some(Millis(0)));
         lease.set_turn(TurnRight::Unlimited);
         assert_eq!(lease.fence_at(None, 2000, None), None);
+    }
+
+    #[test]
+    fn a_later_epoch_ends_each_kind_of_right() {
+        let mut lease = PrimaryLease::default();
+        lease.waive(true);
+        lease.grant(Some(Lease::Unlimited), order(1), Millis(1000));
+        lease.saw_later_epoch(Millis(1100));
+        (1..3).for_each(|stamp| lease.saw_reply(NodeId(2), stamp, Millis(1200)));
+        lease.grant(Some(Lease::Unlimited), order(1), Millis(1050));
+        assert_eq!(lease.fence_at(Some(&spec(1)), 2000, Some(Millis(1200))), Some(Millis(0)));
+        // An operator has given up the other history.
+        lease.grant(Some(Lease::For { ms: 2000 }), order(2), Millis(1300));
+        assert!(lease.is_granted(Millis(1400)));
     }
 
     #[test]

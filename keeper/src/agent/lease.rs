@@ -86,15 +86,12 @@ impl KeeperAgent {
         self.node.local().notices().warn("site", warning.to_owned());
     }
 
-    /// Whether an operator has suspended the lease. This applies only to a primary under an asynchronous spec: no
-    /// other node can be elected then.
+    /// Whether an operator has suspended the lease.
     pub(super) fn is_suspended(&self) -> bool {
-        if !self.node.local().state().suspended {
-            return false;
-        }
-        let is_asynchronous =
-            written_spec(self.node.server()).is_some_and(|spec| spec.is_asynchronous());
-        is_asynchronous && self.node.persisted().is_some_and(PersistedState::is_primary)
+        let may_waive = |persisted: &PersistedState| {
+            persisted.may_waive_lease(written_spec(self.node.server()).as_ref())
+        };
+        self.node.local().state().suspended && self.node.persisted().is_some_and(may_waive)
     }
 
     /// The epoch in which this node serves as the primary. `None` while its lease is only claimed: another node may
@@ -129,7 +126,9 @@ impl KeeperAgent {
             .persisted()
             .is_some_and(|persisted| matches!(persisted.assignment.goal, NodeGoal::Primary { .. }));
         let accepted = self.node.persisted().map(|persisted| persisted.assignment.order);
+        let is_waived = self.is_suspended();
         self.lease.update(|lease| {
+            lease.waive(is_waived);
             if let Some(accepted) = accepted
                 && !primary
                 && !observed.view.is_primary()
@@ -146,7 +145,6 @@ impl KeeperAgent {
             primary_epoch: self.primary_epoch(observed),
             in_force: self.spec_in_force(observed),
             lease_ms: timers.map_or(0, |timers| timers.lease_ms),
-            suspended: self.is_suspended(),
             timers,
         });
         if self.node.local().state().claimed

@@ -8,6 +8,7 @@ use crate::output::say;
 use crate::state;
 use crate::state::attachment::MonitorAttachment;
 use client::parse_monitor_urls;
+use fsm::node::view::PersistedState;
 use postgres::owner::SystemUser;
 use serde_json::{Value, json};
 use shared::api::{ApiError, NodeIdentity};
@@ -59,6 +60,15 @@ pub(crate) fn detach(
             "the monitor at {url} is running and knows this node: it would consider the node dead and may promote another one; use --force to detach anyway"
         );
         return Err(KeeperFailure::MonitorIsAlive.error(message));
+    }
+    if state.is_replaced && !force {
+        let message = "another node was elected, so this one does not serve as the primary again: restore its connection to the monitors, or `attach` it to a new one";
+        return Err(KeeperFailure::MayBeReplaced.error(message));
+    }
+    let is_at_risk = state.persisted.as_ref().is_some_and(PersistedState::is_replaced_after_lease);
+    if is_at_risk && !force && before.detached.is_none() {
+        let message = "max-data-loss is set, so monitors that this host cannot reach may have promoted another node: make sure that all monitors are off and no other node is a primary, then use --force";
+        return Err(KeeperFailure::MayBeReplaced.error(message));
     }
     let since = before.detached.unwrap_or_else(chrono::Utc::now);
     write(local, &MonitorAttachment { detached: Some(since), ..before })?;

@@ -105,7 +105,9 @@ pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiE
         if let Some(since) = attachment.detached {
             say(&format!("detached since {since}: this node reports to no monitor"));
         }
-        if state.suspended {
+        if state.is_replaced {
+            say("another node was elected: PostgreSQL stays stopped here until a monitor answers");
+        } else if state.suspended {
             say("lease suspended: under an asynchronous spec this primary serves without one");
         }
     }

@@ -47,8 +47,6 @@ pub struct PrimaryStatus {
     pub in_force: Option<SyncSpec>,
     /// The lease duration of the formation.
     pub lease_ms: u64,
-    /// No lease is needed: commits do not wait for standbys, and an operator has declared the monitor lost.
-    pub suspended: bool,
     /// The timers of the formation, after the first assignment.
     pub timers: Option<GroupTimers>,
 }
@@ -130,18 +128,12 @@ impl LeaseGuard {
     /// The end of the lease; `None` if there is no limit.
     pub fn until(&self) -> Option<Millis> {
         let status = self.status().unwrap_or_default();
-        if status.suspended {
-            return self.lock().turn_until();
-        }
         self.lock().until(status.in_force.as_ref(), status.lease_ms)
     }
 
     /// When a serving primary has to be stopped; `woke` as in [`PrimaryLease::fence_at`].
     fn fence_at(&self, woke: Option<Millis>) -> Option<Millis> {
         let status = self.status().unwrap_or_default();
-        if status.suspended {
-            return self.lock().turn_fence_at();
-        }
         self.lock().fence_at(status.in_force.as_ref(), status.lease_ms, woke)
     }
 
@@ -189,12 +181,19 @@ impl LeaseGuard {
 
     /// Whether an operator has suspended the lease.
     pub fn is_suspended(&self) -> bool {
-        self.status.borrow().as_ref().is_some_and(|status| status.suspended)
+        self.lock().is_waived()
+    }
+
+    /// Whether another member is known to be in a later epoch.
+    pub fn is_replaced(&self) -> bool {
+        self.lock().is_replaced()
     }
 
     fn why_over(&self) -> &'static str {
         let turn = self.lock().turn_until();
-        if self.awaits_archive() {
+        if self.is_replaced() {
+            "the lease has expired and another node was elected"
+        } else if self.awaits_archive() {
             "the archive has not answered within the lease of this site"
         } else if turn.is_some_and(|until| clock::now() >= until) {
             "another site has taken over"

@@ -4,30 +4,16 @@
 use super::SnapshotSource;
 use super::snapshot::NodeSnapshot;
 use crate::certificate::replicator_at;
-use crate::identity;
+use crate::peer::{LIMIT, body, liveness, reach};
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use postgres::hedged_request::hedge;
 use postgres::session::identify::is_node_at;
-use rustls::ClientConfig;
 use serde_json::{Value, json};
-use shared::api::KeeperProcess;
 use shared::goal::GroupMember;
 use shared::ids::{NodeId, SystemIdentifier};
-use std::io;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::time::timeout;
-
-/// The limit for the first byte of an answer.
-const LIMIT: Duration = Duration::from_millis(500);
-/// The limit for the rest of the answer, which is sent together with the first byte.
-const REST_LIMIT: Duration = Duration::from_millis(100);
-/// Larger than any answer of a keeper to `/liveness`.
-const LONGEST_ANSWER: u64 = 16 * 1024;
+use std::time::Instant;
 
 /// What this node can reach of another member. The monitor requests it if it suspects a failure of that member.
 pub(super) async fn answer(State(source): State<SnapshotSource>, Path(id): Path<u64>) -> Response {
@@ -37,17 +23,10 @@ pub(super) async fn answer(State(source): State<SnapshotSource>, Path(id): Path<
     let (Some(member), Some(assigned)) = (member, assignment) else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    let certificate = if member.certified.keeper { snapshot.certificate.as_deref() } else { None };
-    let verified = certificate.map(|it| (Arc::clone(it.client()), it.name_of(member.id)));
-    let question = b"GET /liveness HTTP/1.0\r\n\r\n";
-    let keeper = reach(&member.rest, question, LONGEST_ANSWER, verified.as_ref());
+    let keeper = liveness(member, snapshot.certificate.as_deref());
     let postgres = reach_postgres(&snapshot, member, assigned.system_identifier);
     let ((keeper, response), postgres) = tokio::join!(keeper, postgres);
-    let (keeper, monitor) = if is_of_another(&response, member.id) {
-        ("silent", None)
-    } else {
-        (keeper, monitor(&response))
-    };
+    let monitor = monitor(&response);
     Json(json!({ "keeper": keeper, "postgres": postgres, "monitor": monitor })).into_response()
 }
 
@@ -71,77 +50,20 @@ async fn reach_postgres(
     if is_member.unwrap_or(true) { word } else { "silent" }
 }
 
-/// Whether the keeper that answers belongs to another node.
-fn is_of_another(answer: &[u8], member: NodeId) -> bool {
-    let header = std::str::from_utf8(answer).ok().and_then(KeeperProcess::header_in);
-    let own = identity::node().map(|own| &own.formation);
-    header.zip(own).is_some_and(|(header, own)| KeeperProcess::is_of_another(header, own, member))
-}
-
 /// The monitor in an answer of `/liveness`; older keepers do not report it.
 fn monitor(answer: &[u8]) -> Option<Value> {
-    let text = std::str::from_utf8(answer).ok()?;
-    let (_, body) = text.split_once("\r\n\r\n")?;
-    serde_json::from_str::<Value>(body).ok()?.get_mut("monitor").map(Value::take)
+    body(answer)?.get_mut("monitor").map(Value::take)
 }
 
 fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
-/// The name that a keeper has to have in its certificate, and the client that looks for it.
-type VerifiedKeeper = (Arc<ClientConfig>, String);
-
-/// Whether there is an answer, and up to `more` further bytes of it.
-async fn reach(
-    address: &str,
-    question: &[u8],
-    more: u64,
-    verified: Option<&VerifiedKeeper>,
-) -> (&'static str, Vec<u8>) {
-    let reached = hedge(LIMIT, || async {
-        match ask(address, question, verified).await {
-            Ok((first, stream)) => Some(("answered", Some((first, stream)))),
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                Some(("refused", None))
-            }
-            Err(_) => None,
-        }
-    });
-    let Some((word, answer)) = reached.await else { return ("silent", Vec::new()) };
-    if more == 0 {
-        return (word, Vec::new());
-    }
-    let Some((first, stream)) = answer else { return (word, Vec::new()) };
-    let mut response = vec![first];
-    // The first byte has shown that there is an answer; an incomplete rest is ignored.
-    drop(timeout(REST_LIMIT, stream.take(more).read_to_end(&mut response)).await);
-    (word, response)
-}
-
-/// A connection, encrypted or not.
-trait AnswerStream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> AnswerStream for S {}
-
-async fn ask(
-    address: &str,
-    question: &[u8],
-    verified: Option<&VerifiedKeeper>,
-) -> io::Result<(u8, Box<dyn AnswerStream>)> {
-    let stream = program::names::connect(address).await?;
-    let mut stream: Box<dyn AnswerStream> = match verified.cloned() {
-        Some((client, name)) => Box::new(net::node::connect(stream, client, name).await?),
-        None => Box::new(stream),
-    };
-    stream.write_all(question).await?;
-    let first = stream.read_u8().await?;
-    Ok((first, stream))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peer::LONGEST_ANSWER;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
     /// The result for a keeper that answers with this body.

@@ -1,6 +1,7 @@
 //! The documents of the REST interface: the body of the answers to load balancers, `/node` and `/cluster`.
 
 use super::snapshot::{LagOrigin, NodeSnapshot};
+use crate::peer::ClusterEpoch;
 use crate::state::attachment::MonitorAttachment;
 use axum::Json;
 use axum::http::StatusCode;
@@ -8,6 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 use shared::goal::GroupMember;
 use shared::ids::NodeId;
+use shared::report::DataState;
 
 /// The body of an answer about a role. It contains the epoch, so that two answers can be ordered.
 pub(super) fn role(snapshot: &NodeSnapshot) -> Value {
@@ -84,6 +86,14 @@ pub(super) fn monitor(snapshot: &NodeSnapshot) -> Option<Value> {
         "attached": attached,
         "epoch": snapshot.epoch(),
     }))
+}
+
+/// For a primary that may have been replaced.
+pub(super) fn cluster_epoch(snapshot: &NodeSnapshot) -> Option<ClusterEpoch> {
+    let DataState::Present { system_identifier } = snapshot.report.as_ref()?.data else {
+        return None;
+    };
+    Some(ClusterEpoch { system_identifier, epoch: snapshot.epoch()? })
 }
 
 /// `/cluster`: the group according to the monitor's last answer. Only the primary itself can confirm its role.

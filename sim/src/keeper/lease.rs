@@ -2,11 +2,46 @@
 //! primary.
 
 use crate::machine::{SimKeeper, SimMachine};
+use crate::world::SimWorld;
 use fsm::Millis;
 use fsm::node::PostmasterState;
 use fsm::node::lease::{RecoveryClaim, RecoveryConditions, is_refused};
+use shared::ids::NodeId;
 use shared::report::ReportAnswer;
 use shared::spec::SyncSpec;
+
+impl SimWorld {
+    /// `pgtandem-keeper detach` on a node that reaches no monitor; returns whether it is accepted.
+    pub fn detach(&mut self, id: NodeId, force: bool) -> bool {
+        let Some(machine) = self.machines.get_mut(id) else { return false };
+        let (Some(persisted), Some(keeper)) = (&machine.persisted, &mut machine.keeper) else {
+            return false;
+        };
+        if persisted.is_replaced_after_lease() && !force {
+            return false;
+        }
+        keeper.lease.waive(persisted.may_waive_lease(machine.view.file.spec.as_ref()));
+        true
+    }
+
+    /// Rule 32. Only a detached primary asks here, so that the checks of P1 and P2 do not depend on the answers.
+    pub(super) fn ask_for_epochs(&mut self, id: NodeId) {
+        let is_detached =
+            |own: &&SimMachine| own.keeper.as_ref().is_some_and(|keeper| keeper.lease.is_waived());
+        let Some(own) = self.machines.get(id).filter(is_detached) else { return };
+        let now = Millis(own.time(self.now));
+        let epoch =
+            |machine: &SimMachine| machine.persisted.as_ref().map(|known| known.assignment.epoch);
+        let is_later = |other: &SimMachine| {
+            other.is_guarded() && self.reaches(id, other.id) && epoch(other) > epoch(own)
+        };
+        if self.machines.values().any(is_later)
+            && let Some(keeper) = self.machines.get_mut(id).and_then(|own| own.keeper.as_mut())
+        {
+            keeper.lease.saw_later_epoch(now);
+        }
+    }
+}
 
 impl SimKeeper {
     pub(super) fn holds(&self, in_force: Option<&SyncSpec>, lease_ms: u64, now: u64) -> bool {
