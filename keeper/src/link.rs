@@ -298,6 +298,12 @@ impl MonitorLink {
                 if let Some(passwords) = answer.passwords.as_deref() {
                     Arc::make_mut(&mut self.join).passwords = Some(passwords.clone());
                 }
+                if answer
+                    .needed_tokens
+                    .is_some_and(|needed| self.join.needed_tokens != Some(needed))
+                {
+                    Arc::make_mut(&mut self.join).needed_tokens = answer.needed_tokens;
+                }
                 self.lease.update(|lease| lease.grant(answer.lease, answer.assignment.order, sent));
                 let listed = if answer.monitors.is_empty() {
                     Arc::clone(&self.link_state.borrow().listed)

@@ -18,7 +18,7 @@ use net::token::TokenText;
 use postgres::durable;
 use postgres::owner::SystemUser;
 use serde::{Deserialize, Serialize};
-use shared::api::{NodeIdentity, RolePasswords};
+use shared::api::{NeededTokens, NodeIdentity, RolePasswords};
 use shared::goal::{NodeGoal, PendingCommands};
 use shared::ids::{NodeId, NodeName};
 use shared::report::MonitorRank;
@@ -60,6 +60,9 @@ pub struct KeeperState {
     /// The rank of the monitors that answered last.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub monitor_rank: Option<MonitorRank>,
+    /// Which of their clients need a token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub needed_tokens: Option<NeededTokens>,
     /// The certificate (PEM) of the authority by which the monitor is recognized.
     pub authority: Option<String>,
     /// The fingerprints of authorities that were replaced. A token that names one may still be in the configuration.

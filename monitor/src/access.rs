@@ -3,6 +3,8 @@
 //! A monitor with an `https://` address requires tokens from its start. Any other one is open, as long as there is no
 //! token for operators. All tokens are in memory, so a request costs no query.
 
+mod inherited;
+
 use crate::clock;
 use crate::error::store_failed;
 use crate::store::{RecordStore, StoreEntry, StoreError, StoredToken};

@@ -8,6 +8,7 @@ mod explanation;
 mod formations;
 mod join;
 mod monitors;
+mod needed_tokens;
 mod passwords;
 mod reason;
 mod replay;
@@ -31,6 +32,7 @@ pub use formations::{
 };
 pub use join::{JoinAnswer, JoinRequest, KeeperProcess, MemberAddresses, NodeIdentity};
 pub use monitors::{MonitorList, MonitorRole, MonitorState, MonitorStatus, TransferLeader};
+pub use needed_tokens::NeededTokens;
 pub use passwords::{PasswordChange, RolePasswords, RotatePasswords};
 pub use reason::ErrorReason;
 pub use replay::{PredictedReplay, ReplayStatus};

@@ -282,6 +282,7 @@ impl SimMonitor {
             slots: None,
             check: None,
             monitor_rank: None,
+            needed_tokens: None,
             passwords: None,
             archived: shared::report::ArchivedLog::default(),
         })

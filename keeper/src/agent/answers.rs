@@ -26,8 +26,11 @@ impl KeeperAgent {
         let listed = self.channels.link.borrow().listed.clone();
         let rank =
             self.channels.link.borrow().answer.as_ref().and_then(|answer| answer.monitor_rank);
+        let needed_tokens =
+            self.channels.link.borrow().answer.as_ref().and_then(|answer| answer.needed_tokens);
         let stored = self.node.local_mut().persist(|state| {
             state.suspended = suspended;
+            state.needed_tokens = needed_tokens.or(state.needed_tokens);
             state.apply_attachment(&attachment, &given);
             if let Some(urls) = listed.of(&attachment) {
                 state.monitors = urls.to_vec();

@@ -59,6 +59,7 @@ fn answer() -> Result<ReportAnswer> {
         slots: None,
         check: None,
         monitor_rank: None,
+        needed_tokens: None,
         passwords: None,
         archived: shared::report::ArchivedLog::default(),
     })

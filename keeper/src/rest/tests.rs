@@ -59,6 +59,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         slots: None,
         check: None,
         monitor_rank: None,
+        needed_tokens: None,
         passwords: None,
         archived: ArchivedLog::default(),
     };

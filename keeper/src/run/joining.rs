@@ -70,6 +70,7 @@ pub async fn join_request(
         replaces: None,
         answers_there: false,
         monitor_rank: state.monitor_rank,
+        needed_tokens: state.needed_tokens,
         takes_place: config.replaces,
         systems: state
             .persisted

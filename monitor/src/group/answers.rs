@@ -254,6 +254,7 @@ impl HeldAnswers {
             slots: shared_slots(record, view),
             check: self.check,
             monitor_rank: None,
+            needed_tokens: None,
             passwords: None,
         }))
     }

@@ -90,6 +90,13 @@ async fn admit(
     };
     if !is_member {
         service.access().admit(&request.formation, request.token.as_deref())?;
+        if request.identity.is_none() {
+            service.access().admit_new_node(&request.formation)?;
+        } else if let Some(needed) = request.needed_tokens
+            && group.inspect(|group| group.record.quarantined).await?
+        {
+            service.access().inherit(service.store()?, &request.formation, needed).await?;
+        }
     }
     request.answers_there = lives_where_another_did(&group, &request).await?;
     request.replaces = detect_former(&group, &request).await?;

@@ -202,8 +202,8 @@ pub(super) async fn add_token(
     token: &StoredToken,
 ) -> Result<(), StoreError> {
     sqlx::query(
-        "INSERT INTO access_token (id, formation, role, token_hash, created_at, created_by, expires_at)
-         VALUES ($1, $2, $3, $4, $5, $6, $7)",
+        "INSERT INTO access_token (id, formation, role, token_hash, created_at, created_by, expires_at, revoked_at)
+         VALUES ($1, $2, $3, $4, $5, $6, $7, $8)",
     )
     .bind(&token.id)
     .bind(token.formation.as_ref().map(FormationId::as_str))
@@ -212,6 +212,7 @@ pub(super) async fn add_token(
     .bind(token.created_at)
     .bind(&token.created_by)
     .bind(token.expires_at)
+    .bind(token.revoked_at)
     .execute(sql)
     .await?;
     Ok(())

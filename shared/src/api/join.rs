@@ -1,7 +1,7 @@
 //! How a keeper joins a formation: its request, and the answer with the node's secret and the passwords of the roles
 //! that pgtandem uses. Also the addresses that clients connect to.
 
-use super::RolePasswords;
+use super::{NeededTokens, RolePasswords};
 use crate::goal::GroupMember;
 use crate::ids::{FormationId, GroupId, NodeId, NodeName};
 use crate::report::{DataState, MonitorRank};
@@ -70,6 +70,9 @@ pub struct JoinRequest {
     /// After a major upgrade: all identifiers that the cluster of its group has had.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub systems: Vec<crate::ids::SystemIdentifier>,
+    /// What the last monitor of this node required, for a monitor that has lost its record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needed_tokens: Option<NeededTokens>,
 }
 
 impl JoinRequest {
@@ -98,6 +101,7 @@ impl JoinRequest {
             monitor_rank: None,
             takes_place: false,
             systems: Vec::new(),
+            needed_tokens: None,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The monitor's answer to a report.
 
 use super::{ArchivedLog, Lease, MonitorRank};
-use crate::api::RolePasswords;
+use crate::api::{NeededTokens, RolePasswords};
 use crate::goal::Assignment;
 use crate::ids::{NodeId, Revision};
 use crate::lsn::{LogPosition, Lsn};
@@ -61,6 +61,9 @@ pub struct ReportAnswer<A = Arc<Assignment>> {
     /// The rank of the monitors that answer. Older monitors omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monitor_rank: Option<MonitorRank>,
+    /// Which clients need a token. Older monitors omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needed_tokens: Option<NeededTokens>,
     /// The passwords of the roles, if the keeper has others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passwords: Option<Box<RolePasswords>>,
@@ -96,6 +99,7 @@ impl<A> ReportAnswer<A> {
             slots: self.slots,
             check: self.check,
             monitor_rank: self.monitor_rank,
+            needed_tokens: self.needed_tokens,
             passwords: self.passwords,
         }
     }

@@ -178,6 +178,7 @@ pub(in crate::http) async fn answer_here(
         .observe(program::gauges::seconds(clock::millis().since(hold.deadline)));
     service.https().record_report(&formation, node, path.is_private);
     answer.monitor_rank = Some(service.rank(&group));
+    answer.needed_tokens = Some(service.access().needed_tokens(&formation));
     answer.passwords = held.and_then(|held| group.context().passwords.in_place_of(held));
     answer.stretches &= service.stretch().is_on();
     answer.report_to = service.https().of_each_monitor(path.is_private);

@@ -47,6 +47,7 @@ impl SearchState {
             slots: None,
             check: None,
             monitor_rank: None,
+            needed_tokens: None,
             passwords: None,
             archived: shared::report::ArchivedLog::default(),
         };

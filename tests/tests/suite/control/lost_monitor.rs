@@ -2,7 +2,7 @@
 //! no PostgreSQL is restarted.
 
 use anyhow::{Context as _, Result, ensure};
-use shared::api::GroupStatus;
+use shared::api::{GroupStatus, JoinRequest};
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -128,6 +128,44 @@ async fn at_another_address_keepers_are_attached() -> Result<()> {
     workload.goes_on().await?;
     cluster.verdict(workload).await?;
     Ok(())
+}
+
+/// The tokens are lost, but not the need for them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rebuilt_monitor_needs_tokens_like_the_lost_one() -> Result<()> {
+    let cluster = cluster(1).await?;
+    let monitor = cluster.monitor();
+    let node = cluster.primary().await?;
+    for role in ["join", "admin"] {
+        ensure!(cluster.pgtandem(&["token", "create", "--role", role]).await?.code == 0);
+    }
+    eventually("the keeper's note of it", DEADLINE, async || {
+        let text = std::fs::read_to_string(node.state_dir().join("keeper.json"))?;
+        let state: serde_json::Value = serde_json::from_str(&text)?;
+        Ok(if state["needed_tokens"]["operators"] == true { Ok(()) } else { Err(String::new()) })
+    })
+    .await?;
+    let client = tests::harness::access::client()?.build()?;
+    let join = JoinRequest::of_new_node("default".parse()?, "stranger".parse()?);
+    let is_closed = async || {
+        let url = |path| format!("{}/v1/{path}", monitor.url());
+        let read = client.get(url("formations")).send().await.ok().map(|answer| answer.status());
+        if read != Some(reqwest::StatusCode::UNAUTHORIZED) {
+            return Ok(Err(format!("{read:?}")));
+        }
+        let joined = client.post(url("join")).json(&join).send().await?.text().await?;
+        Ok(if joined.contains("were lost with its monitor") { Ok(()) } else { Err(joined) })
+    };
+    node.kill_keeper()?;
+    monitor.lose()?;
+    monitor.start_adopting()?;
+    node.start_keeper()?;
+    eventually("a closed monitor", DEADLINE, &is_closed).await?;
+    node.kill_keeper()?;
+    monitor.stop().await?;
+    monitor.start()?;
+    eventually("the same after its restart", DEADLINE, &is_closed).await?;
+    cluster.checks().logs_only()
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {

@@ -1,0 +1,14 @@
+//! What keepers remember of their monitor's access, so that a rebuilt monitor is no more open than the lost one.
+
+use serde::{Deserialize, Serialize};
+
+/// Which clients of a monitor need a token.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct NeededTokens {
+    /// Operators on other hosts.
+    pub operators: bool,
+    /// New nodes of the formation.
+    pub nodes: bool,
+}
