@@ -48,4 +48,4 @@ tests:
       - {expr: ALERTS, eval_time: 70m, exp_samples: []}
       - expr: count(count by (alertname) (ALERTS{alertstate="firing"}) == 1)
         eval_time: 140m
-        exp_samples: [{labels: '{}', value: 25}]
+        exp_samples: [{labels: '{}', value: 27}]

@@ -1,11 +1,39 @@
 //! Queries and commands for a primary: settings and their errors, slots, and the probe commit.
 
-use crate::harness::{LIMIT, TestPlace, configure, connect, eventually, start};
+use crate::harness::{LIMIT, SUPERUSER, TestPlace, configure, connect, eventually, start};
 use postgres::postmaster::ServerSignal;
 use postgres::session::primary::{ProbeCommit, SYNC_WAIT};
 use postgres::session::retention::WaitingFile;
 use postgres::session::slots::SlotCreation;
+use postgres::session::{PostgresSession, SessionTarget};
 use std::time::Duration;
+
+#[tokio::test]
+async fn the_warning_of_a_wraparound_is_no_cancelled_wait() {
+    let place = TestPlace::new();
+    let instance = place.cluster("a").await;
+    configure(&instance, &[("max_prepared_transactions", "1")]);
+    let _server = start(&instance).await;
+    let session = connect(&instance).await;
+    // Ten million IDs are left, and a lock keeps autovacuum from the old table.
+    let old = "(2 ^ 31 + 13000000)::int8::text::xid";
+    session.execute("CREATE DATABASE shop").await.unwrap();
+    let shop = SessionTarget::socket(&instance, SUPERUSER, "shop");
+    let shop = PostgresSession::connect(&shop, LIMIT).await.unwrap();
+    for sql in [
+        "CREATE TABLE public.old ()",
+        "BEGIN; LOCK public.old IN SHARE MODE; PREPARE TRANSACTION 'forgotten'",
+        &format!("UPDATE pg_class SET relfrozenxid = {old} WHERE relname = 'old'"),
+        &format!("UPDATE pg_database SET datfrozenxid = {old} WHERE datname = 'shop'"),
+    ] {
+        shop.execute(sql).await.unwrap();
+    }
+    session.execute("VACUUM FREEZE").await.unwrap();
+    drop(session.take_notices());
+    session.write_record().await.unwrap();
+    assert!(session.take_notices().iter().any(|notice| notice.is_warning));
+    assert_eq!(session.probe(LIMIT).await.unwrap(), ProbeCommit::Released);
+}
 
 #[tokio::test]
 async fn a_probe_waits_is_cancelled_and_is_released() {

@@ -2,7 +2,10 @@
 
 use anyhow::{Context as _, Result, ensure};
 use shared::api::{GroupStatus, HealthLevel};
-use tests::harness::TestCluster;
+use tests::harness::site::{NetworkSite, host_of};
+use tests::harness::wait::{DEADLINE, eventually};
+use tests::harness::{ClusterBuilder, ClusterNode, TestCluster};
+use tests::network::{LinkFault, TestNetwork};
 
 const LAGS: &str = "max-data-loss is 64kB";
 
@@ -48,4 +51,78 @@ async fn a_failover_loses_no_more_than_the_limit() -> Result<()> {
     set("none").await?;
     cluster.wait_until("synchronous commits", |it| it.writable && it.sync.required == 1).await?;
     cluster.verdict(workload).await.map(drop)
+}
+
+async fn limit_loss(cluster: &TestCluster, size: &str) -> Result<()> {
+    cluster.perform(&["set", "formation", "max-data-loss", size]).await?;
+    let is_asynchronous = |status: &GroupStatus| status.writable && status.sync.required == 0;
+    cluster.wait_until("asynchronous commits", is_asynchronous).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_limit_holds_while_the_keeper_gets_no_answers() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    limit_loss(&cluster, "64kB").await?;
+    let old = cluster.primary().await?;
+    cluster.standbys_catch_up().await?;
+    old.hold_wal_back(None).await?;
+    let sql = old.sql().await?;
+    sql.run("begin; lock pg_class; select pg_terminate_backend(pid, 10000) from pg_stat_activity where usename = 'pgtandem_keeper' and pid <> pg_backend_pid()").await?;
+    // More than the WAL buffers hold.
+    sql.run("select pg_logical_emit_message(false, '', repeat('x', 1000000)) from generate_series(1, 20)").await?;
+    let lags = |node: &shared::api::NodeStatus| node.lag_bytes > Some(1 << 20);
+    cluster.wait_until("the position in its files", |status| status.nodes.iter().any(lags)).await?;
+    old.kill_all()?;
+    let is_refused = |status: &GroupStatus| {
+        let text = status.summary.as_ref().map_or("", |summary| &summary.text);
+        text.contains("is not replaced") && text.contains("max-data-loss")
+    };
+    cluster.wait_until("no failover", is_refused).await?;
+    cluster.checks().logs_only()
+}
+
+async fn commits(node: &ClusterNode) -> bool {
+    let Ok(sql) = node.sql().await else { return false };
+    sql.run("select pg_current_xact_id()").await.is_ok()
+}
+
+async fn until_commits(node: &ClusterNode, wanted: bool) -> Result<()> {
+    eventually("a change of its role", DEADLINE, async || {
+        Ok(if commits(node).await == wanted { Ok(()) } else { Err(node.name().to_owned()) })
+    })
+    .await
+}
+
+#[test]
+fn a_primary_behind_a_rejecting_firewall_is_no_second_writer() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let site =
+            NetworkSite::start(&network, TestCluster::builder(), 2, ClusterBuilder::on).await?;
+        let cluster = site.cluster();
+        limit_loss(cluster, "64MB").await?;
+        let old = cluster.primary().await?;
+        let new = *cluster.standbys().await?.first().context("no standby")?;
+        for other in [site.monitor_host(), host_of(new)?] {
+            network.break_link(other, host_of(old)?, LinkFault::Reject)?;
+        }
+        until_commits(new, true).await?;
+        ensure!(!commits(old).await, "both commit");
+
+        // The command runs outside the firewall.
+        cluster.monitor().kill()?;
+        let refused = old.keeper_tool("detach")?.output()?;
+        let why = String::from_utf8_lossy(&refused.stderr);
+        ensure!(refused.status.code() == Some(3) && why.contains("max-data-loss"), "{refused:?}");
+        ensure!(old.keeper_tool("detach")?.arg("--force").output()?.status.success());
+        until_commits(old, true).await?;
+        site.join(host_of(old)?)?;
+        until_commits(old, false).await?;
+
+        cluster.monitor().start()?;
+        let url = cluster.monitor().url();
+        ensure!(old.keeper_tool("attach")?.args(["--monitor", &url]).output()?.status.success());
+        cluster.settled().await?;
+        cluster.checks().expecting("the lease has expired", "each fences itself").logs_only()
+    })
 }

@@ -8,7 +8,7 @@ use std::fs;
 use tests::harness::process::signal;
 use tests::harness::site::NetworkSite;
 use tests::harness::volume::NodeStorage;
-use tests::harness::wait::DEADLINE;
+use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterBuilder, ClusterNode, NodeOptions, TestCluster};
 use tests::network::TestNetwork;
 
@@ -21,7 +21,11 @@ const BY_KEEPER: &str = "select count(*) = 1 from pg_stat_replication \
                          where state = 'streaming' and replay_lsn is null";
 
 /// Node1 is lost, and node2 commits while the replay of node3 is stopped. Returns the startup process of node3.
-async fn commit_without_replay(cluster: &TestCluster, hold: &std::path::Path) -> Result<i32> {
+async fn commit_without_replay(
+    cluster: &TestCluster,
+    hold: &std::path::Path,
+    commit: &str,
+) -> Result<i32> {
     let [old, new, held] = cluster.nodes() else { anyhow::bail!("not three nodes") };
     cluster.perform(&["switchover", "node1"]).await?;
     cluster.perform(&["set", "node", "node2", "candidate-priority", "90"]).await?;
@@ -38,7 +42,7 @@ async fn commit_without_replay(cluster: &TestCluster, hold: &std::path::Path) ->
     fs::remove_file(hold)?;
     becomes_primary(cluster, new).await?;
     let sql = new.sql().await?;
-    sql.run(COMMIT).await?;
+    sql.run(commit).await?;
     ensure!(sql.value::<bool>(BY_KEEPER, &[]).await?, "PostgreSQL has confirmed it");
     Ok(startup)
 }
@@ -72,7 +76,7 @@ fn with_cluster(
 #[test]
 fn postgres_takes_over_without_a_restart() -> Result<()> {
     with_cluster(NodeStorage::default(), async |cluster, hold| {
-        let startup = commit_without_replay(cluster, hold).await?;
+        let startup = commit_without_replay(cluster, hold, COMMIT).await?;
         signal(startup, Signal::CONT)?;
         let (new, held) = (cluster.node("node2")?, cluster.node("node3")?);
         let streams = |node: &shared::api::NodeStatus| node.reported_state == NodeState::Secondary;
@@ -90,7 +94,7 @@ fn postgres_takes_over_without_a_restart() -> Result<()> {
 #[test]
 fn commits_continue_after_the_connection_was_ended() -> Result<()> {
     with_cluster(NodeStorage::default(), async |cluster, hold| {
-        commit_without_replay(cluster, hold).await?;
+        commit_without_replay(cluster, hold, COMMIT).await?;
         let sql = cluster.node("node2")?.sql().await?;
         sql.run(COMMIT).await?;
         sql.run("select pg_terminate_backend(pid, 10000) from pg_stat_replication").await?;
@@ -102,7 +106,7 @@ fn commits_continue_after_the_connection_was_ended() -> Result<()> {
 #[test]
 fn a_commit_outlasts_a_power_cut_of_both_nodes_that_have_it() -> Result<()> {
     with_cluster(NodeStorage::Data(512), async |cluster, hold| {
-        commit_without_replay(cluster, hold).await?;
+        commit_without_replay(cluster, hold, COMMIT).await?;
         let [old, new, held] = cluster.nodes() else { anyhow::bail!("not three nodes") };
         held.power_off()?;
         new.power_off()?;
@@ -117,5 +121,34 @@ fn a_commit_outlasts_a_power_cut_of_both_nodes_that_have_it() -> Result<()> {
         ensure!(cluster.primary().await?.sql().await?.value::<i32>("table t", &[]).await? == 42);
         let checks = cluster.checks();
         checks.expecting("rewind failed, retrying: cannot connect", "its source is off").logs_only()
+    })
+}
+
+/// The replay of node3 is in the last segment of its log, but still on the timeline of node1. Its keeper has no session.
+#[test]
+fn a_promotion_waits_for_the_timeline_that_the_keeper_has_received() -> Result<()> {
+    with_cluster(NodeStorage::default(), async |cluster, hold| {
+        let startup = commit_without_replay(cluster, hold, "insert into t values (42)").await?;
+        let held = cluster.node("node3")?;
+        cluster.wait_until("the sync set of node2", |status| status.writable).await?;
+        let sql = held.sql().await?;
+        let socket = held.socket_dir().join(format!(".s.PGSQL.{}", held.port()));
+        let hidden = held.socket_dir().join("hidden");
+        fs::rename(&socket, &hidden)?;
+        sql.run("select pg_terminate_backend(pid) from pg_stat_activity where usename = 'pgtandem_keeper' and pid <> pg_backend_pid()").await?;
+        cluster.node("node2")?.kill_all()?;
+        eventually("a promotion, or a restart of the replay", DEADLINE, async || {
+            if held.pgdata().join("promote").exists() {
+                fs::rename(&hidden, &socket)?;
+                signal(startup, Signal::CONT)?;
+            }
+            Ok(if socket.exists() { Ok(()) } else { Err(String::new()) })
+        })
+        .await?;
+        cluster.node("node1")?.power_on()?;
+        cluster.node("node1")?.start_keeper()?;
+        becomes_primary(cluster, held).await?;
+        ensure!(held.sql().await?.column::<i32>("table t").await? == [42], "the commit is lost");
+        cluster.checks().logs_only()
     })
 }
