@@ -36,8 +36,8 @@ pub enum ProgramBuild {
 }
 
 impl ProgramBuild {
-    /// 0.3.0.
-    pub const LAST_RELEASE: Self = Self::Released("c8672615");
+    /// 0.4.0.
+    pub const LAST_RELEASE: Self = Self::Released("54a57cda");
 
     /// A command that runs a program of this build. Another protocol version exists only for monitor and keeper.
     pub fn command(self, program: &str) -> Result<Command> {

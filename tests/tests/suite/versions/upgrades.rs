@@ -93,7 +93,15 @@ async fn from_the_programs_of_the_last_release() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_the_programs_before_the_last_release() -> Result<()> {
-    from_the_programs_of(ProgramBuild::Released("8b7536a")).await
+    from_the_programs_of(ProgramBuild::Released("c8672615")).await
+}
+
+/// 0.2.0.
+const WITHOUT_ROTATION: ProgramBuild = ProgramBuild::Released("8b7536a");
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_the_programs_without_a_rotation_of_passwords() -> Result<()> {
+    from_the_programs_of(WITHOUT_ROTATION).await
 }
 
 /// The standby site goes first, and each site is active once beside the other release.
@@ -147,7 +155,7 @@ async fn from_the_programs_of(release: ProgramBuild) -> Result<()> {
         monitor.start()?;
         cluster.monitors_settled().await?;
         workload.goes_on().await?;
-        if release == ProgramBuild::LAST_RELEASE {
+        if release != WITHOUT_ROTATION {
             continue;
         }
         // The former programs could not read new passwords.
