@@ -107,9 +107,8 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     tokio::spawn(application.run(channels.link.clone()));
     let interface = rest_interface(&local, &server, &channels, &lease);
     tokio::spawn(rest::serve(joined.listener, interface, certificates.server()));
-    tokio::spawn(
-        certificates.run_renewal_loop((client.clone(), identity.clone()), channels.link.clone()),
-    );
+    let login = (client.clone(), identity.clone());
+    tokio::spawn(certificates.run_renewal_loop(login, channels.link.clone()));
     let link = MonitorLink {
         client,
         identity,
