@@ -88,6 +88,7 @@ fn decisions_are_sound() {
         "dropped",
         "forgotten",
         "delay-found",
+        "promotion-rejected",
         "data-kept",
         "sync-overridden",
         "logins",

@@ -10,6 +10,7 @@ use crate::options::config::KeeperConfig;
 use crate::state::file::StateError;
 use crate::state::{KeeperState, StateDirectory};
 use crate::task::{self, OwnedTask};
+use fsm::node::view::PersistedState;
 use postgres::durable;
 use shared::api::{ApiError, JoinRequest, KeeperProcess, NodeIdentity};
 use std::io::ErrorKind;
@@ -105,7 +106,8 @@ pub(super) fn describe(state: &KeeperState) -> KeeperProcess {
     }
 }
 
-/// Continues without an answer of the monitor. The keeper may claim a lease only if it is certainly the original.
+/// Continues without an answer of the monitor. The keeper may claim a lease only if it is certainly the original, and
+/// no election relies on the end of its last one.
 pub(super) async fn go_on_alone(
     store: &StateDirectory,
     state: &mut KeeperState,
@@ -118,6 +120,10 @@ pub(super) async fn go_on_alone(
             "{} has moved: this primary starts only after the monitor has accepted it",
             request.name
         );
+    }
+    // The monitor waits only for the leases that it has granted.
+    let is_awaited = state.persisted.as_ref().is_some_and(PersistedState::is_replaced_after_lease);
+    if (is_elsewhere || is_awaited) && !state.claimed {
         state.claimed = true;
         disk(|| store.save(state))?;
     }

@@ -13,6 +13,7 @@ use crate::roles::{KnownPasswords, REPLICATOR};
 use crate::state::file::StateError;
 use crate::state::{KeeperState, StateDirectory};
 use fsm::node::view::PersistedState;
+use fsm::replaceable::Replaceability;
 use postgres::conninfo::{CopySource, VerifiedSource};
 use postgres::durable::WriteResult;
 use postgres::session::SessionTarget;
@@ -105,9 +106,11 @@ impl LocalMember {
         self.persisted().is_some_and(PersistedState::is_primary)
     }
 
-    /// Whether this is a primary that an election may replace within `max-data-loss`.
+    /// Whether an election may replace a primary on this node within `max-data-loss`.
     pub fn may_lose_commits(&self) -> bool {
-        self.persisted().is_some_and(PersistedState::is_replaced_after_lease)
+        self.assignment().is_ok_and(|assignment| {
+            Replaceability::of_assignment(assignment, None).after_lease.is_some()
+        })
     }
 
     /// Whether this primary has to stop so that another node can take over.

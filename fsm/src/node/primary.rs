@@ -86,7 +86,7 @@ pub(super) fn be_primary(
 /// Rule 7: from the elected, sealed standby to a verified new timeline.
 fn promote(view: &LocalView, persisted: &PersistedState, reserved: TimelineId) -> NodePlan {
     let (state, lineage) = (NodeState::PreparePromotion, &persisted.assignment.lineage);
-    if persisted.early_fork(view).is_some_and(|early| early.epoch == persisted.assignment.epoch) {
+    if has_forked_early(view, persisted) {
         return if view.is_primary() {
             NodePlan::step(NodeState::Demoted, PlanStep::StopImmediate)
         } else {
@@ -114,6 +114,10 @@ fn promote(view: &LocalView, persisted: &PersistedState, reserved: TimelineId) -
             Some(_) | None => sealed_standby(view, state).unwrap_or_else(|| begin(view, reserved)),
         },
     }
+}
+
+fn has_forked_early(view: &LocalView, persisted: &PersistedState) -> bool {
+    persisted.early_fork(view).is_some_and(|early| early.epoch == persisted.assignment.epoch)
 }
 
 /// Promotes a standby that has replayed its log, unless a hook objects.
@@ -176,6 +180,9 @@ pub fn cannot_serve(view: &LocalView, persisted: &PersistedState) -> Option<&'st
     }
     if is_set_back(view, persisted) {
         return Some(SET_BACK);
+    }
+    if assignment.goal.spec().is_some() && has_forked_early(view, persisted) {
+        return Some("its promotion has left out WAL");
     }
     let sealed = standby_history(view);
     let spoiled = match &assignment.goal {

@@ -6,9 +6,11 @@ use super::KeeperAgent;
 use crate::certificate::CertificateWatch;
 use crate::clock;
 use crate::fencing::guard::LeaseGuard;
+use crate::link::state::LinkState;
 use crate::peer::epoch_of;
 use crate::task::{self, OwnedTask};
 use shared::goal::{Assignment, GroupMember};
+use tokio::sync::watch::Receiver;
 
 const NOTICE: &str = "later epoch";
 const WARNING: &str = "another node was elected, so PostgreSQL stays stopped here until a monitor answers; if this node is detached, run `pgtandem-keeper attach`";
@@ -40,6 +42,7 @@ impl KeeperAgent {
                         assignment.clone(),
                         local.watch_certificate(),
                         self.lease.clone(),
+                        self.channels.link.clone(),
                     ))
                 });
                 EpochWatch { assignment: assignment.clone(), _tasks: tasks.collect() }
@@ -65,10 +68,13 @@ async fn watch(
     own: Assignment,
     certificate: CertificateWatch,
     lease: LeaseGuard,
+    link: Receiver<LinkState>,
 ) {
     let Some(system) = own.system_identifier else { return };
     loop {
-        if !lease.is_granted() && !lease.is_replaced() {
+        // Before the first answer, a lease is only claimed.
+        let is_granted = link.borrow().answer.is_some() && lease.is_granted();
+        if !is_granted && !lease.is_replaced() {
             let certificate = certificate.borrow().clone();
             let found = epoch_of(&member, system, certificate.as_deref()).await;
             if let Some(epoch) = found.filter(|epoch| *epoch > own.epoch) {

@@ -61,8 +61,8 @@ pub(crate) fn detach(
         );
         return Err(KeeperFailure::MonitorIsAlive.error(message));
     }
-    if state.is_replaced && !force {
-        let message = "another node was elected, so this one does not serve as the primary again: restore its connection to the monitors, or `attach` it to a new one";
+    if state.is_replaced {
+        let message = "another node was elected, so this one does not serve as the primary again: restore its connection to the monitors, or if all else is lost, see \"When the monitor is lost\" in docs/guides/troubleshooting.md";
         return Err(KeeperFailure::MayBeReplaced.error(message));
     }
     let is_at_risk = state.persisted.as_ref().is_some_and(PersistedState::is_replaced_after_lease);
