@@ -21,6 +21,7 @@ pub use writer::{ContinuedLog, WalWriter};
 use crate::control::ControlData;
 use crate::control_file::ControlFile;
 use crate::datadir::DataDir;
+use crate::durable;
 use pages::WalPages;
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
@@ -90,6 +91,18 @@ impl WalFiles<'_> {
         let found = self.find_end(&mut WalPages::new(*self), redo, known)?;
         let is_whole = ControlFile::read(self.dir)?.redo == redo;
         Ok(if is_whole { found.map(|found| found.end) } else { None })
+    }
+
+    /// Stores the last segment of a crashed standby again, whose log is written up to `written`. A failed flush may have
+    /// caused the crash, and PostgreSQL does not stream a segment again that it can read to its end.
+    pub fn secure_last_segment(&self, written: Lsn) -> io::Result<()> {
+        let mut pages = WalPages::new(*self);
+        let Some(last) = pages.last_segment(ControlFile::read(self.dir)?.redo)? else {
+            return Ok(());
+        };
+        let path = pages.path(last.0)?;
+        let length = written.bytes_since(last);
+        durable::flush(&durable::write_again(&path, length)?, &path, length)
     }
 
     /// The end of the log if it is within two segments after `replayed`, whatever the later files contain. A damaged

@@ -9,8 +9,10 @@ use crate::member::LocalMember;
 use crate::pgconfig::managed::{self, has_no_connection_info, read_managed};
 use crate::pgconfig::settings::{allow_slots, lacking_settings};
 use crate::server::LocalServer;
+use postgres::control::{ClusterState, ControlData};
 use postgres::postmaster::{PostmasterError, end_children};
 use postgres::timelines::skipped::SkippedTimelines;
+use postgres::wal::WalFiles;
 use postgres::{config, timelines};
 use std::time::Duration;
 
@@ -69,6 +71,7 @@ pub async fn start(
         timelines::remove_trailing_placeholders(&instance.data_dir, &control)?;
         Ok(())
     })?;
+    disk(|| secure_received_wal(server, &control))?;
     allow_slots(server).await?;
     let mut settings = lacking_settings(server, &control).await;
     server.begin_run();
@@ -87,6 +90,19 @@ pub async fn start(
     let file = server.instance().data_dir.join(config::START_FILE);
     settings.push(format!("config_file={}", file.display()));
     server.spawn(settings).await
+}
+
+/// Rule 29: what a crashed standby can read is not known to be on its disk. Blocks on the disk.
+fn secure_received_wal(server: &LocalServer, control: &ControlData) -> Result<(), StepError> {
+    let (ClusterState::InArchiveRecovery, Some(extent)) = (control.state, server.log().extent)
+    else {
+        return Ok(());
+    };
+    let dir = &server.instance().data_dir;
+    let files = WalFiles { dir, control, history: &timelines::own_history(dir, control)? };
+    files
+        .secure_last_segment(extent.written)
+        .map_err(|error| StepError::NotSo(format!("cannot flush the last WAL segment: {error}")))
 }
 
 fn warn_of_raised(local: &LocalMember, settings: &[String]) {

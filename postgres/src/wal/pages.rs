@@ -240,8 +240,12 @@ impl<'a> WalPages<'a> {
     }
 
     fn flush_segment(&self, start: u64, file: &File, end: Lsn) -> io::Result<()> {
+        durable::flush(file, &self.path(start)?, end.bytes_since(Lsn(start)))
+    }
+
+    /// The file of a segment that was found.
+    pub(super) fn path(&self, start: u64) -> io::Result<PathBuf> {
         let timeline = self.timelines.get(&start).ok_or(io::ErrorKind::NotFound)?;
-        let path = self.dir.join(segment::name(*timeline, Lsn(start), self.segment_size));
-        durable::flush(file, &path, end.bytes_since(Lsn(start)))
+        Ok(self.dir.join(segment::name(*timeline, Lsn(start), self.segment_size)))
     }
 }

@@ -67,7 +67,8 @@ impl WalWriter {
             }
             written => written?,
         };
-        durable::flush(&file, &path, length)
+        durable::flush(&file, &path, length)?;
+        durable::sync_dir(&self.log.dir.wal_dir()).map_err(io::Error::other)
     }
 
     /// Writes WAL that begins at the end of the log.
