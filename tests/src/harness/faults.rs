@@ -70,7 +70,8 @@ impl ClusterNode {
     pub async fn recycle_wal(&self) -> Result<()> {
         let sql = self.sql().await?;
         let first: String = sql.value("select pg_walfile_name(pg_current_wal_lsn())", &[]).await?;
-        let kept = "select setting::int / 16 from pg_settings where name = 'wal_keep_size'";
+        let kept = "select (pg_size_bytes(current_setting('wal_keep_size')) \
+                    / pg_size_bytes(current_setting('wal_segment_size')))::int";
         for _ in 0..=sql.value::<i32>(kept, &[]).await? {
             sql.run("select pg_logical_emit_message(false, '', ''), pg_switch_wal()").await?;
         }

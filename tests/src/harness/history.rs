@@ -6,6 +6,7 @@ pub mod operations;
 
 use anyhow::{Result, ensure};
 use operations::ClientOperation;
+use shared::lsn::Lsn;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -58,6 +59,8 @@ pub struct InsertAttempt {
     pub ended: Instant,
     /// The answer.
     pub outcome: InsertOutcome,
+    /// If it was acknowledged: a WAL location between its row and its commit record.
+    pub lsn: Option<Lsn>,
 }
 
 impl InsertAttempt {
@@ -187,7 +190,7 @@ impl WorkloadHistory {
 
 #[cfg(test)]
 pub(crate) mod made_up {
-    //! Constructed histories. Times are milliseconds after a common start.
+    //! Constructed histories. Times are milliseconds after a common start, and the WAL grows by a byte in each.
 
     use super::*;
 
@@ -208,7 +211,8 @@ pub(crate) mod made_up {
 
         fn attempt(mut self, id: i64, (from, to): (u64, u64), outcome: InsertOutcome) -> Self {
             let (started, ended) = (self.at(from), self.at(to));
-            self.attempts.push(InsertAttempt { writer: 1, id, started, ended, outcome });
+            let lsn = Some(Lsn(from));
+            self.attempts.push(InsertAttempt { writer: 1, id, started, ended, outcome, lsn });
             self
         }
 

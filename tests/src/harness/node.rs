@@ -239,8 +239,15 @@ impl ClusterNode {
         Ok(command)
     }
 
+    /// Runs such a command on its host, with the output in its keeper's log.
+    pub async fn run_keeper_tool(&self, name: &str, arguments: &[&str]) -> Result<ExitStatus> {
+        let mut command = self.keeper_tool(name)?;
+        command.args(arguments);
+        self.options.place.start(name, command, &self.log)?.wait().await
+    }
+
     /// The programs with which it creates a cluster, if they are not the usual ones.
-    pub(super) fn first_bin_dir(&self) -> Option<PathBuf> {
+    pub(crate) fn first_bin_dir(&self) -> Option<PathBuf> {
         std::env::split_paths(self.options.bin_dir.as_ref()?).next()
     }
 

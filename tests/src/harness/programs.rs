@@ -1,10 +1,11 @@
-//! The directory in which keepers and monitors find PostgreSQL: links to its programs, with a quick `initdb`.
+//! The directory in which keepers and monitors find PostgreSQL: links to its programs, with another `initdb`.
 
 use super::binaries;
 use super::sandbox::{give_to_postgres, test_dir};
 use anyhow::Result;
 use std::fs::{self, Permissions};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::io;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,26 +15,43 @@ use std::process::Command;
 pub(super) fn prefer_quick_initdb(command: &mut Command) -> Result<()> {
     let Ok(initdb) = binaries::ours("quick-initdb") else { return Ok(()) };
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let dirs = std::iter::once(links(&initdb)?).chain(std::env::split_paths(&path));
+    let real = binaries::postgres("postgres")?.with_file_name("");
+    let quick = links(&real, &initdb, |path| symlink(&initdb, path))?;
+    let dirs = std::iter::once(quick).chain(std::env::split_paths(&path));
     command.env("PATH", std::env::join_paths(dirs)?);
     Ok(())
 }
 
-/// All tests of a run share it.
-fn links(initdb: &Path) -> Result<PathBuf> {
-    let real = binaries::postgres("postgres")?.with_file_name("");
+/// These programs, with an `initdb` that creates WAL segments of this size.
+pub(crate) fn with_segment_size(real: &Path, megabytes: u32) -> Result<PathBuf> {
+    let script =
+        format!("#!/bin/sh\nexec '{}/initdb' \"$@\" --wal-segsize={megabytes}\n", real.display());
+    links(real, &script, |path| {
+        fs::write(path, &script)?;
+        fs::set_permissions(path, Permissions::from_mode(0o755))
+    })
+}
+
+/// All tests of a run share the directory of one `key`.
+fn links(
+    real: &Path,
+    key: &impl Hash,
+    create_initdb: impl FnOnce(&Path) -> io::Result<()>,
+) -> Result<PathBuf> {
     let mut hasher = DefaultHasher::new();
-    (&real, initdb).hash(&mut hasher);
+    (real, key).hash(&mut hasher);
     let dir = test_dir().join(format!("pgtandem-programs-{:x}", hasher.finish()));
     if dir.exists() {
         return Ok(dir);
     }
     let draft = tempfile::tempdir_in(test_dir())?;
-    for entry in fs::read_dir(&real)? {
+    for entry in fs::read_dir(real)? {
         let name = entry?.file_name();
-        let target = if name == "initdb" { initdb.to_owned() } else { real.join(&name) };
-        symlink(target, draft.path().join(name))?;
+        if name != "initdb" {
+            symlink(real.join(&name), draft.path().join(name))?;
+        }
     }
+    create_initdb(&draft.path().join("initdb"))?;
     fs::set_permissions(draft.path(), Permissions::from_mode(0o755))?;
     give_to_postgres(draft.path())?;
     match fs::rename(draft.path(), &dir) {

@@ -119,6 +119,12 @@ impl<'a> NetworkSite<'a> {
             .try_for_each(|other| self.network.break_link(host, other, LinkFault::Drop))
     }
 
+    /// A firewall on this host answers all others with resets, which reach them.
+    pub fn reject_at(&self, host: &NetworkHost) -> Result<()> {
+        self.others(host)
+            .try_for_each(|other| self.network.break_link(other, host, LinkFault::Reject))
+    }
+
     /// Cuts a node off from some others, while all still reach the monitor.
     pub fn cut_between(&self, node: &ClusterNode, others: &[&ClusterNode]) -> Result<()> {
         others.iter().try_for_each(|other| self.network.cut(host_of(node)?, host_of(other)?))

@@ -37,6 +37,11 @@ impl SqlSession {
         Self::connect_with(&config(&[address]), &address.to_string()).await
     }
 
+    /// Connects to another database than `postgres`.
+    pub async fn connect_to_database(address: SocketAddr, database: &str) -> Result<Self> {
+        Self::connect_with(config(&[address]).dbname(database), &address.to_string()).await
+    }
+
     /// Connects through a socket in a directory.
     pub async fn connect_locally(directory: &Path, port: u16) -> Result<Self> {
         let mut config = config(&[]);

@@ -13,6 +13,7 @@ pub mod fit;
 pub mod linearizable;
 pub mod lists;
 pub mod logs;
+pub mod losses;
 pub mod registers;
 pub mod reigns;
 pub mod rows;

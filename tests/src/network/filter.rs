@@ -13,6 +13,8 @@ pub enum LinkFault {
     Reject,
     /// This percentage of packets is lost.
     Lose(u8),
+    /// Packets beyond so many kilobytes a second are dropped.
+    Throttle(u32),
 }
 
 /// The faults of a network, by sender and receiver. They stay while a host is off.
@@ -37,6 +39,7 @@ impl LinkFilters {
                 LinkFault::Drop => "drop".to_owned(),
                 LinkFault::Reject => "meta l4proto tcp reject with tcp reset".to_owned(),
                 LinkFault::Lose(percent) => format!("numgen random mod 100 < {percent} drop"),
+                LinkFault::Throttle(rate) => format!("limit rate over {rate} kbytes/second drop"),
             };
             // Writing to a string does not fail.
             let _ = writeln!(rules, "  ip saddr {from} {verdict}");

@@ -6,7 +6,7 @@
 //! was acknowledged by an earlier one.
 
 use crate::harness::history::{ServerReign, WorkloadHistory};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 /// The start of the newest attempt and the first answer of a reign.
@@ -23,12 +23,21 @@ pub enum ReignOrder {
     Timelines,
     /// That which acknowledged its first write later. A site that takes over knows only the archived timelines.
     FirstAnswers,
-    /// Neither: an operator has called a site fenced that was not.
+    /// Neither: an operator has called a site fenced that was not, or the test compares them itself.
     Overlapping,
 }
 
 /// Compares every reign with all later ones.
 pub fn check(history: &WorkloadHistory, order: ReignOrder) -> Vec<String> {
+    check_fenced(history, order, &BTreeSet::new())
+}
+
+/// The same, but the `unfenced` reigns may continue beside later ones.
+pub fn check_fenced(
+    history: &WorkloadHistory,
+    order: ReignOrder,
+    unfenced: &BTreeSet<ServerReign>,
+) -> Vec<String> {
     let mut spans: Vec<_> = spans(history).into_iter().collect();
     match order {
         ReignOrder::Timelines => {}
@@ -41,7 +50,7 @@ pub fn check(history: &WorkloadHistory, order: ReignOrder) -> Vec<String> {
             if order == ReignOrder::Timelines && early.timeline == late.timeline {
                 wrong.push(format!("two servers had the same timeline: {early:?} and {late:?}"));
             }
-            if early_span.last_start > late_span.first_answer {
+            if early_span.last_start > late_span.first_answer && !unfenced.contains(early) {
                 let overlap = early_span.last_start.duration_since(late_span.first_answer);
                 wrong.push(format!(
                     "{early:?} acknowledged a write that began {overlap:?} after {late:?} had \

@@ -1,7 +1,8 @@
 """A drive with faults: serves IMAGE as the file MOUNT/image by FUSE, for a loop device.
 
 Usage: drive.py IMAGE MOUNT SWITCHES. While SWITCHES/rejects exists, writes fail. Each flush takes the seconds in
-SWITCHES/flush. It goes into the background once it is mounted, and ends after the last use of that mount.
+SWITCHES/flush. The first write that contains the text in SWITCHES/once fails, and removes that file.
+It goes into the background once it is mounted, and ends after the last use of that mount.
 """
 import errno
 import os
@@ -23,6 +24,17 @@ def flush_seconds():
         return 0
 
 
+def rejects_once(data):
+    try:
+        text = (switches / "once").read_bytes()
+        if text and text in data:
+            (switches / "once").unlink()
+            return True
+    except FileNotFoundError:
+        pass
+    return False
+
+
 class Drive(pyfuse3.Operations):
     async def getattr(self, inode, ctx=None):
         found = pyfuse3.EntryAttributes()
@@ -40,7 +52,7 @@ class Drive(pyfuse3.Operations):
         return os.pread(image, length, offset)
 
     async def write(self, handle, offset, data):
-        if (switches / "rejects").exists():
+        if (switches / "rejects").exists() or rejects_once(data):
             raise pyfuse3.FUSEError(errno.EIO)
         return os.pwrite(image, data, offset)
 

@@ -77,6 +77,17 @@ impl TestVolume {
         fault(|| Ok(fs::write(self.switch("rejects")?, "")?))
     }
 
+    /// The drive fails the next write that contains this text, and no other. Linux reports that to one flush, and keeps
+    /// the pages in memory as if they were written.
+    pub fn reject_one_write(&self, text: &str) -> Result<()> {
+        fault(|| Ok(fs::write(self.switch("once")?, text)?))
+    }
+
+    /// Whether that write is still to come.
+    pub fn awaits_rejected_write(&self) -> Result<bool> {
+        Ok(self.switch("once")?.exists())
+    }
+
     /// What its file system does after an error of the drive. It needs no faulty drive.
     pub fn fail(&self) -> Result<()> {
         match self.options.file_system {
@@ -85,11 +96,15 @@ impl TestVolume {
         }
     }
 
-    /// Ends both faults of the drive.
+    /// Ends all faults of the drive.
     pub fn heal(&self) -> Result<()> {
         if self.options.has_faulty_drive {
             for switch in fs::read_dir(self.switch("")?)? {
-                fault(|| fs::remove_file(switch?.path()))?;
+                match fault(|| fs::remove_file(switch?.path())) {
+                    // The drive has just rejected its one write.
+                    Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                    removed => removed?,
+                }
             }
         }
         Ok(())

@@ -8,9 +8,10 @@ use std::sync::PoisonError;
 use std::time::Instant;
 use tokio_postgres::Statement;
 
-/// Also returns the server and timeline.
+/// Also returns the server, the timeline and the WAL location.
 const INSERT: &str = "insert into ledger (writer, id) values ($1, $2) \
-    returning inet_server_port(), substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)";
+    returning inet_server_port(), substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8), \
+    pg_current_wal_insert_lsn()::text";
 
 /// See the module.
 #[derive(Debug)]
@@ -41,9 +42,13 @@ impl SessionWork for RowInserter {
         let started = Instant::now();
         let answer = session.ask(insert, &row).await;
         let ended = Instant::now();
-        let outcome = answer.read(|row| reign(&row));
+        let mut lsn = None;
+        let outcome = answer.read(|row| {
+            lsn = row.try_get::<_, &str>(2).ok()?.parse().ok();
+            reign(&row)
+        });
         let goes_on = matches!(outcome, InsertOutcome::Acknowledged(_));
-        let attempt = InsertAttempt { writer, id, started, ended, outcome };
+        let attempt = InsertAttempt { writer, id, started, ended, outcome, lsn };
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner).push(attempt);
         goes_on
     }
