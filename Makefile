@@ -157,7 +157,7 @@ check-deep: ## Check the decision code in all reachable states and in random wal
 # BUSY=1 adds a database of SIZE, 1GB by default, and its load.
 CHAOS_OPTIONS = --minutes $(MINUTES) $(addprefix --seed ,$(SEED)) $(if $(BUSY),--busy $(addprefix --size ,$(SIZE)))
 
-chaos: setup tools ## Inject random faults and check that no commit is lost: MINUTES=60 SEED=1 BUSY=1
+chaos: setup tools ## Inject random faults into random clusters, and check for lost commits and second writers: MINUTES=60 SEED=1 BUSY=1
 	target/debug/chaos $(CHAOS_OPTIONS)
 
 chaos-sites: setup tools ## Inject faults into two sites and their archive: MINUTES=30 SEED=1

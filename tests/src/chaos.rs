@@ -1,20 +1,28 @@
-//! Faults of every kind, singly and in pairs, each followed by recovery, while clients write from all sides: `make
-//! chaos MINUTES=60 SEED=1`. The seed determines the faults, their order and their duration; the effects differ from
-//! run to run.
+//! Faults of every kind while clients write from all sides: `make chaos MINUTES=60 SEED=1`. The seed determines the
+//! cluster, the faults, their order and their moments; the effects differ from run to run.
 //!
-//! A run is a series of episodes. Each has its own cluster, a number of faults, and a verdict.
+//! A run is a series of episodes. Each has its own cluster, a number of disturbances, and a verdict. The cluster recovers
+//! after each disturbance, but not between the faults of one.
 
+mod audit;
 mod busy;
 pub mod calm;
+mod disturbance;
 mod episode;
 mod fault;
+mod moment;
+mod plan;
+mod setup;
 pub mod sites;
 mod snapshots;
+mod strain;
 mod tally;
 
 pub use busy::BusyProfile;
-pub use episode::{EpisodeEnd, episode};
-pub use fault::{ChaosFault, FaultKind, FaultOnNode};
+pub use episode::episode;
+pub use fault::{FaultKind, FaultOnNode};
+pub use plan::EpisodePlan;
+pub use setup::{ChaosSetup, ChaosStorage, ChaosTimers, MonitorLayout};
 pub use tally::ChaosTally;
 
 use anyhow::{Context as _, Result};
@@ -28,9 +36,9 @@ pub fn run(seed: u64, span: Duration, busy: Option<BusyProfile>) -> Result<Chaos
         if begun.elapsed() >= span {
             break;
         }
-        let end = EpisodeEnd::At(begun + span);
         let of = seed.wrapping_add(number);
-        episode(of, end, busy, &mut tally).with_context(|| format!("seed {of}"))?;
+        let plan = EpisodePlan::draw(of, busy);
+        episode(&plan, Some(begun + span), &mut tally).with_context(|| format!("seed {of}"))?;
     }
     Ok(tally)
 }

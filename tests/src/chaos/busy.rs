@@ -148,8 +148,12 @@ impl WalConsumer {
         let list = |of: fn(&ClusterNode) -> String| {
             cluster.nodes().iter().map(of).collect::<Vec<_>>().join(",")
         };
+        let program = match cluster.nodes().first().and_then(ClusterNode::first_bin_dir) {
+            Some(dir) => dir.join("pg_receivewal"),
+            None => binaries::postgres("pg_receivewal")?,
+        };
         Ok(Self {
-            program: binaries::postgres("pg_receivewal")?,
+            program,
             dir: cluster.sandbox().root().join("consumer"),
             hosts: list(|node| node.socket_dir().display().to_string()),
             ports: list(|node| node.port().to_string()),

@@ -1,28 +1,25 @@
-//! One episode: a cluster, single faults or pairs of faults, and the verdict.
+//! One episode: a cluster, its disturbances, and the verdict.
 
-use super::busy::BusyProfile;
-use super::fault::{ChaosFault, FaultKind, FaultOnNode};
+use super::audit::CommitAudit;
+use super::disturbance::RunningDisturbance;
+use super::fault::FaultKind;
+use super::plan::{ChaosAct, DisturbancePlan, EpisodePlan, draw_span};
+use super::setup::MonitorLayout;
 use super::snapshots::HostSnapshots;
+use super::strain::{self, StrainKind};
 use super::tally::ChaosTally;
 use crate::harness::site::NetworkSite;
 use crate::harness::template::ConfigTemplate;
-use crate::harness::{ClientWorkload, ClusterBuilder, FileSystem, VolumeOptions};
+use crate::harness::verdict::reigns::ReignOrder;
+use crate::harness::{ClientWorkload, ClusterVerdict};
 use crate::network::TestNetwork;
 use anyhow::{Context as _, Result, ensure};
+use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
 use std::time::{Duration, Instant};
 
-/// The number of disturbances per cluster, which keeps histories and logs short.
-const DISTURBANCES: usize = 20;
-/// How long a fault lasts, in milliseconds: below the node timeout, around it, and well above.
-const SPANS: &[u64] = &[300, 1000, 2400, 3500, 6000, 10_000];
-/// A fault that lasts is healed only after a commit that begins this long after it, when all timers have passed.
-const LASTING: Duration = Duration::from_secs(10);
 /// How long a cluster may take to recover. A full copy of a busy database takes longest.
 pub(super) const RECOVERY: Duration = Duration::from_mins(4);
-/// Enough space for the WAL of an episode.
-const MEGABYTES: u32 = 1024;
 
 /// Log lines that the faults cause.
 pub(super) const EXPECTED: &[(&str, &str)] = &[
@@ -35,195 +32,134 @@ pub(super) const EXPECTED: &[(&str, &str)] = &[
 const DISK_ERRORS: [&str; 3] =
     ["cannot write the keeper's state", "Read-only file system", "Input/output error"];
 
-/// When faults are healed.
-#[derive(Clone, Copy, Debug)]
-enum FaultEnd {
-    After(Duration),
-    /// The cluster has to accept writes beside the fault.
-    AfterCommit,
-}
-
-/// When an episode ends early.
-#[derive(Clone, Copy, Debug)]
-pub enum EpisodeEnd {
-    /// After the disturbance in which this time passes.
-    At(Instant),
-    /// After so many disturbances, however slow the machine is.
-    After(usize),
-}
-
-/// Runs an episode with this seed, and with three monitors if it is odd. If four divides it, templates replace the
-/// configuration files every few seconds. With a remainder of 3, each of three hosts has a node and a monitor, and they are
-/// also restored from snapshots. With the other two, data, WAL, state and a tablespace each have a disk: xfs, or ext4.
-pub fn episode(
-    seed: u64,
-    end: EpisodeEnd,
-    busy: Option<BusyProfile>,
-    tally: &mut ChaosTally,
-) -> Result<()> {
-    let mut random = StdRng::seed_from_u64(seed);
-    // Five busy nodes are too many for a small machine.
-    let has_snapshots = seed % 4 == 3 && busy.is_none();
-    let nodes = random.random_range(3..=if busy.is_some() || has_snapshots { 3 } else { 5 });
-    let megabytes = MEGABYTES.saturating_add(busy.map_or(0, BusyProfile::megabytes));
-    let disks = match seed % 4 {
-        1 => Some(VolumeOptions::of(megabytes).formatted(FileSystem::Xfs)),
-        2 => Some(VolumeOptions::of(megabytes)),
-        _ => None,
-    };
+/// Runs an episode. It ends early after the disturbance in which `until` passes.
+pub fn episode(plan: &EpisodePlan, until: Option<Instant>, tally: &mut ChaosTally) -> Result<()> {
+    let setup = &plan.setup;
+    eprintln!("seed {}: {setup:?}", plan.seed);
     let network = TestNetwork::new()?;
-    network.block_on(async {
-        let add = |builder: ClusterBuilder, host: &_| match disks {
-            Some(disks) => builder.on(host).on_disks(disks),
-            None => builder.on(host).on_volume(megabytes),
-        };
-        // Traces of this much activity would take longer to replay than the test itself.
-        let mut builder = ClusterBuilder::default().untraced();
-        let site = if has_snapshots {
-            NetworkSite::beside_keepers(&network, builder, ClusterBuilder::on).await?
-        } else {
-            if seed % 2 == 1 {
-                builder = builder.three_monitors_in(&network)?;
-            }
-            NetworkSite::start(&network, builder, nodes, add).await?
-        };
-        site.cluster().primary().await?.recycle_wal().await?;
-        let clients = match busy {
-            Some(busy) => Some(busy.start(site.cluster()).await?),
+    network.block_on(Box::pin(async {
+        let site = setup.start(&network).await?;
+        let cluster = site.cluster();
+        let create = format!("create database {} strategy file_copy", strain::DATABASE);
+        cluster.primary().await?.sql().await?.run(&create).await?;
+        let workload = setup.workload(&site).await?;
+        // No failover may lose the tables.
+        cluster.standbys_catch_up().await?;
+        let clients = match setup.busy {
+            Some(busy) => Some(busy.start(cluster).await?),
             None => None,
         };
-        let before = site.cluster().settled().await?;
-        let workload = site.workload().await?;
-        if disks.is_some() {
-            let primary = site.cluster().primary().await?;
-            primary.create_tablespace().await?;
-            primary.sql().await?.run("alter table ledger set tablespace space").await?;
-        }
-        let managed = if seed.is_multiple_of(4) { site.cluster().nodes() } else { &[] };
-        let templates = managed.iter().map(|it| Ok(ConfigTemplate::of(it)?.repeat()));
+        let before = cluster.settled().await?;
+        let managed = if setup.has_templates { cluster.nodes() } else { &[] };
+        let templates = managed.iter().map(|node| Ok(ConfigTemplate::of(node)?.repeat()));
         let templates = templates.collect::<Result<Vec<_>>>()?;
-        let faults =
-            Disturbances { random, end, has_snapshots }.run(&site, &workload, tally).await?;
+        let audit = CommitAudit::of(setup);
+        let mut running = RunningEpisode { plan, site: &site, workload, audit, acts: Vec::new() };
+        running.disturb_all(until, tally).await?;
+        let is_cut_short = until.is_some_and(|until| Instant::now() >= until);
         for template in templates {
-            ensure!(template.finish() > 0, "a template was never applied");
+            ensure!(template.finish() > 0 || is_cut_short, "a template was never applied");
         }
         if let Some(clients) = clients {
-            clients.finish(site.cluster()).await?;
+            clients.finish(cluster).await?;
         }
-        let after = site.cluster().settled().await?;
-        let mut verdict = site.cluster().checks();
+        let after = cluster.settled().await?;
+        tally.lost(running.audit.check_rows(cluster, &running.workload.so_far()).await?);
+        let history = running.verdict().of(running.workload).await?;
+        tally.passed(&history, after.epoch.0.saturating_sub(before.epoch.0));
+        Ok(())
+    }))
+}
+
+struct RunningEpisode<'a> {
+    plan: &'a EpisodePlan,
+    site: &'a NetworkSite<'a>,
+    workload: ClientWorkload,
+    audit: CommitAudit,
+    /// All that was done so far.
+    acts: Vec<ChaosAct>,
+}
+
+impl<'a> RunningEpisode<'a> {
+    async fn disturb_all(&mut self, until: Option<Instant>, tally: &mut ChaosTally) -> Result<()> {
+        let plan = self.plan;
+        let has_snapshots = plan.setup.monitors == MonitorLayout::BesideNodes;
+        let mut random = StdRng::seed_from_u64(plan.seed);
+        let mut snapshots = HostSnapshots::default();
+        if has_snapshots {
+            for node in self.site.cluster().nodes() {
+                snapshots.take(self.site, node).await?;
+            }
+        }
+        for disturbance in &plan.disturbances {
+            self.disturb(disturbance, tally).await.with_context(|| disturbance.to_string())?;
+            if has_snapshots {
+                let span = draw_span(&mut random, &plan.setup);
+                snapshots
+                    .take_or_restore((self.site, &self.workload), &mut random, span, tally)
+                    .await?;
+            }
+            if until.is_some_and(|until| Instant::now() >= until) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Causes the faults, heals them, waits until the cluster has recovered, and checks the commits.
+    async fn disturb(&mut self, plan: &DisturbancePlan, tally: &mut ChaosTally) -> Result<()> {
+        eprintln!("{plan}");
+        let node_timeout = self.plan.setup.node_timeout();
+        let running = RunningDisturbance::new(self.site, &self.workload, node_timeout).await?;
+        let begun = Instant::now();
+        let done = running.run(plan).await?;
+        let recovered = self.recover().await;
+        let history = self.workload.so_far();
+        self.audit.excuse(&done, begun, &history);
+        // A second writer may be why it has not recovered.
+        self.audit.check_writers(&history)?;
+        recovered?;
+        let outage = history.outage_since(begun);
+        eprintln!("  no acknowledgement for {outage:?}, settled after {:?}", begun.elapsed());
+        self.audit.check_rows(self.site.cluster(), &history).await?;
+        let acts: Vec<_> = done.iter().map(|done| done.act).collect();
+        tally.disturbed(&acts, outage);
+        self.acts.extend(acts);
+        Ok(())
+    }
+
+    async fn recover(&self) -> Result<()> {
+        self.site.cluster().settled_within(RECOVERY).await?;
+        self.site.cluster().monitors_settled().await?;
+        self.workload.goes_on().await
+    }
+
+    fn verdict(&self) -> ClusterVerdict<'a> {
+        let mut verdict = self.site.cluster().checks();
+        if self.plan.setup.max_data_loss.is_some() {
+            // The audit has checked both.
+            verdict = verdict.accepting_loss().in_order(ReignOrder::Overlapping);
+        }
         for (text, why) in EXPECTED {
             verdict = verdict.expecting(text, why);
         }
-        if faults.iter().any(|fault| fault.kind.fails_a_disk()) {
+        let fails_a_disk = |act: &ChaosAct| {
+            matches!(
+                act,
+                ChaosAct::Fault(FaultKind::FailDisk(_)) | ChaosAct::Strain(StrainKind::FailedFlush)
+            )
+        };
+        if self.acts.iter().any(fails_a_disk) {
             for text in DISK_ERRORS {
                 verdict = verdict.expecting_damage(text, "a disk has failed");
             }
         }
-        if faults.iter().any(|fault| fault.kind == FaultKind::FillDisk) {
+        if self.acts.contains(&ChaosAct::Fault(FaultKind::FillDisk)) {
             verdict = verdict.expecting_damage("No space left on device", "a disk was full");
         }
-        verdict = verdict.expecting_damage(
+        verdict.expecting_damage(
             "LLVMJitContext in use count not 0 at exit",
             "a report was being compiled when its postmaster was killed",
-        );
-        let history = verdict.of(workload).await?;
-        tally.passed(&history, after.epoch.0.saturating_sub(before.epoch.0));
-        Ok(())
-    })
-}
-
-struct Disturbances {
-    random: StdRng,
-    end: EpisodeEnd,
-    has_snapshots: bool,
-}
-
-impl Disturbances {
-    /// Returns all faults that were drawn.
-    async fn run(
-        self,
-        site: &NetworkSite<'_>,
-        workload: &ClientWorkload,
-        tally: &mut ChaosTally,
-    ) -> Result<Vec<ChaosFault>> {
-        let Self { mut random, end, has_snapshots } = self;
-        let (nodes, mut all) = (site.cluster().nodes().len(), Vec::new());
-        let mut snapshots = HostSnapshots::default();
-        let with_snapshots = if has_snapshots { site.cluster().nodes() } else { &[] };
-        for node in with_snapshots {
-            snapshots.take(site, node).await?;
-        }
-        for done in 1..=DISTURBANCES {
-            let mut faults = draw(&mut random, nodes);
-            faults.retain(|fault| !has_snapshots || !fault.kind.needs_own_host());
-            let span = SPANS.get(random.random_range(0..SPANS.len())).copied().unwrap_or(1000);
-            let span = Duration::from_millis(span);
-            // Writes are promised beside one fault, not beside two.
-            let lasts = random.random() && faults.len() == 1;
-            let until = if lasts { FaultEnd::AfterCommit } else { FaultEnd::After(span) };
-            disturb(site, workload, &faults, until, tally)
-                .await
-                .with_context(|| format!("{faults:?}, healed {until:?}, of {nodes} nodes"))?;
-            all.extend(faults);
-            if has_snapshots {
-                snapshots.take_or_restore((site, workload), &mut random, span, tally).await?;
-            }
-            match end {
-                EpisodeEnd::At(time) if Instant::now() >= time => break,
-                EpisodeEnd::After(number) if done >= number => break,
-                EpisodeEnd::At(_) | EpisodeEnd::After(_) => {}
-            }
-        }
-        Ok(all)
+        )
     }
-}
-
-/// Draws one fault, or two that can be combined.
-fn draw(random: &mut StdRng, nodes: usize) -> Vec<ChaosFault> {
-    let first = ChaosFault::draw(random, nodes);
-    let second = ChaosFault::draw(random, nodes);
-    let both = random.random_range(0..3) == 0 && first.goes_with(&second);
-    if both { vec![first, second] } else { vec![first] }
-}
-
-/// Causes the faults, heals them after a while, and waits until the cluster has recovered.
-async fn disturb(
-    site: &NetworkSite<'_>,
-    workload: &ClientWorkload,
-    faults: &[ChaosFault],
-    until: FaultEnd,
-    tally: &mut ChaosTally,
-) -> Result<()> {
-    let mut befallen: Vec<FaultOnNode<'_>> = Vec::new();
-    for fault in faults {
-        let one = FaultOnNode::find(fault, site).await?;
-        if !befallen.iter().any(|other| other.is_of(&one)) {
-            befallen.push(one);
-        }
-    }
-    let begun = Instant::now();
-    for one in &befallen {
-        one.happen(site).await?;
-    }
-    match until {
-        FaultEnd::After(span) => tokio::time::sleep(span).await,
-        FaultEnd::AfterCommit => {
-            workload.goes_on_for(LASTING).await.context("while the fault lasts")?;
-        }
-    }
-    for one in &befallen {
-        one.heal(site)?;
-    }
-    site.cluster().settled_within(RECOVERY).await?;
-    site.cluster().monitors_settled().await?;
-    workload.goes_on().await?;
-    let kinds: Vec<_> = befallen.iter().map(FaultOnNode::kind).collect();
-    let outage = workload.so_far().outage_since(begun);
-    eprintln!(
-        "{faults:?}, healed {until:?}: no acknowledgement for {outage:?}, settled after {:?}",
-        begun.elapsed()
-    );
-    tally.disturbed(&kinds, outage);
-    Ok(())
 }

@@ -1,6 +1,5 @@
 //! The results of a run: the number of faults, and the interruptions of writes.
 
-use super::fault::FaultKind;
 use crate::harness::WorkloadHistory;
 use crate::harness::distribution::TimeDistribution;
 use crate::harness::history::InsertOutcome;
@@ -12,26 +11,27 @@ use std::time::Duration;
 #[derive(Clone, Debug, Default)]
 pub struct ChaosTally {
     /// The number of each fault, and the outages of those that came alone.
-    faults: BTreeMap<FaultKind, (usize, TimeDistribution)>,
-    pairs: TimeDistribution,
+    faults: BTreeMap<String, (usize, TimeDistribution)>,
+    several: TimeDistribution,
     episodes: usize,
     acknowledged: usize,
     refused: usize,
     unknown: usize,
+    lost: usize,
     /// Changes of the primary.
     changes: u64,
 }
 
 impl ChaosTally {
-    /// Adds one fault or a pair, with the longest time without an acknowledgement.
-    pub fn disturbed(&mut self, kinds: &[FaultKind], outage: Duration) {
+    /// Adds one fault or several, with the longest time without an acknowledgement.
+    pub fn disturbed(&mut self, kinds: &[impl fmt::Debug], outage: Duration) {
         let alone = kinds.len() == 1;
         for kind in kinds {
-            let (count, outages) = self.faults.entry(*kind).or_default();
+            let (count, outages) = self.faults.entry(format!("{kind:?}")).or_default();
             *count += 1;
             outages.0.extend(alone.then_some(outage));
         }
-        self.pairs.0.extend((!alone).then_some(outage));
+        self.several.0.extend((!alone).then_some(outage));
     }
 
     /// Adds an episode that has passed its verdict.
@@ -47,6 +47,11 @@ impl ChaosTally {
         }
     }
 
+    /// Adds acknowledged writes whose loss was allowed.
+    pub fn lost(&mut self, rows: usize) {
+        self.lost += rows;
+    }
+
     /// The number of faults.
     pub fn faults(&self) -> usize {
         self.faults.values().map(|(count, _)| count).sum()
@@ -54,25 +59,26 @@ impl ChaosTally {
 }
 
 fn row(what: &str, count: usize, times: &TimeDistribution) -> String {
-    format!("{what:<18} {count:>6} {}", times.columns())
+    format!("{what:<28} {count:>6} {}", times.columns())
 }
 
 impl fmt::Display for ChaosTally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{:<18} {:>6} {}", "outage, in seconds", "faults", TimeDistribution::heads())?;
+        writeln!(f, "{:<28} {:>6} {}", "outage, in seconds", "faults", TimeDistribution::heads())?;
         for (kind, (count, outages)) in &self.faults {
-            writeln!(f, "{}", row(&format!("{kind:?}"), *count, outages))?;
+            writeln!(f, "{}", row(kind, *count, outages))?;
         }
-        writeln!(f, "{}", row("two at a time", self.pairs.0.len() * 2, &self.pairs))?;
+        writeln!(f, "{}", row("several at a time", self.several.0.len(), &self.several))?;
         write!(
             f,
-            "{} faults in {} episodes, {} changes of the primary; writes: {} acknowledged, {} refused, {} unknown; none lost",
+            "{} faults in {} episodes, {} changes of the primary; writes: {} acknowledged, {} refused, {} unknown; {} lost as max-data-loss allows",
             self.faults(),
             self.episodes,
             self.changes,
             self.acknowledged,
             self.refused,
-            self.unknown
+            self.unknown,
+            self.lost
         )
     }
 }

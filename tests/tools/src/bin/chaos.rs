@@ -5,7 +5,7 @@ use clap::Parser as _;
 use shared::size::ByteSize;
 use std::io::Write as _;
 use std::time::Duration;
-use tests::chaos::BusyProfile;
+use tests::chaos::{BusyProfile, EpisodePlan};
 
 /// Injects random faults into real clusters
 #[derive(Debug, clap::Parser)]
@@ -16,9 +16,12 @@ struct ChaosOptions {
     /// For how long
     #[arg(long, default_value_t = 60.0)]
     minutes: f64,
-    /// Determines the faults; random by default
+    /// Determines the clusters and the faults; random by default
     #[arg(long)]
     seed: Option<u64>,
+    /// Only print the cluster and the faults of the seed's first episode
+    #[arg(long, conflicts_with = "calm")]
+    plan: bool,
     /// With a large database, batch writes, reports on the standbys and a consumer of WAL
     #[arg(long)]
     busy: bool,
@@ -28,13 +31,17 @@ struct ChaosOptions {
 }
 
 fn main() -> Result<()> {
-    let ChaosOptions { calm, minutes, seed, busy, size } = ChaosOptions::parse();
+    let ChaosOptions { calm, minutes, seed, plan, busy, size } = ChaosOptions::parse();
     let seed = seed.unwrap_or_else(|| rand::random::<u32>().into());
     let mut out = std::io::stdout();
+    let busy = busy.then(|| BusyProfile::of(size));
+    if plan {
+        return Ok(write!(out, "{}", EpisodePlan::draw(seed, busy))?);
+    }
     writeln!(out, "seed {seed}, {minutes} minutes")?;
     let span = Duration::try_from_secs_f64(minutes * 60.0)?;
     let run = if calm.is_some() { tests::chaos::calm::run } else { tests::chaos::run };
-    let tally = run(seed, span, busy.then(|| BusyProfile::of(size)))?;
+    let tally = run(seed, span, busy)?;
     writeln!(out, "seed {seed}\n{tally}")?;
     Ok(())
 }
