@@ -7,6 +7,7 @@
 
 mod cause;
 mod collected;
+mod phrases;
 mod stop;
 mod suspend;
 
@@ -392,7 +393,7 @@ impl Postmaster {
         let tail = blocking(move || {
             let own = read_tail(&instance.log_path, start).unwrap_or_default();
             // After a start that has failed early, the files of the collector are those of an earlier server.
-            if was_starting && !own.contains("redirecting log output") {
+            if was_starting && !phrases::TO_COLLECTOR.is_in(&own) {
                 return Ok(own);
             }
             Ok(own + &collected::tail(&instance.data_dir).unwrap_or_default())

@@ -206,7 +206,8 @@ impl MemberLogin {
 fn cause(output: &str) -> String {
     let first = output.split("; ").next().unwrap_or(output).trim_start_matches("psql: error: ");
     let cause = first.split_once("failed: ").map_or(first, |(_, cause)| cause);
-    cause.trim_start_matches("FATAL:").trim().to_owned()
+    // The severity is in the language of the server.
+    cause.split_once(":  ").map_or(cause, |(_, message)| message).trim().to_owned()
 }
 
 async fn log_in_at_all(logins: &[MemberLogin]) -> BTreeMap<NodeId, (Millis, String)> {

@@ -3,11 +3,12 @@
 //! A log has FATAL lines all day: wrong passwords, an upstream that is down. They explain an end only if the postmaster
 //! names their process, or the server never accepted connections.
 
+use super::phrases::{FATAL, PANIC, STARTUP_PROCESS};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 
 /// The signal by which the kernel ends a process if memory runs out.
-const KILLED: &str = "signal 9";
+const KILLED: u32 = 9;
 
 /// Why a server has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +30,7 @@ impl CrashCause {
         if let Some(cause) = of_child(&lines) {
             return Some(cause);
         }
-        let is_cause = |line: &&str| line.contains("PANIC:  ") || was_starting && is_fatal(line);
+        let is_cause = |line: &&str| PANIC.is_severity_of(line) || was_starting && is_fatal(line);
         let causes: Vec<_> = lines.into_iter().filter(is_cause).collect();
         let words = match causes.get(causes.len().saturating_sub(3)..) {
             Some(last) if !last.is_empty() => last.join("; "),
@@ -45,16 +46,16 @@ impl CrashCause {
 /// The child whose end has ended the server (`LogChildExit` in postmaster.c), with its own last error.
 fn of_child(lines: &[&str]) -> Option<CrashCause> {
     let is_crash = |line: &&str| {
-        line.contains(") was terminated by signal")
-            || line.contains("startup process") && line.contains(") exited with exit code")
+        signal_in(line).is_some() || STARTUP_PROCESS.is_in(line) && line.contains("(PID ")
     };
-    // The log of a collector may contain earlier servers.
-    let start = lines.iter().rposition(|line| line.contains("starting PostgreSQL")).unwrap_or(0);
+    // The log of a collector may contain earlier servers. The version in the first line of each is not translated.
+    let is_start = |line: &&str| line.contains("PostgreSQL ") && line.contains(", compiled by ");
+    let start = lines.iter().rposition(is_start).unwrap_or(0);
     let lines = lines.get(start..)?;
     let (before, [crash, ..]) = lines.split_at(lines.iter().position(is_crash)?) else {
         return None;
     };
-    let is_killed = crash.contains(KILLED);
+    let is_killed = signal_in(crash) == Some(KILLED);
     let pid = crash.split_once("(PID ").and_then(|(_, rest)| rest.split_once(')'));
     let is_own = |line: &&&str| pid.is_some_and(|(pid, _)| line.contains(&format!("[{pid}]")));
     // `log_line_prefix` may have no process ID.
@@ -66,15 +67,24 @@ fn of_child(lines: &[&str]) -> Option<CrashCause> {
         Some(error) => format!("{error}; {crash}"),
         None => (*crash).to_owned(),
     };
-    Some(CrashCause { words, suspects_data: crash.contains("startup process") && !is_killed })
+    Some(CrashCause { words, suspects_data: STARTUP_PROCESS.is_in(crash) && !is_killed })
 }
 
-/// Without the errors for clients.
+/// Reads `(PID 7) was terminated by signal 9: Killed`. Each language has the number before a colon, and an exit code has
+/// no colon after it.
+fn signal_in(line: &str) -> Option<u32> {
+    let (_, rest) = line.split_once("(PID ")?.1.split_once(')')?;
+    let (words, _) = rest.rsplit_once(": ")?;
+    words.split(|letter: char| !letter.is_ascii_digit()).find_map(|digits| digits.parse().ok())
+}
+
+/// Without the errors for clients, if they are in English. Otherwise they are shown too.
 fn is_fatal(line: &str) -> bool {
-    const TELLING: [&str; 3] = ["PANIC:  ", "FATAL:  ", "syntax error in"];
     const TO_CLIENTS: [&str; 2] = ["FATAL:  the database system is", "FATAL:  terminating"];
-    let has = |texts: &[&str]| texts.iter().any(|text| line.contains(text));
-    has(&TELLING) && !has(&TO_CLIENTS)
+    let is_telling = PANIC.is_severity_of(line)
+        || FATAL.is_severity_of(line)
+        || line.contains("syntax error in");
+    is_telling && !TO_CLIENTS.iter().any(|text| line.contains(text))
 }
 
 #[cfg(test)]
@@ -113,6 +123,26 @@ mod tests {
         let CrashCause { words, suspects_data } = cause(last, 256, false);
         assert!(words.contains("invalid pages") && words.contains("signal 6") && suspects_data);
         assert!(!words.contains("FATAL"), "{words}");
+    }
+
+    #[test]
+    fn a_translated_log_has_the_same_causes() {
+        for killed in [
+            "[1] LOG:  Startprozess (PID 3) wurde von Signal 9 beendet: Getötet",
+            "[1] LOG:  processus de lancement (PID 3) a été arrêté par le signal 9 : Processus arrêté",
+            "[1] LOG:  起動プロセス (PID 3)はシグナル9で終了しました: 強制終了",
+        ] {
+            let found = cause(killed, 256, true);
+            assert!(found.words.starts_with(killed) && !found.suspects_data, "{found:?}");
+        }
+        let last = "\
+[1] LOG:  Serverprozess (PID 2) wurde von Signal 9 beendet: Getötet
+[1] LOG:  PostgreSQL 15.8 on x86_64-pc-linux-gnu, compiled by gcc 12.2.0, 64-bit startet
+[1] LOG:  Background-Worker »logical replication launcher« (PID 4) beendete mit Status 1
+[3] PANIK:  WAL enthält Verweise auf ungültige Seiten
+[1] LOG:  Startprozess (PID 3) beendete mit Status 1";
+        let found = cause(last, 256, false);
+        assert!(found.words.starts_with("[3] PANIK") && found.suspects_data, "{found:?}");
     }
 
     #[test]

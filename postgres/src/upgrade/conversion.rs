@@ -37,7 +37,7 @@ const ISOLATED: &[&str] = &[
 ];
 
 /// For `PGOPTIONS`, which overrides the settings of roles and databases.
-pub(super) const UNLIMITED: &str = "-c default_transaction_read_only=off -c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 -c idle_in_transaction_session_timeout=0";
+pub(super) const UNLIMITED: &str = "-c default_transaction_read_only=off -c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 -c idle_in_transaction_session_timeout=0 -c lc_messages=C";
 
 /// An old cluster, and the new one that is made from it.
 #[derive(Clone, Debug)]
