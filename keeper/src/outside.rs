@@ -11,7 +11,7 @@ use crate::server::LocalServer;
 use crate::server::facts::NodeObservation;
 use crate::task::{self, OwnedTask};
 use fsm::Millis;
-use fsm::node::outside::{CopyProgress, OutsideDowntime};
+use fsm::node::outside::{CopyProgress, OutsideDowntime, OutsideLogin};
 use postgres::outside::{KeptWal, OutsideAnswer, OutsidePrimary};
 use postgres::session::overview::ServerRole;
 use postgres::wal::WalFiles;
@@ -173,17 +173,20 @@ impl OutsideWatch {
                 );
                 (OutsideState::Stuck, Some(why))
             }
-            Some((OutsideAnswer::Down, ticket))
-                if self.downtime.is_unbroken(now)
-                    && ends_with_shutdown(server, history, postgres.lsn) =>
+            Some((OutsideAnswer::Down, _))
+                if let Some(ticket) = self
+                    .downtime
+                    .stopped(now, || ends_with_shutdown(server, history, postgres.lsn)) =>
             {
                 let why = "it has shut down, and all its WAL is here: `pgtandem site promote` takes over; if it has run since where the nodes could not reach it, let them stream again first";
-                (OutsideState::Stopped(*ticket), Some(why.to_owned()))
+                (OutsideState::Stopped(ticket), Some(why.to_owned()))
             }
             Some((OutsideAnswer::Down, _)) => {
                 (OutsideState::Unknown, Some("it does not run".to_owned()))
             }
-            Some((OutsideAnswer::Unknown(why), _)) => (OutsideState::Unknown, Some(why.clone())),
+            Some((OutsideAnswer::Closed(why) | OutsideAnswer::Unknown(why), _)) => {
+                (OutsideState::Unknown, Some(why.clone()))
+            }
             None => (OutsideState::Unknown, None),
         }
     }
@@ -208,7 +211,12 @@ impl OutsideWatch {
         }
         let Some(probe) = &mut self.probe else { return };
         let Ok(answer) = tokio::time::timeout(wait, probe).await else { return };
-        self.downtime.saw_login(matches!(answer, Ok(OutsideAnswer::Down)), self.began.0);
+        let login = match answer {
+            Ok(OutsideAnswer::Down) => OutsideLogin::Down(self.began.1),
+            Ok(OutsideAnswer::Closed(_)) => OutsideLogin::Closed,
+            Ok(OutsideAnswer::Runs(_) | OutsideAnswer::Unknown(_)) | Err(_) => OutsideLogin::MayRun,
+        };
+        self.downtime.saw_login(login, self.began.0);
         (self.probe, self.answer) = (None, answer.ok().map(|answer| (answer, self.began.1)));
     }
 }

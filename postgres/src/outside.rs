@@ -1,24 +1,28 @@
-//! A primary that pgtandem does not manage. It is reached only by libpq and only for replication, so each way in which
+//! A primary that pgtandem does not manage. Only libpq logs in there, and only for replication, so each way in which
 //! libpq logs in works, and no password passes through pgtandem.
 
 use crate::owner::SystemUser;
 use crate::programs::{PostgresProgram, ProgramDirectory};
-use crate::run::{self, ProgramError};
 use shared::lsn::Lsn;
+use std::error::Error as _;
 use std::process::Stdio;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fmt, io};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
+use tokio_postgres::error::SqlState;
 
 /// Later keys override these. Of several hosts, the present primary is used.
 const DEFAULTS: &str = "target_session_attrs=primary connect_timeout=5 keepalives_idle=5 keepalives_interval=3 keepalives_count=3 options=-cidle_session_timeout=0";
 /// Enough for the `connect_timeout` of several hosts.
 const PROBE_LIMIT: Duration = Duration::from_secs(30);
-/// How libpq reports a host that answers, and has no running primary.
-const NO_PRIMARY: [&str; 3] =
-    ["Connection refused", "the database system is shutting down", "server is in hot standby mode"];
+/// A server that accepts no sessions says so at once.
+const CODE_LIMIT: Duration = Duration::from_secs(2);
+/// How libpq reports a host that answers, and has no running primary. These are its own texts, which `LC_ALL` keeps
+/// English. Those of the server are in the language of its `lc_messages`.
+const NO_PRIMARY: [&str; 2] =
+    ["failed: Connection refused", "failed: server is in hot standby mode"];
 
 /// A connection string of keywords, without a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +41,8 @@ pub enum OutsideAnswer {
     Runs(Lsn),
     /// Each of its hosts answers, and none has a running primary.
     Down,
+    /// The same, but one of the servers is stopping or starting; with libpq's error.
+    Closed(String),
     /// It may run; with libpq's error.
     Unknown(String),
 }
@@ -78,15 +84,17 @@ impl OutsidePrimary {
     pub async fn probe(&self, programs: &ProgramDirectory, owner: &SystemUser) -> OutsideAnswer {
         let mut psql = self.psql(programs, owner);
         psql.args(["-c", "IDENTIFY_SYSTEM"]);
-        match run::run(psql, PostgresProgram::Psql, "", PROBE_LIMIT).await {
-            Ok(output) => match output.stdout.split('|').nth(2).map(str::parse) {
-                Some(Ok(end)) => OutsideAnswer::Runs(end),
-                Some(Err(_)) | None => {
-                    OutsideAnswer::Unknown("its answer has no position".to_owned())
-                }
-            },
-            Err(ProgramError::Failed { output, .. }) => OutsideAnswer::of_error(&output),
-            Err(error) => OutsideAnswer::Unknown(error.to_string()),
+        let output = match tokio::time::timeout(PROBE_LIMIT, psql.output()).await {
+            Ok(Ok(output)) => output,
+            Ok(Err(error)) => return OutsideAnswer::Unknown(format!("cannot run psql: {error}")),
+            Err(_) => return OutsideAnswer::Unknown("it does not answer".to_owned()),
+        };
+        if !output.status.success() {
+            return OutsideAnswer::of_error(&String::from_utf8_lossy(&output.stderr)).await;
+        }
+        match String::from_utf8_lossy(&output.stdout).split('|').nth(2).map(str::parse) {
+            Some(Ok(end)) => OutsideAnswer::Runs(end),
+            Some(Err(_)) | None => OutsideAnswer::Unknown("its answer has no position".to_owned()),
         }
     }
 
@@ -137,16 +145,45 @@ impl OutsidePrimary {
 
 impl OutsideAnswer {
     /// Each attempt has one line, and its hint is indented.
-    fn of_error(output: &str) -> Self {
-        let mut attempts = output.lines().filter(|line| !line.starts_with(char::is_whitespace));
-        match attempts.find(|line| !NO_PRIMARY.iter().any(|it| line.contains(it))) {
-            None if !output.is_empty() => Self::Down,
-            line => {
-                let line = line.unwrap_or("psql has failed");
-                Self::Unknown(line.trim_start_matches("psql: error: ").to_owned())
+    async fn of_error(output: &str) -> Self {
+        let Some(attempts) = output.split_once("psql: error: ").map(|(_, attempts)| attempts)
+        else {
+            return Self::Unknown(output.lines().next().unwrap_or("psql has failed").to_owned());
+        };
+        let mut answer = Self::Down;
+        for attempt in attempts.lines() {
+            if attempt.starts_with(char::is_whitespace)
+                || NO_PRIMARY.iter().any(|text| attempt.ends_with(text))
+            {
+                continue;
             }
+            if !is_closed(attempt).await {
+                return Self::Unknown(attempt.to_owned());
+            }
+            answer = Self::Closed(attempt.to_owned());
         }
+        answer
     }
+}
+
+/// Whether the server of a failed attempt accepts no sessions. psql does not print the code of such an error, so this
+/// connects again. The server sends that code before it checks a user, unless its shutdown has ended meanwhile.
+async fn is_closed(attempt: &str) -> bool {
+    let Some((host, port)) = address_of(attempt) else { return false };
+    let mut config = tokio_postgres::Config::new();
+    config.host(host).port(port).user("pgtandem-check");
+    let connecting = config.connect(tokio_postgres::NoTls);
+    let Ok(Err(error)) = tokio::time::timeout(CODE_LIMIT, connecting).await else { return false };
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    error.code() == Some(&SqlState::CANNOT_CONNECT_NOW)
+        || cause.is_some_and(|cause| cause.kind() == io::ErrorKind::ConnectionRefused)
+}
+
+/// Reads `connection to server at "HOST" (ADDRESS), port PORT failed`. The address is missing if it is the host.
+fn address_of(attempt: &str) -> Option<(&str, u16)> {
+    let (server, _) = attempt.strip_prefix("connection to server at ")?.split_once(" failed: ")?;
+    let (names, port) = server.split_once(", port ")?;
+    Some((names.rsplit(' ').next()?.trim_matches(['"', '(', ')']), port.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -163,17 +200,27 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_is_down_only_if_each_host_says_so() {
-        let at = |why: &str| format!("connection to server at \"a\", port 5432 failed: {why}\n");
+    fn an_attempt_names_its_address() {
+        let attempt = |server| format!("connection to server {server} failed: FATAL:  nein");
+        assert_eq!(address_of(&attempt("at \"db\" (::1), port 5")), Some(("::1", 5)));
+        assert_eq!(address_of(&attempt("at \"::1\", port 5")), Some(("::1", 5)));
+        assert_eq!(address_of(&attempt("on socket \"/tmp/.s.PGSQL.5\"")), None);
+    }
+
+    #[tokio::test]
+    async fn a_primary_is_down_only_if_each_host_says_so() {
+        let at = |why: &str| format!("connection to server on socket \"a\" failed: {why}\n");
         let refused = at("Connection refused\n\tIs the server running on that host?");
-        let with = |why| OutsideAnswer::of_error(&format!("psql: error: {refused}{}", at(why)));
-        assert_eq!(with("server is in hot standby mode"), OutsideAnswer::Down);
+        let with = async |why| {
+            OutsideAnswer::of_error(&format!("psql: error: {refused}{}", at(why))).await
+        };
+        assert_eq!(with("server is in hot standby mode").await, OutsideAnswer::Down);
         for why in [
             "timeout expired",
             "FATAL:  no pg_hba.conf entry",
             "FATAL:  the database system is starting up",
         ] {
-            assert!(matches!(with(why), OutsideAnswer::Unknown(text) if text.ends_with(why)));
+            assert!(matches!(with(why).await, OutsideAnswer::Unknown(text) if text.ends_with(why)));
         }
     }
 }

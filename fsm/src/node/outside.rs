@@ -2,27 +2,52 @@
 //! the copy has stood still.
 
 use crate::Millis;
+use shared::ids::Ticket;
 use shared::lsn::Lsn;
 
 /// In a longer time without a login, it may have been started, written to, and stopped again.
 const LONGEST_GAP_MS: u64 = 5000;
 
+/// What a login at the outside primary has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OutsideLogin {
+    /// No primary runs. The login began under an assignment with this ticket.
+    Down(Ticket),
+    /// A server accepts no sessions. Only a translated text says whether it stops or starts.
+    Closed,
+    /// A primary runs, or may run.
+    MayRun,
+}
+
 /// The time since the end of the stream.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OutsideDowntime {
-    /// The last observation, if all since the stream have found the primary down.
+    /// The last observation, if none since the stream has found that the primary may run.
     seen_at: Option<Millis>,
+    /// The last login since the stream.
+    login: Option<OutsideLogin>,
 }
 
 impl OutsideDowntime {
     /// The node streams.
     pub fn saw_stream(&mut self, now: Millis) {
-        self.seen_at = Some(now);
+        *self = Self { seen_at: Some(now), login: None };
     }
 
-    /// A login that began at this time has found it down, or has not.
-    pub fn saw_login(&mut self, is_down: bool, began: Millis) {
-        self.seen_at = (is_down && self.is_unbroken(began)).then_some(began);
+    /// A login that began at this time has its answer.
+    pub fn saw_login(&mut self, login: OutsideLogin, began: Millis) {
+        self.seen_at = (login != OutsideLogin::MayRun && self.is_unbroken(began)).then_some(began);
+        self.login = Some(login);
+    }
+
+    /// The ticket of the last login, if the primary has stopped and the local log has all its WAL.
+    pub fn stopped(
+        &self,
+        now: Millis,
+        ends_with_shutdown: impl FnOnce() -> bool,
+    ) -> Option<Ticket> {
+        let Some(OutsideLogin::Down(ticket)) = self.login else { return None };
+        (self.is_unbroken(now) && ends_with_shutdown()).then_some(ticket)
     }
 
     /// Whether it has been down all the time.
@@ -65,20 +90,29 @@ mod tests {
         assert_eq!(progress.standstill_ms(Some(Lsn(7)), None, Millis(3_620_000)), 20_000);
     }
 
+    const DOWN: OutsideLogin = OutsideLogin::Down(Ticket(1));
+
+    fn has_stopped(logins: &[(OutsideLogin, u64)]) -> bool {
+        let mut downtime = OutsideDowntime::default();
+        downtime.saw_stream(Millis(0));
+        for (login, at) in logins {
+            downtime.saw_login(*login, Millis(*at));
+        }
+        downtime.stopped(Millis(9000), || true).is_some()
+    }
+
     /// C63: it was restarted, and has served behind a rule that rejects the standby.
     #[test]
     fn only_a_stream_begins_the_downtime_again() {
-        let after = |logins: &[(bool, u64)]| {
-            let mut downtime = OutsideDowntime::default();
-            downtime.saw_stream(Millis(0));
-            for (is_down, at) in logins {
-                downtime.saw_login(*is_down, Millis(*at));
-            }
-            downtime.is_unbroken(Millis(9000))
-        };
-        assert!(after(&[(true, 4000), (true, 8000)]));
-        assert!(!after(&[(false, 4000), (true, 8000)]));
-        assert!(!after(&[(true, 8000)]));
+        assert!(has_stopped(&[(DOWN, 4000), (DOWN, 8000)]));
+        assert!(!has_stopped(&[(OutsideLogin::MayRun, 4000), (DOWN, 8000)]));
+        assert!(!has_stopped(&[(DOWN, 8000)]));
         assert!(!OutsideDowntime::default().is_unbroken(Millis(0)));
+    }
+
+    #[test]
+    fn a_slow_shutdown_counts_from_its_end() {
+        assert!(has_stopped(&[(OutsideLogin::Closed, 4000), (DOWN, 8000)]));
+        assert!(!has_stopped(&[(DOWN, 4000), (OutsideLogin::Closed, 8000)]));
     }
 }

@@ -12,6 +12,7 @@ mod embedded;
 mod fencing;
 mod harness;
 mod lifecycle;
+mod outside;
 mod overview;
 mod places;
 mod probes;

@@ -138,7 +138,7 @@ pub async fn check_outside(options: &ClusterOptions, node: &str) -> Result<(), C
     let why = match outside.probe(&programs, &owner).await {
         OutsideAnswer::Runs(_) => return Ok(()),
         OutsideAnswer::Down => "no primary runs there".to_owned(),
-        OutsideAnswer::Unknown(why) => why,
+        OutsideAnswer::Closed(why) | OutsideAnswer::Unknown(why) => why,
     };
     Err(unusable(format!(
         "nothing was changed, since {} cannot log in at {} for replication: {why}",
