@@ -134,7 +134,7 @@ impl OutsideWatch {
         if streams {
             (self.probe, self.answer, self.kept) = (None, None, None);
             self.progress = CopyProgress::default();
-            self.downtime.saw_stream(clock::now());
+            self.downtime.saw_stream(observed.postgres.upstream_end, clock::now());
         }
         streams
     }
@@ -174,9 +174,9 @@ impl OutsideWatch {
                 (OutsideState::Stuck, Some(why))
             }
             Some((OutsideAnswer::Down, _))
-                if let Some(ticket) = self
-                    .downtime
-                    .stopped(now, || ends_with_shutdown(server, history, postgres.lsn)) =>
+                if let Some(ticket) = self.downtime.stopped(now, postgres.lsn, || {
+                    ends_with_shutdown(server, history, postgres.lsn)
+                }) =>
             {
                 let why = "it has shut down, and all its WAL is here: `pgtandem site promote` takes over; if it has run since where the nodes could not reach it, let them stream again first";
                 (OutsideState::Stopped(ticket), Some(why.to_owned()))

@@ -26,12 +26,14 @@ pub struct OutsideDowntime {
     seen_at: Option<Millis>,
     /// The last login since the stream.
     login: Option<OutsideLogin>,
+    /// The end of the primary's WAL, as the stream last gave it. A shutdown checkpoint before it is that of a restart.
+    upstream_end: Option<Lsn>,
 }
 
 impl OutsideDowntime {
     /// The node streams.
-    pub fn saw_stream(&mut self, now: Millis) {
-        *self = Self { seen_at: Some(now), login: None };
+    pub fn saw_stream(&mut self, upstream_end: Option<Lsn>, now: Millis) {
+        *self = Self { seen_at: Some(now), login: None, upstream_end };
     }
 
     /// A login that began at this time has its answer.
@@ -40,14 +42,16 @@ impl OutsideDowntime {
         self.login = Some(login);
     }
 
-    /// The ticket of the last login, if the primary has stopped and the local log has all its WAL.
+    /// The ticket of the last login, if the primary has stopped and the local log up to `end` has all its WAL.
     pub fn stopped(
         &self,
         now: Millis,
+        end: Option<Lsn>,
         ends_with_shutdown: impl FnOnce() -> bool,
     ) -> Option<Ticket> {
         let Some(OutsideLogin::Down(ticket)) = self.login else { return None };
-        (self.is_unbroken(now) && ends_with_shutdown()).then_some(ticket)
+        (self.is_unbroken(now) && end >= self.upstream_end && ends_with_shutdown())
+            .then_some(ticket)
     }
 
     /// Whether it has been down all the time.
@@ -94,11 +98,11 @@ mod tests {
 
     fn has_stopped(logins: &[(OutsideLogin, u64)]) -> bool {
         let mut downtime = OutsideDowntime::default();
-        downtime.saw_stream(Millis(0));
+        downtime.saw_stream(None, Millis(0));
         for (login, at) in logins {
             downtime.saw_login(*login, Millis(*at));
         }
-        downtime.stopped(Millis(9000), || true).is_some()
+        downtime.stopped(Millis(9000), None, || true).is_some()
     }
 
     /// C63: it was restarted, and has served behind a rule that rejects the standby.
@@ -108,6 +112,15 @@ mod tests {
         assert!(!has_stopped(&[(OutsideLogin::MayRun, 4000), (DOWN, 8000)]));
         assert!(!has_stopped(&[(DOWN, 8000)]));
         assert!(!OutsideDowntime::default().is_unbroken(Millis(0)));
+    }
+
+    #[test]
+    fn a_stream_that_lags_may_end_at_an_earlier_shutdown() {
+        let mut downtime = OutsideDowntime::default();
+        downtime.saw_stream(Some(Lsn(500)), Millis(0));
+        downtime.saw_login(DOWN, Millis(100));
+        let stopped = |end| downtime.stopped(Millis(200), Some(Lsn(end)), || true);
+        assert_eq!([stopped(300), stopped(500)], [None, Some(Ticket(1))]);
     }
 
     #[test]
