@@ -16,6 +16,7 @@ pub mod pgsettings;
 mod plan;
 pub mod primary;
 pub mod receiver;
+pub mod release;
 mod report;
 pub mod returning;
 pub mod seal;

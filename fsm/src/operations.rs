@@ -17,3 +17,4 @@ mod sync_demand;
 pub(crate) mod tasks;
 mod timeline;
 mod upgrade;
+mod way_back;

@@ -115,6 +115,8 @@ fn decide(request: &RequestContext<'_>, action: &OperatorAction) -> Result<Reque
         OperatorAction::Pause => Ok(request.pause()),
         OperatorAction::Resume => Ok(request.resume()),
         OperatorAction::WayBack { on: true } => request.begin_way_back(),
-        OperatorAction::WayBack { on: false } => request.end_way_back(),
+        OperatorAction::WayBack { on: false } => {
+            request.check_end_of_way_back().map(|()| request.resume())
+        }
     }
 }

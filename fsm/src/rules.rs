@@ -23,7 +23,8 @@ mod upkeep;
 use crate::group::GroupSnapshot;
 use crate::group::election::{ElectionChoice, choose};
 use crate::group::record::{ElectionState, EventNote, GroupDecision, GroupPhase, GroupRecord};
-use RuleEffect::{Decides, Records, Requested};
+use crate::operations::conflicts::WantedWork;
+use RuleEffect::{Decides, Protects, Records, Requested};
 use RulePhases::{Always, Any, In, Quarantine};
 use serde::Serialize;
 use shared::api::PhaseKind::{self, Electing, Following, Forming, Forwarding, Promoting, Serving};
@@ -76,23 +77,30 @@ impl From<RulePhases> for String {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RuleEffect {
-    /// It records what nodes have done, and so also runs while one reports to another monitor.
+    /// It records what nodes have done, and so also runs while one reports to another monitor, and on the way back.
     Records,
     /// It decides what nodes do next.
     Decides,
     /// The same on a request of an operator, which a pause does not hold back.
     Requested,
+    /// The same for one node whose log cannot be trusted. Safety needs it on the way back too.
+    Protects,
 }
 
 impl GroupRule {
-    fn applies(&self, record: &GroupRecord) -> bool {
+    fn applies(&self, record: &GroupRecord, is_allowed: bool) -> bool {
         let is_in_phase = match self.phase {
             Always => true,
             Quarantine => record.quarantined,
             Any => !record.quarantined,
             In(kinds) => !record.quarantined && kinds.contains(&record.phase.kind()),
         };
-        is_in_phase && (self.effect == Records || record.may_decide())
+        is_in_phase
+            && match self.effect {
+                Records => true,
+                Protects => record.may_decide(),
+                Decides | Requested => is_allowed && record.may_decide(),
+            }
     }
 }
 
@@ -533,7 +541,7 @@ pub const RULES: &[GroupRule] = &[
     GroupRule {
         name: "readmission",
         phase: In(&[Serving, Electing, Forwarding, Promoting]),
-        effect: Decides,
+        effect: Protects,
         conditions: "a keeper without state reports, a node is to get a new copy, or a standby has been away since the monitor started",
         next: "the same; a higher ticket, a new admission for the node",
         fire: upkeep::readmission,
@@ -728,7 +736,9 @@ pub const RULES: &[GroupRule] = &[
 pub fn step(group: &GroupSnapshot<'_>, tie_break: u64) -> Option<GroupDecision> {
     let record = group.record;
     let mut context = RuleContext::new(*group, tie_break);
-    for rule in RULES.iter().filter(|rule| rule.applies(record)) {
+    // The activities in a record that is being rebuilt may have ended long ago.
+    let is_allowed = record.quarantined || group.allows(WantedWork::AnyChange).is_ok();
+    for rule in RULES.iter().filter(|rule| rule.applies(record, is_allowed)) {
         context.rule = rule.name;
         let Some(mut change) = (rule.fire)(&context) else { continue };
         if rule.effect != Requested && is_withheld(record, &change) {

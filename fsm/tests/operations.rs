@@ -163,6 +163,8 @@ fn the_manual_has_the_table() {
         Work::Rollback,
         Work::FollowUpgrade,
         Work::Passwords,
+        Work::WayBack,
+        Work::AnyChange,
     ];
     let columns = GroupActivity::ALL.map(|it| format!("{it:?}"));
     let mut lines = vec![

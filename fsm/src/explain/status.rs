@@ -307,7 +307,7 @@ fn unchecked_log(group: &GroupSnapshot<'_>, id: NodeId, report: &NodeReport) -> 
 }
 
 fn node_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth) -> Vec<String> {
-    if group.way_back_advice().is_some() && !group.is_reporting(id) {
+    if group.record.is_on_way_back() && !group.is_reporting(id) {
         return Vec::new();
     }
     let kept = group.kept_data(id).zip(group.node(id));

@@ -264,6 +264,11 @@ impl GroupRecord {
         self.standby_cluster().is_some_and(|cluster| cluster.is_outside)
     }
 
+    /// Whether `setup undo` has begun.
+    pub fn is_on_way_back(&self) -> bool {
+        self.paused.as_ref().is_some_and(|pause| pause.is_way_back)
+    }
+
     /// The record of a group whose record was lost. It stays in quarantine until enough keepers have reported.
     pub fn lost(formation: FormationId, group: GroupId, settings: GroupSettings) -> Self {
         Self { quarantined: true, ..Self::new(formation, group, settings) }

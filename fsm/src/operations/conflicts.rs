@@ -1,6 +1,6 @@
 //! What may run beside what: one row for each kind of work, one column for each activity, and named exceptions.
 //!
-//! An automatic failover of a node has no row, since no operation holds it back.
+//! An automatic failover of a node has no row of its own, since no operation holds it back.
 
 use crate::group::GroupSnapshot;
 use crate::group::record::{GroupPhase, GroupRecord, OperationKind, TaskRecord};
@@ -39,6 +39,10 @@ pub enum GroupActivity {
     ShutDown,
     /// A node is kept on the old version.
     KeptNode,
+    /// The group follows a primary that pgtandem does not manage.
+    Outside,
+    /// `setup undo` has begun, so any server may run without its keeper.
+    WayBack,
 }
 
 /// What a request or a rule wants to begin.
@@ -88,6 +92,10 @@ pub enum WantedWork {
     FollowUpgrade,
     /// `passwords rotate`. A return to the old version would bring the former ones back.
     Passwords,
+    /// `setup undo`.
+    WayBack,
+    /// Each other request, and each rule that decides what nodes do next. Work with a row of its own needs both rows.
+    AnyChange,
 }
 
 /// How wanted work relates to an activity.
@@ -145,7 +153,7 @@ pub const EXCEPTIONS: &[ConflictException] = &[
 
 impl GroupActivity {
     /// The columns of the table. Of several refusals, the first is given.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 16] = [
         Self::Node,
         Self::Primary,
         Self::Data,
@@ -160,6 +168,8 @@ impl GroupActivity {
         Self::Paused,
         Self::ShutDown,
         Self::KeptNode,
+        Self::Outside,
+        Self::WayBack,
     ];
 
     pub(super) fn is_operation(self) -> bool {
@@ -205,6 +215,8 @@ impl GroupActivity {
             Self::Paused => record.paused.is_some(),
             Self::ShutDown => record.site.as_ref().is_some_and(|site| site.is_shut_down),
             Self::KeptNode => record.nodes.keys().any(|id| record.versions.keeps(*id)),
+            Self::Outside => record.follows_outside(),
+            Self::WayBack => record.is_on_way_back(),
         }
     }
 }
@@ -212,32 +224,34 @@ impl GroupActivity {
 impl WantedWork {
     /// Its row, in the order of [`GroupActivity::ALL`].
     #[rustfmt::skip]
-    pub fn conflicts(self) -> [WorkConflict; 14] {
+    pub fn conflicts(self) -> [WorkConflict; 16] {
         use WorkConflict::{Beside as o, Join as J, Refuse as X, Replace as R};
         match self {
-            //                          node prim data site vers  form elec prom sync  copy decl  paus down kept
+            //                          node prim data site vers  form elec prom sync  copy decl  paus down kept  outs back
             Self::Switchover
             | Self::Upgrade
-            | Self::Rollback        => [X,   X,   X,   X,   X,    X,   X,   X,   o,    X,   o,    o,   o,   o],
+            | Self::Rollback        => [X,   X,   X,   X,   X,    X,   X,   X,   o,    X,   o,    o,   o,   o,    X,   X],
             Self::Failover
-            | Self::NodeChange
             | Self::Restore
-            | Self::SiteChange      => [X,   X,   X,   X,   X,    X,   X,   X,   o,    o,   o,    o,   o,   o],
+            | Self::SiteChange      => [X,   X,   X,   X,   X,    X,   X,   X,   o,    o,   o,    o,   o,   o,    X,   X],
+            Self::NodeChange        => [X,   X,   X,   X,   X,    X,   X,   X,   o,    o,   o,    o,   o,   o,    o,   X],
             Self::Restart(_)
-            | Self::Reinit(_)
-            | Self::FollowUpgrade   => [X,   X,   X,   X,   X,    X,   X,   X,   o,    o,   o,    o,   X,   o],
-            Self::Drop              => [X,   X,   X,   X,   X,    o,   X,   X,   o,    o,   o,    o,   o,   o],
-            Self::TurnEnd           => [X,   X,   X,   X,   X,    X,   X,   X,   o,    X,   o,    o,   o,   X],
+            | Self::Reinit(_)       => [X,   X,   X,   X,   X,    X,   X,   X,   o,    o,   o,    o,   X,   o,    o,   X],
+            Self::FollowUpgrade     => [X,   X,   X,   X,   X,    X,   X,   X,   o,    o,   o,    o,   X,   o,    X,   X],
+            Self::Drop              => [X,   X,   X,   X,   X,    o,   X,   X,   o,    o,   o,    o,   o,   o,    o,   X],
+            Self::TurnEnd           => [X,   X,   X,   X,   X,    X,   X,   X,   o,    X,   o,    o,   o,   X,    X,   X],
             Self::Return(_)
-            | Self::ForcedDrop(_)   => [o,   o,   o,   o,   o,    o,   o,   o,   o,    o,   o,    o,   o,   o],
-            Self::Candidate         => [R,   R,   R,   R,   R,    X,   o,   X,   o,    o,   o,    o,   o,   o],
-            Self::FailoverWithLoss  => [R,   R,   R,   R,   R,    X,   X,   X,   o,    o,   o,    o,   o,   o],
-            Self::AcceptLoss        => [J,   J,   X,   J,   J,    X,   o,   X,   o,    o,   o,    o,   o,   o],
-            Self::AcceptTimeline    => [R,   R,   R,   X,   X,    X,   o,   X,   o,    X,   o,    o,   o,   o],
-            Self::Takeover          => [R,   R,   R,   R,   R,    X,   X,   X,   o,    o,   X,    o,   X,   o],
-            Self::ForcedTakeover    => [R,   R,   R,   R,   R,    o,   o,   o,   o,    o,   o,    o,   X,   o],
-            Self::AutomaticTakeover => [R,   R,   R,   X,   R,    X,   X,   X,   o,    o,   X,    X,   X,   o],
-            Self::Passwords         => [o,   o,   o,   o,   X,    o,   o,   o,   o,    o,   o,    o,   o,   X],
+            | Self::ForcedDrop(_)
+            | Self::AnyChange       => [o,   o,   o,   o,   o,    o,   o,   o,   o,    o,   o,    o,   o,   o,    o,   X],
+            Self::Candidate         => [R,   R,   R,   R,   R,    X,   o,   X,   o,    o,   o,    o,   o,   o,    X,   X],
+            Self::FailoverWithLoss  => [R,   R,   R,   R,   R,    X,   X,   X,   o,    o,   o,    o,   o,   o,    X,   X],
+            Self::AcceptLoss        => [J,   J,   X,   J,   J,    X,   o,   X,   o,    o,   o,    o,   o,   o,    X,   X],
+            Self::AcceptTimeline    => [R,   R,   R,   X,   X,    X,   o,   X,   o,    X,   o,    o,   o,   o,    X,   X],
+            Self::Takeover          => [R,   R,   R,   R,   R,    X,   X,   X,   o,    o,   X,    o,   X,   o,    o,   X],
+            Self::ForcedTakeover    => [R,   R,   R,   R,   R,    o,   o,   o,   o,    o,   o,    o,   X,   o,    X,   X],
+            Self::AutomaticTakeover => [R,   R,   R,   X,   R,    X,   X,   X,   o,    o,   X,    X,   X,   o,    X,   X],
+            Self::Passwords         => [o,   o,   o,   o,   X,    o,   o,   o,   o,    o,   o,    o,   o,   X,    o,   X],
+            Self::WayBack           => [X,   X,   X,   X,   X,    X,   X,   X,   X,    X,   X,    o,   X,   X,    X,   o],
         }
     }
 }
@@ -353,7 +367,7 @@ fn in_stuck_group(
     use GroupActivity::{Election, Promotion, RestoreCopy};
     use WantedWork::{AcceptLoss, FailoverWithLoss, Passwords, Restore, Return, Rollback};
     let conflict = match (wanted, running) {
-        (Passwords | Return(_), _) => return None,
+        (Passwords | Return(_) | WantedWork::WayBack | WantedWork::AnyChange, _) => return None,
         (AcceptLoss, _) if running.is_operation() => WorkConflict::Join,
         (_, _) if running.is_operation() => WorkConflict::Replace,
         (FailoverWithLoss | Restore | Rollback, Election | Promotion) | (_, RestoreCopy) => {

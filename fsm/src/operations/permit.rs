@@ -120,6 +120,15 @@ fn refusal(group: &GroupSnapshot<'_>, activity: GroupActivity) -> ApiError {
             let message = "this site is shut down: run `pgtandem site start` first";
             return ApiError::new(ErrorReason::InMaintenance, message);
         }
+        Activity::Outside => {
+            let message =
+                "this group follows an outside primary; `pgtandem site promote` takes over";
+            return ApiError::new(ErrorReason::NoPrimary, message);
+        }
+        Activity::WayBack => {
+            let advice = group.way_back_advice().unwrap_or_default();
+            return ApiError::new(ErrorReason::InMaintenance, advice);
+        }
         Activity::KeptNode => {
             let kept = group.ids().filter(|id| record.versions.keeps(*id)).collect();
             let message = format!(

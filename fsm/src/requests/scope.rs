@@ -1,13 +1,14 @@
 //! Refuses requests for what this monitor does not control.
 
 use crate::group::GroupSnapshot;
+use crate::operations::conflicts::WantedWork;
 use shared::api::{ActionScope, ApiError, ErrorReason, OperatorAction};
 
 pub(super) fn refusal(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Option<ApiError> {
     if !matches!(action, OperatorAction::WayBack { .. } | OperatorAction::Pause)
-        && let Some(advice) = group.way_back_advice()
+        && let Err(conflict) = group.allows(WantedWork::AnyChange)
     {
-        return Some(ApiError::new(ErrorReason::InMaintenance, advice));
+        return Some(conflict);
     }
     match action.scope() {
         ActionScope::Record => None,
