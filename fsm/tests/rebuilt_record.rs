@@ -101,6 +101,7 @@ fn keepsake() -> MonitorBackup {
         demands_standby: true,
         standby_of: None,
         follows_outside: false,
+        is_way_back: false,
     }
 }
 

@@ -317,6 +317,7 @@ pub struct Assignment {
 /// (docs/internals/safety.md, rule 14).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, each named where it is used")]
 pub struct MonitorBackup {
     /// The formation's settings.
     pub settings: GroupSettings,
@@ -337,6 +338,9 @@ pub struct MonitorBackup {
     /// That is an outside primary, from which each node streams.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follows_outside: bool,
+    /// The pause is that of `setup undo`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_way_back: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]

@@ -178,6 +178,7 @@ fn backup(record: &GroupRecord) -> MonitorBackup {
         demands_standby: record.demands_standby,
         standby_of: record.standby_cluster().map(|cluster| cluster.of.clone()),
         follows_outside: record.follows_outside(),
+        is_way_back: record.is_on_way_back(),
     }
 }
 

@@ -44,10 +44,12 @@ pub(super) fn restore_settings(next: &mut GroupRecord, state: &RecoveredState<'_
         })
     });
     next.next_node = next.next_node.max(backup.next_node);
-    if !backup.paused {
+    if backup.paused {
+        let pause = next.paused.get_or_insert_with(|| AutomationPause::begin(now.wall));
+        // A keeper of an earlier release stores only the pause.
+        pause.is_way_back |= backup.is_way_back;
+    } else {
         next.paused = None;
-    } else if next.paused.is_none() {
-        next.paused = Some(AutomationPause::begin(now.wall));
     }
 }
 
