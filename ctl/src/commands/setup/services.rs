@@ -52,16 +52,18 @@ pub fn is_joining(unit: &str) -> bool {
     drop_ins(unit).join(FIRST_START).exists() && state(unit) != "active"
 }
 
-/// Ends a manager of PostgreSQL for good, and gives it no chance to stop the server. Load balancers get no answer until
-/// `successor` has started another one, so all slow steps come before or after.
+/// Ends a manager of PostgreSQL for good, by a signal after which it does not stop the server. Load balancers get no
+/// answer until `successor` has started another one, so all slow steps come before or after.
 pub fn stop_alone(
     unit: &str,
+    signal: &str,
     successor: impl FnOnce() -> Result<(), CommandFailure>,
 ) -> Result<(), CommandFailure> {
-    let lines =
-        "KillMode=process\nKillSignal=SIGKILL\nSuccessExitStatus=SIGKILL\nExecStop=\nExecStopPost=";
+    let lines = format!(
+        "KillMode=process\nKillSignal={signal}\nSuccessExitStatus={signal}\nExecStop=\nExecStopPost="
+    );
     systemctl(&["disable", "--no-reload", unit])?;
-    add_to(unit, ALONE, Some(lines))?;
+    add_to(unit, ALONE, Some(&lines))?;
     let replaced = systemctl(&["stop", unit]).and_then(|_| successor());
     end_alone(unit).and(replaced)
 }

@@ -89,7 +89,7 @@ pub fn replace_unit(
 ) -> Result<(), CommandFailure> {
     record.write_start_of(KEEPER)?;
     services::exclude_beside(unit, KEEPER)?;
-    services::stop_alone(unit, || {
+    services::stop_alone(unit, "SIGKILL", || {
         end();
         services::start(KEEPER)
     })

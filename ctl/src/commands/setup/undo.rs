@@ -1,10 +1,12 @@
 //! The way back: ends the keeper of this host, and leaves an ordinary PostgreSQL that continues to run and to stream.
 //!
 //! What must hold: the monitors have recorded the way back before the first keeper ends, and that is the primary's, so
-//! that the sync set no longer changes. Patroni is paused before it starts. No load balancer loses its checks unasked.
+//! that the sync set no longer changes. A keeper ends between two steps, and only beside a settled server. Patroni is paused
+//! before it starts. No load balancer loses its checks unasked.
 
 mod files;
 mod patroni_sync;
+mod settling;
 
 use super::applied::AppliedRecord;
 use super::cluster_file::ClusterFile;
@@ -19,6 +21,7 @@ use crate::output;
 use postgres::datadir::DataDir;
 use postgres::durable;
 use program::causes::in_full;
+use settling::SettlingServer;
 use shared::api::{HealthLevel, OperatorAction};
 use shared::host::host_port;
 use std::path::{Path, PathBuf};
@@ -26,7 +29,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// The limit of each wait for the monitors.
+/// The limit of each wait for the monitors or the keeper.
 const TIMEOUT_S: u64 = 30;
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 const LAST_STEP: &str =
@@ -64,11 +67,17 @@ impl UndoOptions {
         }
         let is_managed = files::managed(&dir)?.is_some();
         let lost_primary = if is_managed { self.prepare(&file, &node, &dir).await? } else { None };
+        let needs_stream =
+            lost_primary.is_none() && !self.without_monitors && file.patroni.is_none();
+        let mut server = SettlingServer::new(&dir, needs_stream);
+        if is_managed {
+            server.settle(&LiveCluster::new(&file, TIMEOUT_S)?, &record.host).await?;
+        }
         let is_back = !is_managed
             && services::state(KEEPER) != "active"
             && record.patroni_unit.as_deref().is_some_and(|it| services::state(it) == "active");
         if !is_back {
-            end_keeper(&file, &dir, &mut record)?;
+            end_keeper(&file, &server, &mut record)?;
         }
         leftovers::drop_slots(&file.options, &node, "slot_name LIKE 'pgtandem\\_%\\_keep'")?;
         if lost_primary.is_none() {
@@ -107,6 +116,7 @@ impl UndoOptions {
         if file.patroni.is_none() && !self.without_balancer {
             return Err(checks_would_end(file));
         }
+        settling::check_site(dir)?;
         // A Patroni that cannot read its store stops its primary.
         let is_paused = file.patroni.as_deref().map(patroni::is_paused).transpose()?;
         let cluster = LiveCluster::new(file, TIMEOUT_S)?;
@@ -140,14 +150,19 @@ fn checks_would_end(file: &ClusterFile) -> CommandFailure {
 
 fn end_keeper(
     file: &ClusterFile,
-    dir: &DataDir,
+    server: &SettlingServer<'_>,
     record: &mut AppliedRecord,
 ) -> Result<(), CommandFailure> {
+    let dir = server.dir;
     (record.is_undone, record.is_tidied, record.has_had_data) = (true, false, false);
     record.write(Path::new("/"))?;
-    services::stop_alone(KEEPER, || {
+    services::stop_alone(KEEPER, "SIGUSR2", || {
+        if let Err(refusal) = server.check_still_settled() {
+            services::start(KEEPER)?;
+            return Err(refusal);
+        }
         files::release(file, dir)?;
-        for path in [state_dir(dir.path()).join("keeper.json"), dir.join("pgtandem.claim")] {
+        for path in [settling::state_file(dir), dir.join("pgtandem.claim")] {
             durable::remove(&path).map_err(|error| unusable(in_full(&error)))?;
         }
         let Some(unit) = &record.patroni_unit else { return Ok(()) };

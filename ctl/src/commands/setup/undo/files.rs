@@ -2,13 +2,12 @@
 
 use crate::commands::setup::cluster_file::ClusterFile;
 use crate::commands::setup::host_files::{self, KEEPER};
-use crate::commands::setup::{leftovers, patroni, refused, services, unusable};
+use crate::commands::setup::{leftovers, patroni, unusable};
 use crate::failure::CommandFailure;
 use postgres::config::{self, ManagedConfig, quote};
 use postgres::datadir::DataDir;
 use postgres::durable;
 use program::causes::in_full;
-use shared::spec::SyncSpec;
 use std::path::Path;
 
 const HEADING: &str = "# From pgtandem, which has managed this cluster.";
@@ -21,12 +20,6 @@ pub fn managed(dir: &DataDir) -> Result<Option<ManagedConfig>, CommandFailure> {
 /// Moves the managed parameters and access rules into the ordinary files.
 pub fn release(file: &ClusterFile, dir: &DataDir) -> Result<(), CommandFailure> {
     let Some(managed) = managed(dir)? else { return Ok(()) };
-    if !dir.is_standby()
-        && managed.setting("synchronous_standby_names") == Some(&SyncSpec::blocking_setting())
-    {
-        services::start(KEEPER)?;
-        return Err(refused("busy", "the primary was changing its sync set: try again"));
-    }
     let has_archive = host_files::stanza(file).0.is_some()
         && managed.setting("archive_command").is_some_and(|it| it.contains(KEEPER));
     let plain = |(name, value): (&str, &str)| {
