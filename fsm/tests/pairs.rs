@@ -7,6 +7,7 @@ use fsm::requests::{RequestReply, apply};
 use shared::api::{ErrorReason, OperatorAction};
 use shared::ids::{SystemIdentifier, TimelineId};
 use sim::actions::{self, NamedAction};
+use sim::outside::OutsideWorld;
 use sim::sites::{SiteMutation, TwoSites};
 use sim::{SimWorld, WalkPlan, walk};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ fn all_actions(world: &SimWorld) -> Vec<NamedAction> {
         actions::on_data(TimelineId(2)),
         actions::on_site(SystemIdentifier(18)),
         vec![("site promote with loss", actions::promote_site(true))],
+        actions::on_way_back(),
     ]
     .concat()
 }
@@ -42,6 +44,7 @@ fn stage(record: &GroupRecord) -> String {
         (takeover.is_some_and(|it| it.is_declared), "declared"),
         (site.is_shut_down, "shut down"),
         (record.paused.is_some(), "paused"),
+        (record.is_on_way_back(), "way back"),
         (record.application.is_some(), "application"),
     ];
     let mut parts = vec![record.operation.as_ref().map_or("idle", |it| it.kind.name()).to_owned()];
@@ -151,7 +154,7 @@ fn each_action_during_each_activity() {
     let (mut answers, world) = (Answers::default(), with_backups());
     let kinds =
         all_actions(&world).into_iter().map(|it| serde_json::json!(it.1)["action"].to_string());
-    assert_eq!(kinds.collect::<BTreeSet<_>>().len(), 35);
+    assert_eq!(kinds.collect::<BTreeSet<_>>().len(), 36);
     for world in [&world, &after("maintenance on"), &after("upgrade")] {
         answers.of_group("group", world);
     }
@@ -170,6 +173,7 @@ fn each_action_during_each_activity() {
     sites.add_backups();
     answers.of_site(&sites, 0);
     answers.of_site(&sites, 1);
+    answers.of_group("outside", &OutsideWorld::new(7, 3).world);
 
     let lines = answers.0.into_iter().flat_map(|(stage, lines)| [stage, "\n".to_owned(), lines]);
     let text: String = lines.collect();

@@ -4,7 +4,7 @@ mod mixes;
 
 pub use mixes::{
     CASCADES, CHANGES, DisturbanceMix, EVERYTHING, LASTING, LOSSES, LOST_RECORDS, MIXES, MONITORS,
-    OPERATIONS, OTHER_DATA, PROMOTIONS, REPLACEMENTS, SLOW_STORE, SYNC_CHANGES, UPGRADES,
+    OPERATIONS, OTHER_DATA, PROMOTIONS, REPLACEMENTS, SLOW_STORE, SYNC_CHANGES, UPGRADES, WAY_BACK,
 };
 
 use crate::machine::FrozenProcess;
@@ -108,6 +108,8 @@ pub enum Disturbance {
     Upgrade(crate::upgrade::UpgradeRequest),
     /// An operator requests any action that needs no other site.
     AnyAction,
+    /// An operator runs `setup undo` on a host.
+    Undo,
     /// Automatic failover is paused.
     Pause,
     /// Automatic failover is resumed.
@@ -195,6 +197,7 @@ impl SimWorld {
             | Disturbance::OrderRestart
             | Disturbance::OrderCopy => self.request(disturbance, id),
             Disturbance::AnyAction => self.ask_anything(id),
+            Disturbance::Undo => self.undo(id),
             Disturbance::Pause => self.ask(&OperatorAction::Pause),
             Disturbance::Resume => self.resume(),
             Disturbance::Upgrade(request) => self.ask_for_upgrade(request),
@@ -289,6 +292,7 @@ impl SimWorld {
             | Disturbance::Join
             | Disturbance::Replace
             | Disturbance::AnyAction
+            | Disturbance::Undo
             | Disturbance::Pause
             | Disturbance::Upgrade(_)
             | Disturbance::Resume => {}

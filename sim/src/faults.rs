@@ -121,6 +121,9 @@ impl SimWorld {
             return;
         }
         machine.up = true;
+        if machine.is_released {
+            return machine.start_as_configured();
+        }
         let now = machine.time(now);
         machine.start_keeper(now);
         machine.note_return(now);

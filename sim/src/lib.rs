@@ -16,6 +16,7 @@ pub mod machine;
 pub mod monitor;
 pub mod node;
 pub mod orders;
+pub mod outside;
 pub mod partial;
 pub mod random;
 pub mod search;
@@ -36,6 +37,7 @@ pub mod replay;
 mod replication;
 mod requests;
 mod tamper;
+mod way_back;
 
 pub use walk::{WalkFailure, WalkPlan, WalkSummary};
 pub use world::{Mutation, SimWorld};

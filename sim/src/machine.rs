@@ -12,7 +12,7 @@ use fsm::node::{HookAnswer, LocalData, LocalView, LogEnd, PostmasterState};
 use shared::goal::PendingCommands;
 use shared::ids::{Epoch, Gen, NodeId, Ticket, TimelineId};
 use shared::lsn::Lsn;
-use shared::report::ReportAnswer;
+use shared::report::{OutsideReport, ReportAnswer};
 use shared::site::SiteReport;
 use shared::spec::SyncSpec;
 use shared::upgrade::UpgradePackage;
@@ -87,6 +87,10 @@ pub struct SimMachine {
     pub from_backup: bool,
     /// What its keeper has read and done for its site.
     pub site: Option<SiteReport>,
+    /// What its keeper has found at an outside primary.
+    pub outside: Option<Box<OutsideReport>>,
+    /// `setup undo` has disabled its keeper.
+    pub is_released: bool,
     /// Its part in an upgrade.
     pub upgrade: SimUpgrade,
     /// How many records it had when its keeper began to receive, for a mutation.
@@ -388,6 +392,8 @@ impl SimMachine {
             asked: None,
             from_backup: false,
             site: None,
+            outside: None,
+            is_released: false,
             upgrade: SimUpgrade::default(),
             forgets_from: None,
             unflushed_from: None,

@@ -179,8 +179,11 @@ impl SimWorld {
         self.set_formation("number-sync-standbys", "default");
     }
 
-    /// A pause ends.
+    /// A pause ends, also that of the way back.
     pub fn resume(&mut self) {
+        if self.monitor.record.is_on_way_back() {
+            return self.end_way_back();
+        }
         if self.monitor.record.paused.is_some() {
             self.ask(&OperatorAction::Resume);
         }

@@ -15,6 +15,7 @@ mod histories;
 mod lasting;
 mod monitors;
 mod mutations;
+mod outside;
 mod patience;
 mod receivers;
 mod replay;
@@ -25,6 +26,7 @@ mod takeovers;
 mod traces;
 mod upgrades;
 mod walks;
+mod way_back;
 
 /// Searches copy states all the time.
 #[global_allocator]

@@ -5,7 +5,7 @@ use shared::settings::{FormationKey, GroupSettings};
 use sim::WalkPlan;
 use sim::disturb::{
     CASCADES, LASTING, LOST_RECORDS, MONITORS, OPERATIONS, PROMOTIONS, REPLACEMENTS, SLOW_STORE,
-    UPGRADES,
+    UPGRADES, WAY_BACK,
 };
 
 /// The range of seeds, with the default number of walks.
@@ -176,6 +176,13 @@ fn timeline_numbers_are_consecutive() {
 fn each_action_beside_each_other() {
     for nodes in [3, 4] {
         walk(&WalkPlan { mix: OPERATIONS, actions: 2500, ..short(nodes) }, 400);
+    }
+}
+
+#[test]
+fn the_way_back_beside_each_action() {
+    for nodes in [2, 3] {
+        walk(&WalkPlan { mix: WAY_BACK, actions: 2500, ..short(nodes) }, 400);
     }
 }
 

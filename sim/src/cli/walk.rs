@@ -68,7 +68,7 @@ struct WalkShape {
     /// Mutation: the rule to switch off
     #[arg(long, default_value = "none")]
     without: Mutation,
-    /// Events that may happen: everything, operations, lost-records, sync-changes, losses, changes, cascades, promotions, upgrades or other-data
+    /// Events that may happen: everything, operations, way-back, lost-records, sync-changes, losses, changes, cascades, promotions, upgrades or other-data
     #[arg(long, default_value = "everything", value_parser = mix)]
     mix: DisturbanceMix,
     /// Let standbys stream from standbys before the first fault

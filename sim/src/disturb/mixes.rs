@@ -297,8 +297,26 @@ pub const OPERATIONS: DisturbanceMix = &[
     (6, Disturbance::Recover),
 ];
 
+/// Servers are released beside operations and faults, and get their keepers back.
+pub const WAY_BACK: DisturbanceMix = &[
+    (24, Disturbance::Undo),
+    (4, Disturbance::Resume),
+    (8, Disturbance::AnyAction),
+    (3, Disturbance::Switchover),
+    (3, Disturbance::HoldReplay),
+    (1, Disturbance::SetUpstream),
+    (1, Disturbance::LoseDisk),
+    (1, Disturbance::CrashPostgres),
+    (1, Disturbance::CrashKeeper),
+    (2, Disturbance::CrashHost),
+    (1, Disturbance::KillMonitor),
+    (1, Disturbance::Cut),
+    (6, Disturbance::Recover),
+];
+
 /// The names of the mixes.
-pub const MIXES: [(&str, DisturbanceMix); 14] = [
+pub const MIXES: [(&str, DisturbanceMix); 15] = [
+    ("way-back", WAY_BACK),
     ("operations", OPERATIONS),
     ("lasting", LASTING),
     ("upgrades", UPGRADES),

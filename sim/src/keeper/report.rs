@@ -31,6 +31,9 @@ impl SimWorld {
             let readiness = NodeReadiness { is_streamed: true, ..NodeReadiness::default() };
             report.readiness = Some(Box::new(readiness));
         }
+        if let Some(outside) = machine.outside.as_deref() {
+            report.readiness.get_or_insert_default().outside = Some(outside.clone());
+        }
         let numbered = machine.numbered_position();
         let strays = trusts_strays(mutation) && promotes_anyway(machine).is_some();
         let persisted = machine.persisted.as_ref();
@@ -87,7 +90,12 @@ impl SimKeeper {
 }
 
 impl SimMachine {
-    fn describe(&self, plan: &NodePlan, now: u64, mutation: Mutation) -> Option<NodeReport> {
+    pub(crate) fn describe(
+        &self,
+        plan: &NodePlan,
+        now: u64,
+        mutation: Mutation,
+    ) -> Option<NodeReport> {
         let keeper = self.keeper.as_ref()?;
         let measured = NodeReport {
             nonce: keeper.seq,

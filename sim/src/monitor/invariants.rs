@@ -57,6 +57,20 @@ fn check_remains(record: &GroupRecord) -> Result<(), &'static str> {
     Ok(())
 }
 
+/// Checks that the way back leaves nothing to do for a keeper, which may have ended.
+fn check_way_back(before: &GroupRecord, after: &GroupRecord) -> Result<(), &'static str> {
+    if !after.is_on_way_back() || before.quarantined {
+        return Ok(());
+    }
+    if after.operation.is_some() || after.tasks().next().is_some() {
+        return Err("work runs beside the way back");
+    }
+    if after.phase.election().is_some() || after.specs.last() != before.specs.last() {
+        return Err("a goal changes on the way back");
+    }
+    Ok(())
+}
+
 /// Checks what must hold for every decision.
 pub fn check(before: &GroupRecord, decision: &GroupDecision) -> Result<(), String> {
     let after = &decision.record;
@@ -81,6 +95,7 @@ pub fn check(before: &GroupRecord, decision: &GroupDecision) -> Result<(), Strin
         return Err(format!("events {ids:?} instead of {expected:?} {}", because()));
     }
     check_pause(before, decision)?;
+    check_way_back(before, after).map_err(|why| format!("{why} {}", because()))?;
     check_remains(after).map_err(|why| format!("{why} {}", because()))?;
     if rules.contains(&"replaced") && after.number_sync_standbys() < before.number_sync_standbys() {
         return Err(format!("number-sync-standbys was lowered {}", because()));
