@@ -41,6 +41,7 @@ pub const WAITS: &[&str] = &[
     "another primary: this node was promoted outside pgtandem",
     "another primary: the log of this one is another",
     "another primary: this one was set back",
+    "another primary: the promotion of this node has left out WAL",
     "another timeline number: the promotion was interrupted",
     "a cluster that is not a standby: the first node must bring a primary",
     "an election: its keeper's state is lost, and with it what it was promoted to",

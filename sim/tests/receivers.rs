@@ -75,15 +75,12 @@ fn a_keeper_receives_again_after_its_restart() {
 #[test]
 fn a_setting_ends_the_receiver_and_allows_no_other() {
     let (mut stage, a, b, c) = stage(1, LONG, Mutation::None);
-    for is_on in [false, true] {
-        stage.set_formation("keeper-receiver", &is_on.to_string());
-        stage.act_until(&[a, b, c], |_| false);
-        stage.world.crash_host(a);
-        stage.act_until(&[b, c], |world| receives(world, c));
-        assert_eq!(receives(&stage.world, c), is_on);
-        stage.world.restart(a);
-        stage.world.add_backlog(c, LONG);
-    }
+    assert!(receives(&stage.world, c));
+    stage.set_formation("keeper-receiver", "false");
+    stage.act_until(&[a, b, c], |world| !receives(world, c));
+    stage.act_until(&[a, b, c], |world| receives(world, c));
+    assert!(!receives(&stage.world, c) && !commits(&mut stage, b, c));
+    walk::converge(&mut stage.world).unwrap();
 }
 
 /// C58: B is cut off from the monitor, and A is elected. The keeper of C still receives from B.

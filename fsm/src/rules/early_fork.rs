@@ -32,6 +32,11 @@ pub(super) fn promotion_rejected(context: &RuleContext<'_>) -> Option<RuleChange
     if group.report(node)?.early_fork == Some(early) {
         drop_start_spec(&mut change.next, node, early);
     }
+    // Keepers refuse a lower generation under the same ticket (rule 2).
+    if change.next.order() < record.order() {
+        change.next.ticket = record.ticket.next();
+        change.next.choose_again();
+    }
     Some(change)
 }
 
