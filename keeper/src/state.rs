@@ -373,6 +373,16 @@ mod tests {
     }
 
     #[test]
+    fn a_state_without_the_positions_of_elections_is_kept_whole() {
+        let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/54a57cda");
+        for dir in ["node1", "node2"].map(|node| released.join(node)) {
+            let stored: serde_json::Value =
+                serde_json::from_slice(&fs::read(dir.join(FILE)).unwrap()).unwrap();
+            assert_eq!(serde_json::to_value(load(&dir).unwrap()).unwrap(), stored);
+        }
+    }
+
+    #[test]
     fn a_failed_write_names_its_cause() {
         let dir = tempfile::tempdir().unwrap();
         let error =

@@ -93,6 +93,22 @@ async fn until_commits(node: &ClusterNode, wanted: bool) -> Result<()> {
     .await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_keeper_that_starts_without_a_monitor_takes_no_new_lease() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    cluster.perform(&["set", "formation", "report-interval", "500ms"]).await?;
+    cluster.perform(&["set", "formation", "node-timeout", "10min"]).await?;
+    limit_loss(&cluster, "64MB").await?;
+    let primary = cluster.primary().await?;
+    cluster.monitor().kill()?;
+    primary.kill_keeper()?;
+    primary.start_keeper()?;
+    until_commits(primary, false).await?;
+    cluster.monitor().start()?;
+    until_commits(primary, true).await?;
+    cluster.checks().expecting("the lease has expired", "it fences itself").logs_only()
+}
+
 #[test]
 fn a_primary_behind_a_rejecting_firewall_is_no_second_writer() -> Result<()> {
     let network = TestNetwork::new()?;
