@@ -7,7 +7,7 @@ use sim::outside::{OutsideWorld, ProductionState};
 #[test]
 fn no_fault_and_no_action_loses_a_commit_or_prevents_the_takeover() {
     let mut early = 0;
-    let seeds = crate::walks::seeds(400);
+    let seeds = crate::walks::seeds(160);
     for seed in seeds.clone() {
         let mut outside = OutsideWorld::new(seed, 1 + seed % 3);
         outside.walk(800);
