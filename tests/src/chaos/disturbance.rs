@@ -12,6 +12,7 @@ use crate::harness::wait::{DEADLINE, eventually};
 use crate::harness::{ClientWorkload, ClusterNode};
 use anyhow::{Context as _, Result};
 use shared::ids::Epoch;
+use shared::state::NodeState;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
@@ -130,15 +131,13 @@ impl<'a> RunningDisturbance<'a> {
 
     async fn carry_out(&mut self, step: &ChaosStep) -> Result<()> {
         let node = self.find(step.victim).await?;
-        self.say(&format!("{:?}, {}, epoch {}", step.act, node.name(), self.epoch));
+        let monitor =
+            if step.victim == FaultVictim::Standby(0) { self.follower } else { self.leader };
+        let is_of_monitor = matches!(step.act, ChaosAct::Fault(kind) if kind.is_of_a_monitor());
+        let target = if is_of_monitor { monitor.name() } else { node.name() };
+        self.say(&format!("{:?}, {target}, epoch {}", step.act, self.epoch));
         match step.act {
             ChaosAct::Fault(kind) => {
-                let monitor = if step.victim == FaultVictim::Standby(0) {
-                    self.follower
-                } else {
-                    self.leader
-                };
-                let target = if kind.is_of_a_monitor() { monitor.name() } else { node.name() };
                 if !self.allows(kind, target) {
                     self.say("skipped");
                     return Ok(());
@@ -155,9 +154,11 @@ impl<'a> RunningDisturbance<'a> {
                 self.say(&format!("detach: {status}"));
             }
             ChaosAct::Heal => {
-                self.is_stuck = false;
-                let mut own = self.faults.extract_if(.., |active| active.target == node.name());
-                return own.try_for_each(|active| active.fault.heal(self.site));
+                for active in self.faults.extract_if(.., |active| active.target == node.name()) {
+                    active.fault.heal(self.site)?;
+                    self.is_stuck = false;
+                }
+                return Ok(());
             }
         }
         self.done.push(DoneAct { act: step.act, node });
@@ -183,11 +184,13 @@ impl<'a> RunningDisturbance<'a> {
 
     async fn find(&mut self, victim: FaultVictim) -> Result<&'a ClusterNode> {
         let cluster = self.site.cluster();
-        if let Some(status) = any_status(cluster).await
-            && let Some(name) = status.primary
-        {
-            self.primary = cluster.node(name.as_str())?;
-            self.epoch = status.epoch;
+        if let Some(status) = any_status(cluster).await {
+            let elected =
+                status.nodes.iter().find(|node| node.goal_state == NodeState::PreparePromotion);
+            if let Some(name) = elected.map(|node| &node.name).or(status.primary.as_ref()) {
+                self.primary = cluster.node(name.as_str())?;
+                self.epoch = status.epoch;
+            }
         }
         let node = match victim {
             FaultVictim::Primary => Some(self.primary),

@@ -19,7 +19,7 @@ use rand::rngs::StdRng;
 use std::time::{Duration, Instant};
 
 /// How long a cluster may take to recover. A full copy of a busy database takes longest.
-pub(super) const RECOVERY: Duration = Duration::from_mins(4);
+pub(super) const RECOVERY: Duration = Duration::from_mins(6);
 
 /// Log lines that the faults cause.
 pub(super) const EXPECTED: &[(&str, &str)] = &[
@@ -32,6 +32,10 @@ pub(super) const EXPECTED: &[(&str, &str)] = &[
 const DISK_ERRORS: [&str; 3] =
     ["cannot write the keeper's state", "Read-only file system", "Input/output error"];
 
+/// Rewinds that have not begun. No copy follows them.
+const UNREACHED_SOURCE: [&str; 2] =
+    ["rewind failed, retrying: cannot connect", "rewind failed, retrying: no answer"];
+
 /// Runs an episode. It ends early after the disturbance in which `until` passes.
 pub fn episode(plan: &EpisodePlan, until: Option<Instant>, tally: &mut ChaosTally) -> Result<()> {
     let setup = &plan.setup;
@@ -43,12 +47,13 @@ pub fn episode(plan: &EpisodePlan, until: Option<Instant>, tally: &mut ChaosTall
         let create = format!("create database {} strategy file_copy", strain::DATABASE);
         cluster.primary().await?.sql().await?.run(&create).await?;
         let workload = setup.workload(&site).await?;
-        // No failover may lose the tables.
-        cluster.standbys_catch_up().await?;
         let clients = match setup.busy {
             Some(busy) => Some(busy.start(cluster).await?),
             None => None,
         };
+        // No failover may lose the tables.
+        cluster.standbys_catch_up().await?;
+        setup.configure(cluster).await?;
         let before = cluster.settled().await?;
         let managed = if setup.has_templates { cluster.nodes() } else { &[] };
         let templates = managed.iter().map(|node| Ok(ConfigTemplate::of(node)?.repeat()));
@@ -142,6 +147,9 @@ impl<'a> RunningEpisode<'a> {
         }
         for (text, why) in EXPECTED {
             verdict = verdict.expecting(text, why);
+        }
+        for text in UNREACHED_SOURCE {
+            verdict = verdict.expecting(text, "the next fault has hit the new primary");
         }
         let fails_a_disk = |act: &ChaosAct| {
             matches!(

@@ -80,13 +80,15 @@ impl RecoveryStage {
     }
 }
 
-/// The status from the first monitor that has one.
+/// The status from the first monitor that has a leader.
 pub(super) async fn any_status(cluster: &TestCluster) -> Option<GroupStatus> {
     let usable = cluster.monitors().filter(|monitor| monitor.is_usable());
     let mut answers: FuturesUnordered<_> =
         usable.map(|monitor| timeout(ANSWER_LIMIT, monitor.status())).collect();
     while let Some(answer) = answers.next().await {
-        if let Ok(Ok(status)) = answer {
+        if let Ok(Ok(status)) = answer
+            && status.monitors.as_ref().is_none_or(|list| list.leader.is_some())
+        {
             return Some(status);
         }
     }

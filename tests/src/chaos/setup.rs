@@ -2,6 +2,7 @@
 
 use super::busy::BusyProfile;
 use super::plan::pick;
+use crate::harness::cluster::NODE_TIMEOUT;
 use crate::harness::programs::with_segment_size;
 use crate::harness::site::{NetworkSite, host_of};
 use crate::harness::versions::programs_of;
@@ -13,12 +14,16 @@ use crate::network::TestNetwork;
 use anyhow::Result;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
+use shared::api::GroupStatus;
+use shared::report::Lease;
 use shared::size::ByteSize;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Enough space for the WAL of an episode, in the largest segments.
 const MEGABYTES: u32 = 2048;
+/// The preparation of a cluster does not expect a failover, however slow the machine is.
+const PREPARATION_TIMEOUT: &str = "10s";
 
 /// The configuration of a cluster.
 #[derive(Clone, Copy, Debug)]
@@ -146,7 +151,7 @@ impl ChaosSetup {
         self.nodes >= 3 && self.max_data_loss.is_none()
     }
 
-    /// Starts the cluster, and waits until its settings are in force.
+    /// Starts the cluster, with synchronous commits and long timers.
     pub(super) async fn start<'a>(&self, network: &'a TestNetwork) -> Result<NetworkSite<'a>> {
         let options = self.node_options()?;
         let add = |builder: ClusterBuilder, host: &_| {
@@ -165,8 +170,8 @@ impl ChaosSetup {
         } else {
             NetworkSite::start(network, builder, self.nodes, add).await?
         };
+        site.cluster().perform(&["set", "formation", "node-timeout", PREPARATION_TIMEOUT]).await?;
         site.cluster().primary().await?.recycle_wal().await?;
-        self.configure(site.cluster()).await?;
         Ok(site)
     }
 
@@ -181,12 +186,37 @@ impl ChaosSetup {
             }
             workload
         };
+        // Otherwise their attempts to log in slow down each recovery.
+        workload.relax();
         if matches!(self.storage, ChaosStorage::Disks(_) | ChaosStorage::FaultyDisks(_)) {
             let primary = site.cluster().primary().await?;
             primary.create_tablespace().await?;
             primary.sql().await?.run("alter table ledger set tablespace space").await?;
         }
         Ok(workload)
+    }
+
+    /// Puts the timers and the limit of loss in force.
+    pub(super) async fn configure(&self, cluster: &TestCluster) -> Result<()> {
+        let set =
+            async |key: &str, value: &str| cluster.perform(&["set", "formation", key, value]).await;
+        let node_timeout = format!("{}s", self.node_timeout().as_secs());
+        if self.timers == ChaosTimers::LongLease {
+            set("node-timeout", &node_timeout).await?;
+            set("report-interval", "500ms").await?;
+            set("lease", "5400ms").await?;
+        } else {
+            set("node-timeout", &std::env::var(NODE_TIMEOUT).unwrap_or(node_timeout)).await?;
+        }
+        if let Some(limit) = self.max_data_loss {
+            set("max-data-loss", &limit.to_string()).await?;
+            cluster.wait_until("asynchronous commits", |status| status.sync.required == 0).await?;
+        }
+        let is_short = |status: &GroupStatus| match status.lease_left {
+            Some(Lease::For { ms }) => Duration::from_millis(ms) <= self.node_timeout(),
+            Some(Lease::Unlimited) | None => false,
+        };
+        cluster.wait_until("the end of the preparation's lease", is_short).await.map(drop)
     }
 
     fn node_options(&self) -> Result<NodeOptions> {
@@ -201,20 +231,5 @@ impl ChaosSetup {
         let programs = |major| with_segment_size(&programs_of(major), self.segment_megabytes);
         let bin_dir = self.major.map(programs).transpose()?;
         Ok(NodeOptions { storage, bin_dir, ..NodeOptions::default() })
-    }
-
-    async fn configure(&self, cluster: &TestCluster) -> Result<()> {
-        let set =
-            async |key: &str, value: &str| cluster.perform(&["set", "formation", key, value]).await;
-        if self.timers == ChaosTimers::LongLease {
-            set("node-timeout", &format!("{}s", self.node_timeout().as_secs())).await?;
-            set("report-interval", "500ms").await?;
-            set("lease", "5400ms").await?;
-        }
-        if let Some(limit) = self.max_data_loss {
-            set("max-data-loss", &limit.to_string()).await?;
-            cluster.wait_until("asynchronous commits", |status| status.sync.required == 0).await?;
-        }
-        cluster.settled().await.map(drop)
     }
 }

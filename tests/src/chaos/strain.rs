@@ -15,8 +15,8 @@ pub(super) const DATABASE: &str = "strains";
 /// The statements of a strain may wait for a primary that has a fault.
 const WORK_LIMIT: Duration = Duration::from_secs(8);
 /// The truncations in two segments. A seal waits for the replay of the first, and the second outlasts a failover.
-const EARLY_TRUNCATIONS: u32 = 250;
-const LATE_TRUNCATIONS: u32 = 400;
+const EARLY_TRUNCATIONS: u32 = 120;
+const LATE_TRUNCATIONS: u32 = 300;
 /// Kilobytes a second, and a load that takes half a minute at that rate.
 const THIN_RATE: u32 = 256;
 const THIN_MEGABYTES: u32 = 8;

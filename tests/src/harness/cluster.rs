@@ -3,6 +3,7 @@
 mod builder;
 
 pub use builder::ClusterBuilder;
+pub(crate) use builder::NODE_TIMEOUT;
 
 use super::binaries;
 use super::clock::WallClock;

@@ -81,6 +81,12 @@ impl ClientWorkload {
         self.pace.send_replace(WorkloadPace::Hurried);
     }
 
+    /// The clients hurry only around a fault again.
+    pub fn relax(&self) {
+        marks::set_lead(LEISURELY_PACE);
+        self.pace.send_replace(WorkloadPace::Leisurely);
+    }
+
     /// Starts a writer on a separate host, which may be cut off together with its node.
     pub fn start_writer_on(&mut self, host: &NetworkHost, node: SocketAddr) -> Result<()> {
         let writer = RowInserter::new(self.next_number(), Arc::clone(&self.ledger));

@@ -17,7 +17,7 @@ use std::sync::atomic::AtomicBool;
 const GENEROUS: [&str; 4] = ["--node-timeout", "6s", "--report-interval", "500ms"];
 
 /// The variable with another `node-timeout` for the clusters that are not generous, such as those of chaos.
-const NODE_TIMEOUT: &str = "PGTANDEM_TEST_NODE_TIMEOUT";
+pub(crate) const NODE_TIMEOUT: &str = "PGTANDEM_TEST_NODE_TIMEOUT";
 
 /// The configuration of a cluster. By default it has the timers that users have.
 #[derive(Clone, Debug, Default)]
