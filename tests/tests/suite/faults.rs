@@ -6,6 +6,7 @@ pub mod cannot_run;
 pub mod chaos;
 pub mod distances;
 pub mod elections;
+mod failed_flushes;
 pub mod frozen;
 pub mod hosts;
 pub mod kills;
