@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// Few disturbances for each cluster, so that a run has many configurations.
 const DISTURBANCES: usize = 6;
+/// Those of a test take about a minute.
+const SIMPLE_DISTURBANCES: usize = 4;
 /// How long a fault lasts, in tenths of the node timeout: below it, around it, and well above.
 const SPANS: [u32; 6] = [1, 3, 8, 12, 20, 33];
 
@@ -133,7 +135,11 @@ impl EpisodePlan {
     /// Draws only single faults and pairs, for this cluster.
     pub fn simple(seed: u64, setup: ChaosSetup) -> Self {
         let mut dice = PlanDice { random: StdRng::seed_from_u64(seed), setup };
-        Self { seed, setup, disturbances: (0..DISTURBANCES).map(|_| dice.simple()).collect() }
+        Self {
+            seed,
+            setup,
+            disturbances: (0..SIMPLE_DISTURBANCES).map(|_| dice.simple()).collect(),
+        }
     }
 }
 
