@@ -185,7 +185,7 @@ pub struct NodeReport {
     /// Its promotion has left out WAL. The keeper has not verified it, so it has acknowledged no commit (rule 7).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub early_fork: Option<EarlyFork>,
-    /// It repeats an observation from more than two report intervals ago.
+    /// It repeats an observation from more than two report intervals ago, or lacks the position of a running primary.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stale: bool,
 }

@@ -3,6 +3,7 @@
 use crate::takeovers::{formed, serves, turns_until};
 use shared::api::OperatorAction;
 use shared::ids::NodeId;
+use shared::report::PostgresView;
 use shared::settings::GroupSettings;
 use shared::size::ByteSize;
 use shared::spec::SyncSpec;
@@ -132,6 +133,19 @@ fn an_old_position_says_nothing_about_the_loss() {
     world.crash_host(primary);
     assert!(!has_successor(&mut world, &standbys));
     assert!(blocker(&world).contains("no recent position"), "{}", blocker(&world));
+}
+
+/// Its WAL disk has failed, and its keeper starts it again and again.
+#[test]
+fn a_primary_that_only_starts_has_written_nothing_more() {
+    let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
+    let mut report = world.monitor.view.report(primary).unwrap().clone();
+    report.seq += 100;
+    report.postgres = PostgresView { pid: Some(7), ..PostgresView::default() };
+    world.crash_host(primary);
+    (0..150).for_each(|_| walk::turns(&mut world));
+    assert!(world.monitor.handle_report(primary, report, world.monitor_now()));
+    assert!(has_successor(&mut world, &standbys));
 }
 
 /// C68: a firewall on the host of A refuses the connections of all other hosts.

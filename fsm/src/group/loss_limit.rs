@@ -23,31 +23,29 @@ use std::collections::{BTreeMap, BTreeSet};
 const TAKE_OVER_TIMEOUTS: u64 = 3;
 
 impl GroupView {
-    /// Takes the position from a report of the primary. A report renews the lease also without a fresh position. The last
-    /// one is forgotten then, unless the server cannot have written since (C67).
+    /// Takes the position from a report of the primary. A stale report renews the lease too, so the last position is
+    /// forgotten then (C67). It stays for a server that is stopped or starting, which commits nothing.
     pub(super) fn note_written(&mut self, record: &GroupRecord, id: NodeId, now: Millis) {
         if record.settings.max_data_loss.is_none() || record.is_following() {
             self.written = None;
             return;
         }
-        let Some(report) = self.report(id) else { return };
+        let (true, Some(report)) = (record.primary == Some(id), self.report(id)) else { return };
         let postgres = &report.postgres;
         let has_server = postgres.running || postgres.pid.is_some();
-        let may_write = has_server && postgres.in_recovery != Some(true);
-        if record.primary != Some(id) || !may_write && !report.is_stale {
-            return;
-        }
-        let fresh = if report.is_stale { None } else { postgres.timeline.zip(postgres.lsn) };
-        if let Some(position) =
-            fresh.and_then(|(timeline, lsn)| record.lineage.position_on(timeline, lsn))
+        if report.is_stale {
+            let serves = record.phase != GroupPhase::Promoting && lease(record, id).is_some();
+            let fresh_ms = record.settings.timers().fresh_report_ms();
+            self.written.take_if(|written| serves && now.since(written.reported_at) > fresh_ms);
+        } else if has_server
+            && postgres.in_recovery != Some(true)
             && report.early_fork.is_none()
+            && let Some((timeline, lsn)) = postgres.timeline.zip(postgres.lsn)
+            && let Some(position) = record.lineage.position_on(timeline, lsn)
         {
             let before = self.written.map(|before| record.lineage.shared_part(before.end));
             let end = before.map_or(position, |before| before.max(position));
             self.written = Some(WrittenLog { primary: id, end, reported_at: now });
-        } else if record.phase != GroupPhase::Promoting && lease(record, id).is_some() {
-            let fresh_ms = record.settings.timers().fresh_report_ms();
-            self.written.take_if(|written| now.since(written.reported_at) > fresh_ms);
         }
     }
 
