@@ -187,7 +187,10 @@ impl KeeperCli {
             }
             Some(KeeperCommand::Attach(options)) => {
                 // What the file of --config says is the monitor that was lost.
-                let monitor = options.monitor.clone().ok_or_else(|| missing("--monitor"))?;
+                let monitor = options.monitor.clone().ok_or_else(|| {
+                    let message = "--monitor is missing: attach does not take it from a file, which may name a lost monitor".to_owned();
+                    ApiError { message, ..missing("--monitor") }
+                })?;
                 let token = options.join_token.clone();
                 attach::attach(&options.local()?, &monitor, token, self.json)
             }

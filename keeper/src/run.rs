@@ -117,7 +117,7 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
             joined => joined?,
         }
     } else if state.identity.is_none() {
-        let message = "this node has never joined, and is detached: connect it to a monitor with `pgtandem-keeper attach`";
+        let message = "this node has never joined, and is detached: connect it to a monitor with `pgtandem-keeper attach --monitor URL`";
         return Err(KeeperFailure::Detached.error(message));
     } else {
         let gone_on = identity::go_on_alone(&store, &mut state, &request).await;

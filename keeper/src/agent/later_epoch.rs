@@ -13,7 +13,7 @@ use shared::goal::{Assignment, GroupMember};
 use tokio::sync::watch::Receiver;
 
 const NOTICE: &str = "later epoch";
-const WARNING: &str = "another node was elected, so PostgreSQL stays stopped here until a monitor answers; if this node is detached, run `pgtandem-keeper attach`";
+const WARNING: &str = "another node was elected, so PostgreSQL stays stopped here until a monitor answers; if this node is detached, run `pgtandem-keeper attach --monitor URL`";
 
 /// One task for each other member, for as long as the assignment is the same.
 #[derive(Debug)]

@@ -101,7 +101,9 @@ impl KeeperAgent {
         let is_ready =
             observed.view.is_primary() && observed.view.process == PostmasterState::Running;
         // The proof also clears the stored claim, but storing that can fail.
-        let is_proven = !self.node.local().state().claimed || self.lease.is_proven();
+        let is_proven = !self.node.local().state().claimed
+            || self.lease.is_proven()
+            || self.lease.is_suspended();
         // A primary that drains takes all clients during its checkpoint, which may last minutes.
         let is_primary =
             persisted.is_primary() || observed.view.stop_checkpoint != StopCheckpoint::Done;

@@ -73,7 +73,7 @@ pub(crate) fn detach(
     let since = before.detached.unwrap_or_else(chrono::Utc::now);
     write(local, &MonitorAttachment { detached: Some(since), ..before })?;
     let shown_text =
-        "this node is detached and reports to no monitor; `pgtandem-keeper attach` connects it to one".to_owned();
+        "this node is detached and reports to no monitor; `pgtandem-keeper attach --monitor URL` connects it to one".to_owned();
     say(&if as_json { json!({ "detached": since }).to_string() } else { shown_text });
     Ok(ExitCode::SUCCESS)
 }

@@ -104,7 +104,16 @@ async fn a_keeper_that_starts_without_a_monitor_takes_no_new_lease() -> Result<(
     primary.kill_keeper()?;
     primary.start_keeper()?;
     until_commits(primary, false).await?;
+    ensure!(primary.keeper_tool("detach")?.arg("--force").output()?.status.success());
+    eventually("sessions from a load balancer", DEADLINE, async || {
+        let status = primary.ask_keeper("/primary").await?.0;
+        Ok(if status == 200 { Ok(()) } else { Err(status.to_string()) })
+    })
+    .await?;
     cluster.monitor().start()?;
+    let url = cluster.monitor().url();
+    ensure!(primary.keeper_tool("attach")?.args(["--monitor", &url]).output()?.status.success());
+    cluster.settled().await?;
     until_commits(primary, true).await?;
     cluster.checks().expecting("the lease has expired", "it fences itself").logs_only()
 }
