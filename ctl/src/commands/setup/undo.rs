@@ -154,11 +154,14 @@ fn end_keeper(
     record: &mut AppliedRecord,
 ) -> Result<(), CommandFailure> {
     let dir = server.dir;
+    let before = (record.is_undone, record.is_tidied, record.has_had_data);
     (record.is_undone, record.is_tidied, record.has_had_data) = (true, false, false);
     record.write(Path::new("/"))?;
     services::stop_alone(KEEPER, "SIGUSR2", || {
         if let Err(refusal) = server.check_still_settled() {
             services::start(KEEPER)?;
+            (record.is_undone, record.is_tidied, record.has_had_data) = before;
+            record.write(Path::new("/"))?;
             return Err(refusal);
         }
         files::release(file, dir)?;
