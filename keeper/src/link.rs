@@ -244,7 +244,9 @@ impl MonitorLink {
     fn newest(&mut self, seq: u64) -> Option<NodeReport> {
         let age_ms = self.observed_at.as_ref().map(|at| clock::now().since(*at.borrow()));
         let mut report = self.outgoing.borrow_and_update().clone()?;
-        report.is_stale |= age_ms > Some(self.link_state.borrow().timers().fresh_report_ms());
+        if age_ms > Some(self.link_state.borrow().timers().fresh_report_ms()) {
+            report.is_stale = Some(true);
+        }
         self.health.borrow_and_update().clone().add_to(&mut report, clock::now());
         report.seq = seq;
         if let Some(readiness) = &mut report.readiness {

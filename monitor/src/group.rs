@@ -168,7 +168,7 @@ impl GroupTask {
         self.feed.expire(now.wall);
         match period {
             Some(_) => self.lead(now),
-            None => self.follow(now.mono),
+            None => self.follow(now),
         }
     }
 

@@ -186,8 +186,9 @@ pub struct NodeReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub early_fork: Option<EarlyFork>,
     /// It repeats an observation from more than two report intervals ago, or lacks the position of a running primary.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_stale: bool,
+    /// Older keepers omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_stale: Option<bool>,
 }
 
 /// The certificate with which the servers of a node answer.
@@ -358,7 +359,7 @@ impl NodeReport {
             is_unchecked: false,
             own_delay_ms: None,
             early_fork: None,
-            is_stale: false,
+            is_stale: None,
         }
     }
 }

@@ -86,6 +86,29 @@ fn nor_is_that_of_a_primary_that_has_outlived_its_lease() {
     assert!(blocker(&world).contains("no recent position"), "{}", blocker(&world));
 }
 
+/// C64: the leader is cut off together with A. Only a follower that has seen A run can know of it.
+#[test]
+fn a_new_leader_knows_that_the_primary_has_outlived_its_lease() {
+    let is_replaced = |is_watched: bool| {
+        let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
+        world.add_followers();
+        (0..80).for_each(|_| walk::turns(&mut world));
+        world.end_keeper(primary);
+        if !is_watched {
+            world.monitor.followers[0].cut.insert(primary);
+        }
+        let end = world.now + 2 * world.monitor.record.settings.node_timeout_ms;
+        while world.now < end {
+            walk::turns(&mut world);
+            world.followers_turn();
+        }
+        world.isolate_with_leader(0, primary);
+        has_successor(&mut world, &standbys)
+    };
+    assert!(!is_replaced(true));
+    assert!(is_replaced(false));
+}
+
 /// C65: A runs without its keeper, and the operator accepts the loss of what it has written.
 #[test]
 fn an_accepted_loss_waits_until_a_primary_without_a_keeper_is_stopped() {
@@ -138,24 +161,60 @@ fn an_old_position_says_nothing_about_the_loss() {
 /// Its WAL disk has failed, and its keeper starts it again and again.
 #[test]
 fn a_primary_that_only_starts_has_written_nothing_more() {
+    assert!(is_replaced_after_report_without_position(Some(false)));
+}
+
+/// C67: its report is the same for a server that runs and does not answer.
+#[test]
+fn an_older_keeper_cannot_say_so() {
+    assert!(!is_replaced_after_report_without_position(None));
+}
+
+fn is_replaced_after_report_without_position(is_stale: Option<bool>) -> bool {
     let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
     let mut report = world.monitor.view.report(primary).unwrap().clone();
     report.seq += 100;
+    report.is_stale = is_stale;
     report.postgres = PostgresView { pid: Some(7), ..PostgresView::default() };
     world.crash_host(primary);
     (0..150).for_each(|_| walk::turns(&mut world));
     assert!(world.monitor.handle_report(primary, report, world.monitor_now()));
-    assert!(has_successor(&mut world, &standbys));
+    has_successor(&mut world, &standbys)
+}
+
+/// An operator's acceptance does not shorten the lease either.
+#[test]
+fn with_loss_the_end_of_leases_is_waited_for() {
+    let has_two_primaries = |mutation| {
+        let (mut world, primary, standbys) = ahead(1, mutation);
+        world.cuts_reject = true;
+        world.set_cut(primary, MONITOR, true);
+        turns_until(&mut world, |world| {
+            world.monitor.snapshot(world.monitor_now()).is_dead(primary)
+        });
+        world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: false });
+        assert!(has_successor(&mut world, &standbys));
+        serves(&world, primary)
+    };
+    assert!(!has_two_primaries(Mutation::None));
+    assert!(has_two_primaries(Mutation::NoLeaseWait));
 }
 
 /// C68: a firewall on the host of A refuses the connections of all other hosts.
 #[test]
 fn a_refused_connection_does_not_end_the_lease() {
-    let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
-    world.cuts_reject = true;
-    world.set_cut(primary, MONITOR, true);
-    assert!(has_successor(&mut world, &standbys));
-    assert!(!serves(&world, primary));
+    let violation = |mutation| {
+        let (mut world, primary, standbys) = ahead(1 << 30, mutation);
+        world.cuts_reject = true;
+        world.set_cut(primary, MONITOR, true);
+        assert!(has_successor(&mut world, &standbys));
+        assert_eq!(serves(&world, primary), mutation == Mutation::NoLeaseWait);
+        world.write(primary);
+        walk::turns(&mut world);
+        world.violation()
+    };
+    assert_eq!(violation(Mutation::None), None);
+    assert!(matches!(violation(Mutation::NoLeaseWait), Some(BrokenPromise::TwoWriters { .. })));
 }
 
 /// C69: A is cut off and replaced. Its operator takes the monitors for lost.

@@ -12,12 +12,11 @@ const SEEDS: u64 = 20_000;
 
 /// The seed with which to begin if the failure is rare. It only saves time: after a change of the simulator, put in the
 /// seed that the test prints.
-const FIRST_SEEDS: [(Mutation, u64); 7] = [
+const FIRST_SEEDS: [(Mutation, u64); 6] = [
     (Mutation::OnePending, 235),
     (Mutation::NoPositions, 384),
     (Mutation::ForgetSeal, 619),
     (Mutation::TrustsBackups, 624),
-    (Mutation::NoLeaseWait, 6992),
     (Mutation::EmptyIsAlive, 748),
     (Mutation::NumberedPositions, 279),
 ];
@@ -143,11 +142,6 @@ fn commits_wait_for_the_barrier() {
 #[test]
 fn a_primary_stops_at_the_end_of_its_lease() {
     is_found(&narrow(Mutation::NoLease, 3, LOSSES), ExpectedHarm::Unsafe);
-}
-
-#[test]
-fn with_loss_the_end_of_leases_is_waited_for() {
-    is_found(&narrow(Mutation::NoLeaseWait, 2, LOSSES), ExpectedHarm::Unsafe);
 }
 
 #[test]

@@ -33,7 +33,8 @@ impl GroupView {
         let (true, Some(report)) = (record.primary == Some(id), self.report(id)) else { return };
         let postgres = &report.postgres;
         let has_server = postgres.running || postgres.pid.is_some();
-        if report.is_stale {
+        // An older keeper does not say whether a server without a position is only starting.
+        if report.is_stale.unwrap_or(has_server && postgres.lsn.is_none()) {
             let serves = record.phase != GroupPhase::Promoting && lease(record, id).is_some();
             let fresh_ms = record.settings.timers().fresh_report_ms();
             self.written.take_if(|written| serves && now.since(written.reported_at) > fresh_ms);
@@ -47,6 +48,13 @@ impl GroupView {
             let end = before.map_or(position, |before| before.max(position));
             self.written = Some(WrittenLog { primary: id, end, reported_at: now });
         }
+    }
+
+    /// The silent primary that a follower probes too. Its leader may be lost before an election, together with the
+    /// knowledge that this primary has outlived its lease (C64).
+    pub fn primary_to_watch(&self, timers: &GroupTimers, now: Millis) -> Option<NodeId> {
+        let primary = self.written?.primary;
+        super::detector::wants_probe(self, primary, timers, now).then_some(primary)
     }
 
     /// Forgets the position of a primary whose PostgreSQL has answered after its lease: it may have written anything.

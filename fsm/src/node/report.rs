@@ -28,9 +28,11 @@ pub fn report(
         cascades: true,
         follows_archives: true,
         needs_primary: needs_primary(plan),
-        is_stale: view.process == PostmasterState::Running
-            && view.is_primary()
-            && measured.postgres.lsn.is_none(),
+        is_stale: Some(
+            view.process == PostmasterState::Running
+                && view.is_primary()
+                && measured.postgres.lsn.is_none(),
+        ),
         ..measured
     };
     let Some(persisted) = persisted else { return report };

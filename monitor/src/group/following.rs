@@ -3,7 +3,7 @@
 use super::{DatabaseWork, GroupTask};
 use crate::error::not_leader;
 use crate::leadership::{LeadPeriod, Leadership};
-use fsm::group::GroupRecord;
+use fsm::group::{GroupRecord, GroupSnapshot};
 use fsm::trace::DecisionCause;
 use fsm::{Millis, Now};
 use tokio::time::Instant;
@@ -55,8 +55,11 @@ impl GroupTask {
         self.commit(decision);
     }
 
-    pub(super) fn follow(&mut self, now: Millis) {
-        self.answers.refuse_as_follower(now);
+    pub(super) fn follow(&mut self, now: Now) {
+        if let Some(primary) = self.view.primary_to_watch(&self.timers(), now.mono) {
+            self.prober.start(&GroupSnapshot::new(&self.record, &self.view, now), primary);
+        }
+        self.answers.refuse_as_follower(now.mono);
         for request in self.requests.drain(..) {
             request.refuse(not_leader());
         }

@@ -25,7 +25,7 @@ impl SimWorld {
         let Some(mut report) = machine.describe(plan, now, mutation) else { return };
         if let Some(lsn) = self.stale_positions.get(&id) {
             report.postgres.lsn = Some(*lsn);
-            report.is_stale = true;
+            report.is_stale = Some(true);
         }
         if self.is_streamed {
             let readiness = NodeReadiness { is_streamed: true, ..NodeReadiness::default() };

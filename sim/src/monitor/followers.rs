@@ -4,10 +4,11 @@
 
 use super::{SimMonitor, is_rejected};
 use crate::at;
-use crate::machine::HostClock;
+use crate::machine::{HostClock, SimMachine};
 use crate::shared_part::WorldPart;
 use crate::world::{MONITOR, Mutation, SimWorld, WorldMessage};
 use fsm::Millis;
+use fsm::group::view::ProbeResult;
 use fsm::group::{GroupRecord, GroupSnapshot, GroupView};
 use shared::ids::NodeId;
 use shared::report::NodeReport;
@@ -53,6 +54,18 @@ impl SimFollower {
         let view = self.view.change();
         view.handle_report(&self.record, id, report.clone(), now.mono);
         view.track_replicas(&self.record, now.mono);
+    }
+
+    /// Probes the PostgreSQL of a silent primary.
+    fn watch(&mut self, answers: impl Fn(NodeId) -> bool, now: u64) {
+        let timers = self.record.settings.timers();
+        let now = Millis(self.clock.read(now));
+        let watched = self.view.primary_to_watch(&timers, now);
+        if let Some(id) = watched.filter(|id| !self.cut.contains(id) && answers(*id)) {
+            let view = self.view.change();
+            view.nodes.entry(id).or_default().postgres = ProbeResult::Answered(now);
+            view.detect_isolation(&timers, now);
+        }
     }
 
     /// What it would answer as the leader.
@@ -141,9 +154,10 @@ impl SimWorld {
         calls_deposed || self.reaches(MONITOR, id)
     }
 
-    /// Now and then a follower applies an entry.
-    pub(crate) fn followers_turn(&mut self) {
+    /// Each follower watches the primary, and now and then applies an entry.
+    pub fn followers_turn(&mut self) {
         for follower in &mut self.monitor.followers {
+            follower.watch(|id| self.machines.get(id).is_some_and(SimMachine::is_ready), self.now);
             if follower.callers.is_empty() && self.random.one_in(20) {
                 follower.apply(self.now);
             }
