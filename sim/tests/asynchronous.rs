@@ -3,6 +3,7 @@
 use crate::takeovers::{formed, serves, turns_until};
 use shared::api::OperatorAction;
 use shared::ids::NodeId;
+use shared::lsn::Lsn;
 use shared::report::PostgresView;
 use shared::settings::GroupSettings;
 use shared::size::ByteSize;
@@ -156,6 +157,20 @@ fn an_old_position_says_nothing_about_the_loss() {
     world.crash_host(primary);
     assert!(!has_successor(&mut world, &standbys));
     assert!(blocker(&world).contains("no recent position"), "{}", blocker(&world));
+}
+
+/// C67: the last report of A is stale, and yet has a later position than the one before.
+#[test]
+fn a_stale_position_still_shows_a_loss() {
+    let (mut world, primary, standbys) = ahead(1 << 20, Mutation::None);
+    let mut report = world.monitor.view.report(primary).unwrap().clone();
+    report.seq += 100;
+    report.is_stale = Some(true);
+    report.postgres.lsn = Some(Lsn(1 << 30));
+    assert!(world.monitor.handle_report(primary, report, world.monitor_now()));
+    world.crash_host(primary);
+    assert!(!has_successor(&mut world, &standbys));
+    assert!(blocker(&world).contains("the standbys lack"), "{}", blocker(&world));
 }
 
 /// Its WAL disk has failed, and its keeper starts it again and again.

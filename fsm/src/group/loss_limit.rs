@@ -34,19 +34,25 @@ impl GroupView {
         let postgres = &report.postgres;
         let has_server = postgres.running || postgres.pid.is_some();
         // An older keeper does not say whether a server without a position is only starting.
-        if report.is_stale.unwrap_or(has_server && postgres.lsn.is_none()) {
-            let serves = record.phase != GroupPhase::Promoting && lease(record, id).is_some();
-            let fresh_ms = record.settings.timers().fresh_report_ms();
-            self.written.take_if(|written| serves && now.since(written.reported_at) > fresh_ms);
-        } else if has_server
-            && postgres.in_recovery != Some(true)
+        let is_stale = report.is_stale.unwrap_or(has_server && postgres.lsn.is_none());
+        if postgres.in_recovery != Some(true)
             && report.early_fork.is_none()
             && let Some((timeline, lsn)) = postgres.timeline.zip(postgres.lsn)
             && let Some(position) = record.lineage.position_on(timeline, lsn)
         {
             let before = self.written.map(|before| record.lineage.shared_part(before.end));
             let end = before.map_or(position, |before| before.max(position));
-            self.written = Some(WrittenLog { primary: id, end, reported_at: now });
+            // Any position shows what was written. Only a fresh one shows that there is no more.
+            if has_server && !is_stale {
+                self.written = Some(WrittenLog { primary: id, end, reported_at: now });
+            } else if let Some(written) = &mut self.written {
+                written.end = end;
+            }
+        }
+        if is_stale {
+            let serves = record.phase != GroupPhase::Promoting && lease(record, id).is_some();
+            let fresh_ms = record.settings.timers().fresh_report_ms();
+            self.written.take_if(|written| serves && now.since(written.reported_at) > fresh_ms);
         }
     }
 
