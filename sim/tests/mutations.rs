@@ -255,6 +255,7 @@ fn each_is_found_and_written_down() {
         include_str!("replay.rs"),
         include_str!("receivers.rs"),
         include_str!("early_forks.rs"),
+        include_str!("asynchronous.rs"),
         include_str!("lasting.rs"),
         include_str!("second.rs"),
         include_str!("upgrades.rs"),
