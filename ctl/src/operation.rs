@@ -13,7 +13,7 @@ use client::{ClientError, MonitorClient, idempotency_key};
 use shared::api::{ApiError, OperationOutcome, OperationResult, OperatorAction};
 use shared::ids::FormationId;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The longest `wait_ms` of a request.
 const LONG_POLL: Duration = Duration::from_secs(10);
@@ -90,8 +90,19 @@ pub async fn perform(
     if let Some(follower) = &mut follower {
         follower.print_rest().await;
     }
+    if result.outcome == OperationOutcome::Timeout
+        && let Some(outage) = outage(&client, &context.formation).await
+    {
+        result.reason = format!("{}; {outage}", result.reason);
+    }
     show(context, &result)?;
     Ok(CommandExit::of_outcome(result.outcome))
+}
+
+/// The first line of `status` if the group takes no writes. It names the remedy.
+async fn outage(client: &MonitorClient, formation: &FormationId) -> Option<String> {
+    let status = timeout(LAST_ANSWER, client.status(formation, None, 0)).await.ok()?.ok()?;
+    if status.writable { None } else { status.summary.map(|summary| summary.text) }
 }
 
 /// Requests the action, and waits for its result without printing anything.

@@ -29,7 +29,7 @@ use postgres::postmaster::{Postmaster, ServerSignal};
 use postgres::programs::ProgramDirectory;
 use postgres::upgrade::UpgradeDirs;
 use program::causes::in_full;
-use shared::api::ApiError;
+use shared::api::{ApiError, ErrorReason};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -107,11 +107,9 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
     request.token = attachment.token.clone().or(request.token);
     request.running = running;
     let identity_server = IdentityServer::start(listener);
-    if attachment.detached.is_none() {
-        match join(&client, &store, &mut state, &request).await {
-            Err(error)
-                if error.is(shared::api::ErrorReason::Dropped) && destroy::is_ordered(&state) =>
-            {
+    let was_fenced = if attachment.detached.is_none() {
+        match join(&client, &store, &mut state, &request, &instance).await {
+            Err(error) if error.is(ErrorReason::Dropped) && destroy::is_ordered(&state) => {
                 return destroy_the_rest(&config, &instance, &state).await;
             }
             joined => joined?,
@@ -122,7 +120,8 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
     } else {
         let gone_on = identity::go_on_alone(&store, &mut state, &request).await;
         gone_on.map_err(|error| state_failure(&error))?;
-    }
+        false
+    };
     let (Some(identity), Some(listener)) = (state.identity.clone(), identity_server.leave().await)
     else {
         return Err(KeeperFailure::Internal.error("the monitor assigned no identity"));
@@ -143,6 +142,7 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
         listener,
         watchdog,
         claimed,
+        was_fenced,
     };
     Box::pin(tasks::supervise(joined, until)).await
 }

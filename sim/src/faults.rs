@@ -127,6 +127,9 @@ impl SimWorld {
         let now = machine.time(now);
         machine.start_keeper(now);
         machine.note_return(now);
+        if machine.view.server.is_some() && self.reaches(MONITOR, id) {
+            self.monitor.view_mut().note_running_join(id);
+        }
         self.say(|| format!("node {id}: the keeper starts"));
     }
 

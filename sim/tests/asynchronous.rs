@@ -1,6 +1,7 @@
 //! Rule 30: asynchronous commits with automatic failover.
 
 use crate::takeovers::{formed, serves, turns_until};
+use fsm::group::view::ProbeResult;
 use shared::api::OperatorAction;
 use shared::ids::NodeId;
 use shared::lsn::Lsn;
@@ -9,6 +10,7 @@ use shared::settings::GroupSettings;
 use shared::size::ByteSize;
 use shared::spec::SyncSpec;
 use sim::ledger::BrokenPromise;
+use sim::machine::FrozenProcess;
 use sim::world::MONITOR;
 use sim::{Mutation, SimWorld, walk};
 
@@ -244,4 +246,65 @@ fn a_detached_primary_needs_force_and_stops_at_a_later_epoch() {
     world.set_cut(primary, standbys[0], false);
     turns_until(&mut world, |world| !serves(world, primary));
     assert!(!has_successor(&mut world, &[primary]));
+}
+
+/// C71: a new keeper of A joins late in the lease, and is cut off before its first report.
+#[test]
+fn a_claimed_lease_is_not_overtaken() {
+    let has_two_primaries = |is_join_ignored| {
+        let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
+        world.end_keeper(primary);
+        let end = world.now + world.monitor.record.settings.timers().lease_ms;
+        turns_until(&mut world, |world| world.now >= end);
+        let written = world.monitor.view.written;
+        world.restart(primary);
+        if is_join_ignored {
+            world.monitor.view_mut().written = written;
+        }
+        world.cuts_reject = true;
+        world.set_cut(primary, MONITOR, true);
+        has_successor(&mut world, &standbys) && serves(&world, primary)
+    };
+    assert!(has_two_primaries(true));
+    assert!(!has_two_primaries(false));
+}
+
+/// C72: the disk of A hangs, so its keeper reports and stores no seal.
+#[test]
+fn a_primary_whose_disk_hangs_is_replaced() {
+    let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
+    world.freeze(primary, FrozenProcess::Postgres);
+    let is_replaced = (0..5000).any(|_| {
+        // No stop of PostgreSQL ends this fault.
+        world.machines.get_mut(primary).unwrap().frozen = FrozenProcess::Postgres;
+        walk::turns(&mut world);
+        standbys.iter().any(|id| serves(&world, *id))
+    });
+    assert!(is_replaced, "{}", blocker(&world));
+    assert!(!serves(&world, primary));
+    assert_eq!(world.violation(), None);
+}
+
+#[test]
+fn a_detached_primary_is_not_taken_for_lost() {
+    let (mut world, primary, _) = ahead(1, Mutation::None);
+    world.crash_host(primary);
+    (0..1000).for_each(|_| walk::turns(&mut world));
+    let answered = ProbeResult::Answered(fsm::Millis(world.monitor_now()));
+    let evidence = world.monitor.view_mut().nodes.get_mut(&primary).unwrap();
+    (evidence.keeper, evidence.postgres) = (answered, answered);
+    let status = fsm::explain::status::status(&world.monitor.snapshot(world.monitor_now()));
+    let text = status.summary.unwrap().text;
+    assert!(text.contains("pgtandem-keeper attach") && !text.contains("data-loss"), "{text}");
+}
+
+#[test]
+fn status_names_a_keeper_that_cannot_turn_its_receiver_off() {
+    let settings = GroupSettings { is_keeper_receiver_off: true, ..GroupSettings::default() };
+    let (mut world, _, standbys) = formed(3, settings, Mutation::None);
+    let evidence = world.monitor.view_mut().nodes.get_mut(&standbys[0]).unwrap();
+    evidence.report.as_mut().unwrap().is_stale = None;
+    let status = fsm::explain::status::status(&world.monitor.snapshot(world.monitor_now()));
+    let warnings = status.nodes.iter().flat_map(|node| &node.warnings);
+    assert_eq!(warnings.filter(|text| text.contains("keeper-receiver")).count(), 1);
 }

@@ -213,6 +213,8 @@ fn lacks_witnesses(group: &GroupSnapshot<'_>, ids: &BTreeSet<NodeId>) -> String 
         format!(
             "{lost}; PostgreSQL on {name} runs without its keeper, and needs no standby for its commits: start that keeper, or stop PostgreSQL there before `pgtandem failover --allow-data-loss`"
         )
+    } else if let Some(advice) = running_without_monitor(group) {
+        advice
     } else if listed.is_empty() {
         format!("{lost} that dropped nodes have; {give_up}")
     } else {
@@ -226,6 +228,18 @@ fn running_without_keeper(group: &GroupSnapshot<'_>) -> Option<String> {
     let primary = group.record.primary?;
     group.asynchronous_primary_answered_at()?;
     group.lacks_keeper(primary).then(|| group.record.name_of(primary))
+}
+
+/// An asynchronous primary outlives its lease beside its keeper only after `detach`.
+pub(super) fn running_without_monitor(group: &GroupSnapshot<'_>) -> Option<String> {
+    let primary = group.record.primary?;
+    let has_outlived = group.asynchronous_primary_answered_at()? > group.view.leases_end;
+    (has_outlived && !group.lacks_keeper(primary)).then(|| {
+        format!(
+            "PostgreSQL on {} still answers, and may take writes: if its keeper is detached, run `pgtandem-keeper attach --monitor URL` there",
+            group.record.name_of(primary)
+        )
+    })
 }
 
 fn not_fenced(group: &GroupSnapshot<'_>, ids: &BTreeSet<NodeId>) -> String {

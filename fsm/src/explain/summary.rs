@@ -1,6 +1,6 @@
 //! The first sentence of `status` and of the dashboard: what happens, and what comes next.
 
-use super::blockers::{PAUSED, explain_fault};
+use super::blockers::{PAUSED, explain_fault, running_without_monitor};
 use super::{blockers, explain_phase};
 use crate::group::GroupSnapshot;
 use crate::group::detector::{NodeHealth, time_left};
@@ -137,6 +137,8 @@ fn silent(group: &GroupSnapshot<'_>, primary: NodeId) -> String {
         explain_fault(group, fault)
     } else if record.paused.is_some() {
         PAUSED.to_owned()
+    } else if let Some(advice) = running_without_monitor(group) {
+        advice
     } else if !group.could_replace_primary() {
         format!("there can be no failover: {}", super::why_not_replaced(group, primary).text)
     } else if let Some(ms) = time_left(group.view, primary, &group.timers, group.now.mono) {

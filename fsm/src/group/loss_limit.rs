@@ -56,6 +56,12 @@ impl GroupView {
         }
     }
 
+    /// A new keeper of a running primary claims a lease that no monitor has granted. The lease for its first report ends
+    /// later, and until that report the loss is unknown (C71).
+    pub fn note_running_join(&mut self, id: NodeId) {
+        self.written.take_if(|written| written.primary == id);
+    }
+
     /// The silent primary that a follower probes too. Its leader may be lost before an election, together with the
     /// knowledge that this primary has outlived its lease (C64).
     pub fn primary_to_watch(&self, timers: &GroupTimers, now: Millis) -> Option<NodeId> {
@@ -129,7 +135,7 @@ impl GroupSnapshot<'_> {
 
     /// Whether the WAL of the old primary is out of reach. A sealed one that has its data can send it.
     fn is_out_of_reach(&self, election: &ElectionState, old: NodeId) -> bool {
-        if self.is_dead(old) || self.silence(old).is_some() {
+        if self.is_dead(old) || self.silence(old).is_some() || self.cannot_seal(old) {
             return true;
         }
         let has_failed = self.report(old).is_some_and(|report| {
@@ -147,7 +153,16 @@ impl GroupSnapshot<'_> {
             let probe = evidence.postgres.newer_than(evidence.reported_at);
             matches!(probe, ProbeResult::Refused(_) | ProbeResult::Silent(_))
         });
-        !is_down && !self.is_sealed(old)
+        !is_down && !self.is_sealed(old) && !self.cannot_seal(old)
+    }
+
+    /// A keeper stores no seal on a disk that has failed. Its guard needs no disk, so a report from a whole lease after
+    /// the end of the last one shows that the primary was stopped (C72).
+    fn cannot_seal(&self, old: NodeId) -> bool {
+        let stopped_at = self.view.leases_end.plus(self.timers.lease_ms);
+        self.view.nodes.get(&old).is_some_and(|evidence| evidence.reported_at >= stopped_at)
+            && self.report(old).is_some_and(|report| report.failed.is_some())
+            && !self.is_sealed(old)
     }
 }
 

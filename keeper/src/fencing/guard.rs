@@ -116,6 +116,10 @@ impl LeaseGuard {
         self.fences.subscribe()
     }
 
+    pub fn count_fence(&self) {
+        self.fences.send_modify(|count| *count += 1);
+    }
+
     /// The process ID of the last postmaster that the guard has stopped or is stopping.
     pub fn fenced(&self) -> Option<i32> {
         *self.fenced.borrow()
@@ -244,7 +248,7 @@ pub async fn run(
                     }
                     lease.fenced.send_replace(Some(running.pid()));
                     fence(&running, lease.why_over()).await;
-                    lease.fences.send_modify(|count| *count += 1);
+                    lease.count_fence();
                 }
                 changed.await;
                 sleep.observed_at = clock::now();
@@ -325,7 +329,7 @@ async fn outlasts(
     continues
 }
 
-async fn fence(postmaster: &Postmaster, why: &str) {
+pub(super) async fn fence(postmaster: &Postmaster, why: &str) {
     tracing::error!(pid = postmaster.pid(), "{why}: stopping PostgreSQL immediately");
     if postmaster.is_suspended()
         && let Err(error) = postmaster.quit_suspended()

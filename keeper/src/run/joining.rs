@@ -2,6 +2,7 @@
 
 use super::{dropped, state_failure};
 use crate::failure::KeeperFailure;
+use crate::fencing::unleased::UnleasedPrimary;
 use crate::identity;
 use crate::link::is_about;
 use crate::options::config::KeeperConfig;
@@ -88,13 +89,16 @@ fn systems_of(assignment: &shared::goal::Assignment) -> Vec<shared::ids::SystemI
     systems
 }
 
+/// Returns whether it has stopped the primary, since no monitor has answered.
 pub async fn join(
     client: &MonitorClient,
     store: &StateDirectory,
     state: &mut KeeperState,
     request: &JoinRequest,
-) -> Result<(), ApiError> {
-    match join_with_retries(client, request, state.identity.is_none()).await {
+    instance: &ServerInstance,
+) -> Result<bool, ApiError> {
+    let primary = UnleasedPrimary::find(instance, state).await;
+    match join_with_retries(client, request, state.identity.is_none(), primary.as_ref()).await {
         Ok(answer) => {
             state.identity = Some(answer.identity);
             state.set_passwords(answer.passwords);
@@ -107,7 +111,8 @@ pub async fn join(
                 port: request.port,
                 zone: request.zone.clone(),
             });
-            store.save(state).map_err(|error| state_failure(&error))
+            store.save(state).map_err(|error| state_failure(&error))?;
+            Ok(false)
         }
         // A node that has joined before continues with its stored state.
         Err(error)
@@ -115,9 +120,13 @@ pub async fn join(
                 && let Some(why) = without_monitor(&error) =>
         {
             tracing::warn!("{why}; continuing with the last assignment");
+            if let Some(primary) = &primary {
+                primary.stop().await;
+            }
             identity::go_on_alone(store, state, request)
                 .await
-                .map_err(|error| state_failure(&error))
+                .map_err(|error| state_failure(&error))?;
+            Ok(primary.is_some())
         }
         Err(error) if is_about(&error, &[ErrorReason::Copy]) => {
             Err(identity::record_copy(store, state, &error.to_api_error()))
@@ -155,17 +164,27 @@ fn without_monitor(error: &ClientError) -> Option<String> {
     }
 }
 
+fn is_answer(result: &Result<JoinAnswer, ClientError>) -> bool {
+    result.as_ref().err().and_then(without_monitor).is_none()
+}
+
 /// All parts of a cluster may be started at the same time, so a new node waits some time for its monitor. With
 /// `--replace` it waits without a limit.
 async fn join_with_retries(
     client: &MonitorClient,
     request: &JoinRequest,
     is_new: bool,
+    primary: Option<&UnleasedPrimary>,
 ) -> Result<JoinAnswer, ClientError> {
     let began = tokio::time::Instant::now();
     let (mut logged, is_patient) = (None, is_new && request.takes_place);
     loop {
-        let error = match client.join(request).await {
+        let call = Box::pin(client.join(request));
+        let result = match primary {
+            Some(primary) => primary.hold_during(call, is_answer).await,
+            None => call.await,
+        };
+        let error = match result {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };

@@ -48,6 +48,8 @@ pub(super) struct JoinedNode {
     pub(super) listener: TcpListener,
     pub(super) watchdog: Option<HostWatchdog>,
     pub(super) claimed: UnconfirmedClaim,
+    /// The primary was stopped during the join.
+    pub(super) was_fenced: bool,
 }
 
 /// The other ends of the agent's channels.
@@ -68,12 +70,7 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let place = (config.state_dir.clone(), instance.owner.clone());
     let certificates = disk(|| CertificateHolder::open(place, &config.formation));
     let local = LocalMember::new(identity.node_id, config, store, state, certificates.watch());
-    let server = LocalServer::new(&local, instance);
-    crate::lifecycle::packages::end_outdated_registration(&local, &server);
-    tokio::spawn(joined.claimed.keep(server.watch_postmaster()));
-    if local.config().forwards_postgres_log {
-        tokio::spawn(postgres_log::forward(server.instance().log_path.clone()));
-    }
+    let server = open_server(&local, instance, joined.claimed);
 
     // The link and the health checks must continue while a disk hangs, and the guard must wait for no other task.
     let (reporting, guarding) = (own_thread("reporting")?, own_thread("guard")?);
@@ -131,8 +128,25 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
         tokio::spawn(end_when_reached(channels.outgoing.subscribe(), tasks.ending.clone()));
     }
     let node = LocalNode::new(local, server, stop_advanced);
-    let agent = KeeperAgent::new(node, channels, lease, watchdog, gate);
+    let agent = KeeperAgent::new(node, channels, lease.clone(), watchdog, gate);
+    if joined.was_fenced {
+        lease.count_fence();
+    }
     Box::pin(run_agent(agent, &tasks.ending)).await
+}
+
+fn open_server(
+    local: &LocalMember,
+    instance: ServerInstance,
+    claimed: UnconfirmedClaim,
+) -> LocalServer {
+    let server = LocalServer::new(local, instance);
+    crate::lifecycle::packages::end_outdated_registration(local, &server);
+    tokio::spawn(claimed.keep(server.watch_postmaster()));
+    if local.config().forwards_postgres_log {
+        tokio::spawn(postgres_log::forward(server.instance().log_path.clone()));
+    }
+    server
 }
 
 /// A hook may have to take an address from this host before another node gets it.

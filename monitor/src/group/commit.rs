@@ -213,6 +213,9 @@ impl GroupTask {
             Err(error) => return drop(reply.send(Err(error))),
         };
         self.view.record_join(joined.node, now.mono);
+        if request.running {
+            self.view.note_running_join(joined.node);
+        }
         let next = joined.decision.as_ref().map_or(&self.record, |decision| &decision.record);
         let answer = next
             .identity_of(joined.node)

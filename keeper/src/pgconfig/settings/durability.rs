@@ -159,7 +159,7 @@ fn flush_data(local: &LocalMember, server: &LocalServer) {
     tokio::task::spawn_blocking(move || match storage::sync(&data_dir) {
         Ok(()) => tracing::info!("the data directory was flushed"),
         Err(error) => tracing::error!(
-            "cannot flush what PostgreSQL wrote without fsync, run `sync` on this host: {error}"
+            "cannot flush what PostgreSQL wrote without fsync: {error}; these data may be lost at the next boot, so copy this node again with `pgtandem reinit`"
         ),
     });
 }

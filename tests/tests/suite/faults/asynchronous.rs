@@ -118,6 +118,48 @@ async fn a_keeper_that_starts_without_a_monitor_takes_no_new_lease() -> Result<(
     cluster.checks().expecting("the lease has expired", "it fences itself").logs_only()
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_is_suspended_while_its_new_keeper_waits_for_the_monitor() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    limit_loss(&cluster, "64MB").await?;
+    let primary = cluster.primary().await?;
+    let (session, status) =
+        (primary.sql().await?, format!("/proc/{}/status", primary.postmaster()?));
+    primary.kill_keeper()?;
+    cluster.monitor().freeze()?;
+    primary.start_keeper()?;
+    eventually("its suspension", DEADLINE, async || {
+        let status = std::fs::read_to_string(&status)?;
+        Ok(if status.contains("State:\tT") { Ok(()) } else { Err(status) })
+    })
+    .await?;
+    cluster.monitor().thaw()?;
+    cluster.settled().await?;
+    session.run("create table same_session ()").await?;
+    cluster.checks().logs_only()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_whose_disk_hangs_is_replaced() -> Result<()> {
+    let add = |builder: ClusterBuilder| builder.nodes(1).on_volume(512);
+    let cluster = add(add(TestCluster::timed())).start().await?;
+    limit_loss(&cluster, "64MB").await?;
+    let old = cluster.primary().await?;
+    let new = *cluster.standbys().await?.first().context("no standby")?;
+    old.volume()?.freeze()?;
+    until_commits(new, true).await?;
+    old.volume()?.thaw()?;
+    ensure!(!commits(old).await, "both commit");
+    cluster.settled().await?;
+    cluster
+        .checks()
+        .expecting("this node cannot serve: its storage has not finished", "it says so")
+        .expecting("has not accepted a new connection", "a new session needs that disk too")
+        .expecting("cannot stop PostgreSQL", "no signal ends a wait for the disk")
+        .expecting("the lease has expired", "it fences itself")
+        .logs_only()
+}
+
 #[test]
 fn a_primary_behind_a_rejecting_firewall_is_no_second_writer() -> Result<()> {
     let network = TestNetwork::new()?;

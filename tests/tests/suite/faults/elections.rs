@@ -63,6 +63,8 @@ async fn data_loss_is_accepted_by_the_operator_alone() -> Result<()> {
     let refused = cluster.pgtandem(&["failover"]).await?;
     ensure!([3, 6].contains(&refused.code), "{refused:?}");
     let newest = cluster.monitor().newest_event().await?;
+    let waited = cluster.pgtandem(&["failover", "--allow-data-loss", "--timeout", "5"]).await?;
+    ensure!(waited.code == 5 && waited.stdout.contains("--fenced"), "{waited:?}");
     // Without a wait: writes wait for a standby, and so does the end of the operation.
     let accepted = cluster.pgtandem(&["failover", "--allow-data-loss", "--fenced", "--no-wait"]);
     let accepted = accepted.await?;
