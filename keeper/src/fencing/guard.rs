@@ -330,11 +330,11 @@ async fn outlasts(
 }
 
 pub(super) async fn fence(postmaster: &Postmaster, why: &str) {
+    // Before the first line of the log, whose disk may hang.
+    let signalled = postmaster.quit().await;
     tracing::error!(pid = postmaster.pid(), "{why}: stopping PostgreSQL immediately");
-    if postmaster.is_suspended()
-        && let Err(error) = postmaster.quit_suspended()
-    {
-        tracing::warn!("cannot signal the suspended PostgreSQL: {error}");
+    if let Err(error) = signalled {
+        tracing::warn!("cannot signal PostgreSQL: {error}");
     }
     let stages =
         [(ServerSignal::ImmediateStop, TIMEOUT), (ServerSignal::Kill, Duration::from_secs(5))];

@@ -7,6 +7,7 @@ use crate::archiver;
 use crate::children::{ChildRole, ServerChild};
 use crate::control_file::ControlFile;
 use crate::pidfile::PidStatus;
+use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -16,6 +17,8 @@ use tokio::time::{Instant, sleep};
 const CONSUMER_TIMEOUT: Duration = Duration::from_millis(400);
 /// A process that is left this long after an immediate shutdown hangs.
 const QUIT_TIMEOUT: Duration = Duration::from_millis(500);
+/// A postmaster that does not hang has passed an immediate shutdown on to its children by then.
+const RELAY_TIMEOUT: Duration = Duration::from_millis(50);
 /// How often the checkpointer is observed.
 const POLL: Duration = Duration::from_millis(250);
 /// How often the end of a shutdown is looked for. No event reports it, and writes wait.
@@ -51,9 +54,29 @@ impl Postmaster {
         }
     }
 
+    /// Begins an immediate shutdown. Afterwards no session commits, even if the postmaster hangs.
+    pub async fn quit(&self) -> std::io::Result<()> {
+        if self.is_suspended() {
+            return self.quit_suspended();
+        }
+        self.process.signal(Signal::QUIT)?;
+        self.end_sessions().await
+    }
+
+    /// A postmaster that waits for a disk signals no child, and the sessions may need only another disk.
+    async fn end_sessions(&self) -> std::io::Result<()> {
+        match tokio::time::timeout(RELAY_TIMEOUT, self.exited()).await {
+            Ok(_) => Ok(()),
+            Err(_) => self.signal_children(Signal::QUIT),
+        }
+    }
+
     /// Waits for the end of an immediate shutdown. No signal ends a process that waits for a disk, and its kernel answers
     /// keepalives, so its client would wait as long as the disk hangs.
     pub(super) async fn ends_at_once(&self) {
+        if let Err(error) = self.end_sessions().await {
+            tracing::warn!("cannot signal the sessions of PostgreSQL: {error}");
+        }
         if tokio::time::timeout(QUIT_TIMEOUT, self.exited()).await.is_ok() {
             return;
         }

@@ -38,7 +38,7 @@ impl Postmaster {
         })
     }
 
-    fn signal_children(&self, signal: Signal) -> io::Result<()> {
+    pub(super) fn signal_children(&self, signal: Signal) -> io::Result<()> {
         self.children().try_for_each(|child| child?.signal(signal))
     }
 
