@@ -92,7 +92,12 @@ impl SimWorld {
 
     /// A host crashes.
     pub fn crash_host(&mut self, id: NodeId) {
+        // A keeper that starts again in this instant does not get as far as its join.
+        let written = self.monitor.view.written;
         self.crash_keeper(id);
+        if self.monitor.view.written != written {
+            self.monitor.view_mut().written = written;
+        }
         let Some(machine) = self.machines.get_mut(id) else { return };
         machine.keeper = None;
         machine.lose_unflushed();

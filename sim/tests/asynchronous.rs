@@ -129,7 +129,13 @@ fn an_accepted_loss_waits_until_a_primary_without_a_keeper_is_stopped() {
     after_failover(true);
     let (mut world, primary, standbys) = after_failover(false);
     assert!(blocker(&world).contains("runs without its keeper"), "{}", blocker(&world));
+    // C73: a firewall looks like a stop.
+    world.cuts_reject = true;
+    world.set_cut(primary, MONITOR, true);
+    assert!(!has_successor(&mut world, &standbys));
+    assert!(blocker(&world).contains("--fenced"), "{}", blocker(&world));
     world.crash_host(primary);
+    world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: true });
     assert!(has_successor(&mut world, &standbys));
 }
 
@@ -269,9 +275,9 @@ fn a_claimed_lease_is_not_overtaken() {
     assert!(!has_two_primaries(false));
 }
 
-/// C72: the disk of A hangs, so its keeper reports and stores no seal.
+/// C72: the disk of A has failed, so its keeper reports and stores no seal.
 #[test]
-fn a_primary_whose_disk_hangs_is_replaced() {
+fn a_primary_that_stores_no_seal_is_replaced() {
     let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
     world.freeze(primary, FrozenProcess::Postgres);
     let is_replaced = (0..5000).any(|_| {
@@ -307,4 +313,18 @@ fn status_names_a_keeper_that_cannot_turn_its_receiver_off() {
     let status = fsm::explain::status::status(&world.monitor.snapshot(world.monitor_now()));
     let warnings = status.nodes.iter().flat_map(|node| &node.warnings);
     assert_eq!(warnings.filter(|text| text.contains("keeper-receiver")).count(), 1);
+}
+
+/// C67: the keeper of A hangs when it stores its seal, and A commits for the rest of its lease.
+#[test]
+fn a_position_gets_old_in_an_election_too() {
+    let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
+    world.freeze(primary, FrozenProcess::Postgres);
+    turns_until(&mut world, |world| world.monitor.record.phase.election().is_some());
+    let end = world.machines.get(primary).unwrap().log.end();
+    world.stale_positions.insert(primary, end);
+    (0..150).for_each(|_| walk::turns(&mut world));
+    world.crash_host(primary);
+    assert!(!has_successor(&mut world, &standbys));
+    assert!(blocker(&world).contains("no recent position"), "{}", blocker(&world));
 }

@@ -109,11 +109,13 @@ fn follow_advice_to_accept_loss(world: &mut SimWorld, primary: NodeId) {
     assert_eq!(watch(world, PROMISED_MS).changes, 0);
     let text = status(world).summary.unwrap().text;
     assert!(
-        text.contains("stop PostgreSQL there before `pgtandem failover --allow-data-loss`"),
+        text.contains(
+            "stop PostgreSQL there before `pgtandem failover --allow-data-loss --fenced`"
+        ),
         "{text}"
     );
     world.crash_host(primary);
-    world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: false });
+    world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: true });
 }
 
 #[test]

@@ -211,10 +211,14 @@ fn lacks_witnesses(group: &GroupSnapshot<'_>, ids: &BTreeSet<NodeId>) -> String 
         ids.iter().copied().filter(|id| record.nodes.contains_key(id)).collect();
     if let Some(name) = running_without_keeper(group) {
         format!(
-            "{lost}; PostgreSQL on {name} runs without its keeper, and needs no standby for its commits: start that keeper, or stop PostgreSQL there before `pgtandem failover --allow-data-loss`"
+            "{lost}; PostgreSQL on {name} runs without its keeper, and needs no standby for its commits: start that keeper, or stop PostgreSQL there before `pgtandem failover --allow-data-loss --fenced`"
         )
     } else if let Some(advice) = running_without_monitor(group) {
         advice
+    } else if group.has_unguarded_primary() {
+        format!(
+            "{lost}; the primary has run without a lease, and may still take writes: bring it back, or make sure that it is off before `pgtandem failover --allow-data-loss --fenced`"
+        )
     } else if listed.is_empty() {
         format!("{lost} that dropped nodes have; {give_up}")
     } else {
@@ -256,10 +260,11 @@ fn not_fenced(group: &GroupSnapshot<'_>, ids: &BTreeSet<NodeId>) -> String {
     let standbys = if are_members { record.names_of(ids) } else { "standbys".to_owned() };
     if let Some(name) = running_without_keeper(group) {
         return format!(
-            "PostgreSQL on {name} runs without its keeper, and could still acknowledge commits: start that keeper, or stop PostgreSQL there; if clients cannot reach it, confirm that with `pgtandem {command} --fenced`"
+            "PostgreSQL on {name} runs without its keeper, and could still acknowledge commits: start that keeper, or stop PostgreSQL there and confirm that with `pgtandem {command} --fenced`"
         );
     }
     let is_asynchronous = record.settings.max_data_loss.is_some()
+        || group.has_unguarded_primary()
         || group.asynchronous_primary_answered_at().is_some();
     let danger = if ids.is_empty() && is_asynchronous {
         "the old primary could still acknowledge commits".to_owned()

@@ -5,7 +5,7 @@ use super::{blockers, explain_phase};
 use crate::group::GroupSnapshot;
 use crate::group::detector::{NodeHealth, time_left};
 use crate::group::record::GroupPhase;
-use crate::group::view::ServiceFault;
+use crate::group::view::{ProbeResult, ServiceFault};
 use shared::api::SummaryLevel::{self, Bad, Good, Warn};
 use shared::api::{GroupSummary, HealthLevel, MaintenanceCause, NodeStatus};
 use shared::ids::NodeId;
@@ -21,6 +21,7 @@ pub(super) fn summary(group: &GroupSnapshot<'_>, nodes: &[NodeStatus]) -> GroupS
             "this monitor decides nothing, so there is no failover: see the warnings".to_owned(),
         ),
         _ if let Some(advice) = group.way_back_advice() => (Warn, advice),
+        (GroupPhase::Serving, _) if let Some(text) = second_primary(group) => (Bad, text),
         (GroupPhase::Serving, Some(primary)) => serving(group, primary, nodes),
         (GroupPhase::Following(_), _) => with_nodes(&explain_phase(record), nodes),
         (GroupPhase::Forming | GroupPhase::Serving, _) => (Warn, explain_phase(record)),
@@ -114,6 +115,21 @@ fn serving(
         }
         NodeHealth::Good => with_nodes(&format!("the primary {name} takes writes"), nodes),
     }
+}
+
+/// A former primary that needs no standby, and whose keeper has not stopped it.
+fn second_primary(group: &GroupSnapshot<'_>) -> Option<String> {
+    let (id, _) = group.view.nodes.iter().find(|(id, evidence)| {
+        group.record.primary != Some(**id)
+            && evidence.is_unguarded
+            && matches!(evidence.postgres, ProbeResult::Answered(_))
+            && group.report(**id).is_some_and(|report| report.postgres.in_recovery == Some(false))
+            && commits_alone(group, **id)
+    })?;
+    Some(format!(
+        "the former primary {} still runs, and what it commits will be lost: start its keeper, or stop PostgreSQL there",
+        group.node(*id)?.name
+    ))
 }
 
 /// By the value in force on the server, whatever the record has.

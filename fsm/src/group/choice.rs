@@ -1,7 +1,7 @@
 //! The results of an election, and the conditions for one without a proof (rule 12).
 
 use super::snapshot::GroupSnapshot;
-use super::view::ProbeResult;
+use super::view::{NodeEvidence, ProbeResult};
 use crate::Millis;
 use shared::ids::NodeId;
 use shared::lsn::LogPosition;
@@ -67,15 +67,23 @@ impl GroupSnapshot<'_> {
     /// When a primary that may need no standby for its commits has answered a probe, if that was after its last report.
     /// Only its keeper ends its lease, and it may have none (C65).
     pub(crate) fn asynchronous_primary_answered_at(&self) -> Option<Millis> {
-        let primary = self.record.primary?;
-        let evidence = self.view.nodes.get(&primary)?;
-        let mut specs = self.record.specs.iter();
+        let evidence = self.asynchronous_primary()?;
         match evidence.postgres.newer_than(evidence.reported_at) {
-            ProbeResult::Answered(at) => {
-                specs.any(|spec| spec.primary == primary && spec.is_asynchronous()).then_some(at)
-            }
+            ProbeResult::Answered(at) => Some(at),
             ProbeResult::Unknown | ProbeResult::Refused(_) | ProbeResult::Silent(_) => None,
         }
+    }
+
+    /// Whether such a primary has outlived its lease. If it no longer answers, it may only be cut off (C73).
+    pub(crate) fn has_unguarded_primary(&self) -> bool {
+        self.asynchronous_primary().is_some_and(|evidence| evidence.is_unguarded)
+    }
+
+    fn asynchronous_primary(&self) -> Option<&NodeEvidence> {
+        let primary = self.record.primary?;
+        let mut specs = self.record.specs.iter();
+        let commits_alone = specs.any(|spec| spec.primary == primary && spec.is_asynchronous());
+        if commits_alone { self.view.nodes.get(&primary) } else { None }
     }
 }
 
@@ -95,7 +103,7 @@ pub(super) fn choose_with_loss(
         return ElectionChoice::Elect { candidate, witnesses };
     }
     let free = free_standbys(group);
-    if !free.is_empty() || group.view.unlimited_lease {
+    if !free.is_empty() || group.view.unlimited_lease || group.has_unguarded_primary() {
         return ElectionChoice::Wait(ElectionWait::Fencing(free));
     }
     if group.now.mono < group.view.leases_end {

@@ -131,7 +131,7 @@ impl GroupView {
     /// all of them failed, so failure detection restarts. It restarts again when one of these nodes reports, however
     /// long that took, since the reports of the others may be on their way. To be called before each evaluation.
     pub fn detect_isolation(&mut self, timers: &GroupTimers, now: Millis) {
-        self.forget_outlived_position(timers);
+        self.note_outlived_leases(timers);
         // A node that has been silent for long was not lost together with the others.
         let recent = timers.node_timeout_ms.saturating_mul(2);
         let known = self.nodes.iter().filter(|(_, it)| now.since(it.reported_at) < recent);

@@ -9,7 +9,7 @@ use super::goals::lease;
 use super::positions::min_position;
 use super::record::{ElectionKind, ElectionState, GroupPhase, GroupRecord};
 use super::snapshot::GroupSnapshot;
-use super::view::{GroupView, ProbeResult, WrittenLog};
+use super::view::{GroupView, NodeEvidence, ProbeResult, WrittenLog};
 use crate::Millis;
 use crate::replaceable::Replaceability;
 use shared::ids::NodeId;
@@ -50,7 +50,9 @@ impl GroupView {
             }
         }
         if is_stale {
-            let serves = record.phase != GroupPhase::Promoting && lease(record, id).is_some();
+            // A keeper that hangs in an election lets it commit for the rest of the lease.
+            let holds_lease = lease(record, id).is_some() || has_server && now < self.leases_end;
+            let serves = record.phase != GroupPhase::Promoting && holds_lease;
             let fresh_ms = record.settings.timers().fresh_report_ms();
             self.written.take_if(|written| serves && now.since(written.reported_at) > fresh_ms);
         }
@@ -69,13 +71,20 @@ impl GroupView {
         super::detector::wants_probe(self, primary, timers, now).then_some(primary)
     }
 
-    /// Forgets the position of a primary whose PostgreSQL has answered after its lease: it may have written anything.
-    pub(super) fn forget_outlived_position(&mut self, timers: &GroupTimers) {
+    /// Notes each PostgreSQL that has answered long after its keeper. A primary may have written anything since, so its
+    /// position is forgotten.
+    pub(super) fn note_outlived_leases(&mut self, timers: &GroupTimers) {
+        let has_outlived = |evidence: &NodeEvidence, reported_at: Millis| {
+            let lease_end = reported_at.plus(timers.node_timeout_ms);
+            matches!(evidence.postgres.newer_than(lease_end), ProbeResult::Answered(_))
+        };
+        for evidence in self.nodes.values_mut() {
+            evidence.is_unguarded |= has_outlived(evidence, evidence.reported_at);
+        }
         let nodes = &self.nodes;
         self.written.take_if(|written| {
-            let lease_end = written.reported_at.plus(timers.node_timeout_ms);
-            let probe = nodes.get(&written.primary).map(|it| it.postgres.newer_than(lease_end));
-            matches!(probe, Some(ProbeResult::Answered(_)))
+            let evidence = nodes.get(&written.primary);
+            evidence.is_some_and(|evidence| has_outlived(evidence, written.reported_at))
         });
     }
 }
@@ -156,13 +165,15 @@ impl GroupSnapshot<'_> {
         !is_down && !self.is_sealed(old) && !self.cannot_seal(old)
     }
 
-    /// A keeper stores no seal on a disk that has failed. Its guard needs no disk, so a report from a whole lease after
-    /// the end of the last one shows that the primary was stopped (C72).
+    /// A keeper stores no seal on a disk that has failed. It has had the time of a lease for that, and has now observed
+    /// that no server runs (C72).
     fn cannot_seal(&self, old: NodeId) -> bool {
-        let stopped_at = self.view.leases_end.plus(self.timers.lease_ms);
-        self.view.nodes.get(&old).is_some_and(|evidence| evidence.reported_at >= stopped_at)
-            && self.report(old).is_some_and(|report| report.failed.is_some())
-            && !self.is_sealed(old)
+        let Some(evidence) = self.view.nodes.get(&old) else { return false };
+        let is_down = evidence.report.as_ref().is_some_and(|report| {
+            let has_server = report.postgres.running || report.postgres.pid.is_some();
+            report.failed.is_some() && report.is_stale == Some(false) && !has_server
+        });
+        is_down && evidence.reported_at >= self.view.leases_end && !self.is_sealed(old)
     }
 }
 

@@ -85,6 +85,9 @@ pub struct NodeEvidence {
     pub keeper: ProbeResult,
     /// The result of connecting to its PostgreSQL.
     pub postgres: ProbeResult,
+    /// Its PostgreSQL has answered long after the last report, so no lease stops it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unguarded: bool,
     /// The results that its peers report.
     pub peers: BTreeMap<NodeId, ProbeResult>,
     /// Which monitor answers its reports, if its keeper was queried.

@@ -13,7 +13,7 @@ const GRACE_SHARE: u32 = 8;
 #[derive(Debug)]
 pub struct UnleasedPrimary {
     postmaster: Postmaster,
-    grace: Duration,
+    lease: Duration,
 }
 
 impl UnleasedPrimary {
@@ -24,18 +24,21 @@ impl UnleasedPrimary {
             return None;
         }
         let postmaster = Postmaster::adopt(instance).await.ok()??;
-        Some(Self { postmaster, grace: persisted.assignment.timers.lease() / GRACE_SHARE })
+        Some(Self { postmaster, lease: persisted.assignment.timers.lease() })
     }
 
-    /// Suspends it while the answer to a call is late, so a slow monitor costs no session. It stays suspended if the
-    /// result is no answer.
+    pub fn lease(&self) -> Duration {
+        self.lease
+    }
+
+    /// Suspends it while the answer to a call is late, so a slow monitor costs no session.
     pub async fn hold_during<T>(
         &self,
         call: impl Future<Output = T>,
-        is_answer: impl FnOnce(&T) -> bool,
+        may_continue: impl FnOnce(&T) -> bool,
     ) -> T {
         let mut call = std::pin::pin!(call);
-        if let Ok(result) = tokio::time::timeout(self.grace, &mut call).await {
+        if let Ok(result) = tokio::time::timeout(self.lease / GRACE_SHARE, &mut call).await {
             return result;
         }
         tracing::info!("max-data-loss is set: suspending PostgreSQL until a monitor answers");
@@ -43,7 +46,7 @@ impl UnleasedPrimary {
             tracing::warn!("cannot suspend PostgreSQL: {error}");
         }
         let result = call.await;
-        if is_answer(&result)
+        if may_continue(&result)
             && let Err(error) = self.postmaster.resume()
         {
             tracing::warn!("cannot resume PostgreSQL: {error}");

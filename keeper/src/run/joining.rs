@@ -89,7 +89,7 @@ fn systems_of(assignment: &shared::goal::Assignment) -> Vec<shared::ids::SystemI
     systems
 }
 
-/// Returns whether it has stopped the primary, since no monitor has answered.
+/// Returns whether it has stopped the primary, since no monitor will renew its lease.
 pub async fn join(
     client: &MonitorClient,
     store: &StateDirectory,
@@ -98,8 +98,20 @@ pub async fn join(
     instance: &ServerInstance,
 ) -> Result<bool, ApiError> {
     let primary = UnleasedPrimary::find(instance, state).await;
-    match join_with_retries(client, request, state.identity.is_none(), primary.as_ref()).await {
+    let joined = match &primary {
+        Some(primary) => {
+            primary
+                .hold_during(join_within(client, request, primary.lease()), lets_primary_continue)
+                .await
+        }
+        None => join_with_retries(client, request, state.identity.is_none()).await,
+    };
+    match joined {
         Ok(answer) => {
+            let replaced = if answer.denies_lease { primary } else { None };
+            if let Some(primary) = &replaced {
+                primary.stop().await;
+            }
             state.identity = Some(answer.identity);
             state.set_passwords(answer.passwords);
             state.monitors = answer.monitors;
@@ -112,7 +124,7 @@ pub async fn join(
                 zone: request.zone.clone(),
             });
             store.save(state).map_err(|error| state_failure(&error))?;
-            Ok(false)
+            Ok(replaced.is_some())
         }
         // A node that has joined before continues with its stored state.
         Err(error)
@@ -164,8 +176,31 @@ fn without_monitor(error: &ClientError) -> Option<String> {
     }
 }
 
-fn is_answer(result: &Result<JoinAnswer, ClientError>) -> bool {
-    result.as_ref().err().and_then(without_monitor).is_none()
+fn lets_primary_continue(result: &Result<JoinAnswer, ClientError>) -> bool {
+    match result {
+        Ok(answer) => !answer.denies_lease,
+        Err(error) => without_monitor(error).is_none(),
+    }
+}
+
+/// Waits for a monitor that restarts together with this keeper.
+async fn join_within(
+    client: &MonitorClient,
+    request: &JoinRequest,
+    limit: Duration,
+) -> Result<JoinAnswer, ClientError> {
+    let began = tokio::time::Instant::now();
+    loop {
+        match Box::pin(join_with_retries(client, request, false)).await {
+            Err(error)
+                if without_monitor(&error).is_some()
+                    && began.elapsed() < limit.min(JOIN_TIMEOUT) =>
+            {
+                tokio::time::sleep(JOIN_RETRY).await;
+            }
+            joined => return joined,
+        }
+    }
 }
 
 /// All parts of a cluster may be started at the same time, so a new node waits some time for its monitor. With
@@ -174,17 +209,11 @@ async fn join_with_retries(
     client: &MonitorClient,
     request: &JoinRequest,
     is_new: bool,
-    primary: Option<&UnleasedPrimary>,
 ) -> Result<JoinAnswer, ClientError> {
     let began = tokio::time::Instant::now();
     let (mut logged, is_patient) = (None, is_new && request.takes_place);
     loop {
-        let call = Box::pin(client.join(request));
-        let result = match primary {
-            Some(primary) => primary.hold_during(call, is_answer).await,
-            None => call.await,
-        };
-        let error = match result {
+        let error = match client.join(request).await {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };

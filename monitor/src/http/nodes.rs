@@ -100,11 +100,33 @@ async fn admit(
     }
     request.answers_there = lives_where_another_did(&group, &request).await?;
     request.replaces = detect_former(&group, &request).await?;
+    let is_running = request.running;
     let (identity, number, timers) = group.join(request).await?;
+    let denies_lease = is_running && denies_lease(&group, &identity).await?;
     let passwords = group.context().passwords.present();
     let monitors = service.monitors().to_vec();
     let authority = service.certificate().trusted();
-    Ok(Json(JoinAnswer { identity, group: number, passwords, timers, monitors, authority }))
+    Ok(Json(JoinAnswer {
+        identity,
+        group: number,
+        passwords,
+        timers,
+        monitors,
+        authority,
+        denies_lease,
+    }))
+}
+
+/// A monitor in quarantine does not know the primary yet.
+async fn denies_lease(
+    group: &GroupHandle,
+    identity: &shared::api::NodeIdentity,
+) -> HttpResult<bool> {
+    let id = identity.node_id;
+    let denies = group.inspect(move |group| {
+        !group.record.quarantined && fsm::group::goals::lease(group.record, id).is_none()
+    });
+    Ok(denies.await?)
 }
 
 /// Whether the joining process answers at its address, if that is registered for another node that does not report.

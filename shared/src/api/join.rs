@@ -201,6 +201,9 @@ pub struct JoinAnswer {
     /// The certificate (PEM) of the monitor's own authority, by which the keeper recognizes the monitor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<String>,
+    /// The node's PostgreSQL runs, and its next report would get no lease.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub denies_lease: bool,
 }
 
 /// `GET /v1/formations/{f}/members`: the addresses that clients connect to.

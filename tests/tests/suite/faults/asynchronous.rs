@@ -140,24 +140,38 @@ async fn a_primary_is_suspended_while_its_new_keeper_waits_for_the_monitor() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_whose_disk_hangs_is_replaced() -> Result<()> {
+async fn a_primary_whose_disk_has_failed_is_replaced() -> Result<()> {
     let add = |builder: ClusterBuilder| builder.nodes(1).on_volume(512);
     let cluster = add(add(TestCluster::timed())).start().await?;
     limit_loss(&cluster, "64MB").await?;
     let old = cluster.primary().await?;
     let new = *cluster.standbys().await?.first().context("no standby")?;
-    old.volume()?.freeze()?;
+    old.volume()?.fail()?;
     until_commits(new, true).await?;
-    old.volume()?.thaw()?;
     ensure!(!commits(old).await, "both commit");
+    let mut checks = cluster.checks().expecting("the lease has expired", "it fences itself");
+    for text in ["cannot write the keeper's state", "Read-only file system", "Input/output error"] {
+        checks = checks.expecting_damage(text, "its disk has failed");
+    }
+    checks.expecting("this node cannot serve", "it says so").logs_only()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_keeper_stops_a_replaced_primary_at_its_join() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    limit_loss(&cluster, "64MB").await?;
+    let old = cluster.primary().await?;
+    old.kill_keeper()?;
+    cluster.wait_for_node(old.name(), "silent", |node| node.health != HealthLevel::Ok).await?;
+    cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
+    let names_it = |status: &GroupStatus| {
+        status.summary.as_ref().is_some_and(|summary| summary.text.contains("the former primary"))
+    };
+    cluster.wait_until("the second primary in the first line", names_it).await?;
+    old.start_keeper()?;
     cluster.settled().await?;
-    cluster
-        .checks()
-        .expecting("this node cannot serve: its storage has not finished", "it says so")
-        .expecting("has not accepted a new connection", "a new session needs that disk too")
-        .expecting("cannot stop PostgreSQL", "no signal ends a wait for the disk")
-        .expecting("the lease has expired", "it fences itself")
-        .logs_only()
+    ensure!(old.keeper_log()?.contains("the lease has expired with the last keeper"));
+    cluster.checks().expecting("the lease has expired", "it fences itself").logs_only()
 }
 
 #[test]
