@@ -133,6 +133,8 @@ fn an_accepted_loss_waits_until_a_primary_without_a_keeper_is_stopped() {
     world.cuts_reject = true;
     world.set_cut(primary, MONITOR, true);
     assert!(!has_successor(&mut world, &standbys));
+    world.crash_monitor(true);
+    assert!(!has_successor(&mut world, &standbys));
     assert!(blocker(&world).contains("--fenced"), "{}", blocker(&world));
     world.crash_host(primary);
     world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: true });

@@ -217,7 +217,7 @@ fn lacks_witnesses(group: &GroupSnapshot<'_>, ids: &BTreeSet<NodeId>) -> String 
         advice
     } else if group.has_unguarded_primary() {
         format!(
-            "{lost}; the primary has run without a lease, and may still take writes: bring it back, or make sure that it is off before `pgtandem failover --allow-data-loss --fenced`"
+            "{lost}; the primary may still take writes without a lease: bring it back, or make sure that it is off before `pgtandem failover --allow-data-loss --fenced`"
         )
     } else if listed.is_empty() {
         format!("{lost} that dropped nodes have; {give_up}")

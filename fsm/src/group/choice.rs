@@ -74,9 +74,13 @@ impl GroupSnapshot<'_> {
         }
     }
 
-    /// Whether such a primary has outlived its lease. If it no longer answers, it may only be cut off (C73).
+    /// Whether such a primary may have outlived its lease. If it no longer answers, it may only be cut off (C73).
     pub(crate) fn has_unguarded_primary(&self) -> bool {
-        self.asynchronous_primary().is_some_and(|evidence| evidence.is_unguarded)
+        let evidence = self.asynchronous_primary();
+        // An earlier monitor process may have seen that.
+        let is_unknown = evidence.is_some_and(|evidence| evidence.report.is_none());
+        evidence.is_some_and(|evidence| evidence.is_unguarded)
+            || is_unknown && self.loss_limit().is_some()
     }
 
     fn asynchronous_primary(&self) -> Option<&NodeEvidence> {

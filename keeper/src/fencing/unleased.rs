@@ -41,9 +41,9 @@ impl UnleasedPrimary {
         if let Ok(result) = tokio::time::timeout(self.lease / GRACE_SHARE, &mut call).await {
             return result;
         }
-        tracing::info!("max-data-loss is set: suspending PostgreSQL until a monitor answers");
-        if let Err(error) = self.postmaster.suspend() {
-            tracing::warn!("cannot suspend PostgreSQL: {error}");
+        match self.postmaster.suspend() {
+            Ok(()) => tracing::info!("PostgreSQL is suspended until a monitor answers"),
+            Err(error) => tracing::warn!("cannot suspend PostgreSQL: {error}"),
         }
         let result = call.await;
         if may_continue(&result)

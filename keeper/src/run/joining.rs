@@ -106,12 +106,12 @@ pub async fn join(
         }
         None => join_with_retries(client, request, state.identity.is_none()).await,
     };
+    let fenced = if lets_primary_continue(&joined) { None } else { primary };
+    if let Some(primary) = &fenced {
+        primary.stop().await;
+    }
     match joined {
         Ok(answer) => {
-            let replaced = if answer.denies_lease { primary } else { None };
-            if let Some(primary) = &replaced {
-                primary.stop().await;
-            }
             state.identity = Some(answer.identity);
             state.set_passwords(answer.passwords);
             state.monitors = answer.monitors;
@@ -124,7 +124,7 @@ pub async fn join(
                 zone: request.zone.clone(),
             });
             store.save(state).map_err(|error| state_failure(&error))?;
-            Ok(replaced.is_some())
+            Ok(fenced.is_some())
         }
         // A node that has joined before continues with its stored state.
         Err(error)
@@ -132,13 +132,10 @@ pub async fn join(
                 && let Some(why) = without_monitor(&error) =>
         {
             tracing::warn!("{why}; continuing with the last assignment");
-            if let Some(primary) = &primary {
-                primary.stop().await;
-            }
             identity::go_on_alone(store, state, request)
                 .await
                 .map_err(|error| state_failure(&error))?;
-            Ok(primary.is_some())
+            Ok(fenced.is_some())
         }
         Err(error) if is_about(&error, &[ErrorReason::Copy]) => {
             Err(identity::record_copy(store, state, &error.to_api_error()))
@@ -179,7 +176,8 @@ fn without_monitor(error: &ClientError) -> Option<String> {
 fn lets_primary_continue(result: &Result<JoinAnswer, ClientError>) -> bool {
     match result {
         Ok(answer) => !answer.denies_lease,
-        Err(error) => without_monitor(error).is_none(),
+        Err(ClientError::Dropped) => false,
+        Err(error) => without_monitor(error).is_none() && !is_about(error, &[ErrorReason::Copy]),
     }
 }
 

@@ -39,7 +39,9 @@ impl Postmaster {
     }
 
     pub(super) fn signal_children(&self, signal: Signal) -> io::Result<()> {
-        self.children().try_for_each(|child| child?.signal(signal))
+        let results: Vec<_> = self.children().map(|child| child?.signal(signal)).collect();
+        // An error spares no other child.
+        results.into_iter().collect()
     }
 
     pub(super) fn children(&self) -> impl Iterator<Item = io::Result<ProcessHandle>> {
