@@ -10,6 +10,7 @@ mod tasks;
 use crate::destroy;
 use crate::disk::disk;
 use crate::failure::KeeperFailure;
+use crate::fencing::unleased::UnleasedPrimary;
 use crate::fencing::watchdog::HostWatchdog;
 use crate::identity::{self, IdentityServer};
 use crate::limits::LONGEST_STOP;
@@ -30,6 +31,7 @@ use postgres::programs::ProgramDirectory;
 use postgres::upgrade::UpgradeDirs;
 use program::causes::in_full;
 use shared::api::{ApiError, ErrorReason};
+use signals::KeeperSignals;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -79,12 +81,7 @@ pub(crate) fn check(config: &KeeperConfig, as_json: bool) -> Result<ExitCode, Ap
 async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiError> {
     let (mut instance, store) = open(&config).await?;
     postgres::address_cache::keep_in(&config.state_dir, instance.owner.clone());
-    let mut state = store.load().map_err(|error| state_failure(&error))?;
-    if state.announced.as_ref() == Some(&config.announcement())
-        && let Some(own) = address::known(&state)
-    {
-        address::take(&mut instance, &config, own);
-    }
+    let mut state = load_state(&config, &store, &mut instance)?;
     if state.dropped && destroy::is_ordered(&state) {
         return destroy_the_rest(&config, &instance, &state).await;
     }
@@ -107,8 +104,11 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
     request.token = attachment.token.clone().or(request.token);
     request.running = running;
     let identity_server = IdentityServer::start(listener);
+    let primary = UnleasedPrimary::find(&instance, &state).await;
+    // A keeper that ended during its join would leave that primary suspended.
+    let signals = primary.is_some().then(KeeperSignals::catch);
     let was_fenced = if attachment.detached.is_none() {
-        match join(&client, &store, &mut state, &request, &instance).await {
+        match join(&client, &store, &mut state, &request, primary).await {
             Err(error) if error.is(ErrorReason::Dropped) && destroy::is_ordered(&state) => {
                 return destroy_the_rest(&config, &instance, &state).await;
             }
@@ -142,6 +142,7 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
         listener,
         watchdog,
         claimed,
+        signals: signals.unwrap_or_else(KeeperSignals::catch)?,
         was_fenced,
     };
     Box::pin(tasks::supervise(joined, until)).await
@@ -164,6 +165,21 @@ async fn open(config: &KeeperConfig) -> Result<(ServerInstance, StateDirectory),
             .error(format!("cannot continue after an interrupted upgrade: {}", error.in_full()))
     })?;
     Ok((if was_switching { instance(config)? } else { found }, store))
+}
+
+/// An address that an operator has set for this node replaces the configured one.
+fn load_state(
+    config: &KeeperConfig,
+    store: &StateDirectory,
+    instance: &mut ServerInstance,
+) -> Result<KeeperState, ApiError> {
+    let state = store.load().map_err(|error| state_failure(&error))?;
+    if state.announced.as_ref() == Some(&config.announcement())
+        && let Some(own) = address::known(&state)
+    {
+        address::take(instance, config, own);
+    }
+    Ok(state)
 }
 
 fn connect(

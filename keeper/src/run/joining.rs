@@ -95,9 +95,8 @@ pub async fn join(
     store: &StateDirectory,
     state: &mut KeeperState,
     request: &JoinRequest,
-    instance: &ServerInstance,
+    primary: Option<UnleasedPrimary>,
 ) -> Result<bool, ApiError> {
-    let primary = UnleasedPrimary::find(instance, state).await;
     let joined = match &primary {
         Some(primary) => {
             primary

@@ -1,7 +1,8 @@
 //! Connects the tasks of the keeper, and runs them until the agent ends.
 
 use super::claim::UnconfirmedClaim;
-use super::{RunUntil, postgres_log, signals};
+use super::signals::KeeperSignals;
+use super::{RunUntil, postgres_log};
 use crate::agent::{AgentChannels, AgentEnd, KeeperAgent, StopMode};
 use crate::application::ApplicationTask;
 use crate::archive::OpenGate;
@@ -48,6 +49,7 @@ pub(super) struct JoinedNode {
     pub(super) listener: TcpListener,
     pub(super) watchdog: Option<HostWatchdog>,
     pub(super) claimed: UnconfirmedClaim,
+    pub(super) signals: KeeperSignals,
     /// The primary was stopped during the join.
     pub(super) was_fenced: bool,
 }
@@ -123,7 +125,7 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let _outgoing = channels.outgoing.clone();
     reporting.spawn(link.run());
     tokio::spawn(attachment::follow(local.config().state_dir.clone(), tasks.attachment));
-    tokio::spawn(signals::take(tasks.ending.clone(), tasks.reload));
+    tokio::spawn(joined.signals.forward(tasks.ending.clone(), tasks.reload));
     if until == RunUntil::Reached {
         tokio::spawn(end_when_reached(channels.outgoing.subscribe(), tasks.ending.clone()));
     }
