@@ -6,9 +6,14 @@ use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::{self, WaitOptions};
+use crate::output;
 use shared::api::OperatorAction;
 use shared::ids::NodeName;
 use shared::settings::{FormationKey, NodeKey};
+use shared::size::ByteSize;
+
+/// The risk of `max-data-loss` that its limit does not cover.
+pub(super) const UNFENCED_PRIMARY: &str = "a primary that loses both its keeper and its network can commit beside its successor, unless it has a watchdog: see docs/guides/watchdog.md";
 
 /// Changes a setting of a node or of the formation
 #[derive(Debug, clap::Args)]
@@ -56,6 +61,12 @@ impl SetCommand {
                 (OperatorAction::SetNode { node, key: key.as_str().to_owned(), value }, wait)
             }
             SetScope::Formation { key, value, force, wait } => {
+                if key == FormationKey::MaxDataLoss
+                    && value.parse::<ByteSize>().is_ok()
+                    && !context.json
+                {
+                    output::note(&format!("warning: with max-data-loss, {UNFENCED_PRIMARY}"));
+                }
                 (OperatorAction::SetFormation { key: key.as_str().to_owned(), value, force }, wait)
             }
         };

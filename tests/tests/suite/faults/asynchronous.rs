@@ -1,6 +1,7 @@
 //! Asynchronous commits with automatic failover.
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
 use shared::api::{GroupStatus, HealthLevel};
 use tests::harness::site::{NetworkSite, host_of};
 use tests::harness::wait::{DEADLINE, eventually};
@@ -13,7 +14,8 @@ const LAGS: &str = "max-data-loss is 64kB";
 async fn a_failover_loses_no_more_than_the_limit() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let set = async |value| cluster.perform(&["set", "formation", "max-data-loss", value]).await;
-    set("64kB").await?;
+    let answer = cluster.pgtandem_as_text(&["set", "formation", "max-data-loss", "64kB"]).await?;
+    ensure!(answer.code == 0 && answer.stderr.contains("watchdog"), "{answer:?}");
     cluster.wait_until("asynchronous commits", |it| it.writable && it.sync.required == 0).await?;
     ensure!(cluster.pgtandem(&["set", "formation", "number-sync-standbys", "1"]).await?.code != 0);
     let (old, standbys) = (cluster.primary().await?, cluster.standbys().await?);
@@ -118,13 +120,12 @@ async fn a_keeper_that_starts_without_a_monitor_takes_no_new_lease() -> Result<(
     cluster.checks().expecting("the lease has expired", "it fences itself").logs_only()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_is_suspended_while_its_new_keeper_waits_for_the_monitor() -> Result<()> {
-    let cluster = TestCluster::start(2).await?;
-    limit_loss(&cluster, "64MB").await?;
-    let primary = cluster.primary().await?;
-    let (session, status) =
-        (primary.sql().await?, format!("/proc/{}/status", primary.postmaster()?));
+/// Returns when the new keeper has suspended PostgreSQL.
+async fn restart_keeper_beside_frozen_monitor(
+    cluster: &TestCluster,
+    primary: &ClusterNode,
+) -> Result<()> {
+    let status = format!("/proc/{}/status", primary.postmaster()?);
     primary.kill_keeper()?;
     cluster.monitor().freeze()?;
     primary.start_keeper()?;
@@ -132,10 +133,35 @@ async fn a_primary_is_suspended_while_its_new_keeper_waits_for_the_monitor() -> 
         let status = std::fs::read_to_string(&status)?;
         Ok(if status.contains("State:\tT") { Ok(()) } else { Err(status) })
     })
-    .await?;
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_is_suspended_while_its_new_keeper_waits_for_the_monitor() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    limit_loss(&cluster, "64MB").await?;
+    let primary = cluster.primary().await?;
+    let session = primary.sql().await?;
+    restart_keeper_beside_frozen_monitor(&cluster, primary).await?;
     cluster.monitor().thaw()?;
     cluster.settled().await?;
     session.run("create table same_session ()").await?;
+    cluster.checks().logs_only()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stop_during_a_late_join_is_a_planned_one() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    limit_loss(&cluster, "64MB").await?;
+    let old = cluster.primary().await?;
+    let new = *cluster.standbys().await?.first().context("no standby")?;
+    restart_keeper_beside_frozen_monitor(&cluster, old).await?;
+    old.signal_keeper(Signal::TERM)?;
+    cluster.monitor().thaw()?;
+    let status = old.keeper_ends().await?;
+    ensure!(status.success(), "{status}");
+    until_commits(new, true).await?;
+    ensure!(!commits(old).await, "both commit");
     cluster.checks().logs_only()
 }
 

@@ -1,6 +1,7 @@
 //! Describes a cluster of Patroni in the options of pgtandem.
 
 use super::{PatroniMember, local_config, members, node_name, shared_config};
+use crate::commands::set::UNFENCED_PRIMARY;
 use crate::commands::setup::cluster_file::ClusterOptions;
 use crate::commands::setup::values::{self, ListedHost};
 use crate::commands::setup::{preflight, refused};
@@ -240,7 +241,7 @@ impl PatroniCluster {
         let limit = ByteSize(lag.unwrap_or(DEFAULT_LAG).max(1));
         options.settings.push((FormationKey::MaxDataLoss, limit.to_string()));
         summary.carried.push(format!(
-            "asynchronous commits with automatic failover, as max-data-loss={limit}; without that setting, a failover loses no commit"
+            "asynchronous commits with automatic failover, as max-data-loss={limit}; without that setting, a failover loses no commit. With it, {UNFENCED_PRIMARY}"
         ));
     }
 
