@@ -288,11 +288,14 @@ impl ProcessSleep {
             self.woke = None;
         } else if overslept && self.woke.is_none() {
             self.woke = Some(now);
-            tracing::warn!(
-                duration_ms = now.since(self.observed_at),
-                "the keeper was paused for {} ms, longer than its lease: checking whether this node is still the primary",
-                now.since(self.observed_at)
-            );
+            let duration_ms = now.since(self.observed_at);
+            // The disk of the log may hang.
+            tokio::task::spawn_blocking(move || {
+                tracing::warn!(
+                    duration_ms,
+                    "the keeper was paused for {duration_ms} ms, longer than its lease: checking whether this node is still the primary"
+                );
+            });
         }
         self.observed_at = now;
         self.tick_ms = (lease.status().unwrap_or_default().lease_ms / TICKS).max(1);
@@ -340,5 +343,27 @@ pub(super) async fn fence(postmaster: &Postmaster, why: &str) {
         [(ServerSignal::ImmediateStop, TIMEOUT), (ServerSignal::Kill, Duration::from_secs(5))];
     if let Err(error) = postmaster.stop(&stages).await {
         tracing::error!("cannot stop PostgreSQL: {error}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use program::logging::{self, LogFormat};
+
+    #[test]
+    fn after_a_pause_the_guard_does_not_wait_for_the_log() {
+        logging::start(LogFormat::Text, "warn");
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let lease = LeaseGuard::default();
+        lease.set_status(PrimaryStatus { writable: true, ..PrimaryStatus::default() });
+        let (sender, woke) = std::sync::mpsc::channel();
+        let _hanging_log = std::io::stderr().lock();
+        runtime.spawn(async move {
+            let mut sleep = ProcessSleep::default();
+            sleep.observe(&lease, clock::now().plus(60_000));
+            sender.send(sleep.woke)
+        });
+        assert!(woke.recv_timeout(Duration::from_secs(30)).unwrap().is_some());
     }
 }

@@ -36,7 +36,8 @@ async fn a_suspended_server_answers_nothing_and_keeps_its_sessions() {
 async fn an_immediate_shutdown_ends_the_sessions_of_a_hanging_postmaster() {
     let place = TestPlace::new();
     let instance = place.cluster("a").await;
-    let (server, session) = (start(&instance).await, connect(&instance).await);
+    let server = start(&instance).await;
+    let session = connect(&instance).await;
     kill_process(Pid::from_raw(server.pid()).unwrap(), Signal::STOP).unwrap();
     server.stop(&[(ServerSignal::ImmediateStop, Duration::from_millis(200))]).await.unwrap_err();
     let committed = session.execute("CREATE TABLE late ()").await;
