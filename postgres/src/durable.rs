@@ -4,7 +4,7 @@
 //! Not here: the content of the files.
 
 use crate::owner::{OwnerError, SystemUser};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead as _, Read as _, Write as _};
@@ -84,8 +84,7 @@ pub fn write_if(
         let found = FileVersion::of(path);
         if found.is_none() || synced_files().get(path) != found.as_ref() {
             let file = File::open(path).map_err(DurableError::io("open", path))?;
-            let synced = file.sync_all().inspect_err(|_| drop(write_again(path, u64::MAX)));
-            synced.map_err(DurableError::io("sync", path))?;
+            flush_by(|| file.sync_all(), path, u64::MAX).map_err(DurableError::io("sync", path))?;
             sync_dir(dir)?;
             record_synced(path, found);
         }
@@ -173,7 +172,25 @@ pub fn create_dir(path: &Path, mode: u32, owner: &SystemUser) -> Result<WriteRes
 /// Flushes a file whose first `length` bytes no process changes any more. Linux reports a failed write only once, and then
 /// treats those pages as written. So they are written again after an error: the next flush stores them, or fails too.
 pub fn flush(file: &File, path: &Path, length: u64) -> io::Result<()> {
-    file.sync_data().inspect_err(|_| drop(write_again(path, length)))
+    flush_by(|| file.sync_data(), path, length)
+}
+
+fn flush_by(sync: impl FnOnce() -> io::Result<()>, path: &Path, length: u64) -> io::Result<()> {
+    if unwritten_files().contains(path) {
+        write_again(path, length)?;
+        unwritten_files().remove(path);
+    }
+    let synced = sync();
+    if synced.is_err() && write_again(path, length).is_err() {
+        unwritten_files().insert(path.to_owned());
+    }
+    synced
+}
+
+/// The files that could not be written again after a failed flush.
+fn unwritten_files() -> MutexGuard<'static, BTreeSet<PathBuf>> {
+    static UNWRITTEN: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+    UNWRITTEN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Writes the first `length` bytes of a file as they can be read now, without a flush.
@@ -289,6 +306,18 @@ mod tests {
         assert!(!is_synced());
         write(&path, b"1", 0o600, &SystemUser::current()).unwrap();
         assert!(is_synced());
+    }
+
+    #[test]
+    fn after_a_failed_flush_none_succeeds_until_the_file_is_written_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a");
+        let failing = File::open("/dev/null").unwrap();
+        let working = tempfile::tempfile().unwrap();
+        flush(&failing, &path, 1).unwrap_err();
+        flush(&working, &path, 1).unwrap_err();
+        fs::write(&path, b"1").unwrap();
+        flush(&working, &path, 1).unwrap();
     }
 
     #[test]
