@@ -362,8 +362,18 @@ mod tests {
         assert_eq!(files, ["", "", first, "", second]);
         assert!(find(&wal).is_none());
         let with_wal = WalDirectory::new(&[(2, first), (6, second)], &[1, 2]);
-        let other_branch = WalDirectory::new(&[(2, "1\t0/32\tx\n"), (6, second)], &[1]);
-        assert!(find(&with_wal).is_none() && find(&other_branch).is_none());
+        assert!(find(&with_wal).is_none());
+    }
+
+    #[test]
+    fn an_abandoned_timeline_without_wal_counts_as_skipped() {
+        let newest = "1\t0/64\tx\n";
+        let wal = WalDirectory::new(&[(2, ""), (3, "1\t0/32\tx\n"), (4, ""), (5, newest)], &[1]);
+        let find = || skipped::SkippedTimelines::find(&wal.0, &control(1));
+        find().unwrap().replace(&wal.0, &SystemUser::current()).unwrap();
+        let files = [2, 3, 4, 5].map(|it| read_history(&wal.0, TimelineId(it)).unwrap());
+        assert_eq!(files, ["", "", "", newest]);
+        assert!(find().is_none());
     }
 
     #[test]

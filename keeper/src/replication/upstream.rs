@@ -143,7 +143,7 @@ impl UpstreamWatch {
         }
     }
 
-    /// Detects a standby that may wait for a timeline that never existed. Its next start removes the cause.
+    /// Detects a standby that may wait for a timeline that its upstream does not have. Its next start removes the cause.
     pub async fn detect_skipped_timeline(
         &self,
         local: &LocalMember,

@@ -1,6 +1,9 @@
-//! In an archive, the history file of a skipped timeline ID is not empty: it repeats the start of the next real timeline.
-//! PostgreSQL copies such files into `pg_wal` one by one. If that is interrupted, it takes the last one for the newest
-//! timeline, and until its next start follows none that does not descend from it.
+//! PostgreSQL takes the last history file in `pg_wal` for the newest timeline, and until its next start follows none that
+//! does not descend from it. The cluster's history may skip that timeline:
+//!
+//! - In an archive, the history file of a skipped ID repeats the start of the next real timeline. PostgreSQL copies such
+//!   files one by one, and that may be interrupted.
+//! - A walreceiver fetches the history file before the WAL. If its primary then fails, the next one may lack that timeline.
 
 use super::{
     MOST_PLACEHOLDERS, TimelinesError, WalFiles, file_of, history_path, own_history, read_history,
@@ -29,14 +32,11 @@ impl SkippedTimelines {
         let content = read_history(dir, newest).ok()?;
         let history = ServerHistory::parse(newest, &content).ok()?;
         let file = |timeline| file_of(timeline, &history, &content);
-        let repeats = |text: String| content.starts_with(&text);
-        let skipped = later.filter(|it| {
-            !is_real(*it) && file(*it).is_empty() && read_history(dir, *it).is_ok_and(repeats)
-        });
-        let mut skipped = skipped.peekable();
+        let mut skipped = later.filter(|it| !is_real(*it) && file(*it).is_empty()).peekable();
         skipped.peek()?;
         // The gaps come first, so that the rest is found again after a crash.
-        let missing = (own.0 + 1..newest.0).map(TimelineId).filter(|it| !files.contains_key(it));
+        let is_missing = |it: &_| files.get(it).is_none_or(|size| *size == 0);
+        let missing = (own.0 + 1..newest.0).map(TimelineId).filter(is_missing);
         Some(Self(missing.chain(skipped).map(|it| (it, file(it))).collect()))
     }
 

@@ -115,6 +115,28 @@ async fn nor_does_one_whose_keeper_receives() -> Result<()> {
     returns_with_a_skipped_timeline(true).await
 }
 
+/// A standby has only the history file of a primary that was lost, and the next primary has branched off elsewhere.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_does_not_wait_for_an_abandoned_timeline() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    // Beside the keeper's receiver, any replay that stands still is restarted in the end.
+    cluster.perform(&["set", "formation", "keeper-receiver", "false"]).await?;
+    let workload = cluster.workload().await?;
+    let away = *cluster.standbys().await?.first().context("no standby")?;
+    away.stop_keeper().await?;
+    workload.goes_on().await?;
+    let sql = cluster.primary().await?.sql().await?;
+    let fork: String = sql.value("select pg_current_wal_flush_lsn()::text", &[]).await?;
+    fs::write(away.pgdata().join("pg_wal/00000002.history"), format!("1\t{fork}\tlost\n"))?;
+    cluster.perform(&["switchover"]).await?;
+    let directory = away.pgdata_inode()?;
+    away.start_keeper()?;
+    cluster.settled().await?;
+    cluster.standbys_catch_up().await?;
+    ensure!(away.pgdata_inode()? == directory, "it was copied");
+    cluster.verdict(workload).await.map(drop)
+}
+
 async fn returns_with_a_skipped_timeline(is_running: bool) -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let workload = cluster.workload().await?;
