@@ -14,6 +14,7 @@ pub use early_wal::EarlyWal;
 pub use forks::end_at_forks;
 
 use crate::conninfo::CopySource;
+use crate::control::ControlData;
 use crate::instance::ServerInstance;
 use crate::programs::PostgresProgram;
 use crate::run;
@@ -55,6 +56,11 @@ pub struct RunningRewind {
 pub struct RewindOptions {
     /// Restores missing WAL of the target with its `restore_command`.
     pub restore_target_wal: bool,
+}
+
+/// Before PostgreSQL 16, `pg_rewind` reads the log of its target only on the timeline of the last checkpoint.
+pub fn can_read_target(major: u32, target: &ControlData) -> bool {
+    major >= 16 || target.min_recovery_timeline <= Some(target.timeline)
 }
 
 /// Starts a rewind of the instance to `source`, a running primary; `dbname` is the database to connect to. The result

@@ -190,10 +190,17 @@ pub async fn begin_rewind(
     check_space_to_rewind(server, &upstream).await?;
     discarded::keep(local, server)?;
     server.stop_fast(local).await?;
+    let control = server.instance().control_data().await?;
+    if !rewind::can_read_target(major_version(server)?, &control) {
+        tracing::info!(
+            "this timeline has no checkpoint, which pg_rewind 15 needs: making a new copy"
+        );
+        begin_rebuilding(local, server, None)?;
+        return Ok(None);
+    }
     let options = RewindOptions {
         restore_target_wal: offer_archive_to_rewind(local, server, pgconfig).await?,
     };
-    let control = server.instance().control_data().await?;
     let early = disk(|| EarlyWal::hold(&server.instance().data_dir, &control))
         .map_err(|error| StepError::NotSo(format!("cannot open the WAL: {error}")))?;
     begin_rebuilding(local, server, None)?;

@@ -1,13 +1,15 @@
 //! Nodes with different WAL: an old primary with more than the others, and a candidate with less.
 
 use anyhow::{Context as _, Result, ensure};
+use postgres::children::{ChildRole, ServerChild};
+use rustix::process::Signal;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tests::harness::cluster::node_of;
-use tests::harness::process::{is_alive, working_in};
+use tests::harness::process::{is_alive, signal, working_in};
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, NodeOptions, TestCluster};
 use tokio::task::JoinHandle;
@@ -64,6 +66,25 @@ async fn an_old_primary_with_extra_rows_is_rewound() -> Result<()> {
     ensure!(String::from_utf8_lossy(&dump.stdout).contains("COMMIT"), "{dump:?}");
     cluster.verdict(workload).await?;
     Ok(())
+}
+
+/// The verdict rejects a rewind that fails.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_that_dies_before_its_first_checkpoint_returns() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let workload = cluster.workload().await?;
+    let brief = *cluster.standbys().await?.first().context("no standby")?;
+    let children = ServerChild::all(brief.postmaster()?).await;
+    let checkpointer = children.iter().find(|child| child.role == ChildRole::Checkpointer);
+    signal(checkpointer.context("no checkpointer")?.pid, Signal::STOP)?;
+    cluster.perform(&["switchover", brief.name()]).await?;
+    cluster.settled().await?;
+    die_with_extra_rows(brief).await?;
+    cluster.settled().await?;
+    brief.start_keeper()?;
+    cluster.settled().await?;
+    ensure!(extra_rows(brief).await? == 0, "unacknowledged rows were kept");
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// The new primary no longer has the WAL that was written during that checkpoint.
