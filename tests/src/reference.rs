@@ -11,7 +11,7 @@ const BEGINNING: &str = "\
 
 `make reference` writes this page from the programs' definitions. `--help` and the manual pages have the same texts.
 
-Each option can also be given as a variable (`--node-timeout` is `PGTANDEM_NODE_TIMEOUT`) or in a file:
+The options of `run` can also be given as variables (`--node-timeout` is `PGTANDEM_NODE_TIMEOUT`) or in a file:
 [Settings](settings.md#options-of-the-programs). `...` stands for the options of the program's `run`.
 
 ## Exit codes
@@ -79,7 +79,7 @@ fn add_commands(page: &mut String, parent: &Command, path: &str, shared: &BTreeS
             usage.push_str(" ...");
         }
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-        page.push_str(&format!("| `{}` | {} |\n", cell(&usage), cell(&about)));
+        page.push_str(&format!("| `{}` | {} |\n", usage.replace('|', "\\|"), cell(&about)));
     }
 }
 
