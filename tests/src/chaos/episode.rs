@@ -33,8 +33,11 @@ const DISK_ERRORS: [&str; 3] =
     ["cannot write the keeper's state", "Read-only file system", "Input/output error"];
 
 /// Rewinds that have not begun. No copy follows them.
-const UNREACHED_SOURCE: [&str; 2] =
-    ["rewind failed, retrying: cannot connect", "rewind failed, retrying: no answer"];
+const UNREACHED_SOURCE: [&str; 3] = [
+    "rewind failed, retrying: cannot connect",
+    "rewind failed, retrying: no answer",
+    "which does not belong to epoch",
+];
 
 /// Runs an episode. It ends early after the disturbance in which `until` passes.
 pub fn episode(plan: &EpisodePlan, until: Option<Instant>, tally: &mut ChaosTally) -> Result<()> {

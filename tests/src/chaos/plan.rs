@@ -177,10 +177,11 @@ impl PlanDice {
         // Strains that meet on one standby show more than the same ones on several.
         let weak = self.standby();
         let mut strains = StrainKind::ALL.to_vec();
-        strains.retain(|kind| self.allows(*kind) && self.random.random_bool(kind.share()));
+        strains
+            .retain(|kind| self.allows(*kind) && self.random.random_bool(kind.share(&self.setup)));
         strains.shuffle(&mut self.random);
         let mut steps: Vec<_> = strains.iter().map(|kind| self.strain(*kind, weak)).collect();
-        let timeouts = if steps.is_empty() { 0 } else { pick(&mut self.random, [0, 1, 4]) };
+        let timeouts = if steps.is_empty() { 0 } else { pick(&mut self.random, [0, 1, 4, 4]) };
         self.depose(FaultMoment::After(self.setup.node_timeout() * timeouts), &mut steps);
         for _ in 0..self.random.random_range(1..=3) {
             self.follow_up(weak, &mut steps);
@@ -191,7 +192,7 @@ impl PlanDice {
     fn depose(&mut self, moment: FaultMoment, steps: &mut Vec<ChaosStep>) {
         let kind = self.fault(DEPOSING);
         steps.push(ChaosStep { moment, act: ChaosAct::Fault(kind), victim: FaultVictim::Primary });
-        if kind.cuts_off() && self.random.random() {
+        if kind.cuts_off() && self.random.random_ratio(1, 3) {
             let stage = pick(&mut self.random, [RecoveryStage::Election, RecoveryStage::Commits]);
             steps.push(ChaosStep::new(ChaosAct::Detach, FaultVictim::Same).at(stage));
         }

@@ -1,6 +1,7 @@
 //! Strains: conditions that need no failover, but under which one is harder to get right.
 
 use super::fault::peers;
+use super::setup::ChaosSetup;
 use crate::harness::site::{NetworkSite, host_of};
 use crate::harness::sql::SqlSession;
 use crate::harness::{ClusterNode, NodeDisk};
@@ -50,8 +51,10 @@ impl StrainKind {
     ];
 
     /// The share of the sequences that begin with it, if their cluster allows it.
-    pub(super) fn share(self) -> f64 {
+    pub(super) fn share(self, setup: &ChaosSetup) -> f64 {
         match self {
+            // A limit of loss is tested only by standbys that lag.
+            Self::Congestion if setup.max_data_loss.is_some() => 0.6,
             Self::SlowReplay => 0.7,
             Self::LockedCatalog => 0.5,
             Self::Congestion | Self::BulkLoad => 0.35,

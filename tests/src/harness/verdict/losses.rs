@@ -17,6 +17,9 @@ use std::time::{Duration, Instant};
 pub struct RecordedLoss {
     /// That of the new primary.
     timeline: u32,
+    epoch: u64,
+    /// The epoch in which its log ends.
+    parent: u64,
     /// The end of its log.
     fork: Lsn,
     bytes: Option<u64>,
@@ -40,7 +43,24 @@ impl RecordedLoss {
             return None;
         }
         let bytes = event.evidence.get("lost_bytes").and_then(Value::as_u64);
-        Some(Self { timeline: event.timeline?.0, fork: event.lsn?, bytes })
+        let witnesses = event.evidence.get("witnesses")?.as_object()?.values();
+        let parent = witnesses.filter_map(|position| position.get("epoch")?.as_u64()).max()?;
+        Some(Self {
+            timeline: event.timeline?.0,
+            epoch: event.epoch.0,
+            parent,
+            fork: event.lsn?,
+            bytes,
+        })
+    }
+
+    /// With the place where its log parts from that of the reign. A former primary that is elected again has nothing of
+    /// its successor, however far its own log goes.
+    fn against(self, reign: ServerReign, recorded: &[Self]) -> Self {
+        let is_left_out =
+            |other: &&Self| other.epoch > self.parent && other.timeline <= reign.timeline;
+        let forks = recorded.iter().filter(is_left_out).map(|other| other.fork);
+        Self { fork: forks.fold(self.fork, Lsn::min), ..self }
     }
 }
 
@@ -61,8 +81,8 @@ impl LossAllowance {
         let ends: BTreeMap<_, _> =
             history.acknowledged().map(|(row, reign)| (reign, row.started)).collect();
         for (reign, lost) in lost_rows(history, rows) {
-            let later: Vec<_> =
-                recorded.iter().filter(|loss| loss.timeline > reign.timeline).collect();
+            let later = recorded.iter().filter(|loss| loss.timeline > reign.timeline);
+            let later: Vec<_> = later.map(|loss| loss.against(reign, recorded)).collect();
             let count = lost.len();
             if !are_after_a_fork(&lost, &later) {
                 wrong.push(format!(
@@ -82,7 +102,7 @@ impl LossAllowance {
     fn excess(
         &self,
         lost: &[&InsertAttempt],
-        later: &[&RecordedLoss],
+        later: &[RecordedLoss],
         end: Instant,
     ) -> Option<String> {
         let reported = lost.iter().filter(|row| row.ended + self.unreported < end);
@@ -114,7 +134,7 @@ pub fn lost_rows<'a>(
 }
 
 /// A fork can lie between the location and the commit of one row of each writer.
-fn are_after_a_fork(lost: &[&InsertAttempt], later: &[&RecordedLoss]) -> bool {
+fn are_after_a_fork(lost: &[&InsertAttempt], later: &[RecordedLoss]) -> bool {
     let Some(fork) = later.iter().map(|loss| loss.fork).min() else { return false };
     let mut writers = BTreeSet::new();
     lost.iter().filter(|row| row.lsn <= Some(fork)).all(|row| writers.insert(row.writer))
@@ -134,7 +154,7 @@ mod tests {
     }
 
     fn loss(fork: u64, bytes: u64) -> RecordedLoss {
-        RecordedLoss { timeline: 2, fork: Lsn(fork), bytes: Some(bytes) }
+        RecordedLoss { timeline: 2, epoch: 2, parent: 1, fork: Lsn(fork), bytes: Some(bytes) }
     }
 
     /// Rows are written at 100, 200, ... 900, and those from 400 on are lost. 600 had to be reported.
@@ -169,6 +189,15 @@ mod tests {
     fn commits_before_the_fork_are_kept() {
         assert!(passes(&allowance(), &[loss(400, 500)]));
         assert!(!passes(&allowance(), &[loss(500, 500)]));
+    }
+
+    #[test]
+    fn a_former_primary_gives_up_the_whole_reign_of_its_successor() {
+        let begun = RecordedLoss { timeline: 1, epoch: 1, parent: 0, ..loss(350, 0) };
+        let returned = |bytes| RecordedLoss { parent: 0, ..loss(700, bytes) };
+        assert!(passes(&allowance(), &[begun, returned(250)]));
+        assert!(!passes(&allowance(), &[begun, returned(249)]));
+        assert!(!passes(&allowance(), &[begun, loss(700, 250)]), "its log has those rows");
     }
 
     #[test]
