@@ -6,3 +6,4 @@ pub mod packages;
 pub mod promote;
 pub mod skipped;
 pub mod start;
+pub mod target_timeline;

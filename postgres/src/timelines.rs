@@ -11,6 +11,7 @@
 //! the history file, and a walreceiver creates one with the first byte of a timeline.)
 
 pub mod skipped;
+pub mod unreached;
 
 use crate::control::ControlData;
 use crate::datadir::DataDir;

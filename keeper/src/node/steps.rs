@@ -8,6 +8,7 @@ use crate::error::StepError;
 use crate::lifecycle::create::{adopt, initialise};
 use crate::lifecycle::promote::{confirm_promotion, promote};
 use crate::lifecycle::start::start;
+use crate::lifecycle::target_timeline;
 use crate::limits::{self, LONGEST_STEP};
 use crate::replication::admission::{admit, admit_and_receive};
 use crate::replication::fetching::catch_up;
@@ -64,7 +65,10 @@ impl LocalNode {
                 initialise(local, server, pgconfig, &mut self.copies, &mut self.continuity).await
             }
             PlanStep::Adopt => adopt(local, server, pgconfig, &mut self.continuity).await,
-            PlanStep::Configure(file) => pgconfig.configure(local, server, file).await,
+            PlanStep::Configure(file) => {
+                target_timeline::before_fetch(local, server, file).await?;
+                pgconfig.configure(local, server, file).await
+            }
             PlanStep::StartStandby => start(local, server, &mut self.continuity, true).await,
             PlanStep::StartPrimary => start(local, server, &mut self.continuity, false).await,
             PlanStep::StopFast => server.stop_fast(local).await,
@@ -114,6 +118,7 @@ impl LocalNode {
                 Ok(())
             }
             PlanStep::Promote { timeline } => {
+                target_timeline::before_promotion(server).await?;
                 retain_first_wal(local, server).await;
                 promote(local, server, &mut self.checkpoint, *timeline).await
             }

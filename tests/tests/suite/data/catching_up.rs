@@ -276,6 +276,40 @@ async fn a_candidate_that_is_behind_fetches_from_a_peer() -> Result<()> {
     Ok(())
 }
 
+/// Each candidate has only the history file of a lost primary. The first fetches WAL beyond that fork, and the log of the
+/// second ends before it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_candidate_gives_up_a_timeline_that_it_has_not_reached() -> Result<()> {
+    let zero = NodeOptions { candidate_priority: Some(0), ..NodeOptions::default() };
+    let cluster = TestCluster::builder().nodes(2).node(zero).starting(&[1]).start().await?;
+    cluster.start_keepers(&["node2", "node3"])?;
+    let status = cluster.settled().await?;
+    let workload = cluster.workload().await?;
+    let [first, second, _] = cluster.nodes() else { anyhow::bail!("not three nodes") };
+    let history =
+        |node: &ClusterNode, id: u32| node.pgdata().join(format!("pg_wal/{id:08X}.history"));
+    let candidate = node_of(&status, "node2").map(|node| node.application_name.clone());
+    first.hold_wal_back(candidate.as_deref()).await?;
+    workload.goes_on().await?;
+    let fork: String =
+        first.sql().await?.value("select pg_current_wal_flush_lsn()::text", &[]).await?;
+    fs::write(history(second, 2), format!("1\t{fork}\tlost\n"))?;
+    workload.goes_on().await?;
+    first.kill_all()?;
+    cluster.settled().await?;
+    let third = fs::read_to_string(history(second, 3))?;
+    ensure!(!third.contains("lost"), "{third}");
+
+    first.start_keeper()?;
+    cluster.settled().await?;
+    fs::write(history(first, 4), format!("{third}3\tFF/0\tlost\n"))?;
+    cluster.perform(&["switchover", "node1"]).await?;
+    let fifth = fs::read_to_string(history(first, 5))?;
+    ensure!(!fifth.contains("lost"), "{fifth}");
+    cluster.settled().await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_small_database_with_much_wal_is_copied_instead() -> Result<()> {
     let cluster = TestCluster::start(3).await?;

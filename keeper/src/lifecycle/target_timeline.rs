@@ -1,0 +1,56 @@
+//! A candidate may have the history file of a lost primary, and none of its WAL (docs/internals/safety.md, rule 8). Only a
+//! restart without that file makes PostgreSQL give up that timeline.
+
+use crate::disk::disk;
+use crate::error::StepError;
+use crate::member::LocalMember;
+use crate::server::LocalServer;
+use fsm::node::ManagedFile;
+use postgres::timelines::unreached::UnreachedTimelines;
+use shared::goal::NodeGoal;
+use shared::history::ServerHistory;
+use shared::lsn::LogPosition;
+
+/// If this file lets a candidate fetch WAL, its target must be in the history of that WAL.
+pub async fn before_fetch(
+    local: &LocalMember,
+    server: &mut LocalServer,
+    file: &ManagedFile,
+) -> Result<(), StepError> {
+    let Some(NodeGoal::FastForward { target, .. }) = local.goal() else { return Ok(()) };
+    if file.upstream.is_none() {
+        return Ok(());
+    }
+    let lineage = &local.assignment()?.lineage;
+    let is_continued = |history: &ServerHistory| {
+        lineage.epoch_of(history.timeline).is_some_and(|epoch| {
+            lineage.is_prefix(LogPosition { epoch, lsn: history.start() }, target.epoch)
+        })
+    };
+    give_up_unless(server, is_continued).await
+}
+
+/// A target that begins at the end of the log is a true parent.
+pub async fn before_promotion(server: &mut LocalServer) -> Result<(), StepError> {
+    let end = server.log().end().lsn();
+    give_up_unless(server, |history| Some(history.start()) == end).await
+}
+
+async fn give_up_unless(
+    server: &mut LocalServer,
+    fits: impl Fn(&ServerHistory) -> bool,
+) -> Result<(), StepError> {
+    let control = server.known_control().await?;
+    let dir = server.instance().data_dir.clone();
+    let unreached = disk(|| UnreachedTimelines::find(&dir, &control))?;
+    let Some(wrong) = unreached.histories().iter().find(|history| !fits(history)) else {
+        return Ok(());
+    };
+    tracing::info!(
+        "restarting PostgreSQL: it waits for timeline {}, which the cluster does not continue",
+        wrong.timeline
+    );
+    server.stop_immediately().await?;
+    disk(|| unreached.remove(&dir))?;
+    Err(StepError::NotYet("the restart"))
+}
