@@ -8,8 +8,9 @@
 //! There may be a real history file for a timeline that the server does not follow: a walreceiver fetches the files
 //! of its upstream before the startup process determines that it cannot follow. So a timeline after the control
 //! file's one belongs to the server only if there is also WAL of it. (A promotion creates the first segment before
-//! the history file, and a walreceiver creates one with the first byte of a timeline.)
+//! the history file. That of a walreceiver counts once it reaches the fork.)
 
+pub mod short_segment;
 pub mod skipped;
 pub mod unreached;
 
@@ -67,7 +68,7 @@ struct WalFiles {
 
 /// The history of the server's own log: that of the newest timeline with WAL, see above.
 pub fn own_history(dir: &DataDir, control: &ControlData) -> Result<ServerHistory, TimelinesError> {
-    let files = WalFiles::read(&dir.wal_dir())?;
+    let files = WalFiles::reached(dir, control)?;
     let known = control.min_recovery_timeline.map_or(control.timeline, |t| t.max(control.timeline));
     let newest = files
         .histories
@@ -204,6 +205,13 @@ pub fn remove_trailing_placeholders(
 }
 
 impl WalFiles {
+    /// Without the segments that end before their timeline begins.
+    fn reached(dir: &DataDir, control: &ControlData) -> Result<Self, TimelinesError> {
+        let mut files = Self::read(&dir.wal_dir())?;
+        files.segments.retain(|timeline| short_segment::find(dir, control, *timeline).is_none());
+        Ok(files)
+    }
+
     fn read(wal_dir: &Path) -> Result<Self, TimelinesError> {
         let failed = |source| TimelinesError::Read { path: wal_dir.to_owned(), source };
         let mut files = Self::default();
@@ -325,6 +333,24 @@ mod tests {
         assert_eq!(WalDirectory::new(&[(2, "1\t0/64\tx\n"), (3, "")], &[1, 2]).own(2), 2);
         let standby = ControlData { min_recovery_timeline: Some(TimelineId(4)), ..control(2) };
         assert_eq!(own_history(&promoted.0, &standby).unwrap().timeline, TimelineId(4));
+    }
+
+    #[test]
+    fn a_first_segment_counts_unless_only_its_parent_reaches_the_fork() {
+        for (parent_pages, own_pages, timeline) in [(3, 2, 1), (3, 3, 3), (1, 3, 3), (1, 2, 3)] {
+            let wal = WalDirectory::new(&[(3, "1\t0/1004100\tx\n")], &[]);
+            let path = |id: u32| wal.0.wal_dir().join(format!("{id:08X}0000000000000001"));
+            for (id, pages) in [(1, parent_pages), (3, own_pages)] {
+                let mut content = vec![0; 4 * 8192];
+                for (page, number) in content.chunks_mut(8192).zip(0_u64..pages) {
+                    page[8..16].copy_from_slice(&((16 << 20) + number * 8192).to_ne_bytes());
+                }
+                fs::write(path(id), content).unwrap();
+            }
+            assert_eq!(wal.own(1), timeline);
+            short_segment::remove(&wal.0, &control(1)).unwrap();
+            assert_eq!([path(1).exists(), path(3).exists()], [true, timeline == 3]);
+        }
     }
 
     #[test]

@@ -61,6 +61,7 @@ pub async fn start(
         if standby {
             auto_conf::forget(&instance.data_dir, &instance.owner, auto_conf::is_of_standby)?;
             instance.data_dir.set_standby(&instance.owner)?;
+            timelines::short_segment::remove(&instance.data_dir, &control)?;
             if let Some(skipped) = SkippedTimelines::find(&instance.data_dir, &control) {
                 skipped.replace(&instance.data_dir, &instance.owner)?;
             }

@@ -30,10 +30,9 @@ pub async fn before_fetch(
     give_up_unless(server, is_continued).await
 }
 
-/// A target that begins at the end of the log is a true parent.
+/// The parent of the new timeline must be that of the elected log.
 pub async fn before_promotion(server: &mut LocalServer) -> Result<(), StepError> {
-    let end = server.log().end().lsn();
-    give_up_unless(server, |history| Some(history.start()) == end).await
+    give_up_unless(server, |_| false).await
 }
 
 async fn give_up_unless(
@@ -51,6 +50,6 @@ async fn give_up_unless(
         wrong.timeline
     );
     server.stop_immediately().await?;
-    disk(|| unreached.remove(&dir))?;
+    disk(|| unreached.remove(&dir, &control))?;
     Err(StepError::NotYet("the restart"))
 }

@@ -13,9 +13,9 @@ use fsm::node::{LogEnd, PostmasterState};
 use postgres::children::ServerChild;
 use postgres::control::ControlData;
 use postgres::control_file::ControlFile;
-use postgres::process;
 use postgres::replay_mark::ReplayMark;
 use postgres::wal::{LogExtent, WalFiles};
+use postgres::{process, timelines};
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
 use std::time::Duration;
@@ -178,7 +178,12 @@ impl LocalServer {
     fn read_log(&mut self, history: &ServerHistory, known: Option<Lsn>) {
         let Some(control) = &self.run.control else { return };
         let files = WalFiles { dir: &self.instance.data_dir, control, history };
-        self.run.log.extent = disk(|| files.extent(known)).unwrap_or_else(|error| {
+        let read = || {
+            // A walreceiver may have reached a later timeline since the history was read.
+            let own = timelines::own_history(files.dir, control).map_err(std::io::Error::other)?;
+            if own.timeline > history.timeline { Ok(None) } else { files.extent(known) }
+        };
+        self.run.log.extent = disk(read).unwrap_or_else(|error| {
             tracing::debug!("cannot find the end of the log: {error}");
             None
         });

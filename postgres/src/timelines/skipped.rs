@@ -23,7 +23,7 @@ impl SkippedTimelines {
     pub fn find(dir: &DataDir, control: &ControlData) -> Option<Self> {
         let own = control.timeline.max(control.min_recovery_timeline.unwrap_or(control.timeline));
         let log = own_history(dir, control).ok()?;
-        let WalFiles { histories: files, segments } = WalFiles::read(&dir.wal_dir()).ok()?;
+        let WalFiles { histories: files, segments } = WalFiles::reached(dir, control).ok()?;
         let is_real =
             |it| segments.contains(&it) || log.ancestors.iter().any(|old| old.timeline == it);
         let later = files.iter().filter(|(timeline, size)| **timeline > own && **size > 0);

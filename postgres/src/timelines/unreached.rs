@@ -1,7 +1,9 @@
 //! History files of timelines that the log of a standby has not reached. PostgreSQL takes the last one as the target of
 //! its recovery. It requests that timeline from any upstream, and a promotion names it as the parent, wherever the log ends.
 
-use super::{TimelinesError, WalFiles, history_file, history_path, own_history, read_history};
+use super::{
+    TimelinesError, WalFiles, history_file, history_path, own_history, read_history, short_segment,
+};
 use crate::control::ControlData;
 use crate::datadir::DataDir;
 use crate::durable;
@@ -41,11 +43,14 @@ impl UnreachedTimelines {
     }
 
     /// The server must be stopped. Blocks on the disk.
-    pub fn remove(&self, dir: &DataDir) -> Result<(), TimelinesError> {
+    pub fn remove(&self, dir: &DataDir, control: &ControlData) -> Result<(), TimelinesError> {
+        short_segment::remove(dir, control)?;
         for id in self.ids.iter().rev() {
-            // A placeholder may get this name, and must not be archived.
-            let mark = format!("archive_status/{}.ready", history_file(*id));
-            durable::remove(&dir.wal_dir().join(mark))?;
+            // A placeholder gets this name. It must not be archived while it is empty, and must be once it is filled.
+            for status in ["ready", "done"] {
+                let mark = format!("archive_status/{}.{status}", history_file(*id));
+                durable::remove(&dir.wal_dir().join(mark))?;
+            }
             durable::remove(&history_path(dir, *id))?;
         }
         Ok(())
