@@ -155,6 +155,23 @@ pub fn after_own_stop(server: &LocalServer) -> Option<LastServer> {
     }
 }
 
+/// The lock file of a crashed server shows that no other has run since. A start removes it, and may then fail or be
+/// interrupted. So the control file takes its place first.
+pub fn before_removing_lock(
+    local: &mut LocalMember,
+    server: &LocalServer,
+) -> Result<(), StateError> {
+    let LastServer::Running { server: last } = local.state().last_server else { return Ok(()) };
+    // A remaining process may still write the control file.
+    if server.log().end().lsn().is_some()
+        && let Some(FoundData::Stopped { control, crashed }) = find_server(server)
+        && crashed == Some(last)
+    {
+        local.persist(|state| state.last_server = LastServer::Stopped { control })?;
+    }
+    Ok(())
+}
+
 fn find_server(server: &LocalServer) -> Option<FoundData> {
     let dir = &server.instance().data_dir;
     disk(|| {

@@ -3,7 +3,7 @@
 use crate::auto_conf;
 use crate::disk::disk;
 use crate::error::StepError;
-use crate::integrity::continuity::ContinuityWatch;
+use crate::integrity::continuity::{ContinuityWatch, before_removing_lock};
 use crate::integrity::damage::check_tablespaces_to_start;
 use crate::member::LocalMember;
 use crate::pgconfig::managed::{self, has_no_connection_info, read_managed};
@@ -42,6 +42,7 @@ pub async fn start(
     if !server.exits_within(EXIT_SLICE).await {
         return Err(StepError::NotYet("the exit of the last postmaster"));
     }
+    before_removing_lock(local, server)?;
     match end_children(server.instance()).await {
         // The next observation finds the server after it has written its lock file.
         Err(PostmasterError::Another { .. }) => {

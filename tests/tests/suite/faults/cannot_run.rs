@@ -504,3 +504,26 @@ async fn a_copy_with_wal_elsewhere() -> Result<()> {
     cluster.checks().expecting("backup_label", "it is damaged").of(workload).await?;
     Ok(())
 }
+
+/// The start has already removed the lock file, by which the keeper recognizes its crashed server.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_start_after_a_crash_keeps_the_log_proved() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    let standby = *cluster.standbys().await?.first().context("no standby")?;
+    standby.kill_all()?;
+    let obstacle = standby.pgdata().join("standby.signal");
+    fs::remove_file(&obstacle)?;
+    fs::create_dir(&obstacle)?;
+    standby.start_keeper()?;
+    eventually("a failed start", DEADLINE, async || {
+        let log = standby.keeper_log()?;
+        Ok(if log.contains("start as a standby failed") { Ok(()) } else { Err(log) })
+    })
+    .await?;
+    standby.kill_keeper()?;
+    fs::remove_dir(&obstacle)?;
+    standby.start_keeper()?;
+    cluster.settled().await?;
+    ensure!(!standby.keeper_log()?.contains("ran here without the keeper"));
+    cluster.checks().logs_only()
+}
