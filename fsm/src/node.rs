@@ -26,6 +26,7 @@ mod step;
 mod strays;
 mod upgrade;
 pub mod view;
+pub mod word;
 
 pub use plan::plan;
 pub use report::report;

@@ -324,6 +324,7 @@ fn flags_do_not_prevent_a_goal() {
                 let mut view = LocalView {
                     heard: flag(0),
                     may_write: flag(1),
+                    stored_assignment: fsm::node::word::StoredAssignment::default(),
                     awaits_archive: bits % 19 < 5,
                     stopping: flag(2),
                     adopted: flag(3),

@@ -6,8 +6,8 @@ mod answers;
 mod describe;
 mod ending;
 mod idle;
-mod later_epoch;
 mod lease;
+mod other_keepers;
 mod returning;
 
 use crate::archive::{ArchiveClient, OpenGate};
@@ -28,6 +28,7 @@ use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
 use fsm::node::delay::MonitorContact;
 use fsm::node::view::PostmasterState;
+use fsm::node::word::KeeperWord;
 use fsm::node::{LocalView, NextAction, NodePlan};
 use idle::WakeCause;
 use postgres::postmaster::ServerSignal;
@@ -106,6 +107,8 @@ pub struct AgentChannels {
     pub application: watch::Receiver<Option<ApplicationReport>>,
     /// When load balancers last asked for the role of this node.
     pub balancer_checks: watch::Sender<BalancerChecks>,
+    /// For the other keepers.
+    pub word: watch::Sender<Option<KeeperWord>>,
 }
 
 #[derive(Debug)]
@@ -126,8 +129,8 @@ pub struct KeeperAgent {
     steady: ScopedValue<idle::SteadyServer>,
     /// Set from the start, as long as this may be a primary whose log has to be confirmed.
     returning: Option<returning::PrimaryReturn>,
-    /// Set while this is the primary.
-    epochs: Option<later_epoch::EpochWatch>,
+    /// Set while this is the primary, or no monitor has answered.
+    keepers: Option<other_keepers::KeeperWatch>,
     started_at: Millis,
     /// When this process last claimed a lease (rule 13).
     claimed_at: Millis,
@@ -160,7 +163,7 @@ impl KeeperAgent {
             action: acting::CurrentAction::default(),
             steady: server.scopes().configuration.value(),
             returning: Some(returning::PrimaryReturn::default()),
-            epochs: None,
+            keepers: None,
             started_at: clock::now(),
             claimed_at: Millis(0),
             leaving_since: None,
@@ -190,7 +193,7 @@ impl KeeperAgent {
         loop {
             self.follow_attachment();
             self.accept_assignment();
-            self.watch_epochs();
+            self.watch_keepers();
             self.obey_site_without_archive();
             if let Some(ended) = self.should_end().await {
                 return ended;
@@ -213,6 +216,7 @@ impl KeeperAgent {
         let acknowledged =
             self.channels.link.borrow().answer.as_ref().and_then(|it| it.acknowledged);
         self.node.store_findings(&observed.view, acknowledged);
+        self.exchange_words(&mut observed.view);
         observed.view.returning = self.is_returning(&observed.view);
         observed.view.hook = self.hooks.asked(&observed.view, self.node.persisted());
         observed

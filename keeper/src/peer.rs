@@ -2,6 +2,8 @@
 
 use crate::certificate::NodeCertificate;
 use crate::identity;
+use fsm::node::view::PersistedState;
+use fsm::node::word::KeeperWord;
 use postgres::hedged_request::hedge;
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
@@ -27,17 +29,24 @@ pub const LONGEST_ANSWER: u64 = 16 * 1024;
 pub struct ClusterEpoch {
     pub system_identifier: SystemIdentifier,
     pub epoch: Epoch,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub word: Option<KeeperWord>,
 }
 
-/// The epoch of a member, if it answers and has this cluster.
-pub async fn epoch_of(
+/// The answer of a member that has this cluster. At the own address, only this process counts.
+pub async fn cluster_of(
     member: &GroupMember,
-    system: SystemIdentifier,
+    own: &PersistedState,
     certificate: Option<&NodeCertificate>,
-) -> Option<Epoch> {
+) -> Option<ClusterEpoch> {
+    let system = own.assignment.system_identifier?;
     let (_, answer) = liveness(member, certificate).await;
+    let process = std::str::from_utf8(&answer).ok().and_then(KeeperProcess::header_in);
+    if own.own == Some(member.id) && process != Some(&identity::header()) {
+        return None;
+    }
     let cluster = ClusterEpoch::deserialize(body(&answer)?.get("cluster")?).ok()?;
-    (cluster.system_identifier == system).then_some(cluster.epoch)
+    (cluster.system_identifier == system).then_some(cluster)
 }
 
 /// Whether the keeper of this very member answers `/liveness`, and its answer.

@@ -32,6 +32,7 @@ use axum::routing::{MethodRouter, get};
 use axum::{Extension, Json, Router};
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
+use fsm::node::word::KeeperWord;
 use net::server::{
     ClientConnection, ConnectedClient, ConnectionLimits, ServerCertificate, WebServer,
 };
@@ -72,6 +73,7 @@ pub struct RestInterface {
     pub certificate: watch::Receiver<Option<Arc<NodeCertificate>>>,
     /// The monitor in the keeper's options, and the one that an operator had set in its place.
     pub given: (Vec<String>, Option<AttachedMonitor>),
+    pub word: watch::Receiver<Option<KeeperWord>>,
     pub balancer_checks: watch::Sender<BalancerChecks>,
 }
 
@@ -92,6 +94,7 @@ impl RestInterface {
             certificate: latest(&self.certificate),
             step_limit_ms: step.as_ref().and_then(|step| step.view.limit_ms),
             is_about_to_stop: step.is_some_and(|step| step.is_announced_stop),
+            word: latest(&self.word),
             balancer_checks: self.balancer_checks.clone(),
             observed_at: latest(&self.observed_at),
             now: clock::now(),

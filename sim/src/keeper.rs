@@ -6,6 +6,7 @@ mod lease;
 mod receiver;
 mod report;
 pub mod steps;
+mod word;
 
 use crate::machine::{FrozenProcess, SimMachine};
 use crate::world::{Mutation, SimWorld};
@@ -34,6 +35,7 @@ impl SimWorld {
         let copying = self.look_after_job(id);
         self.note_replies(id);
         self.ask_for_epochs(id);
+        self.exchange_words(id);
         let lacks = self.upstream_lacks(id);
         self.look_at_archive(id);
         self.confirm_return(id);
@@ -120,6 +122,7 @@ impl SimMachine {
         let line = format!("node {}: told {order:?} {goal:?}", self.id);
         self.persisted_before = if mutation == Mutation::ForgetSeal { before } else { None };
         self.persisted = Some(next);
+        self.keeper.as_mut()?.words = fsm::node::word::MemberWords::default();
         Some(line)
     }
 

@@ -219,6 +219,8 @@ pub struct SimKeeper {
     pub returning: Option<ReturningServer>,
     /// The admission through which its own receiver streams.
     pub receives: Option<ProvenAdmission>,
+    /// What the keepers have said under its present assignment.
+    pub words: fsm::node::word::MemberWords,
 }
 
 /// A primary that returns.
@@ -420,6 +422,7 @@ impl SimMachine {
             hook: None,
             returning: None,
             receives: None,
+            words: fsm::node::word::MemberWords::default(),
         });
         self.view.receiver = None;
         self.claim_lease(now);

@@ -125,6 +125,8 @@ pub enum Mutation {
     RestartsSlowReplay,
     /// A returning primary starts if the monitor does not answer in time.
     ReturnsOnTimeout,
+    /// A standby that was down follows its stored assignment without the word of all members.
+    FollowsUnconfirmed,
     /// A keeper does not report that another program has changed `synchronous_standby_names`.
     HidesOverride,
     /// A timeline counts as that of an epoch because it has the same number and start.
@@ -175,7 +177,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations, and `None`.
-    pub const ALL: [Self; 81] = [
+    pub const ALL: [Self; 82] = [
         Self::None,
         Self::IgnoreCovers,
         Self::DropInherited,
@@ -234,6 +236,7 @@ impl Mutation {
         Self::OwnPositions,
         Self::RestartsSlowReplay,
         Self::ReturnsOnTimeout,
+        Self::FollowsUnconfirmed,
         Self::HidesOverride,
         Self::TrustsNumbers,
         Self::ReplacesAny,

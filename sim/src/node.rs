@@ -31,6 +31,7 @@ pub fn empty_view() -> LocalView {
         checkpointed: false,
         heard: false,
         may_write: false,
+        stored_assignment: fsm::node::word::StoredAssignment::default(),
         awaits_archive: false,
         least_replayed: None,
         returning: false,

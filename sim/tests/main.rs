@@ -27,6 +27,7 @@ mod traces;
 mod upgrades;
 mod walks;
 mod way_back;
+mod words;
 
 /// Searches copy states all the time.
 #[global_allocator]

@@ -253,6 +253,7 @@ fn each_is_found_and_written_down() {
         include_str!("searches.rs"),
         include_str!("takeovers.rs"),
         include_str!("replay.rs"),
+        include_str!("words.rs"),
         include_str!("receivers.rs"),
         include_str!("early_forks.rs"),
         include_str!("asynchronous.rs"),

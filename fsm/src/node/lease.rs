@@ -21,6 +21,8 @@ const STOP: u64 = 20;
 pub struct PrimaryLease {
     granted: Option<(AssignmentVersion, GrantedLease)>,
     replies: BTreeMap<NodeId, MonitorReply>,
+    /// See [`super::word::MemberWords::lease_end`].
+    by_words: Option<Millis>,
     /// It limits both: neither the monitor nor the standbys know whether another site has taken over (rule 24).
     turn: TurnRight,
     /// An operator has declared the monitor lost, and no election can end the commits of this primary by seals.
@@ -206,6 +208,11 @@ impl PrimaryLease {
         self.is_waived = is_waived;
     }
 
+    /// Replaces the lease that the other keepers give (rule 33).
+    pub fn set_by_words(&mut self, until: Option<Millis>) {
+        self.by_words = until;
+    }
+
     /// Whether the primary needs no lease.
     pub fn is_waived(&self) -> bool {
         self.is_waived && !self.is_replaced()
@@ -281,7 +288,8 @@ impl PrimaryLease {
             Some((_, GrantedLease::Until(until))) => until,
             None => Millis(0),
         };
-        Some(granted.max(self.proof_until(in_force, lease_ms)))
+        let by_words = if self.is_replaced() { None } else { self.by_words };
+        Some(granted.max(self.proof_until(in_force, lease_ms))).max(by_words)
     }
 
     /// When a serving primary must be stopped; `None` means never. This is shortly before [`Self::until`], so that
@@ -338,8 +346,9 @@ impl PrimaryLease {
             return false;
         }
         self.is_granted(now)
-            || in_force
-                .is_none_or(|spec| spec.standbys.intersection(streaming).count() >= spec.required)
+            || in_force.map_or(self.is_waived(), |spec| {
+                spec.standbys.intersection(streaming).count() >= spec.required
+            })
     }
 
     fn is_in_turn(&self, now: Millis) -> bool {

@@ -8,6 +8,7 @@ use super::view::{
     ArchiveState, ConfiguredUpstream, LocalData, LocalView, LogProof, ManagedFile, PersistedState,
     PostmasterState, ProvenAdmission, UpstreamMissing,
 };
+use super::word::StoredAssignment;
 use shared::goal;
 use shared::history::{Lineage, ServerHistory};
 use shared::ids::{Epoch, NodeId};
@@ -76,11 +77,11 @@ pub(super) fn follow(
     upstream: &goal::StandbyUpstream,
 ) -> NodePlan {
     let state = NodeState::Catchingup;
-    if !view.heard && view.process == PostmasterState::Stopped {
-        return NodePlan::wait(state, "the monitor's answer");
-    }
     if view.is_primary() {
         return NodePlan::step(NodeState::Demoted, PlanStep::StopImmediate);
+    }
+    if let Some(next) = before_first_answer(view, persisted) {
+        return NodePlan::new(state, next);
     }
     match &view.data {
         LocalData::Empty | LocalData::Rebuilding => {
@@ -113,6 +114,37 @@ pub(super) fn follow(
         return receiver::beside_receiver(view).unwrap_or_else(|| stream(view, wanted, upstream));
     }
     admit(view, persisted, wanted, upstream)
+}
+
+/// A standby that was down may be from a snapshot, and would acknowledge commits for a replaced primary (C74). So it only
+/// serves reads until its assignment is confirmed.
+fn before_first_answer(view: &LocalView, persisted: &PersistedState) -> Option<NextAction> {
+    let is_stopped = view.process == PostmasterState::Stopped;
+    if view.heard || !is_stopped && view.file.upstream.is_some() {
+        return None;
+    }
+    let is_readable = persisted.is_readable(view);
+    match view.stored_assignment {
+        StoredAssignment::Confirmed if is_readable || !is_stopped => None,
+        StoredAssignment::Unconfirmed if is_readable && is_stopped => {
+            sealed_standby(view, NodeState::Catchingup).map(|plan| plan.next)
+        }
+        StoredAssignment::AwaitsMonitor
+        | StoredAssignment::Unconfirmed
+        | StoredAssignment::Confirmed => Some(NextAction::wait("the monitor's answer")),
+    }
+}
+
+impl PersistedState {
+    /// Whether this is a standby whose WAL has all come from the group's primaries. Its data may be of any age.
+    pub fn is_readable(&self, view: &LocalView) -> bool {
+        let admitted = self.log.admitted().map(|admitted| admitted.epoch);
+        matches!(view.data, LocalData::Present { standby_signal: true, .. })
+            && admitted > self.promoted.as_ref().map(|promoted| promoted.epoch)
+            && self.is_proven(view)
+            && !self.log.awaits_copy()
+            && self.why_kept(view).is_none()
+    }
 }
 
 /// A copy or a rewind. Its source is the primary, so that has to be the upstream (C15).

@@ -225,6 +225,9 @@ pub struct LocalView {
     pub checkpointed: bool,
     /// This keeper process has received an answer from the monitor.
     pub heard: bool,
+    /// What stands in for that answer.
+    #[serde(default)]
+    pub stored_assignment: super::word::StoredAssignment,
     /// The primary can start or continue without the monitor: it has a lease, or the conditions of rule 13 hold.
     pub may_write: bool,
     /// It may not, because it could not read the archive within the lease of its site.

@@ -213,6 +213,7 @@ mod tests {
             checkpointed: false,
             heard: true,
             may_write: false,
+            stored_assignment: fsm::node::word::StoredAssignment::default(),
             awaits_archive: false,
             least_replayed: None,
             stopping: false,

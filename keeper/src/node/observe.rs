@@ -94,7 +94,8 @@ impl LocalNode {
             heard: context.has_answer,
             may_write: context.may_write,
             awaits_archive: context.awaits_archive,
-            // These two are answers to the rest of the view, which the agent adds.
+            // These three are answers to the rest of the view, which the agent adds.
+            stored_assignment: fsm::node::word::StoredAssignment::default(),
             returning: false,
             hook: HookAnswer::Clear,
             stopping: context.stopping,

@@ -93,7 +93,7 @@ pub(super) fn cluster_epoch(snapshot: &NodeSnapshot) -> Option<ClusterEpoch> {
     let DataState::Present { system_identifier } = snapshot.report.as_ref()?.data else {
         return None;
     };
-    Some(ClusterEpoch { system_identifier, epoch: snapshot.epoch()? })
+    Some(ClusterEpoch { system_identifier, epoch: snapshot.epoch()?, word: snapshot.word })
 }
 
 /// `/cluster`: the group according to the monitor's last answer. Only the primary itself can confirm its role.

@@ -11,6 +11,7 @@ use crate::roles::KnownPasswords;
 use crate::state::attachment::MonitorAttachment;
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
+use fsm::node::word::KeeperWord;
 use shared::goal::{Assignment, NodeGoal};
 use shared::ids::{Epoch, NodeId};
 use shared::lsn::Lsn;
@@ -63,6 +64,7 @@ pub(super) struct NodeSnapshot {
     pub(super) observed_at: Millis,
     pub(super) now: Millis,
     pub(super) is_about_to_stop: bool,
+    pub(super) word: Option<KeeperWord>,
     pub(super) balancer_checks: tokio::sync::watch::Sender<BalancerChecks>,
 }
 

@@ -67,6 +67,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
     let report = NodeReport { state: goal_state, postgres, ..NodeReport::of_new_node("") };
     Ok(NodeSnapshot {
         balancer_checks: tokio::sync::watch::Sender::default(),
+        word: None,
         is_about_to_stop: false,
         serves_reads: true,
         certificate: None,

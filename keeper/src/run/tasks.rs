@@ -229,6 +229,7 @@ fn connect(attachment: MonitorAttachment) -> (AgentChannels, TaskChannels) {
         ending: tasks.ending.subscribe(),
         reload: tasks.reload.subscribe(),
         application: tasks.application.subscribe(),
+        word: watch::Sender::default(),
         balancer_checks: watch::Sender::new(BalancerChecks::new(clock::now())),
     };
     (agent, tasks)
@@ -251,6 +252,7 @@ fn rest_interface(
         report: channels.outgoing.subscribe(),
         observed_at: channels.observed_at.subscribe(),
         step: channels.step.subscribe(),
+        word: channels.word.subscribe(),
         balancer_checks: channels.balancer_checks.clone(),
         postmaster: server.watch_postmaster(),
         health: channels.health.clone(),

@@ -1,0 +1,88 @@
+//! What keepers tell each other while no monitor answers them (docs/internals/safety.md, rule 33).
+//!
+//! What must hold: a word never lets a primary acknowledge a commit without a standby. A missing word allows nothing.
+
+use super::view::{ConfiguredUpstream, LocalView, PersistedState, PostmasterState};
+use crate::Millis;
+use serde::{Deserialize, Serialize};
+use shared::ids::{Epoch, NodeId};
+use shared::spec::SyncSpec;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The statement of a keeper that has no monitor and is not sealed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct KeeperWord {
+    /// The epoch of its assignment.
+    pub epoch: Epoch,
+    /// The node from which its running standby is admitted to stream.
+    pub upstream: Option<NodeId>,
+}
+
+/// Whether the stored assignment counts before a monitor has answered this keeper process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum StoredAssignment {
+    /// No call to the monitor has failed.
+    #[default]
+    AwaitsMonitor,
+    /// It may be from a snapshot.
+    Unconfirmed,
+    /// All members are in its epoch, or an operator has detached the node.
+    Confirmed,
+}
+
+/// The words that a keeper has received under its present assignment. Its own is among them: a copy of a machine does
+/// not get that one, since the original answers at the node's address.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct MemberWords {
+    in_epoch: BTreeSet<NodeId>,
+    /// For each standby of this node, when the newest answered question was sent.
+    followers: BTreeMap<NodeId, Millis>,
+}
+
+impl PersistedState {
+    /// What this keeper says while no monitor answers it.
+    pub fn word(&self, view: &LocalView) -> Option<KeeperWord> {
+        let upstream = match view.file.upstream {
+            _ if view.process == PostmasterState::Stopped => None,
+            Some(ConfiguredUpstream::Member { node, .. }) => Some(node),
+            Some(ConfiguredUpstream::Fetch { .. }) | None => None,
+        };
+        self.sealed.is_none().then_some(KeeperWord { epoch: self.assignment.epoch, upstream })
+    }
+}
+
+impl MemberWords {
+    /// Adds the answer to a question that was sent at `asked`.
+    pub fn record(&mut self, own: &PersistedState, from: NodeId, word: KeeperWord, asked: Millis) {
+        if word.epoch != own.assignment.epoch {
+            return;
+        }
+        self.in_epoch.insert(from);
+        if word.upstream == own.own {
+            self.followers.insert(from, asked);
+        }
+    }
+
+    /// For a keeper whose call to the monitor has failed.
+    pub fn stored_assignment(&self, own: &PersistedState, is_detached: bool) -> StoredAssignment {
+        let mut members = own.assignment.members.iter();
+        if is_detached || members.all(|member| self.in_epoch.contains(&member.id)) {
+            StoredAssignment::Confirmed
+        } else {
+            StoredAssignment::Unconfirmed
+        }
+    }
+
+    /// Until when the words replace the lease of this primary. An election needs the seal of one of these standbys.
+    pub fn lease_end(&self, own: &PersistedState, written: Option<&SyncSpec>) -> Option<Millis> {
+        let spec = own.assignment.goal.spec()?;
+        if !own.is_primary() || written != Some(spec) || !self.in_epoch.contains(&spec.primary) {
+            return None;
+        }
+        let mut times: Vec<_> =
+            spec.standbys.iter().filter_map(|id| self.followers.get(id)).collect();
+        times.sort_unstable();
+        let asked = times.into_iter().nth_back(spec.required.checked_sub(1)?)?;
+        Some(asked.plus(own.assignment.timers.lease_ms))
+    }
+}

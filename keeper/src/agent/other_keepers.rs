@@ -1,0 +1,131 @@
+//! A keeper without a monitor asks the other keepers for their epoch and their word (docs/internals/safety.md, rules 32
+//! and 33).
+//!
+//! What must hold: only the answer of a member with the same cluster counts. A missing answer changes nothing.
+
+use super::KeeperAgent;
+use crate::certificate::CertificateWatch;
+use crate::clock;
+use crate::fencing::guard::LeaseGuard;
+use crate::link::state::LinkState;
+use crate::peer::cluster_of;
+use crate::task::{self, OwnedTask};
+use fsm::node::LocalView;
+use fsm::node::view::PersistedState;
+use fsm::node::word::MemberWords;
+use shared::goal::GroupMember;
+use tokio::sync::watch::{Receiver, Sender};
+
+const NOTICE: &str = "later epoch";
+const WARNING: &str = "another node was elected, so PostgreSQL stays stopped here until a monitor answers; if this node is detached, run `pgtandem-keeper attach --monitor URL`";
+
+/// One task for each member, for as long as the assignment is the same.
+#[derive(Debug)]
+pub(super) struct KeeperWatch {
+    questions: MemberQuestions,
+    _tasks: Vec<OwnedTask<()>>,
+}
+
+#[derive(Clone, Debug)]
+struct MemberQuestions {
+    own: PersistedState,
+    certificate: CertificateWatch,
+    lease: LeaseGuard,
+    link: Receiver<LinkState>,
+    words: Sender<MemberWords>,
+}
+
+impl KeeperAgent {
+    /// Continues with the finding of an earlier process.
+    pub(super) fn recall_later_epoch(&self) {
+        if self.node.local().state().is_replaced {
+            self.lease.update(|lease| lease.saw_later_epoch(clock::now()));
+        }
+    }
+
+    /// Publishes the word of this keeper, and applies those of the others.
+    pub(super) fn exchange_words(&self, view: &mut LocalView) {
+        let Some(own) = self.node.persisted() else { return };
+        let lacks_monitor = self.channels.link.borrow().unreachable.is_some();
+        self.channels.word.send_replace(if lacks_monitor { own.word(view) } else { None });
+        let words = self.keepers.as_ref().map(|watch| watch.questions.words.borrow().clone());
+        let words = words.unwrap_or_default();
+        self.lease
+            .update(|lease| lease.set_by_words(words.lease_end(own, view.file.spec.as_ref())));
+        if lacks_monitor {
+            view.stored_assignment =
+                words.stored_assignment(own, self.node.local().state().suspended);
+        }
+    }
+
+    fn ask_keepers(&self, own: &PersistedState) -> KeeperWatch {
+        let questions = MemberQuestions {
+            own: own.clone(),
+            certificate: self.node.local().watch_certificate(),
+            lease: self.lease.clone(),
+            link: self.channels.link.clone(),
+            words: Sender::default(),
+        };
+        let members = own.assignment.members.iter().cloned();
+        let tasks = members.map(|member| task::spawn(questions.clone().repeat(member))).collect();
+        KeeperWatch { questions, _tasks: tasks }
+    }
+
+    pub(super) fn watch_keepers(&mut self) {
+        let local = self.node.local();
+        let asks = local.is_primary() || self.channels.link.borrow().answer.is_none();
+        let own = if asks { local.persisted() } else { None };
+        let before = self.keepers.as_ref().map(|watch| &watch.questions.own);
+        let [own_role, role_before] =
+            [own, before].map(|state| state.map(|it| (&it.assignment, it.is_primary())));
+        if own_role != role_before {
+            self.keepers = own.map(|own| self.ask_keepers(own));
+        }
+        let is_replaced = self.lease.is_replaced();
+        if is_replaced {
+            local.notices().warn(NOTICE, WARNING.to_owned());
+        } else {
+            local.notices().clear(NOTICE);
+        }
+        if local.state().is_replaced != is_replaced
+            && let Err(error) =
+                self.node.local_mut().persist(|state| state.is_replaced = is_replaced)
+        {
+            tracing::warn!("{error}");
+        }
+    }
+}
+
+impl MemberQuestions {
+    async fn repeat(self, member: GroupMember) {
+        loop {
+            // Before the first answer, a lease is only claimed.
+            let is_granted = self.link.borrow().answer.is_some() && self.lease.is_granted();
+            if !is_granted && !self.lease.is_replaced() {
+                self.ask(&member).await;
+            }
+            tokio::time::sleep(self.own.assignment.timers.report_interval()).await;
+        }
+    }
+
+    async fn ask(&self, member: &GroupMember) {
+        let (asked, certificate) = (clock::now(), self.certificate.borrow().clone());
+        let Some(found) = cluster_of(member, &self.own, certificate.as_deref()).await else {
+            return;
+        };
+        let epoch = found.epoch;
+        if epoch > self.own.assignment.epoch
+            && self.own.is_primary()
+            && Some(member.id) != self.own.own
+        {
+            tracing::warn!(
+                epoch = epoch.0,
+                "{} is in epoch {epoch}, so this node is not the primary any more",
+                member.name
+            );
+            self.lease.update(|lease| lease.saw_later_epoch(clock::now()));
+        } else if let Some(word) = found.word {
+            self.words.send_modify(|words| words.record(&self.own, member.id, word, asked));
+        }
+    }
+}
