@@ -109,6 +109,8 @@ pub struct AgentChannels {
     pub balancer_checks: watch::Sender<BalancerChecks>,
     /// For the other keepers.
     pub word: watch::Sender<Option<KeeperWord>>,
+    /// Whether readers may come here if there is no better server.
+    pub is_readable: watch::Sender<bool>,
 }
 
 #[derive(Debug)]
@@ -238,6 +240,9 @@ impl KeeperAgent {
     /// Passes the facts to the guard, the archive, the hooks, the monitor and the service manager.
     async fn report(&mut self, observed: &NodeObservation, plan: &NodePlan) {
         self.record_proofs(observed);
+        let is_readable =
+            self.node.persisted().is_some_and(|it| it.serves_stale_reads(&observed.view));
+        self.channels.is_readable.send_replace(is_readable);
         if observed.view.process != PostmasterState::Stopped {
             self.has_served = self.lease.serves();
         }

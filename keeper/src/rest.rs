@@ -74,6 +74,7 @@ pub struct RestInterface {
     /// The monitor in the keeper's options, and the one that an operator had set in its place.
     pub given: (Vec<String>, Option<AttachedMonitor>),
     pub word: watch::Receiver<Option<KeeperWord>>,
+    pub is_readable: watch::Receiver<bool>,
     pub balancer_checks: watch::Sender<BalancerChecks>,
 }
 
@@ -95,6 +96,7 @@ impl RestInterface {
             step_limit_ms: step.as_ref().and_then(|step| step.view.limit_ms),
             is_about_to_stop: step.is_some_and(|step| step.is_announced_stop),
             word: latest(&self.word),
+            is_readable: latest(&self.is_readable),
             balancer_checks: self.balancer_checks.clone(),
             observed_at: latest(&self.observed_at),
             now: clock::now(),

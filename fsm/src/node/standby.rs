@@ -145,6 +145,18 @@ impl PersistedState {
             && !self.log.awaits_copy()
             && self.why_kept(view).is_none()
     }
+
+    /// Whether readers may come here if no primary and no streaming standby is left.
+    pub fn serves_stale_reads(&self, view: &LocalView) -> bool {
+        let assignment = &self.assignment;
+        self.is_readable(view)
+            && assignment.replay_delay_ms.unwrap_or(0) == 0
+            && assignment.versions.in_outage().is_none()
+            && matches!(
+                assignment.goal,
+                goal::NodeGoal::Follow { .. } | goal::NodeGoal::Seal { .. }
+            )
+    }
 }
 
 /// A copy or a rewind. Its source is the primary, so that has to be the upstream (C15).

@@ -14,11 +14,19 @@ pub(super) struct StandbyConditions {
     pub(super) streams: bool,
     /// `tag_...`: nodes have no tags, so none matches.
     pub(super) has_tags: bool,
+    /// `stale`: neither a stream nor a known lag is needed.
+    pub(super) may_be_stale: bool,
 }
 
 impl Default for StandbyConditions {
     fn default() -> Self {
-        Self { lag: None, behind: LagOrigin::default(), streams: true, has_tags: false }
+        Self {
+            lag: None,
+            behind: LagOrigin::default(),
+            streams: true,
+            has_tags: false,
+            may_be_stale: false,
+        }
     }
 }
 
@@ -42,6 +50,6 @@ impl StandbyConditions {
         };
         let streams = query.get("replication_state").is_none_or(|state| state == "streaming");
         let has_tags = query.keys().any(|key| key.starts_with("tag_"));
-        Ok(Self { lag, behind, streams, has_tags })
+        Ok(Self { lag, behind, streams, has_tags, may_be_stale: query.contains_key("stale") })
     }
 }

@@ -56,6 +56,9 @@ impl RequestedRole {
             Self::Primary => snapshot.is_primary(),
             Self::StandbyLeader => snapshot.is_standby_leader(),
             Self::Leader => snapshot.is_primary() || snapshot.is_standby_leader(),
+            Self::Replica if wanted.may_be_stale => {
+                snapshot.serves_reads && snapshot.serves_stale_reads()
+            }
             Self::Replica => is_replica(),
             Self::ReadOnly => snapshot.is_primary() || snapshot.is_standby_leader() || is_replica(),
             Self::Sync => is_replica() && snapshot.is_member(),

@@ -65,6 +65,7 @@ pub(super) struct NodeSnapshot {
     pub(super) now: Millis,
     pub(super) is_about_to_stop: bool,
     pub(super) word: Option<KeeperWord>,
+    pub(super) is_readable: bool,
     pub(super) balancer_checks: tokio::sync::watch::Sender<BalancerChecks>,
 }
 
@@ -148,6 +149,12 @@ impl NodeSnapshot {
             && !report.leaving
             && report.damage.is_complete()
             && goal_state == NodeState::Secondary
+    }
+
+    /// Whether this is a complete standby that answers queries, with or without a stream.
+    pub(super) fn serves_stale_reads(&self) -> bool {
+        let is_fit = |report: &NodeReport| !report.leaving && report.damage.is_complete();
+        self.is_readable && self.is_up() && self.fresh().is_some_and(is_fit)
     }
 
     /// Whether this is the leader of a standby cluster: it replays the archive, and the other nodes stream from it.

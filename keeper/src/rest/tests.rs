@@ -68,6 +68,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
     Ok(NodeSnapshot {
         balancer_checks: tokio::sync::watch::Sender::default(),
         word: None,
+        is_readable: false,
         is_about_to_stop: false,
         serves_reads: true,
         certificate: None,

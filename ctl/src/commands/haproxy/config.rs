@@ -11,6 +11,24 @@ pub(super) fn replica(plan: &HaproxyPlan) -> String {
     format!("OPTIONS /replica?lag={}", plan.choices.max_lag)
 }
 
+/// Only a lost host closes the sessions of readers.
+const ALIVE: &str = "OPTIONS /liveness";
+/// The check that succeeds on each standby that answers queries.
+const STALE: &str = "OPTIONS /replica?stale";
+/// Those standbys rarely get a connection.
+const STALE_INTERVAL_MS: u64 = 500;
+
+/// The two checks of a backend.
+#[derive(Clone, Copy)]
+struct BackendChecks<'a> {
+    /// Whether a server gets new connections.
+    agent: &'a str,
+    agent_ms: u64,
+    /// Whether it keeps its sessions.
+    health: &'a str,
+    down_ms: u64,
+}
+
 /// Nothing listens there. HAProxy holds a connection by trying this server again and again.
 const REFUSING: &str = "    server :wait 127.0.0.1:1 backup\n";
 
@@ -18,22 +36,34 @@ const REFUSING: &str = "    server :wait 127.0.0.1:1 backup\n";
 pub(super) fn render(plan: &HaproxyPlan) -> String {
     let (name, choices) = (&plan.formation, &plan.choices);
     let (primary, standbys) = (format!("{name}:primary"), format!("{name}:standbys"));
+    let (stale, replica) = (format!("{name}:stale"), replica(plan));
+    let of_primary = BackendChecks {
+        agent: PRIMARY,
+        agent_ms: AGENT_INTERVAL_MS,
+        health: PRIMARY,
+        down_ms: AGENT_INTERVAL_MS,
+    };
+    let of_standbys =
+        BackendChecks { agent: &replica, health: ALIVE, down_ms: plan.check.fast_ms, ..of_primary };
     let mut parts = vec![
         head(plan),
         "\n# To the primary. While there is none, a new connection waits.\n".to_owned(),
         listener(plan, "rw", &choices.listen_rw, "roundrobin"),
         tracking(plan, &primary, "", ""),
         REFUSING.to_owned(),
-        "\n# To the standbys with little lag; if there are none, to the primary.\n".to_owned(),
+        "\n# To the standbys with little lag; else to the primary; else to any standby.\n".to_owned(),
         listener(plan, "ro", &choices.listen_ro, "leastconn"),
         tracking(plan, &standbys, "", ""),
         // A node's name cannot contain a colon, so these names are unique.
         tracking(plan, &primary, ":primary", " backup"),
+        tracking(plan, &stale, ":stale", " backup"),
         REFUSING.to_owned(),
         "\n# The agent check decides where new connections go. Two failed health checks close the sessions.\n".to_owned(),
-        checks(plan, &primary, PRIMARY, AGENT_INTERVAL_MS),
+        checks(plan, &primary, of_primary),
         "\n".to_owned(),
-        checks(plan, &standbys, &replica(plan), plan.check.fast_ms),
+        checks(plan, &standbys, of_standbys),
+"\n".to_owned(),
+checks(plan, &stale, BackendChecks { agent: STALE, agent_ms: STALE_INTERVAL_MS, ..of_standbys }),
         "\n# Forwards the agent checks. A silent host gets no new connections, which would be closed with its sessions.\n".to_owned(),
         agents(plan),
     ];
@@ -106,7 +136,8 @@ fn tracking(plan: &HaproxyPlan, backend: &str, suffix: &str, options: &str) -> S
 }
 
 /// One successful check is enough, since the keeper's answer is reliable.
-fn checks(plan: &HaproxyPlan, backend: &str, question: &str, fast_ms: u64) -> String {
+fn checks(plan: &HaproxyPlan, backend: &str, checks: BackendChecks<'_>) -> String {
+    let BackendChecks { agent: question, agent_ms, health, down_ms } = checks;
     let agent = question.replace("OPTIONS", "GET")
         + if question.contains('?') { "&agent" } else { "?agent" };
     let HostPort { host, port } = agents_address(plan);
@@ -117,8 +148,8 @@ fn checks(plan: &HaproxyPlan, backend: &str, question: &str, fast_ms: u64) -> St
         )
     };
     format!(
-        "backend {backend}\n    option httpchk {question}\n    http-check expect status 200\n    \
-         default-server inter {}ms fastinter {}ms downinter {fast_ms}ms fall 2 rise 1 agent-inter {AGENT_INTERVAL_MS}ms\n{}",
+        "backend {backend}\n    option httpchk {health}\n    http-check expect status 200\n    \
+         default-server inter {}ms fastinter {}ms downinter {down_ms}ms fall 2 rise 1 agent-inter {agent_ms}ms\n{}",
         plan.check.interval_ms,
         plan.check.grace_ms,
         plan.servers.iter().map(line).collect::<String>()

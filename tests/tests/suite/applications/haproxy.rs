@@ -183,11 +183,18 @@ async fn reads_go_to_standbys_that_are_near(
     let pause = "select pg_wal_replay_pause()";
     first.sql().await?.run(pause).await?;
     primary.sql().await?.run(MUCH).await?;
-    is_cut(&reader).await?;
     lead_to("the other standby", haproxy.ro(), &[second]).await?;
     second.sql().await?.run(pause).await?;
     primary.sql().await?.run(MUCH).await?;
     lead_to("the primary, as no standby is close", haproxy.ro(), &[primary]).await?;
+    let plan = cluster.pgtandem(&["haproxy"]).await?.json;
+    let checks = plan.get("check_ms").and_then(|it| it.as_object()).context("no checks")?;
+    let longest_ms =
+        checks.values().filter_map(serde_json::Value::as_u64).max().context("no times")?;
+    reader
+        .run(&format!("select pg_sleep({longest_ms} / 1000.0 + 1)"))
+        .await
+        .context("lag has ended a report")?;
     for standby in &standbys {
         standby.sql().await?.run("select pg_wal_replay_resume()").await?;
     }
@@ -243,6 +250,10 @@ async fn a_connection_waits(
             status.summary.as_ref().is_some_and(|it| it.text.contains("has failed"))
         })
         .await?;
+    eventually("reads without a primary", DEADLINE, async || {
+        Ok(lands_on(haproxy.ro()).await.map_err(|error| format!("{error:#}")))
+    })
+    .await?;
     let (reached, _) =
         tokio::try_join!(reaches_primary(haproxy.rw()), cluster.perform(&["resume"]))?;
     ensure!(reached != old.port());
