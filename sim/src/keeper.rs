@@ -190,7 +190,7 @@ fn planned(machine: &SimMachine, mutation: Mutation) -> NodePlan {
     if let Some((view, persisted)) = machine.misread(mutation) {
         return plan(&view, Some(&persisted));
     }
-    plan(&machine.view, persisted)
+    plan(machine.view_without_sessions().as_ref().unwrap_or(&machine.view), persisted)
 }
 
 /// Whether the mutation treats a timeline of no epoch like any other.

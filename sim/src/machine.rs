@@ -97,6 +97,8 @@ pub struct SimMachine {
     pub forgets_from: Option<usize>,
     /// The first record that its keeper has not flushed, for a mutation.
     pub unflushed_from: Option<usize>,
+    /// As a standby it admits no session, until it has WAL of a later timeline than this.
+    pub no_sessions_on: Option<TimelineId>,
 }
 
 /// The clocks of a host, derived from the simulated time.
@@ -399,6 +401,7 @@ impl SimMachine {
             upgrade: SimUpgrade::default(),
             forgets_from: None,
             unflushed_from: None,
+            no_sessions_on: None,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::machine::SimMachine;
 use crate::world::SimWorld;
-use fsm::node::{LocalData, LogEnd, PostmasterState, ReplayStall};
+use fsm::node::{LocalData, LocalView, LogEnd, PostmasterState, ReplayStall};
 use shared::ids::NodeId;
 use shared::report::ReplayBacklog;
 
@@ -34,6 +34,20 @@ impl SimWorld {
 }
 
 impl SimMachine {
+    /// What the keeper observes of a standby that admits no session.
+    pub(crate) fn view_without_sessions(&self) -> Option<LocalView> {
+        if self.no_sessions_on? != self.log.timeline() || !self.view.server.as_ref()?.in_recovery {
+            return None;
+        }
+        let end_on_disk = Some(self.log.end());
+        Some(LocalView {
+            server: None,
+            process: PostmasterState::Starting,
+            end_on_disk,
+            ..self.view.clone()
+        })
+    }
+
     /// One turn of the startup process. Returns whether it has reached the end of the log.
     pub(crate) fn replay_some(&mut self) -> bool {
         if self.replay_stuck || self.view.process == PostmasterState::Stopped {

@@ -108,3 +108,18 @@ fn all_standbys_confirm_a_returning_primary_in_place_of_the_monitor() {
     assert!(returns(false));
     assert!(!returns(true));
 }
+
+/// B is preferred, and has to fetch a commit from C first.
+#[test]
+fn a_candidate_without_sessions_fetches_and_is_promoted() {
+    let (mut stage, b, c) = SimStage::of_three(Mutation::None);
+    let a = stage.a;
+    stage.set(c, "candidate-priority", "0");
+    stage.write(a, c);
+    let machine = stage.world.machines.get_mut(b).unwrap();
+    machine.no_sessions_on = Some(machine.log.timeline());
+    stage.world.crash_host(a);
+    stage.act_until(&[b, c], is_led_by_standby);
+    assert!(serves(&stage.world, b, 2));
+    assert_eq!(stage.left(&[b, c]), None);
+}

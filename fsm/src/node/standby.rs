@@ -40,8 +40,7 @@ pub(super) fn fast_forward(
         LocalData::Present { .. } => {}
     }
     let fetching = ConfiguredUpstream::Fetch { node: source };
-    let end =
-        view.server.as_ref().filter(|server| server.in_recovery).and_then(|server| server.end);
+    let end = view.server.as_ref().map_or(view.end_on_disk, |server| server.end);
     if view.file_is(Some(&fetching)) && view.process != PostmasterState::Stopped {
         return match end {
             Some(end) if end >= target.lsn => {

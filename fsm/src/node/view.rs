@@ -209,6 +209,9 @@ pub struct LocalView {
     pub settled: bool,
     /// Whether the log can still grow, and where it ends if not.
     pub end: LogEnd,
+    /// How far the files of the log go at least, if the server does not answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_on_disk: Option<Lsn>,
     /// The keeper receives WAL itself, so the log may grow whatever PostgreSQL does (rule 29).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receiver: Option<super::receiver::ReceiverState>,

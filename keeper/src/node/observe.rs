@@ -89,6 +89,7 @@ impl LocalNode {
             settled: self.sync.is_settled(),
             // A promotion continues the log.
             end: if server.is_promoting() { LogEnd::Open } else { server.log().end() },
+            end_on_disk: if overview.is_none() { postgres.lsn } else { None },
             promoting: server.is_promoting(),
             checkpointed: self.checkpoint.is_under_way_or_done(server, &postgres).await,
             heard: context.has_answer,

@@ -59,7 +59,7 @@ pub async fn admit_and_receive(
     let ServerInstance { data_dir, owner, .. } = server.instance().clone();
     let log = ContinuedLog {
         timeline: disk(|| timelines::own_history(&data_dir, &control))?.timeline,
-        archives: server.session().await?.current_setting("archive_mode").await? == "always",
+        archives: archive_mode(server).await? == "always",
         dir: data_dir,
         owner,
         segment_size: control.wal_segment_size,
@@ -70,6 +70,15 @@ pub async fn admit_and_receive(
     server.set_receiving(true);
     let slot = local.id().admission_slot(admission);
     Ok(Some(KeeperReceiver::start(local, AdmittedLog { log, slot, silence, session, login })))
+}
+
+/// From the files if the standby admits no session.
+async fn archive_mode(server: &LocalServer) -> Result<String, StepError> {
+    if let Some(session) = server.open_session() {
+        return Ok(session.current_setting("archive_mode").await?);
+    }
+    let configured = server.instance().configured("archive_mode").await;
+    configured.map_err(|error| StepError::NotSo(error.to_string()))
 }
 
 async fn admit_by(

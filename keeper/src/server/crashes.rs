@@ -88,6 +88,11 @@ impl CrashHistory {
         (self.down_since, self.ready) = (None, true);
     }
 
+    /// A standby works, although it accepts no connections.
+    pub fn record_recovery(&mut self) {
+        self.down_since = None;
+    }
+
     /// A new copy starts: earlier crashes say nothing about it.
     pub fn forget(&mut self) {
         *self = Self::default();

@@ -5,7 +5,8 @@ use super::log_end::SealedStandby;
 use crate::clock;
 use crate::disk::disk;
 use crate::member::LocalMember;
-use fsm::node::{LocalData, ManagedFile, PostmasterState};
+use fsm::node::{LocalData, LogEnd, ManagedFile, PostmasterState};
+use postgres::children::{ChildRole, ServerChild};
 use postgres::session::overview::{ServerRole, StandbyOverview};
 use postgres::wal::WalFiles;
 use shared::history::ServerHistory;
@@ -65,13 +66,27 @@ impl LocalServer {
         }
         let is_known = may_lag || self.run.log.end().lsn().is_some();
         let end = if is_known { self.run.log.extent.map(|extent| extent.end) } else { None };
-        let position = replayed.or_else(|| self.position_without_sql(is_running, end));
+        let is_up =
+            is_running || *standby_signal && self.runs_without_sessions(postmaster.pid()).await;
+        let position = replayed.or_else(|| self.position_without_sql(is_up, end));
         self.record_replay(position, end);
         // Nothing holds up a server that accepts no connections, or has replayed what the keeper has received.
         if !is_running || self.is_receiving && self.run.replay.backlog.is_none() {
             self.run.replay.expect_progress();
         }
         end
+    }
+
+    /// Whether a standby that admits no session has replayed its log. It has not failed then, nor if it streams.
+    async fn runs_without_sessions(&mut self, postmaster: i32) -> bool {
+        let is_replayed = matches!(self.run.log.end(), LogEnd::Replayed(_));
+        if self.crashes.down_since().is_some() && self.run.replay.is_idle() {
+            let children = ServerChild::all(postmaster).await;
+            if is_replayed || children.iter().any(|child| child.role == ChildRole::Walreceiver) {
+                self.crashes.record_recovery();
+            }
+        }
+        is_replayed
     }
 
     /// Whether a primary has just crashed with more WAL than it may recover in place. Its report and its seal are urgent

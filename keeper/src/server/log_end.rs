@@ -140,7 +140,8 @@ impl LocalServer {
         } else {
             // Without SQL the last file is enough: a promotion and a new stream both begin after its last record.
             let is_near = mark.is_some_and(|mark| mark.reads_last_file(history, extent.end, size));
-            log.is_replayed || is_running && is_near
+            // With an open transaction of over 64 subtransactions, a consistent standby admits no session.
+            log.is_replayed || is_near && (is_running || self.run.replay.is_idle())
         };
     }
 

@@ -76,6 +76,8 @@ pub struct ReplayWatch {
     read_at: Millis,
     /// When the startup process last worked.
     pub worked_at: Option<Millis>,
+    /// Since when it exists and does nothing.
+    idle_since: Option<Millis>,
 }
 
 impl Default for ReplayWatch {
@@ -91,6 +93,7 @@ impl Default for ReplayWatch {
             startup: WorkWatch::startup(),
             read_at: clock::now(),
             worked_at: None,
+            idle_since: None,
         }
     }
 }
@@ -116,6 +119,11 @@ impl ReplayWatch {
 
     pub fn stands_still(&self) -> bool {
         self.stall().ms >= LAG_MS
+    }
+
+    /// Whether the startup process of a server that does not answer waits for WAL.
+    pub(super) fn is_idle(&self) -> bool {
+        self.idle_since.is_some_and(|since| self.read_at.since(since) >= LAG_MS)
     }
 
     /// Whether the position has not changed since the keeper had to end pauses and queries.
@@ -161,7 +169,10 @@ impl LocalServer {
             return;
         }
         replay.read_at = now;
-        if replay.startup.observe(postmaster).await != ProcessWork::Nothing {
+        let works = replay.startup.observe(postmaster).await != ProcessWork::Nothing;
+        let is_idle = !works && replay.startup.pid().is_some();
+        replay.idle_since = is_idle.then(|| replay.idle_since.unwrap_or(now));
+        if works {
             replay.worked_at = Some(now);
             if replay.released {
                 replay.moved_at = now;

@@ -117,6 +117,16 @@ impl SimMachine {
         if let Some((view, persisted)) = self.misread(mutation) {
             return Some(report(&view, Some(&persisted), plan, measured));
         }
+        if let Some(view) = self.view_without_sessions() {
+            let postgres =
+                PostgresView { running: false, replayed: None, ..measured.postgres.clone() };
+            return Some(report(
+                &view,
+                self.persisted.as_ref(),
+                plan,
+                NodeReport { postgres, ..measured },
+            ));
+        }
         if let Some(view) = self.view_without_received() {
             let postgres = PostgresView { replayed: None, ..measured.postgres.clone() };
             let measured = NodeReport { postgres, ..measured };
