@@ -89,6 +89,12 @@ impl ServerChild {
             if !user.starts_with(OWN_ROLES) && activity != "idle")
     }
 
+    /// `None` if it is no session.
+    pub(crate) fn describe_session(&self) -> Option<String> {
+        let ChildRole::Session { user, activity } = &self.role else { return None };
+        Some(format!("process {} of {user} ({activity})", self.pid))
+    }
+
     /// Whether it serves another program than pgtandem.
     pub fn is_foreign(&self) -> bool {
         matches!(&self.role, ChildRole::Session { user, .. } | ChildRole::Walsender { user }

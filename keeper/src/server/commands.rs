@@ -6,6 +6,7 @@ use crate::error::StepError;
 use crate::limits::{FAST_TIMEOUT, IMMEDIATE_TIMEOUT, KILL_TIMEOUT};
 use crate::member::LocalMember;
 use postgres::postmaster::{Postmaster, ServerSignal};
+use shared::goal::Assignment;
 use std::time::Duration;
 
 /// A signal, and how long the stop may make no progress after it.
@@ -49,11 +50,12 @@ impl LocalServer {
 
     /// A switchover does not wait for the exit of the postmaster.
     pub async fn stop_fast(&mut self, local: &LocalMember) -> Result<(), StepError> {
-        self.stop(&[FAST, IMMEDIATE, KILL], local.drains()).await
+        let handover = if local.drains() { local.assignment().ok() } else { None };
+        self.stop(&[FAST, IMMEDIATE, KILL], handover).await
     }
 
     pub async fn stop_immediately(&mut self) -> Result<(), StepError> {
-        self.stop(&[IMMEDIATE, KILL], false).await
+        self.stop(&[IMMEDIATE, KILL], None).await
     }
 
     /// Earlier crashes say nothing about the data that follow.
@@ -71,7 +73,11 @@ impl LocalServer {
         Ok(())
     }
 
-    async fn stop(&mut self, stages: &[StopStage], hands_over: bool) -> Result<(), StepError> {
+    async fn stop(
+        &mut self,
+        stages: &[StopStage],
+        handover: Option<&Assignment>,
+    ) -> Result<(), StepError> {
         self.await_exit().await;
         let Some(postmaster) = self.running() else { return Ok(()) };
         self.session = None;
@@ -79,7 +85,8 @@ impl LocalServer {
         self.postmaster.send_replace(None);
         let exited = tokio::select! {
             stopped = postmaster.stop(stages) => Some(stopped),
-            () = postmaster.has_shut_down(), if hands_over => None,
+            () = postmaster.has_shut_down(), if handover.is_some() => None,
+            () = is_held_up(&postmaster, handover) => Some(postmaster.stop(&[IMMEDIATE, KILL]).await),
         };
         self.forget_server();
         match exited {
@@ -92,4 +99,16 @@ impl LocalServer {
         }
         Ok(())
     }
+}
+
+/// Ends if a handover is faster without a clean stop. An upgrade needs one, and so do the unlogged tables at a restart.
+async fn is_held_up(postmaster: &Postmaster, handover: Option<&Assignment>) {
+    let Some(assignment) = handover.filter(|it| it.versions.upgrade.is_none()) else {
+        return std::future::pending().await;
+    };
+    let sessions = postmaster.ignoring_sessions(assignment.timers.node_timeout()).await;
+    tracing::warn!(
+        "stopping PostgreSQL immediately, since the shutdown is ignored by {}",
+        sessions.join(", ")
+    );
 }

@@ -54,6 +54,27 @@ impl Postmaster {
         }
     }
 
+    /// Waits until the same sessions have ignored a fast shutdown for this long, and returns a description of each.
+    pub async fn ignoring_sessions(&self, max_wait: Duration) -> Vec<String> {
+        let (mut known, mut since) = (None, Instant::now());
+        loop {
+            sleep(POLL).await;
+            let sessions: Vec<_> = ServerChild::all(self.pid())
+                .await
+                .iter()
+                .filter_map(ServerChild::describe_session)
+                .collect();
+            if sessions.is_empty() {
+                return std::future::pending().await;
+            }
+            if known.replace(sessions.len()) > Some(sessions.len()) {
+                since = Instant::now();
+            } else if since.elapsed() + POLL >= max_wait {
+                return sessions;
+            }
+        }
+    }
+
     /// Begins an immediate shutdown. Afterwards no session commits, even if the postmaster hangs.
     pub async fn quit(&self) -> std::io::Result<()> {
         if self.is_suspended() {
