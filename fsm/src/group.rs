@@ -18,6 +18,7 @@ mod intake;
 pub mod join;
 mod loss_limit;
 mod outside;
+pub(crate) mod overload;
 pub mod pgsettings;
 pub mod positions;
 pub(crate) mod ranking;

@@ -186,6 +186,17 @@ pub(crate) fn children_of(parent: i32) -> Vec<i32> {
     living(|stat| stat.parent == parent)
 }
 
+/// How many children compute or wait for a processor, up to `most`. It reads no more than needed, since the caller
+/// competes with them.
+pub fn runnable_children(parent: i32, most: usize) -> usize {
+    let pids: Vec<_> = match fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")) {
+        Ok(listed) => listed.split_whitespace().filter_map(|pid| pid.parse().ok()).collect(),
+        Err(_) => all().collect(),
+    };
+    let newest_first = pids.into_iter().rev().filter_map(ProcessStat::read);
+    newest_first.filter(|stat| stat.parent == parent && stat.is_runnable).take(most).count()
+}
+
 /// The live descendants of a process; parents come first.
 pub fn descendants_of(ancestor: i32) -> Vec<i32> {
     let mut found = children_of(ancestor);
@@ -364,6 +375,7 @@ fn living(wanted: impl Fn(&ProcessStat) -> bool) -> Vec<i32> {
 struct ProcessStat {
     /// The process has ended and was not reaped by its parent yet.
     is_dead: bool,
+    is_runnable: bool,
     waits_for_disk: bool,
     parent: i32,
     group: i32,
@@ -382,6 +394,7 @@ impl ProcessStat {
         let state = fields.next()?;
         Some(Self {
             is_dead: state == "Z",
+            is_runnable: state == "R",
             waits_for_disk: state == "D",
             parent: fields.next()?.parse().ok()?,
             group: fields.next()?.parse().ok()?,

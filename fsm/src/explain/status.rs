@@ -8,6 +8,7 @@ use crate::group::GroupSnapshot;
 use crate::group::detector::NodeHealth;
 use crate::group::eligibility::{has_data, not_streaming};
 use crate::group::goals::goal_of;
+use crate::group::overload::OVERLOAD;
 use crate::group::record::{GroupPhase, GroupRecord, NodeRecord};
 use crate::group::view::NodeEvidence;
 use crate::recovery::rebuild;
@@ -337,6 +338,7 @@ fn reported_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth)
     warnings.extend(
         group.slowness(id).map(|why| format!("{why}; check the disks of its data, WAL and logs")),
     );
+    warnings.extend(group.is_overloaded(id).then(|| format!("it is overloaded: {OVERLOAD}")));
     for room in report.room.iter().filter(|room| !room.suffices()) {
         warnings.push(format!("{} is full: {room}", room.path));
     }

@@ -4,6 +4,7 @@ use super::blockers::{PAUSED, explain_fault, running_without_monitor};
 use super::{blockers, explain_phase};
 use crate::group::GroupSnapshot;
 use crate::group::detector::{NodeHealth, time_left};
+use crate::group::overload::OVERLOAD;
 use crate::group::record::GroupPhase;
 use crate::group::view::{ProbeResult, ServiceFault};
 use shared::api::SummaryLevel::{self, Bad, Good, Warn};
@@ -40,6 +41,7 @@ pub(super) fn summary(group: &GroupSnapshot<'_>, nodes: &[NodeStatus]) -> GroupS
     GroupSummary { level, text }
 }
 
+#[expect(clippy::too_many_lines, reason = "a table: the first row that matches is shown")]
 fn serving(
     group: &GroupSnapshot<'_>,
     primary: NodeId,
@@ -59,6 +61,9 @@ fn serving(
             format!("the monitor has just started, and waits for a report of the primary {name}"),
         ),
         NodeHealth::Suspect => (Bad, silent(group, primary)),
+        NodeHealth::Good if group.is_overloaded(primary) => {
+            (Warn, format!("the primary {name} is overloaded: {OVERLOAD}"))
+        }
         NodeHealth::Good if group.slowness(primary).is_some() => {
             (Bad, format!("commits on the primary {name} are slow or wait{}", cause(group)))
         }

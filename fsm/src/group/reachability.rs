@@ -15,7 +15,8 @@ impl GroupSnapshot<'_> {
     pub(crate) fn connects(&self, from: NodeId, to: NodeId, port: NodePort) -> Option<bool> {
         let mut checks = self.report(from)?.service.as_ref()?.ports.iter();
         let check = checks.find(|check| check.node == to && check.port == port)?;
-        self.is_reporting(from).then_some(check.is_open)
+        // A full queue of connections looks like a closed port.
+        (self.is_reporting(from) && !self.is_overloaded(to)).then_some(check.is_open)
     }
 
     /// Whether another node has reached this port.
@@ -67,7 +68,7 @@ impl GroupSnapshot<'_> {
 
     /// Whether this is the primary, and none of the reporting nodes that should stream from it does.
     fn has_no_follower(&self, id: NodeId) -> bool {
-        if !self.is_serving_primary(id) || !self.is_reporting(id) {
+        if !self.is_serving_primary(id) || !self.is_reporting(id) || self.is_overloaded(id) {
             return false;
         }
         let is_idle = |node: NodeId| {

@@ -10,6 +10,9 @@ use shared::span::format_ms;
 /// A shorter flush is usual on a busy disk.
 const NOTABLE_FLUSH_MS: u64 = 100;
 
+/// With so many runnable processes for each processor, a server that answers late is overloaded.
+pub const OVERLOAD_PER_CORE: usize = 8;
+
 /// The checks of one component.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HealthCheck {
@@ -57,6 +60,8 @@ pub struct LocalHealth {
     pub is_device_gone: bool,
     /// When the slowest recent write has ended, and how long it took.
     slowest_write: (Millis, u64),
+    /// When overload has last explained a late answer.
+    overloaded_at: Option<Millis>,
 }
 
 impl LocalHealth {
@@ -65,6 +70,24 @@ impl LocalHealth {
         for check in [&mut self.postgres, &mut self.storage] {
             check.began = check.began.map(|_| now);
         }
+    }
+
+    /// Whether PostgreSQL has owed an answer for so long that its load is worth measuring.
+    pub fn is_late(&self, now: Millis, timers: &GroupTimers) -> bool {
+        self.postgres.silence(now, timers.report_interval_ms / 2).is_some()
+    }
+
+    /// The postmaster works, and its sessions compete for the processors. The time until now is no silence, since another
+    /// node would get the same load.
+    pub fn record_overload(&mut self, now: Millis) {
+        self.postgres.began = Some(now);
+        self.overloaded_at = Some(now);
+    }
+
+    /// Some answers of an overloaded server are in time, so this lasts a while.
+    pub fn is_overloaded(&self, now: Millis, timers: &GroupTimers) -> bool {
+        self.overloaded_at
+            .is_some_and(|at| now.since(at) < timers.node_timeout_ms.saturating_mul(2))
     }
 
     /// A write has reached the disk.

@@ -15,7 +15,7 @@ use crate::fencing::guard::LeaseGuard;
 use crate::roles::lock_waits::{end_lock_waits, ended_waits};
 use crate::roles::{self, KnownPasswords};
 use fsm::Millis;
-use fsm::node::health::LocalHealth;
+use fsm::node::health::{LocalHealth, OVERLOAD_PER_CORE};
 use postgres::activity::{ProcessWork, WorkWatch};
 use postgres::instance::ServerInstance;
 use postgres::log_file;
@@ -38,6 +38,7 @@ const RENEWAL_MS: u64 = 10_000;
 const LOCK_ATTEMPTS: u32 = 3;
 
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct HealthFindings {
     /// Why PostgreSQL cannot serve here, if there is a reason.
     pub failure: Option<String>,
@@ -53,6 +54,8 @@ pub struct HealthFindings {
     pub hangs: bool,
     /// See [`LocalHealth::is_slow`].
     pub is_slow: bool,
+    /// See [`LocalHealth::is_overloaded`].
+    pub is_overloaded: bool,
     /// See [`LocalHealth::flush_ms`].
     pub flush_ms: Option<u64>,
     /// The findings of [`super::ports`].
@@ -71,6 +74,7 @@ impl HealthFindings {
         let service = report.service.get_or_insert_default();
         service.is_slow = self.is_slow && self.failure.is_some() && report.failed.is_none();
         (service.flush_ms, service.ports) = (self.flush_ms, self.ports);
+        service.is_overloaded = self.is_overloaded;
         service.round_trips = self.round_trips;
         report.failed = report.failed.take().or(self.failure);
         report.silent_ms = self.silent_since.map_or(0, |at| now.since(at));
@@ -174,6 +178,13 @@ impl HealthWatch {
                 self.ask(&mut local, &mut asked, of.as_ref(), now);
                 self.observe_stop(&mut checkpointer, of.as_ref()).await;
                 next = CheckTime::after(now, is_answered, self.timers().report_interval_ms);
+            }
+            if let Some(server) = &of
+                && local.is_late(now, &self.timers())
+                && asked.fault.is_none()
+                && is_overloaded(server.pid()).await
+            {
+                local.record_overload(clock::now());
             }
             // The silence of a suspended server is no failure.
             if self.lease.holds_server() {
@@ -296,6 +307,7 @@ impl HealthWatch {
             health.broken = broken;
             health.hangs = local.hangs(now, &timers);
             health.is_slow = local.is_slow(now, &timers);
+            health.is_overloaded = local.is_overloaded(now, &timers);
             health.flush_ms = local.flush_ms(now, &timers);
             health.has_lost_disk = self.has_one_disk && local.has_lost_disk(now, &timers);
             (health.failure, health.silent_since) = (failure, local.silent_since());
@@ -367,6 +379,15 @@ async fn ask_new_session(target: &SessionTarget, pid: i32, limit: Duration) -> S
         Err(error) if error.is_server_fault() => (Some(Err(error)), None),
         Err(_) => (Some(Ok(())), None),
     }
+}
+
+/// The processors are those that a container may use.
+async fn is_overloaded(postmaster: i32) -> bool {
+    let measured = tokio::task::spawn_blocking(move || {
+        let crowd = OVERLOAD_PER_CORE * std::thread::available_parallelism().map_or(1, usize::from);
+        !is_stopped(postmaster) && postgres::process::runnable_children(postmaster, crowd) == crowd
+    });
+    measured.await.unwrap_or_default()
 }
 
 /// Whether a process was suspended by a signal or a debugger, or waits for a disk.

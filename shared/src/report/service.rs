@@ -14,6 +14,9 @@ pub struct ServiceReport {
     /// The failure in this report is only a wait for the storage, without an error.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_slow: bool,
+    /// PostgreSQL answers late, since many of its processes wait for a processor.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_overloaded: bool,
     /// The ports of other members, while the same port of its upstream is closed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<PortCheck>,
