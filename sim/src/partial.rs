@@ -4,6 +4,7 @@
 use crate::machine::{FrozenProcess, SimMachine};
 use crate::world::{MONITOR, Mutation, SimWorld};
 use fsm::Millis;
+use fsm::group::view::ProbeResult;
 use fsm::node::health::LocalHealth;
 use fsm::node::view::PersistedState;
 use shared::goal::NodeGoal;
@@ -103,6 +104,18 @@ impl SimWorld {
                 local.is_slow(now, &timers) && self.mutation != Mutation::SlowIsFailed;
         }
         report.service = Some(service);
+    }
+
+    /// The monitor's probe of a node that reports, while a part of some host has failed.
+    pub(crate) fn probe_port(&mut self, id: NodeId) {
+        let now = self.monitor_now();
+        if self.partial.is_empty() || !self.monitor.snapshot(now).needs_second_observer() {
+            return;
+        }
+        let answers =
+            self.connects(MONITOR, id) && self.machines.get(id).is_some_and(SimMachine::is_ready);
+        let result = if answers { ProbeResult::Answered } else { ProbeResult::Silent };
+        self.monitor.view_mut().nodes.entry(id).or_default().postgres = result(Millis(now));
     }
 
     /// The monitor's probe stops a former primary that has no keeper.

@@ -464,6 +464,7 @@ impl SimWorld {
         let timers = self.monitor.record.settings.timers();
         for id in self.ids() {
             if !detector::wants_probe(&self.monitor.view, id, &timers, Millis(self.monitor_now())) {
+                self.probe_port(id);
                 continue;
             }
             let keeper =

@@ -366,3 +366,17 @@ fn a_failover_does_not_wait_for_a_reinit() {
     assert_eq!(watch(&mut world, PROMISED_MS).changes, 1);
     walk::converge(&mut world).unwrap();
 }
+
+#[test]
+fn with_two_nodes_the_monitor_shows_whose_port_is_blocked() {
+    for fault in [PartialFault::PortBlocked, PartialFault::NewConnectionsBlocked] {
+        for is_at_primary in [true, false] {
+            let (mut world, primary, standbys) =
+                formed(2, GroupSettings::default(), Mutation::None);
+            world.impair(if is_at_primary { primary } else { standbys[0] }, fault);
+            let seen = watch(&mut world, WATCHED_MS);
+            assert!(seen.outage_ms <= PROMISED_MS, "{fault:?}: {seen:?}");
+            assert_eq!(seen.changes, u64::from(is_at_primary), "{fault:?}");
+        }
+    }
+}

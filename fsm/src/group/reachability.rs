@@ -19,19 +19,64 @@ impl GroupSnapshot<'_> {
         (self.is_reporting(from) && !self.is_overloaded(to)).then_some(check.is_open)
     }
 
-    /// Whether another node has reached this port.
-    pub(crate) fn is_open(&self, id: NodeId, port: NodePort) -> bool {
-        self.ids().any(|from| self.connects(from, id, port) == Some(true))
+    /// The same for the monitor's recent probe of PostgreSQL.
+    fn monitor_connects(&self, to: NodeId, port: NodePort) -> Option<bool> {
+        if port != NodePort::Postgres || self.is_overloaded(to) {
+            return None;
+        }
+        let recently = self.now.mono.minus(self.timers.node_timeout_ms);
+        match self.view.nodes.get(&to)?.postgres.newer_than(recently) {
+            ProbeResult::Answered(_) => Some(true),
+            ProbeResult::Refused(_) | ProbeResult::Silent(_) => Some(false),
+            ProbeResult::Unknown => None,
+        }
     }
 
-    /// Whether all nodes that would stream from this one fail to reach the port. A single one may itself be the cause.
+    /// Whether the only synchronous standby has trouble with the primary. The monitor's probes of both show which of them
+    /// is the cause.
+    pub fn needs_second_observer(&self) -> bool {
+        self.only_pair().is_some_and(|(primary, standby)| {
+            self.connects(standby, primary, NodePort::Postgres) == Some(false)
+                || self
+                    .replica(standby)
+                    .is_some_and(|row| row.stalled_ms >= self.timers.report_interval_ms)
+        })
+    }
+
+    /// Whether the monitor reaches that standby and not the primary, and the standby's own check may still be to come.
+    pub(crate) fn awaits_port_check(&self) -> bool {
+        self.only_pair().is_some_and(|(primary, standby)| {
+            let longest_ms = self.timers.node_timeout_ms.saturating_mul(2);
+            self.monitor_connects(primary, NodePort::Postgres) == Some(false)
+                && self.monitor_connects(standby, NodePort::Postgres) == Some(true)
+                && self.replica(standby).is_some_and(|row| row.stalled_ms < longest_ms)
+        })
+    }
+
+    fn only_pair(&self) -> Option<(NodeId, NodeId)> {
+        let spec = self.record.newest_spec()?;
+        let standby = *spec.standbys.first()?;
+        let is_pair = spec.standbys.len() == 1 && self.is_serving_primary(spec.primary);
+        (is_pair && self.is_reporting(standby)).then_some((spec.primary, standby))
+    }
+
+    /// Whether another node or the monitor has reached this port.
+    pub(crate) fn is_open(&self, id: NodeId, port: NodePort) -> bool {
+        self.ids().any(|from| self.connects(from, id, port) == Some(true))
+            || self.only_pair().is_some() && self.monitor_connects(id, port) == Some(true)
+    }
+
+    /// Whether all nodes that would stream from this one fail to reach the port. A single one may itself be the cause,
+    /// unless the monitor fails too.
     pub(crate) fn is_closed(&self, id: NodeId, port: NodePort) -> bool {
         let fails = |from: &NodeId| self.connects(*from, id, port) == Some(false);
         let mut direct = self.record.nodes.iter().filter(|(from, node)| {
             let is_direct = node.is_in_service() && node.cascade.upstream.is_none();
             is_direct && ![Some(id), self.record.primary].contains(&Some(**from))
         });
-        self.ids().filter(fails).count() >= 2
+        let monitor_fails =
+            self.only_pair().is_some() && self.monitor_connects(id, port) == Some(false);
+        self.ids().filter(fails).count() + usize::from(monitor_fails) >= 2
             && direct.all(|(from, _)| fails(from) || !self.is_reporting(*from))
     }
 
@@ -52,7 +97,7 @@ impl GroupSnapshot<'_> {
 
     /// Whether to probe the address of a reporting node.
     pub fn is_address_in_doubt(&self, id: NodeId) -> bool {
-        self.has_no_follower(id) || self.is_name_unproven(id)
+        self.has_no_follower(id) || self.is_name_unproven(id) || self.needs_second_observer()
     }
 
     /// Whether a node is known by a name at which no probe has found it since its keeper started. It streams all the

@@ -265,7 +265,8 @@ pub(super) fn sync_change(context: &RuleContext<'_>) -> Option<RuleChange> {
         return None;
     }
     // Without standbys in its spec, the primary could no longer be replaced.
-    let is_replaced = record.paused.is_none() && context.group.coming_replacement().is_some();
+    let is_replaced = record.paused.is_none()
+        && (context.group.coming_replacement().is_some() || context.group.awaits_port_check());
     if wanted.is_asynchronous() && is_replaced {
         return None;
     }
