@@ -26,6 +26,7 @@ const STATE_FILES: &[&str] = &[
     "archive.json",
     "monitor.json",
     "tablespaces.json",
+    "checksums.json",
     "hooks.json",
     "hooks.damaged",
     "upgrade.log",

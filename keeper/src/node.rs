@@ -89,7 +89,7 @@ impl LocalNode {
             fetching: ArchiveReplay::new(scopes),
             continuity: ContinuityWatch::default(),
             consistency: scopes.run.value(),
-            damage: DamageWatch::default(),
+            damage: DamageWatch::load(&local),
             checkpoint: scopes.run.value(),
             stopping: StopPreparation::new(scopes, stop_advanced),
             upgrade: UpgradeWork::default(),

@@ -21,11 +21,14 @@ use fsm::node::{LocalData, ServerFault};
 use postgres::session::{PostgresSession, SessionError};
 use postgres::wal::WalFiles;
 use shared::report::DataDamage;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use tablespaces::{KnownTablespaces, MissingTablespace};
 
 /// In the state directory of the keeper.
 const FILE: &str = "tablespaces.json";
+/// The checksum failures by database, since PostgreSQL forgets them at a crash.
+const CHECKSUMS_FILE: &str = "checksums.json";
 /// How often the server is queried for checksum failures, which no event reports.
 const CHECKSUM_INTERVAL_MS: u64 = 2000;
 
@@ -39,6 +42,38 @@ pub struct DamageWatch {
 }
 
 impl DamageWatch {
+    pub fn load(local: &LocalMember) -> Self {
+        let path = local.passfile().with_file_name(CHECKSUMS_FILE);
+        let checksum_failures = disk(|| load_json(&path)).unwrap_or_else(|_| {
+            tracing::warn!(
+                "cannot read {}: earlier checksum failures are forgotten",
+                path.display()
+            );
+            BTreeMap::new()
+        });
+        Self { found: DataDamage { checksum_failures, ..DataDamage::default() }, ..Self::default() }
+    }
+
+    /// The failures of the old data say nothing about the next copy. A rewind keeps most pages.
+    pub fn expect_new_data(&mut self, local: &LocalMember, server: &LocalServer) {
+        self.store_failures(local, server, BTreeMap::new());
+    }
+
+    fn store_failures(
+        &mut self,
+        local: &LocalMember,
+        server: &LocalServer,
+        failures: BTreeMap<String, u64>,
+    ) {
+        let path = local.passfile().with_file_name(CHECKSUMS_FILE);
+        if failures != self.found.checksum_failures
+            && let Err(error) = disk(|| save_json(&path, &failures, &server.instance().owner))
+        {
+            tracing::warn!("{error}");
+        }
+        self.found.checksum_failures = failures;
+    }
+
     pub fn found(&self) -> &DataDamage {
         &self.found
     }
@@ -61,13 +96,7 @@ impl DamageWatch {
                 }
                 missing
             }
-            LocalData::Unusable => Vec::new(),
-            LocalData::Empty | LocalData::Rebuilding => {
-                // The failures of the old data say nothing about the next copy.
-                self.found.checksum_failures.clear();
-                self.checksums_at = None;
-                Vec::new()
-            }
+            LocalData::Unusable | LocalData::Empty | LocalData::Rebuilding => Vec::new(),
         };
         let is_standby = facts.state.as_ref().is_some_and(|state| state.in_recovery);
         if is_standby
@@ -85,6 +114,7 @@ impl DamageWatch {
 
     pub async fn detect_checksum_failures(
         &mut self,
+        local: &LocalMember,
         server: &mut LocalServer,
     ) -> Result<(), SessionError> {
         let now = clock::now();
@@ -92,7 +122,15 @@ impl DamageWatch {
             return Ok(());
         }
         self.checksums_at = Some(now);
-        self.found.checksum_failures = server.session().await?.checksum_failures().await?;
+        let known = &self.found.checksum_failures;
+        let names: Vec<_> = known.keys().map(String::as_str).collect();
+        let mut failures = BTreeMap::new();
+        for (name, count) in server.session().await?.checksum_failures(&names).await? {
+            let earlier = if count.was_reset { None } else { known.get(&name).copied() };
+            failures.insert(name, count.failures.max(earlier.unwrap_or(0)));
+        }
+        failures.retain(|_, count| *count > 0);
+        self.store_failures(local, server, failures);
         Ok(())
     }
 

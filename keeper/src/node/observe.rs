@@ -140,7 +140,9 @@ impl LocalNode {
 
     /// The queries may be slow, so they follow after the lease has its proofs.
     pub async fn observe_statistics(&mut self) {
-        if let Err(error) = self.damage.detect_checksum_failures(&mut self.server).await {
+        if let Err(error) =
+            self.damage.detect_checksum_failures(&self.local, &mut self.server).await
+        {
             tracing::debug!("cannot read the number of checksum failures: {error}");
         }
         self.cache.list(&mut self.server).await;

@@ -94,17 +94,23 @@ impl LocalNode {
                 self.upgrade.discard_for_copy(local, server).await?;
                 let job = begin_clone(local, server, &self.damage, *from).await?;
                 self.copies.run(server, job);
+                self.damage.expect_new_data(local, server);
                 Ok(())
             }
             PlanStep::Restore => {
                 self.outside.keep_wal(local, server).await?;
                 let job = begin_restore(local, server).await?;
+                self.damage.expect_new_data(local, server);
                 self.copies.run(server, job);
                 Ok(())
             }
             PlanStep::GiveUpData => give_up_data(local, server).await,
             PlanStep::TakeBackData => take_back(local, server, pgconfig).await,
-            PlanStep::InstallRestored => install_restored(local, server, pgconfig).await,
+            PlanStep::InstallRestored => {
+                install_restored(local, server, pgconfig).await?;
+                self.damage.expect_new_data(local, server);
+                Ok(())
+            }
             PlanStep::CompareLogs { with } => {
                 self.comparison.compare_logs(local, server, *with).await
             }

@@ -18,16 +18,34 @@ pub struct TablespaceFiles {
     pub has_files: bool,
 }
 
+/// What the running server has counted in one database.
+#[derive(Clone, Copy, Debug)]
+pub struct ChecksumCount {
+    /// The reads of damaged pages.
+    pub failures: u64,
+    /// `pg_stat_reset()` was called there since the start of the server.
+    pub was_reset: bool,
+}
+
 impl PostgresSession {
-    /// The non-zero `checksum_failures` of `pg_stat_database`. The empty name stands for shared objects. PostgreSQL
-    /// loses these counts at a crash.
-    pub async fn checksum_failures(&self) -> Result<BTreeMap<String, u64>, SessionError> {
-        let sql = "SELECT coalesce(datname::text, ''), checksum_failures FROM pg_stat_database \
-                    WHERE checksum_failures > 0";
-        let rows = self.rows("ask for checksum failures", sql, &[]).await?;
+    /// The rows of `pg_stat_database` with checksum failures, and those of the `known` databases. The empty name stands for
+    /// shared objects. PostgreSQL loses these counts at a crash.
+    pub async fn checksum_failures(
+        &self,
+        known: &[&str],
+    ) -> Result<BTreeMap<String, ChecksumCount>, SessionError> {
+        let sql = "SELECT coalesce(datname::text, ''), coalesce(checksum_failures, 0), \
+                          coalesce(stats_reset > pg_postmaster_start_time(), false) \
+                     FROM pg_stat_database \
+                    WHERE checksum_failures > 0 OR coalesce(datname::text, '') = ANY ($1)";
+        let rows = self.rows("ask for checksum failures", sql, &[&known]).await?;
         let read = |row: &Row| {
             let count: i64 = column(row, 1, "checksum_failures")?;
-            Ok((column(row, 0, "datname")?, u64::try_from(count).unwrap_or_default()))
+            let failures = u64::try_from(count).unwrap_or_default();
+            Ok((
+                column(row, 0, "datname")?,
+                ChecksumCount { failures, was_reset: column(row, 2, "stats_reset")? },
+            ))
         };
         rows.iter().map(read).collect()
     }

@@ -36,6 +36,10 @@ async fn of_a_standby() -> Result<()> {
     cluster
         .wait_for_node(damaged.name(), "is damaged", |node| node.warnings.iter().any(is_named))
         .await?;
+    // PostgreSQL forgets its counts.
+    damaged.kill_all()?;
+    damaged.start_keeper()?;
+    cluster.settled().await?;
     let ranking = cluster.monitor().explain().await?.succession.context("no succession")?.ranking;
     let last = ranking.last().context("no ranking")?;
     ensure!(last.node.as_str() == damaged.name() && last.place == Some(2), "{ranking:?}");
