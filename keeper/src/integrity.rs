@@ -3,3 +3,4 @@
 pub mod consistency;
 pub mod continuity;
 pub mod damage;
+pub mod wraparound;

@@ -14,6 +14,7 @@ use crate::copies::job::BackgroundJob;
 use crate::integrity::consistency::ConsistencyCheck;
 use crate::integrity::continuity::ContinuityWatch;
 use crate::integrity::damage::DamageWatch;
+use crate::integrity::wraparound::WraparoundWatch;
 use crate::lifecycle::checkpoint::StopPreparation;
 use crate::lifecycle::promote::CheckpointState;
 use crate::link::state::SlotPositions;
@@ -60,6 +61,7 @@ pub struct LocalNode {
     continuity: ContinuityWatch,
     consistency: ScopedValue<ConsistencyCheck>,
     damage: DamageWatch,
+    wraparound: ScopedValue<WraparoundWatch>,
     checkpoint: ScopedValue<CheckpointState>,
     stopping: StopPreparation,
     upgrade: UpgradeWork,
@@ -90,6 +92,7 @@ impl LocalNode {
             continuity: ContinuityWatch::default(),
             consistency: scopes.run.value(),
             damage: DamageWatch::load(&local),
+            wraparound: scopes.run.value(),
             checkpoint: scopes.run.value(),
             stopping: StopPreparation::new(scopes, stop_advanced),
             upgrade: UpgradeWork::default(),

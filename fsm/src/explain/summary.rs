@@ -61,6 +61,10 @@ fn serving(
             format!("the monitor has just started, and waits for a report of the primary {name}"),
         ),
         NodeHealth::Suspect => (Bad, silent(group, primary)),
+        NodeHealth::Good if group.lacks_transaction_ids() => (
+            Bad,
+            format!("the primary {name} refuses writes to avoid a wraparound of transaction IDs"),
+        ),
         NodeHealth::Good if group.is_overloaded(primary) => {
             (Warn, format!("the primary {name} is overloaded: {OVERLOAD}"))
         }

@@ -53,6 +53,14 @@ impl GroupSnapshot<'_> {
         self.is_writable() || self.record.primary.is_some_and(|id| self.serves_without_reports(id))
     }
 
+    /// No other node would do better, so this is only shown.
+    pub(crate) fn lacks_transaction_ids(&self) -> bool {
+        self.record
+            .primary
+            .and_then(|id| self.readiness(id))
+            .is_some_and(|it| it.lacks_transaction_ids)
+    }
+
     /// The fault to show. A shorter one may only be the order in which reports have arrived.
     pub(crate) fn service_fault(&self) -> Option<ServiceFault> {
         let mut lasting = self.faults().filter(|(_, ms)| *ms >= self.timers.fresh_report_ms());

@@ -42,7 +42,7 @@ impl KeeperAgent {
             } else {
                 self.channels.step.borrow().as_ref().map(|step| step.view.clone())
             },
-            warnings: self.warnings(),
+            warnings: [of_node.warnings, self.warnings()].concat(),
             archive: self.archive.as_ref().map(ArchiveClient::view),
             keeper_version: env!("CARGO_PKG_VERSION").to_owned(),
             saved: self.saved_state().map(Box::new),

@@ -145,6 +145,7 @@ impl LocalNode {
         {
             tracing::debug!("cannot read the number of checksum failures: {error}");
         }
+        self.wraparound.observe(&self.server).await;
         self.cache.list(&mut self.server).await;
         crate::roles::stand_in::end_if_replayed(&mut self.local, &mut self.server).await;
     }
@@ -162,6 +163,7 @@ impl LocalNode {
             lacks_adopted_standbys: local
                 .adopted_sync()
                 .is_some_and(|it| !it.is_met_by(&observed.walsenders)),
+            lacks_transaction_ids: self.wraparound.is_exhausted(),
             machine: local.config().machine.clone(),
             outside: self.outside.report(),
             ..self.checks.report()
@@ -180,6 +182,7 @@ impl LocalNode {
             cache: self.cache.warmth(),
             backlog: server.replay().backlog,
             own_delay_ms: observed.view.history().and_then(|_| pgconfig.own_delay_ms(server)),
+            warnings: Vec::from_iter(self.wraparound.warning()),
             sync_overridden: pgconfig.is_overridden(),
             readiness: Some(Box::new(readiness)),
             upgrade: Some(Box::new(UpgradeReport {

@@ -7,6 +7,7 @@ use shared::lsn::Lsn;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio_postgres::Row;
+use tokio_postgres::error::SqlState;
 
 /// The wait event of a commit that waits for standbys.
 pub const SYNC_WAIT: &str = "SyncRep";
@@ -196,7 +197,22 @@ impl PostgresSession {
     pub async fn write_record(&self) -> Result<(), SessionError> {
         let sql = "SET synchronous_commit = local; \
                    SELECT pg_logical_emit_message(true, 'pgtandem', '')";
-        self.execute_as("write a record", sql, self.limit.max(FLUSH_LIMIT)).await
+        match self.execute_as("write a record", sql, self.limit.max(FLUSH_LIMIT)).await {
+            // Before a wraparound there is no transaction ID. The WAL writer flushes this record a moment later.
+            Err(error) if error.code() == Some(&SqlState::PROGRAM_LIMIT_EXCEEDED) => {
+                let sql = "SELECT pg_logical_emit_message(false, 'pgtandem', '')";
+                self.execute_as("write a record", sql, self.limit).await
+            }
+            written => written,
+        }
+    }
+
+    /// The oldest database, and how many transaction IDs are left until PostgreSQL refuses them (`SetTransactionIdLimit`).
+    pub async fn transaction_ids_left(&self) -> Result<(String, i64), SessionError> {
+        let sql = "SELECT datname::text, 2147483647::int8 - 3000000 - age(datfrozenxid) \
+                     FROM pg_database WHERE datconnlimit <> -2 ORDER BY 2 LIMIT 1";
+        let row = self.one("ask for the age of the databases", sql, &[]).await?;
+        Ok((column(&row, 0, "datname")?, column(&row, 1, "age")?))
     }
 
     /// Commits the smallest transaction that waits for synchronous standbys, and waits for it up to `limit`. It needs

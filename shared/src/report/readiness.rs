@@ -96,6 +96,9 @@ pub struct NodeReadiness {
     /// Fewer than these stream.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_adopted_standbys: bool,
+    /// PostgreSQL refuses writes to avoid a wraparound.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_transaction_ids: bool,
     /// The machine that its container runs on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub machine: Option<String>,
