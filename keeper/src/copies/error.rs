@@ -22,6 +22,9 @@ pub enum CopyError {
     NoBackups,
     #[error("it made no progress for {0} s and was killed")]
     Stalled(u64),
+    /// With the new rate.
+    #[error("the link has become much faster")]
+    FasterLink(u64),
     #[error("it reported success, and the data directory is empty")]
     Empty,
     #[error("its result is not a cluster: {0}")]

@@ -9,7 +9,8 @@ use super::error::CopyError;
 use super::install::install;
 use super::job::JobResult;
 use super::own_files::SavedFiles;
-use super::{logs, staging, sync, thin_link, unarchived};
+use super::thin_link::ThinLink;
+use super::{logs, staging, sync, unarchived};
 use crate::archive::queue::{ask_about_unmarked, ask_again};
 use crate::disk::disk_in_task;
 use crate::engine::catalog;
@@ -88,6 +89,23 @@ impl CopyTask {
     }
 
     async fn by(&mut self, way: &CopyMethod, shown: &ShownProgress) -> Result<(), CopyError> {
+        let (options, mut rate) = (self.request.options.clone(), None);
+        loop {
+            let result = self.attempt(way, rate, shown).await;
+            let Err(CopyError::FasterLink(faster)) = result else { return result };
+            tracing::info!("the link has become much faster, so the clone begins again");
+            let partial = self.request.copy.data_dir.path().to_owned();
+            disk_in_task(move || clear(&partial, false)).await?;
+            (self.request.options, rate) = (options.clone(), Some(faster));
+        }
+    }
+
+    async fn attempt(
+        &mut self,
+        way: &CopyMethod,
+        rate: Option<u64>,
+        shown: &ShownProgress,
+    ) -> Result<(), CopyError> {
         let path = self.data_dir.place();
         if self.in_place {
             tracing::info!(
@@ -114,10 +132,11 @@ impl CopyTask {
         if *way == CopyMethod::PgBackRest {
             self.request.backup = self.newest_backup().await.unwrap_or_default();
         }
+        let mut link = None;
         if let (CopyMethod::Basebackup, Some(primary)) = (way, self.primary()) {
-            thin_link::adapt(&mut self.request.options, &primary).await;
+            link = ThinLink::adapt(&mut self.request.options, primary, rate).await;
         }
-        self.fill(way, shown).await?;
+        self.fill(way, link, shown).await?;
         self.use_programs_of_backup().await;
         self.finish(way).await?;
         if empty {
@@ -183,15 +202,29 @@ impl CopyTask {
     }
 
     /// Runs the program as long as it makes progress.
-    async fn fill(&self, way: &CopyMethod, shown: &ShownProgress) -> Result<(), CopyError> {
+    async fn fill(
+        &self,
+        way: &CopyMethod,
+        link: Option<ThinLink>,
+        shown: &ShownProgress,
+    ) -> Result<(), CopyError> {
         let command = way.command(&self.request).ok_or(CopyError::NoBackups)?;
         let mut transfer = RunningTransfer::start(command, way.name(), way.reader())?;
         let mut seen = self.mark(&transfer).await;
         let mut since = Instant::now();
         let pause = (self.max_wait / POLLS).min(LONGEST_POLL);
+        let progress = transfer.progress();
+        let mut widens = std::pin::pin!(async {
+            let Some(link) = &link else { return std::future::pending().await };
+            link.widens(progress).await
+        });
         loop {
             tokio::select! {
                 ended = transfer.wait() => return ended.map(drop).map_err(CopyError::Program),
+                rate = &mut widens => {
+                    transfer.cancel(END_TIMEOUT).await;
+                    return Err(CopyError::FasterLink(rate));
+                }
                 () = sleep(pause) => {}
             }
             let now = self.mark(&transfer).await;
