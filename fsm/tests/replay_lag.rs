@@ -22,7 +22,8 @@ fn lags(world: &mut SimWorld, id: NodeId, ms: u64) {
 fn replays(world: &mut SimWorld, id: NodeId) {
     lags(world, id, 12_000);
     let (name, progress) = (StepView::REPLAY.to_owned(), Some((1 << 30, 3 << 30)));
-    report(world, id).step = Some(StepView { name, progress, elapsed_ms: 6000, limit_ms: None });
+    report(world, id).step =
+        Some(StepView { name, progress, elapsed_ms: 6000, limit_ms: None, is_wait: false });
 }
 
 /// An election without a report of the primary, in which no node is sealed although the grace period has ended.

@@ -1,7 +1,7 @@
 //! What the failure of hosts or zones does to the monitors. The predictions of `fsm` assume that a monitor decides.
 
 use crate::certificate::host_of;
-use fsm::group::{GroupRecord, GroupSnapshot};
+use fsm::group::{GroupRecord, GroupSnapshot, NodeRecord};
 use shared::api::{
     ApiError, ErrorReason, MonitorList, MonitorRole, MonitorState, MonitorStatus, PredictedOutcome,
     Prediction,
@@ -102,6 +102,24 @@ pub(crate) fn crowded_zone(record: &GroupRecord, monitors: &MonitorList) -> Opti
         count(zone),
         monitors.voters
     ))
+}
+
+/// A warning for each node whose host has so many monitors that the others cannot lead.
+pub(crate) fn crowded_hosts(record: &GroupRecord, monitors: &MonitorList) -> Vec<String> {
+    let warning = |(id, node): (&NodeId, &NodeRecord)| {
+        let outage = Outage { nodes: [*id].into(), ..Outage::default() };
+        let why = outage.lost_monitors(record, monitors)?;
+        let needs_it = record.newest_spec().is_some_and(|spec| {
+            spec.standbys.iter().filter(|it| *it != id).count() < spec.required.max(1)
+        });
+        let stop = if needs_it && record.primary != Some(*id) {
+            "; the primary would stop too, so run a monitor on another host"
+        } else {
+            ""
+        };
+        Some(format!("{}: {why}{stop}", node.name))
+    };
+    record.nodes.iter().filter_map(warning).collect()
 }
 
 /// A warning for each machine that has several nodes, or several monitors.

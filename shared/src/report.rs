@@ -548,6 +548,9 @@ pub struct StepView {
     /// for waits for events that may come at any time.
     #[serde(default)]
     pub limit_ms: Option<u64>,
+    /// The name says what it waits for.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_wait: bool,
 }
 
 /// For how long a primary may continue to serve.

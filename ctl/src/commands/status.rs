@@ -261,7 +261,8 @@ pub(super) fn step(node: &NodeStatus) -> Option<String> {
     let limit = step.limit_ms.map(|ms| format!(" of {} at most", format_ms(ms)));
     let limit = limit.unwrap_or_default();
     let left = node.step_time_left().map(|left| format!(", {left}")).unwrap_or_default();
-    Some(format!("{}: {}{progress}{left}, for {elapsed}{limit}", node.name, step.name))
+    let waits = if step.is_wait { "waits for " } else { "" };
+    Some(format!("{}: {waits}{}{progress}{left}, for {elapsed}{limit}", node.name, step.name))
 }
 
 fn operation(operation: &OperationStatus) -> Vec<String> {
@@ -346,7 +347,8 @@ pub mod fixture {
     /// The first node has replayed a third of its WAL.
     pub fn replaying(status: &mut GroupStatus) {
         let (name, progress) = (StepView::REPLAY.to_owned(), Some((1 << 30, 3 << 30)));
-        status.nodes[0].step = Some(StepView { name, progress, elapsed_ms: 6000, limit_ms: None });
+        status.nodes[0].step =
+            Some(StepView { name, progress, elapsed_ms: 6000, limit_ms: None, is_wait: false });
         status.nodes[0].replay = Some(ReplayStatus { bytes: 2 << 30, ms: Some(11_500) });
     }
 }

@@ -171,6 +171,10 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
 
 /// Scripts wait for `secondary` before a switchover, so it is not shown while that would be refused for lack of a stream.
 fn shown_state(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> NodeState {
+    // Only a leading monitor updates the record, and without one a primary may lose its lease.
+    if group.report(id).is_some_and(|report| report.state == NodeState::DemoteTimeout) {
+        return NodeState::DemoteTimeout;
+    }
     let would_drain = |primary| {
         group.is_serving_primary(primary)
             && !group.is_dead(primary)

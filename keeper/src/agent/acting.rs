@@ -245,7 +245,8 @@ impl KeeperAgent {
     /// Shows what the keeper waits for, or a long step and its progress.
     pub(super) fn show_step(&self, name: &str, progress: Option<(u64, u64)>, since: Millis) {
         let (name, elapsed_ms) = (name.to_owned(), clock::now().since(since));
-        let view = StepView { name, progress, elapsed_ms, limit_ms: None };
+        let is_wait = progress.is_none() && self.node.job().is_none();
+        let view = StepView { name, progress, elapsed_ms, limit_ms: None, is_wait };
         self.channels.step.send_replace(Some(ShownStep { view, is_announced_stop: false }));
     }
 
@@ -253,7 +254,7 @@ impl KeeperAgent {
     fn show_work(&self, step: &PlanStep, since: Millis) {
         let (name, elapsed_ms) = (step.name().to_owned(), clock::now().since(since));
         let limit_ms = steps::limit(step).and_then(|limit| u64::try_from(limit.as_millis()).ok());
-        let view = StepView { name, progress: None, elapsed_ms, limit_ms };
+        let view = StepView { name, progress: None, elapsed_ms, limit_ms, is_wait: false };
         let is_announced_stop = ANNOUNCED_STOPS.contains(step);
         self.channels.step.send_replace(Some(ShownStep { view, is_announced_stop }));
     }

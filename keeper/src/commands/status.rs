@@ -105,13 +105,47 @@ pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiE
         if let Some(since) = attachment.detached {
             say(&format!("detached since {since}: this node reports to no monitor"));
         }
-        if state.is_replaced {
-            say("another node was elected: PostgreSQL stays stopped here until a monitor answers");
-        } else if state.suspended {
-            say("lease suspended: under an asynchronous spec this primary serves without one");
+        if let Some(line) = explanation(&state, &document) {
+            say(&line);
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Why PostgreSQL is down and what helps, or else what is special about its lease.
+fn explanation(state: &KeeperState, document: &Value) -> Option<String> {
+    if state.is_replaced {
+        return Some(
+            "another node was elected: PostgreSQL stays stopped here until a monitor answers"
+                .to_owned(),
+        );
+    }
+    if at(document, "/postgres/running") == true {
+        let text = "lease suspended: under an asynchronous spec this primary serves without one";
+        return (state.suspended && state.persisted.as_ref()?.is_primary())
+            .then(|| text.to_owned());
+    }
+    let awaited = at(document, "/step/name");
+    let cause = format!("the keeper waits for {}", awaited.as_str()?);
+    if at(document, "/step/is_wait") != true {
+        return None;
+    }
+    if at(document, "/monitor/reachable") == true {
+        return Some(cause);
+    }
+    let persisted = state.persisted.as_ref()?;
+    let other_way = match persisted.assignment.goal.spec() {
+        Some(spec) if !spec.is_asynchronous() => ", or the keepers of all standbys",
+        Some(_) if state.suspended => "",
+        Some(_) if persisted.is_replaced_after_lease() => {
+            "; if all monitors are down, `pgtandem-keeper detach --force` continues without them"
+        }
+        Some(_) => {
+            "; if no other node was promoted, `pgtandem-keeper detach` continues without one"
+        }
+        None => "",
+    };
+    Some(format!("{cause}: start a monitor{other_way}"))
 }
 
 /// The name of the node. Its ID alone could be mistaken for a name.

@@ -84,6 +84,7 @@ pub(super) async fn checks(
     let found = on_a_copy(&group, move |group| {
         let mut found = advice::readiness(group, check);
         found.warnings.extend(outages::crowded_zone(group.record, &monitors));
+        found.warnings.extend(outages::crowded_hosts(group.record, &monitors));
         found.warnings.extend(outages::crowded_machines(group, &monitors));
         Ok(found)
     });

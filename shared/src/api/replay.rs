@@ -147,7 +147,7 @@ mod tests {
         report.backlog = Some(ReplayBacklog { bytes: 900, ms: 12_300 });
         let step = |name: &str| {
             let (name, progress) = (name.to_owned(), Some((100, 1000)));
-            Some(StepView { name, progress, elapsed_ms: 0, limit_ms: None })
+            Some(StepView { name, progress, elapsed_ms: 0, limit_ms: None, is_wait: false })
         };
         report.step = step(StepView::REPLAY);
         assert_eq!(gauge(&report, "replay_backlog_bytes"), Some(900));
