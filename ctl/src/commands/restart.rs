@@ -5,7 +5,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::{self, WaitOptions, deadline_after};
 use crate::progress::PAUSE;
-use shared::api::{GroupStatus, HealthLevel, NodeStatus, OperatorAction, SyncStatus};
+use shared::api::{GroupStatus, HealthLevel, NodeStatus, OperatorAction};
 use shared::ids::NodeName;
 use tokio::time::{sleep, timeout_at};
 
@@ -57,7 +57,14 @@ pub(super) async fn restart_in_turn(
             return Ok(exit);
         }
         // If the wait fails, the monitor still refuses a step that is not safe.
-        drop(timeout_at(deadline_after(wait.timeout), until_in_sync(context, &status.sync)).await);
+        drop(timeout_at(deadline_after(wait.timeout), until_in_sync(context, status)).await);
+        let now = context.client()?.status(&context.formation, None, 0).await?;
+        if let Some(what) = new_failure(status, &now) {
+            let message = format!(
+                "{what}, so no further node is restarted: see `pgtandem status`, and then repeat the command"
+            );
+            return Err(CommandFailure::new(CommandExit::Refused, "node_is_dead", message));
+        }
     }
     let Some(primary) = status.nodes.iter().find(|node| is_primary(node) && is_due(node)) else {
         return Ok(CommandExit::Done);
@@ -74,14 +81,52 @@ pub(super) async fn restart_in_turn(
 /// leave their results unknown.
 async fn until_in_sync(
     context: &CommandContext,
-    before: &SyncStatus,
+    before: &GroupStatus,
 ) -> Result<(), CommandFailure> {
     let client = context.client()?;
     loop {
-        let sync = client.status(&context.formation, None, 0).await?.sync;
-        if sync.pending.is_none() && sync.members.len() >= before.members.len() {
+        let now = client.status(&context.formation, None, 0).await?;
+        let is_whole =
+            now.sync.pending.is_none() && now.sync.members.len() >= before.sync.members.len();
+        if is_whole && healthy_before(before, &now).all(|node| node.health == HealthLevel::Ok)
+            || new_failure(before, &now).is_some()
+        {
             return Ok(());
         }
         sleep(PAUSE).await;
+    }
+}
+
+fn healthy_before<'a>(
+    before: &GroupStatus,
+    now: &'a GroupStatus,
+) -> impl Iterator<Item = &'a NodeStatus> {
+    now.nodes.iter().filter(|node| {
+        before.nodes.iter().any(|it| it.id == node.id && it.health == HealthLevel::Ok)
+    })
+}
+
+/// What has made the plan of the restarts out of date.
+fn new_failure(before: &GroupStatus, now: &GroupStatus) -> Option<String> {
+    if let Some(node) = healthy_before(before, now).find(|node| node.health == HealthLevel::Bad) {
+        return Some(format!("{} has failed", node.name));
+    }
+    (now.primary != before.primary).then(|| "the primary has changed".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::status::fixture;
+
+    #[test]
+    fn only_a_new_failure_ends_the_restarts() {
+        let mut before = fixture::status();
+        before.nodes[0].health = HealthLevel::Ok;
+        let mut now = before.clone();
+        now.nodes[0].health = HealthLevel::Bad;
+        assert_eq!(new_failure(&before, &now).unwrap(), "node1 has failed");
+        assert_eq!(new_failure(&now, &now), None);
+        assert!(new_failure(&before, &GroupStatus { primary: None, ..before.clone() }).is_some());
     }
 }
