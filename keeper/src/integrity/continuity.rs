@@ -157,13 +157,13 @@ pub fn after_own_stop(server: &LocalServer) -> Option<LastServer> {
 
 /// The lock file of a crashed server shows that no other has run since. A start removes it, and may then fail or be
 /// interrupted. So the control file takes its place first.
-pub fn before_removing_lock(
+pub async fn before_removing_lock(
     local: &mut LocalMember,
     server: &LocalServer,
 ) -> Result<(), StateError> {
     let LastServer::Running { server: last } = local.state().last_server else { return Ok(()) };
     // A remaining process may still write the control file.
-    if server.log().end().lsn().is_some()
+    if server.end_orphans().await
         && let Some(FoundData::Stopped { control, crashed }) = find_server(server)
         && crashed == Some(last)
     {

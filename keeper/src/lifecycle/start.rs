@@ -42,7 +42,7 @@ pub async fn start(
     if !server.exits_within(EXIT_SLICE).await {
         return Err(StepError::NotYet("the exit of the last postmaster"));
     }
-    before_removing_lock(local, server)?;
+    before_removing_lock(local, server).await?;
     match end_children(server.instance()).await {
         // The next observation finds the server after it has written its lock file.
         Err(PostmasterError::Another { .. }) => {

@@ -93,14 +93,17 @@ impl LocalServer {
         }
         self.run.log.read_at = Some((clock::now(), true));
         // Reading the title of a postmaster waits until that has freed its memory.
-        let is_shut_down = self.has_just_shut_down();
-        if !is_shut_down {
-            process::end_postgres_in(&dir, ORPHANS_TIMEOUT).await;
-        }
-        if is_shut_down || disk(|| process::postgres_in(&dir)).is_empty() {
+        if self.has_just_shut_down() || self.end_orphans().await {
             self.read_log(history, None);
             self.run.log.is_final = self.reaches_consistency(self.run.control.as_ref());
         }
+    }
+
+    /// Ends what a dead postmaster has left; returns whether no process of a server remains.
+    pub async fn end_orphans(&self) -> bool {
+        let dir = self.instance.data_dir.canonical();
+        process::end_postgres_in(&dir, ORPHANS_TIMEOUT).await;
+        disk(|| process::postgres_in(&dir)).is_empty()
     }
 
     /// Waits for the mark, reads the log, and follows the replay.

@@ -510,20 +510,32 @@ async fn a_copy_with_wal_elsewhere() -> Result<()> {
 async fn an_interrupted_start_after_a_crash_keeps_the_log_proved() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
     let standby = *cluster.standbys().await?.first().context("no standby")?;
-    standby.kill_all()?;
-    let obstacle = standby.pgdata().join("standby.signal");
-    fs::remove_file(&obstacle)?;
-    fs::create_dir(&obstacle)?;
-    standby.start_keeper()?;
-    eventually("a failed start", DEADLINE, async || {
-        let log = standby.keeper_log()?;
-        Ok(if log.contains("start as a standby failed") { Ok(()) } else { Err(log) })
-    })
-    .await?;
-    standby.kill_keeper()?;
-    fs::remove_dir(&obstacle)?;
-    standby.start_keeper()?;
-    cluster.settled().await?;
+    let failures = |log: &str| log.matches("start as a standby failed").count();
+    for is_watched in [false, true] {
+        let before = failures(&standby.keeper_log()?);
+        standby.freeze_keeper()?;
+        let obstacle = standby.pgdata().join("standby.signal");
+        fs::remove_file(&obstacle)?;
+        fs::create_dir(&obstacle)?;
+        if is_watched {
+            // The children outlive their postmaster.
+            standby.freeze_postgres()?;
+            standby.kill_postmaster()?;
+            standby.thaw_keeper()?;
+        } else {
+            standby.kill_all()?;
+            standby.start_keeper()?;
+        }
+        eventually("a failed start", DEADLINE, async || {
+            let log = standby.keeper_log()?;
+            Ok(if failures(&log) > before { Ok(()) } else { Err(log) })
+        })
+        .await?;
+        standby.kill_keeper()?;
+        fs::remove_dir(&obstacle)?;
+        standby.start_keeper()?;
+        cluster.settled().await?;
+    }
     ensure!(!standby.keeper_log()?.contains("ran here without the keeper"));
     cluster.checks().logs_only()
 }
