@@ -5,6 +5,7 @@
 use super::view::{ConfiguredUpstream, LocalView, PersistedState, PostmasterState};
 use crate::Millis;
 use serde::{Deserialize, Serialize};
+use shared::goal::NodeGoal;
 use shared::ids::{Epoch, NodeId};
 use shared::spec::SyncSpec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +48,10 @@ impl PersistedState {
             Some(ConfiguredUpstream::Member { node, .. }) => Some(node),
             Some(ConfiguredUpstream::Fetch { .. }) | None => None,
         };
-        self.sealed.is_none().then_some(KeeperWord { epoch: self.assignment.epoch, upstream })
+        // The stored seal of a new node stays while it follows under the same ticket.
+        let is_sealed =
+            matches!(self.assignment.goal, NodeGoal::Seal { .. } | NodeGoal::FastForward { .. });
+        (!is_sealed).then_some(KeeperWord { epoch: self.assignment.epoch, upstream })
     }
 }
 

@@ -47,7 +47,8 @@ impl KeeperAgent {
     pub(super) fn exchange_words(&self, view: &mut LocalView) {
         let Some(own) = self.node.persisted() else { return };
         let lacks_monitor = self.channels.link.borrow().unreachable.is_some();
-        self.channels.word.send_replace(if lacks_monitor { own.word(view) } else { None });
+        let gives_word = lacks_monitor && !self.lease.is_replaced();
+        self.channels.word.send_replace(if gives_word { own.word(view) } else { None });
         let words = self.keepers.as_ref().map(|watch| watch.questions.words.borrow().clone());
         let words = words.unwrap_or_default();
         self.lease
