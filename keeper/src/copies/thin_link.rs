@@ -71,8 +71,8 @@ async fn measure(primary: &SessionTarget) -> Option<u64> {
 /// Whether the whole at the new rate takes less than half as long as the rest at the old one. So each new start at least
 /// doubles the rate, and their number is small.
 fn is_worth_a_new_start(old: u64, new: u64, progress: TransferProgress) -> bool {
-    let total = u128::from(progress.total_kb);
-    2 * total * u128::from(old) < total.saturating_sub(progress.done_kb.into()) * u128::from(new)
+    let total = u128::from(progress.total);
+    2 * total * u128::from(old) < total.saturating_sub(progress.done.into()) * u128::from(new)
 }
 
 #[cfg(test)]
@@ -81,9 +81,8 @@ mod tests {
 
     #[test]
     fn a_clone_begins_again_only_if_that_saves_much_time() {
-        let begins = |new, done_kb| {
-            is_worth_a_new_start(10, new, TransferProgress { done_kb, total_kb: 100 })
-        };
+        let begins =
+            |new, done| is_worth_a_new_start(10, new, TransferProgress { done, total: 100 });
         assert!(begins(100, 10));
         assert!(!begins(100, 90) && !begins(20, 0) && !begins(100, 120));
     }

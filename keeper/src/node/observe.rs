@@ -48,6 +48,7 @@ impl LocalNode {
         NodeObservation { view, began: clock::now(), ..held.clone() }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one line for each fact")]
     async fn observe_anew(&mut self, context: ObservationContext) -> NodeObservation {
         let Self { local, server, pgconfig, .. } = self;
         let (began, crashes) = (clock::now(), server.crashes().newest());

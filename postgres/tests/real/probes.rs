@@ -33,6 +33,15 @@ async fn the_warning_of_a_wraparound_is_no_cancelled_wait() {
     session.write_record().await.unwrap();
     assert!(session.take_notices().iter().any(|notice| notice.is_warning));
     assert_eq!(session.probe(LIMIT).await.unwrap(), ProbeCommit::Released);
+
+    // Now none is left.
+    let older = old.replace("13000000", "2000000");
+    shop.execute(&format!("UPDATE pg_class SET relfrozenxid = {older} WHERE relname = 'old'; UPDATE pg_database SET datfrozenxid = {older} WHERE datname = 'shop'")).await.unwrap();
+    session.execute("VACUUM FREEZE").await.unwrap();
+    assert!(session.execute("SELECT txid_current()").await.is_err());
+    let (database, left) = session.transaction_ids_left().await.unwrap();
+    assert!(database == "shop" && left < 0, "{database}: {left}");
+    session.write_record().await.unwrap();
 }
 
 #[tokio::test]

@@ -8,3 +8,4 @@ pub mod logical_slots;
 pub mod neighbours;
 pub mod pgbouncer;
 pub mod registers;
+mod rude;

@@ -10,3 +10,4 @@ pub mod moved_monitor;
 pub mod scale;
 pub mod shared_database;
 pub mod takeovers;
+mod without_monitor;

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use shared::api::NodeStatus;
 use tests::harness::site::{NetworkSite, host_of};
+use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterBuilder, TestCluster};
 use tests::network::{TestNetwork, WireQuality};
 
@@ -33,5 +34,27 @@ fn a_distant_node_is_cloned_gently_and_is_the_last_choice() -> Result<()> {
             cluster.settled().await?;
         }
         cluster.verdict(workload).await.map(drop)
+    })
+}
+
+#[test]
+fn a_clone_does_not_keep_the_limit_of_a_bad_moment() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let builder = TestCluster::builder().starting(&[1]);
+        let site = NetworkSite::start(&network, builder, 2, ClusterBuilder::on).await?;
+        let (cluster, new) = (site.cluster(), site.cluster().node("node2")?);
+        let link = WireQuality { delay_ms: 1, rate_kbit: Some(1000) };
+        let wire = network.slow_link(host_of(new)?, link)?;
+        new.start_keeper()?;
+        eventually("the limit", DEADLINE, async || {
+            let log = new.keeper_log()?;
+            Ok(if log.contains("and limited to") { Ok(()) } else { Err(log) })
+        })
+        .await?;
+        drop(wire);
+        cluster.settled().await?;
+        ensure!(new.keeper_log()?.contains("the clone begins again"));
+        cluster.checks().without_workload().await
     })
 }

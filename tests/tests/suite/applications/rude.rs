@@ -1,0 +1,101 @@
+//! Applications that PostgreSQL alone would bear.
+
+use crate::faults::busy::becomes_primary;
+use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
+use std::time::Duration;
+use tests::harness::TestCluster;
+use tests::harness::process::signal;
+use tests::harness::sql::SqlSession;
+
+/// A standby that starts during this transaction admits no session.
+const SAVEPOINTS: &str = "begin; create table imported (id int); do $$ begin for id in 1..100 loop \
+    begin insert into imported values (id); exception when others then null; end; end loop; end $$";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standbys_that_admit_no_session_elect_a_primary() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let (primary, standbys) = (cluster.primary().await?, cluster.standbys().await?);
+    let [preferred, other] = standbys[..] else { anyhow::bail!("not two standbys") };
+    cluster.perform(&["set", "node", other.name(), "candidate-priority", "0"]).await?;
+    let (workload, import, sql) =
+        (cluster.workload().await?, primary.sql().await?, primary.sql().await?);
+    import.run(SAVEPOINTS).await?;
+    sql.run("checkpoint").await?;
+    for standby in standbys {
+        standby.catches_up_with(primary).await?;
+        standby.sql().await?.run("checkpoint").await?;
+        let now: String = sql.value("select now()::text", &[]).await?;
+        standby.kill_postmaster()?;
+        sql.wait_until(&format!(
+            "select count(*) = 2 and max(backend_start) > '{now}' from pg_stat_replication where sync_state = 'quorum'"
+        ))
+        .await?;
+        ensure!(SqlSession::connect(standby.address()).await.is_err(), "it admits sessions");
+    }
+    workload.goes_on_for(Duration::from_secs(3)).await?;
+    primary.kill_all()?;
+    becomes_primary(&cluster, preferred).await?;
+    workload.goes_on().await?;
+    primary.start_keeper()?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_that_ignores_a_switchover_is_named_and_ended() -> Result<()> {
+    let cluster = TestCluster::timed().nodes(2).start().await?;
+    cluster.settled().await?;
+    let (old, workload) = (cluster.primary().await?, cluster.workload().await?);
+    let session = old.sql().await?;
+    let pid = session.value("select pg_backend_pid()", &[]).await?;
+    signal(pid, Signal::STOP)?;
+    let new = cluster.perform(&["switchover"]).await?.new_primary.context("no primary")?;
+    ensure!(new.as_str() != old.name());
+    ensure!(old.keeper_log()?.contains(&format!("the shutdown is ignored by process {pid} of")));
+    cluster.verdict(workload).await.map(drop)
+}
+
+/// A delay stands for the time that a login takes on a far smaller host. The sessions compute at the lowest priority, so
+/// that other tests are not disturbed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overload_is_no_failure_but_a_frozen_postmaster_is() -> Result<()> {
+    let cluster = TestCluster::timed().nodes(2).start().await?;
+    let epoch = cluster.settled().await?.epoch;
+    let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
+    let standby = cluster.standbys().await?.pop().context("no standby")?;
+    let mut one_core = rustix::thread::CpuSet::new();
+    one_core.set(rustix::thread::sched_getcpu());
+    let keeper = std::fs::read_to_string(primary.state_dir().join("keeper.lock"))?;
+    for thread in std::fs::read_dir(format!("/proc/{}/task", keeper.trim()))? {
+        let id = rustix::process::Pid::from_raw(thread?.file_name().to_string_lossy().parse()?);
+        // It may have ended.
+        rustix::thread::sched_setaffinity(id, &one_core).unwrap_or_default();
+    }
+    for _ in 0..fsm::node::health::OVERLOAD_PER_CORE {
+        let session = primary.sql().await?;
+        let pid = session.value("select pg_backend_pid()", &[]).await?;
+        rustix::process::setpriority_process(rustix::process::Pid::from_raw(pid), 19)?;
+        drop(std::fs::write(format!("/proc/{pid}/autogroup"), "19"));
+        tokio::spawn(async move { session.run("do $$ begin loop null; end loop; end $$").await });
+    }
+    let sql = primary.sql().await?;
+    sql.run("alter system set pre_auth_delay = 10").await?;
+    sql.run("select pg_reload_conf()").await?;
+    cluster
+        .wait_until("overload", |it| {
+            it.summary.as_ref().is_some_and(|it| it.text.contains("is overloaded"))
+        })
+        .await?;
+    cluster.stays("the primary", Duration::from_secs(5), |it| it.epoch == epoch).await?;
+    workload.goes_on().await?;
+    sql.run("alter system reset pre_auth_delay").await?;
+    primary.freeze_postmaster()?;
+    becomes_primary(&cluster, standby).await?;
+    primary.thaw_postgres();
+    cluster
+        .checks()
+        .expecting("this node cannot serve", "it was frozen")
+        .of(workload)
+        .await
+        .map(drop)
+}
