@@ -148,6 +148,10 @@ impl fmt::Display for SystemdUnit {
             "Environment=PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj PG_OOM_ADJUST_VALUE=0"
         )?;
         writeln!(f, "# Each session is a process.\nTasksMax=infinity\nLimitNOFILE=65536")?;
+        writeln!(
+            f,
+            "# Reports and the lease get processor time before the sessions.\nLimitNICE=-20"
+        )?;
         writeln!(f, "ProtectControlGroups=yes")?;
         if self.user.is_none() {
             writeln!(f, "# Only for root: without it, these options would disable sudo.")?;

@@ -220,7 +220,11 @@ impl GroupSnapshot<'_> {
             ServiceFault::NoKeeper => are_enough,
             ServiceFault::DiskFull => are_enough && disk_full(self, id).is_none(),
             ServiceFault::Isolated => true,
-            ServiceFault::Unsteady => are_enough && self.is_worth_an_attempt(),
+            ServiceFault::Unsteady => {
+                are_enough
+                    && !self.record.primary.is_some_and(|id| self.is_overloaded(id))
+                    && self.is_worth_an_attempt()
+            }
             ServiceFault::Unreachable => self.is_open(id, NodePort::Postgres),
             ServiceFault::Unchecked => self.balancer(id).is_some(),
             ServiceFault::Unconfirmed => {

@@ -105,7 +105,7 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let application = ApplicationTask { postmaster, passwords, report: tasks.application };
     tokio::spawn(application.run(channels.link.clone()));
     let interface = rest_interface(&local, &server, &channels, &lease);
-    tokio::spawn(rest::serve(joined.listener, interface, certificates.server()));
+    let _rest = serve_rest(joined.listener, interface, &certificates)?;
     let login = (client.clone(), identity.clone());
     tokio::spawn(certificates.run_renewal_loop(login, channels.link.clone()));
     let link = MonitorLink {
@@ -204,8 +204,32 @@ async fn run_agent(
     Ok(ExitCode::SUCCESS)
 }
 
+/// It gets processor time before the sessions, if the system permits that. Its tasks must start no program, which would
+/// inherit the priority.
 fn own_thread(name: &str) -> Result<OwnThread, ApiError> {
-    OwnThread::start(name).map_err(|error| KeeperFailure::Internal.error(error.to_string()))
+    let thread =
+        OwnThread::start(name).map_err(|error| KeeperFailure::Internal.error(error.to_string()))?;
+    thread.spawn(async {
+        if let Err(error) =
+            rustix::process::setpriority_process(Some(rustix::thread::gettid()), -20)
+        {
+            tracing::debug!("cannot raise the priority of a thread: {error}");
+        }
+    });
+    Ok(thread)
+}
+
+/// Load balancers close the sessions of a node whose keeper answers late.
+fn serve_rest(
+    listener: TcpListener,
+    interface: RestInterface,
+    certificates: &CertificateHolder,
+) -> Result<OwnThread, ApiError> {
+    let thread = own_thread("rest")?;
+    let moved = thread.create(|| TcpListener::from_std(listener.into_std()?));
+    let listener = moved.map_err(|error| KeeperFailure::Internal.error(error.to_string()))?;
+    thread.spawn(rest::serve(listener, interface, certificates.server()));
+    Ok(thread)
 }
 
 fn connect(attachment: MonitorAttachment) -> (AgentChannels, TaskChannels) {
