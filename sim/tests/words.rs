@@ -2,6 +2,7 @@
 
 use crate::counterexamples::shows;
 use crate::takeovers::{formed, serves, turns_until};
+use fsm::node::word::{MemberWords, StoredAssignment};
 use shared::ids::NodeId;
 use shared::settings::GroupSettings;
 use sim::world::MONITOR;
@@ -74,4 +75,30 @@ fn a_standby_from_a_snapshot_does_not_revive_a_replaced_primary() {
         world.violation()
     };
     shows(script, Mutation::FollowsUnconfirmed);
+}
+
+/// C75: the operator of B may have seen that A has stopped, and said `--fenced`.
+#[test]
+fn a_stopped_primary_needs_the_word_of_each_member() {
+    let (mut world, a, standbys) = formed(3, GroupSettings::default(), Mutation::None);
+    world.crash_monitor(false);
+    assert!(commits(&mut world, a));
+    for id in &standbys {
+        world.set_cut(a, *id, true);
+    }
+    for id in standbys {
+        assert!(!commits(&mut world, a) && !serves(&world, a));
+        world.set_cut(a, id, false);
+    }
+    assert!(commits(&mut world, a));
+}
+
+#[test]
+fn no_detach_confirms_an_assignment_that_is_known_to_be_old() {
+    let (world, _, standbys) = formed(2, GroupSettings::default(), Mutation::None);
+    let own = world.machines.get(standbys[0]).unwrap().persisted.as_ref().unwrap();
+    let mut words = MemberWords::default();
+    assert_eq!(words.stored_assignment(own, true), StoredAssignment::Confirmed);
+    words.record_epoch(own, own.assignment.epoch.next());
+    assert_eq!(words.stored_assignment(own, true), StoredAssignment::Unconfirmed);
 }

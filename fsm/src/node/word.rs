@@ -7,8 +7,7 @@ use crate::Millis;
 use serde::{Deserialize, Serialize};
 use shared::goal::NodeGoal;
 use shared::ids::{Epoch, NodeId};
-use shared::spec::SyncSpec;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The statement of a keeper that has no monitor and is not sealed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -35,8 +34,11 @@ pub enum StoredAssignment {
 /// not get that one, since the original answers at the node's address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MemberWords {
-    in_epoch: BTreeSet<NodeId>,
-    /// For each standby of this node, when the newest answered question was sent.
+    /// When the newest question was sent that got a word.
+    in_epoch: BTreeMap<NodeId, Millis>,
+    /// A member is in a later epoch.
+    is_outdated: bool,
+    /// The same for the standbys of this node.
     followers: BTreeMap<NodeId, Millis>,
 }
 
@@ -61,16 +63,22 @@ impl MemberWords {
         if word.epoch != own.assignment.epoch {
             return;
         }
-        self.in_epoch.insert(from);
+        self.in_epoch.insert(from, asked);
         if word.upstream == own.own {
             self.followers.insert(from, asked);
         }
     }
 
+    /// A member has named its epoch, with or without a word.
+    pub fn record_epoch(&mut self, own: &PersistedState, epoch: Epoch) {
+        self.is_outdated |= epoch > own.assignment.epoch;
+    }
+
     /// For a keeper whose call to the monitor has failed.
     pub fn stored_assignment(&self, own: &PersistedState, is_detached: bool) -> StoredAssignment {
         let mut members = own.assignment.members.iter();
-        if is_detached || members.all(|member| self.in_epoch.contains(&member.id)) {
+        let all_agree = members.all(|member| self.in_epoch.contains_key(&member.id));
+        if (is_detached || all_agree) && !self.is_outdated {
             StoredAssignment::Confirmed
         } else {
             StoredAssignment::Unconfirmed
@@ -78,15 +86,24 @@ impl MemberWords {
     }
 
     /// Until when the words replace the lease of this primary. An election needs the seal of one of these standbys.
-    pub fn lease_end(&self, own: &PersistedState, written: Option<&SyncSpec>) -> Option<Millis> {
+    pub fn lease_end(&self, own: &PersistedState, view: &LocalView) -> Option<Millis> {
         let spec = own.assignment.goal.spec()?;
-        if !own.is_primary() || written != Some(spec) || !self.in_epoch.contains(&spec.primary) {
+        if !own.is_primary()
+            || view.file.spec.as_ref() != Some(spec)
+            || !self.in_epoch.contains_key(&spec.primary)
+        {
             return None;
         }
         let mut times: Vec<_> =
             spec.standbys.iter().filter_map(|id| self.followers.get(id)).collect();
         times.sort_unstable();
-        let asked = times.into_iter().nth_back(spec.required.checked_sub(1)?)?;
+        let mut asked = times.into_iter().nth_back(spec.required.checked_sub(1)?)?;
+        // An operator may have taken a stopped primary for fenced, and promoted any member (C75).
+        if view.process == PostmasterState::Stopped {
+            for member in &own.assignment.members {
+                asked = asked.min(self.in_epoch.get(&member.id)?);
+            }
+        }
         Some(asked.plus(own.assignment.timers.lease_ms))
     }
 }

@@ -51,8 +51,7 @@ impl KeeperAgent {
         self.channels.word.send_replace(if gives_word { own.word(view) } else { None });
         let words = self.keepers.as_ref().map(|watch| watch.questions.words.borrow().clone());
         let words = words.unwrap_or_default();
-        self.lease
-            .update(|lease| lease.set_by_words(words.lease_end(own, view.file.spec.as_ref())));
+        self.lease.update(|lease| lease.set_by_words(words.lease_end(own, view)));
         if lacks_monitor {
             view.stored_assignment =
                 words.stored_assignment(own, self.node.local().state().suspended);
@@ -115,6 +114,7 @@ impl MemberQuestions {
             return;
         };
         let epoch = found.epoch;
+        self.words.send_modify(|words| words.record_epoch(&self.own, epoch));
         if epoch > self.own.assignment.epoch
             && self.own.is_primary()
             && Some(member.id) != self.own.own

@@ -17,7 +17,7 @@ impl SimWorld {
         for (from, word) in words {
             keeper.words.record(own, from, word, now);
         }
-        keeper.lease.set_by_words(keeper.words.lease_end(own, machine.view.file.spec.as_ref()));
+        keeper.lease.set_by_words(keeper.words.lease_end(own, &machine.view));
         machine.view.stored_assignment = if lacks_monitor {
             keeper.words.stored_assignment(own, self.mutation == Mutation::FollowsUnconfirmed)
         } else {
