@@ -15,6 +15,7 @@ pub mod owner;
 pub mod pgsettings;
 mod plan;
 pub mod primary;
+pub mod readers;
 pub mod receiver;
 pub mod release;
 mod report;

@@ -27,6 +27,7 @@ use describe::disk_space;
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
 use fsm::node::delay::MonitorContact;
+use fsm::node::readers::ReadService;
 use fsm::node::view::PostmasterState;
 use fsm::node::word::KeeperWord;
 use fsm::node::{LocalView, NextAction, NodePlan};
@@ -109,8 +110,8 @@ pub struct AgentChannels {
     pub balancer_checks: watch::Sender<BalancerChecks>,
     /// For the other keepers.
     pub word: watch::Sender<Option<KeeperWord>>,
-    /// Whether readers may come here if there is no better server.
-    pub is_readable: watch::Sender<bool>,
+    /// For the checks of load balancers.
+    pub reads: watch::Sender<ReadService>,
 }
 
 #[derive(Debug)]
@@ -240,9 +241,11 @@ impl KeeperAgent {
     /// Passes the facts to the guard, the archive, the hooks, the monitor and the service manager.
     async fn report(&mut self, observed: &NodeObservation, plan: &NodePlan) {
         self.record_proofs(observed);
-        let is_readable =
-            self.node.persisted().is_some_and(|it| it.serves_stale_reads(&observed.view));
-        self.channels.is_readable.send_replace(is_readable);
+        if let Some(own) = self.node.persisted() {
+            self.channels.reads.send_modify(|reads| {
+                reads.observe(&observed.view, own, plan.state, observed.began)
+            });
+        }
         if observed.view.process != PostmasterState::Stopped {
             self.has_served = self.lease.serves();
         }

@@ -32,6 +32,7 @@ use axum::routing::{MethodRouter, get};
 use axum::{Extension, Json, Router};
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
+use fsm::node::readers::ReadService;
 use fsm::node::word::KeeperWord;
 use net::server::{
     ClientConnection, ConnectedClient, ConnectionLimits, ServerCertificate, WebServer,
@@ -74,7 +75,7 @@ pub struct RestInterface {
     /// The monitor in the keeper's options, and the one that an operator had set in its place.
     pub given: (Vec<String>, Option<AttachedMonitor>),
     pub word: watch::Receiver<Option<KeeperWord>>,
-    pub is_readable: watch::Receiver<bool>,
+    pub reads: watch::Receiver<ReadService>,
     pub balancer_checks: watch::Sender<BalancerChecks>,
 }
 
@@ -96,7 +97,7 @@ impl RestInterface {
             step_limit_ms: step.as_ref().and_then(|step| step.view.limit_ms),
             is_about_to_stop: step.is_some_and(|step| step.is_announced_stop),
             word: latest(&self.word),
-            is_readable: latest(&self.is_readable),
+            reads: latest(&self.reads),
             balancer_checks: self.balancer_checks.clone(),
             observed_at: latest(&self.observed_at),
             now: clock::now(),
@@ -229,7 +230,11 @@ fn in_role(snapshot: &NodeSnapshot, role: RequestedRole, query: &QueryParameters
             agent::answer(snapshot, role.holds(snapshot, &wanted))
         }
         Ok(wanted) => {
-            (status(role.holds(snapshot, &wanted)), Json(show::role(snapshot))).into_response()
+            let keeps = role == RequestedRole::Replica
+                && query.contains_key("sessions")
+                && snapshot.keeps_sessions();
+            (status(keeps || role.holds(snapshot, &wanted)), Json(show::role(snapshot)))
+                .into_response()
         }
         // A load balancer treats this as a failed check, and the body explains the error.
         Err(error) => {

@@ -134,30 +134,6 @@ fn before_first_answer(view: &LocalView, persisted: &PersistedState) -> Option<N
     }
 }
 
-impl PersistedState {
-    /// Whether this is a standby whose WAL has all come from the group's primaries. Its data may be of any age.
-    pub fn is_readable(&self, view: &LocalView) -> bool {
-        let admitted = self.log.admitted().map(|admitted| admitted.epoch);
-        matches!(view.data, LocalData::Present { standby_signal: true, .. })
-            && admitted > self.promoted.as_ref().map(|promoted| promoted.epoch)
-            && self.is_proven(view)
-            && !self.log.awaits_copy()
-            && self.why_kept(view).is_none()
-    }
-
-    /// Whether readers may come here if no primary and no streaming standby is left.
-    pub fn serves_stale_reads(&self, view: &LocalView) -> bool {
-        let assignment = &self.assignment;
-        self.is_readable(view)
-            && assignment.replay_delay_ms.unwrap_or(0) == 0
-            && assignment.versions.in_outage().is_none()
-            && matches!(
-                assignment.goal,
-                goal::NodeGoal::Follow { .. } | goal::NodeGoal::Seal { .. }
-            )
-    }
-}
-
 /// A copy or a rewind. Its source is the primary, so that has to be the upstream (C15).
 pub(super) fn rebuild(
     upstream: &goal::StandbyUpstream,

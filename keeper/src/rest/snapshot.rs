@@ -11,6 +11,7 @@ use crate::roles::KnownPasswords;
 use crate::state::attachment::MonitorAttachment;
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
+use fsm::node::readers::ReadService;
 use fsm::node::word::KeeperWord;
 use shared::goal::{Assignment, NodeGoal};
 use shared::ids::{Epoch, NodeId};
@@ -65,7 +66,7 @@ pub(super) struct NodeSnapshot {
     pub(super) now: Millis,
     pub(super) is_about_to_stop: bool,
     pub(super) word: Option<KeeperWord>,
-    pub(super) is_readable: bool,
+    pub(super) reads: ReadService,
     pub(super) balancer_checks: tokio::sync::watch::Sender<BalancerChecks>,
 }
 
@@ -154,7 +155,11 @@ impl NodeSnapshot {
     /// Whether this is a complete standby that answers queries, with or without a stream.
     pub(super) fn serves_stale_reads(&self) -> bool {
         let is_fit = |report: &NodeReport| !report.leaving && report.damage.is_complete();
-        self.is_readable && self.is_up() && self.fresh().is_some_and(is_fit)
+        self.reads.takes_stale_reads && self.is_up() && self.fresh().is_some_and(is_fit)
+    }
+
+    pub(super) fn keeps_sessions(&self) -> bool {
+        self.serves_reads && self.has_server && self.reads.keeps_sessions(self.now)
     }
 
     /// Whether this is the leader of a standby cluster: it replays the archive, and the other nodes stream from it.

@@ -68,7 +68,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
     Ok(NodeSnapshot {
         balancer_checks: tokio::sync::watch::Sender::default(),
         word: None,
-        is_readable: false,
+        reads: fsm::node::readers::ReadService::default(),
         is_about_to_stop: false,
         serves_reads: true,
         certificate: None,
@@ -510,5 +510,16 @@ async fn a_standby_that_serves_no_reads_is_only_ready() -> Result<()> {
     for (path, code) in [("/replica", 503), ("/read-only", 503), ("/readiness", 200)] {
         ensure!(status(&spare, path).await? == code, "{path}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn readers_stay_on_a_promoted_standby_only_for_a_while() -> Result<()> {
+    assert_eq!(status(&primary()?, "/replica?sessions").await?, 503);
+    let promoted = with(primary()?, |it| it.reads.followed_at = Some(NOW));
+    assert_eq!(status(&promoted, "/replica?sessions").await?, 200);
+    assert_eq!(status(&promoted, "/replica?stale").await?, 503);
+    let later = with(promoted, |it| it.now = NOW.plus(600_000));
+    assert_eq!(status(&later, "/replica?sessions").await?, 503);
     Ok(())
 }

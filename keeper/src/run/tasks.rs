@@ -254,7 +254,7 @@ fn connect(attachment: MonitorAttachment) -> (AgentChannels, TaskChannels) {
         reload: tasks.reload.subscribe(),
         application: tasks.application.subscribe(),
         word: watch::Sender::default(),
-        is_readable: watch::Sender::default(),
+        reads: watch::Sender::default(),
         balancer_checks: watch::Sender::new(BalancerChecks::new(clock::now())),
     };
     (agent, tasks)
@@ -278,7 +278,7 @@ fn rest_interface(
         observed_at: channels.observed_at.subscribe(),
         step: channels.step.subscribe(),
         word: channels.word.subscribe(),
-        is_readable: channels.is_readable.subscribe(),
+        reads: channels.reads.subscribe(),
         balancer_checks: channels.balancer_checks.clone(),
         postmaster: server.watch_postmaster(),
         health: channels.health.clone(),

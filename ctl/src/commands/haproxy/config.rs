@@ -11,23 +11,10 @@ pub(super) fn replica(plan: &HaproxyPlan) -> String {
     format!("OPTIONS /replica?lag={}", plan.choices.max_lag)
 }
 
-/// Only a lost host closes the sessions of readers.
-const ALIVE: &str = "OPTIONS /liveness";
 /// The check that succeeds on each standby that answers queries.
 const STALE: &str = "OPTIONS /replica?stale";
 /// Those standbys rarely get a connection.
 const STALE_INTERVAL_MS: u64 = 500;
-
-/// The two checks of a backend.
-#[derive(Clone, Copy)]
-struct BackendChecks<'a> {
-    /// Whether a server gets new connections.
-    agent: &'a str,
-    agent_ms: u64,
-    /// Whether it keeps its sessions.
-    health: &'a str,
-    down_ms: u64,
-}
 
 /// Nothing listens there. HAProxy holds a connection by trying this server again and again.
 const REFUSING: &str = "    server :wait 127.0.0.1:1 backup\n";
@@ -36,15 +23,7 @@ const REFUSING: &str = "    server :wait 127.0.0.1:1 backup\n";
 pub(super) fn render(plan: &HaproxyPlan) -> String {
     let (name, choices) = (&plan.formation, &plan.choices);
     let (primary, standbys) = (format!("{name}:primary"), format!("{name}:standbys"));
-    let (stale, replica) = (format!("{name}:stale"), replica(plan));
-    let of_primary = BackendChecks {
-        agent: PRIMARY,
-        agent_ms: AGENT_INTERVAL_MS,
-        health: PRIMARY,
-        down_ms: AGENT_INTERVAL_MS,
-    };
-    let of_standbys =
-        BackendChecks { agent: &replica, health: ALIVE, down_ms: plan.check.fast_ms, ..of_primary };
+    let stale = format!("{name}:stale");
     let mut parts = vec![
         head(plan),
         "\n# To the primary. While there is none, a new connection waits.\n".to_owned(),
@@ -59,11 +38,11 @@ pub(super) fn render(plan: &HaproxyPlan) -> String {
         tracking(plan, &stale, ":stale", " backup"),
         REFUSING.to_owned(),
         "\n# The agent check decides where new connections go. Two failed health checks close the sessions.\n".to_owned(),
-        checks(plan, &primary, of_primary),
+        checks(plan, &primary, PRIMARY, AGENT_INTERVAL_MS),
         "\n".to_owned(),
-        checks(plan, &standbys, of_standbys),
-"\n".to_owned(),
-checks(plan, &stale, BackendChecks { agent: STALE, agent_ms: STALE_INTERVAL_MS, ..of_standbys }),
+        checks(plan, &standbys, &replica(plan), AGENT_INTERVAL_MS),
+        "\n".to_owned(),
+        checks(plan, &stale, STALE, STALE_INTERVAL_MS),
         "\n# Forwards the agent checks. A silent host gets no new connections, which would be closed with its sessions.\n".to_owned(),
         agents(plan),
     ];
@@ -136,8 +115,12 @@ fn tracking(plan: &HaproxyPlan, backend: &str, suffix: &str, options: &str) -> S
 }
 
 /// One successful check is enough, since the keeper's answer is reliable.
-fn checks(plan: &HaproxyPlan, backend: &str, checks: BackendChecks<'_>) -> String {
-    let BackendChecks { agent: question, agent_ms, health, down_ms } = checks;
+fn checks(plan: &HaproxyPlan, backend: &str, question: &str, agent_ms: u64) -> String {
+    let (health, down_ms) = if question == PRIMARY {
+        (question.to_owned(), AGENT_INTERVAL_MS)
+    } else {
+        (format!("{question}&sessions"), plan.check.fast_ms)
+    };
     let agent = question.replace("OPTIONS", "GET")
         + if question.contains('?') { "&agent" } else { "?agent" };
     let HostPort { host, port } = agents_address(plan);
