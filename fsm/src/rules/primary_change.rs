@@ -36,8 +36,7 @@ pub(super) fn drained(context: &RuleContext<'_>) -> Option<RuleChange> {
         return None;
     }
     let next = seal_all(record, election);
-    let reason =
-        format!("{} has stopped cleanly, its log ends at {position}", record.name_of(primary));
+    let reason = format!("{} has stopped, its log ends at {position}", record.name_of(primary));
     let mut note = context.phase_note(&next, reason).about(primary);
     note.lsn = Some(position.lsn);
     Some(RuleChange { next, notes: vec![note] })

@@ -101,9 +101,12 @@ impl LocalServer {
     }
 }
 
-/// Ends if a handover is faster without a clean stop. An upgrade needs one, and so do the unlogged tables at a restart.
+/// Ends if a handover is faster without a clean stop. A restart always waits, to keep the unlogged tables.
 async fn is_held_up(postmaster: &Postmaster, handover: Option<&Assignment>) {
-    let Some(assignment) = handover.filter(|it| it.versions.upgrade.is_none()) else {
+    let needs_clean_stop = |it: &Assignment| {
+        it.versions.upgrade.is_some() || it.site.as_ref().is_some_and(|site| site.hands_over)
+    };
+    let Some(assignment) = handover.filter(|it| !needs_clean_stop(it)) else {
         return std::future::pending().await;
     };
     let sessions = postmaster.ignoring_sessions(assignment.timers.node_timeout()).await;
