@@ -15,7 +15,7 @@ const PERCENT: u64 = 60;
 const LOWEST_KB: u64 = 32;
 
 /// The pause between two measurements doubles, since each one fills the link for a moment.
-const FIRST_PAUSE: Duration = Duration::from_secs(5);
+const FIRST_PAUSE: Duration = Duration::from_secs(3);
 const LONGEST_PAUSE: Duration = Duration::from_mins(5);
 
 /// A link whose measured rate limits a clone.
@@ -49,11 +49,13 @@ impl ThinLink {
 
     /// Ends with a rate at which a new clone is worth it. `pg_basebackup` cannot change its limit.
     pub(super) async fn widens(&self, progress: watch::Receiver<TransferProgress>) -> u64 {
-        let mut pause = FIRST_PAUSE;
+        let (mut pause, mut last) = (FIRST_PAUSE, None);
         loop {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
-            if let Some(rate) = measure(&self.primary).await
+            let measured = measure(&self.primary).await;
+            // One good moment says as little as one bad one.
+            if let Some(rate) = std::mem::replace(&mut last, measured).min(measured)
                 && is_worth_a_new_start(self.rate, rate, *progress.borrow())
             {
                 return rate;
