@@ -243,7 +243,7 @@ impl KeeperAgent {
         self.record_proofs(observed);
         if let Some(own) = self.node.persisted() {
             self.channels.reads.send_modify(|reads| {
-                reads.observe(&observed.view, own, plan.state, observed.began)
+                reads.observe(&observed.view, own, plan.state, observed.began);
             });
         }
         if observed.view.process != PostmasterState::Stopped {
