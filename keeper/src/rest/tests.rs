@@ -515,11 +515,11 @@ async fn a_standby_that_serves_no_reads_is_only_ready() -> Result<()> {
 
 #[tokio::test]
 async fn readers_stay_on_a_promoted_standby_only_for_a_while() -> Result<()> {
-    assert_eq!(status(&primary()?, "/replica?sessions").await?, 503);
+    ensure!(status(&primary()?, "/replica?sessions").await? == 503);
     let promoted = with(primary()?, |it| it.reads.followed_at = Some(NOW));
-    assert_eq!(status(&promoted, "/replica?sessions").await?, 200);
-    assert_eq!(status(&promoted, "/replica?stale").await?, 503);
+    ensure!(status(&promoted, "/replica?sessions").await? == 200);
+    ensure!(status(&promoted, "/replica?stale").await? == 503);
     let later = with(promoted, |it| it.now = NOW.plus(600_000));
-    assert_eq!(status(&later, "/replica?sessions").await?, 503);
+    ensure!(status(&later, "/replica?sessions").await? == 503);
     Ok(())
 }
