@@ -53,7 +53,7 @@ fn no_word_replaces_the_lease_of_an_asynchronous_primary() {
     assert!(!commits(&mut world, a) && !serves(&world, a));
 }
 
-/// C74: A was cut off and replaced. C returns from a snapshot on the side of A.
+/// C74: A was cut off and replaced, and runs without its keeper. C returns from a snapshot on the side of A.
 #[test]
 fn a_standby_from_a_snapshot_does_not_revive_a_replaced_primary() {
     let script = |mutation| {
@@ -62,6 +62,7 @@ fn a_standby_from_a_snapshot_does_not_revive_a_replaced_primary() {
             world.take_snapshot(*id);
             world.set_cut(a, *id, true);
         }
+        world.end_keeper(a);
         world.set_cut(a, MONITOR, true);
         turns_until(&mut world, |_| false);
         let b = world.monitor.record.primary.unwrap();
