@@ -6,8 +6,6 @@
 mod config;
 mod plan;
 
-pub(super) use config::is_earlier_form;
-
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;

@@ -52,15 +52,6 @@ pub(super) fn render(plan: &HaproxyPlan) -> String {
     parts.concat()
 }
 
-/// Whether `text` is what 0.3.0 has written in place of `present`. That release kept no record of its files.
-pub(crate) fn is_earlier_form(text: &str, present: &str) -> bool {
-    let is_setting = |line: &&str| !line.is_empty() && !line.starts_with('#');
-    let sections = present.split("\n\n").filter(|section| !section.contains(STALE));
-    let earlier = sections.flat_map(str::lines).filter(|line| !line.contains(":stale/"));
-    let earlier = earlier.filter(is_setting).map(|line| line.trim_end_matches("&sessions"));
-    present.contains(STALE) && earlier.eq(text.lines().filter(is_setting))
-}
-
 fn head(plan: &HaproxyPlan) -> String {
     let run_as = plan
         .choices

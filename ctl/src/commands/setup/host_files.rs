@@ -57,9 +57,18 @@ impl HostFile {
 
     /// Whether these are its lasting lines, or those of 0.3.0, which kept no record of what it wrote.
     pub fn is_derived(&self, lasting: &str) -> bool {
-        let is_new =
-            |line: &&str| line.contains("hard-stop-after") || line.contains("# After a reload");
-        lasting == self.lasting || lasting.lines().eq(self.lasting.lines().filter(|it| !is_new(it)))
+        let is_new = |line: &&str| {
+            ["hard-stop-after", "# After a reload", ":stale/"].iter().any(|it| line.contains(it))
+        };
+        let sections =
+            self.lasting.split_inclusive("\n\n").filter(|it| !it.contains("/replica?stale"));
+        let earlier = sections.flat_map(str::lines).filter(|it| !is_new(it)).map(|line| {
+            line.replace("&sessions", "").replace(
+                "else to the primary; else to any standby",
+                "if there are none, to the primary",
+            )
+        });
+        lasting == self.lasting || earlier.eq(lasting.lines())
     }
 
     /// The content that replaces `before`.

@@ -216,7 +216,6 @@ impl FileChange {
             file.is_unused(text)
                 || file.is_derived(lasting(text))
                 || record.has_content(lasting(text))
-                || crate::commands::haproxy::is_earlier_form(text, &file.text(text, has_started))
         };
         let (text, is_foreign) = (file.text(&before, has_started), !is_own(&before));
         // pgBackRest's own commands keep the operator's configuration.
