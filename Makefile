@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test can-test nextest test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites calm faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-commits bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
+.PHONY: help setup build tools release demo test can-test nextest test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites compare faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-commits bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z_-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -121,8 +121,7 @@ soak: setup build tools check-deep restorable test-drivers test-kubernetes first
 	target/debug/chaos --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_NODE_TIMEOUT=1s target/debug/chaos --minutes $(MINUTES)
 	target/debug/chaos_sites --minutes $(MINUTES)
-	target/debug/chaos calm --minutes $(MINUTES)
-	target/debug/chaos calm --minutes $(MINUTES) --busy
+	.ci/in-memory target/debug/compare --minutes $(MINUTES)
 	PGTANDEM_TEST_DIR=/tmp $(NEXTEST) --profile gate -E 'binary(suite)'
 	$(NEXTEST) -E 'binary(facts) + test(/^versions::major_kills::/)'
 	for major in 16 17; do $(MAKE) --no-print-directory test-on POSTGRES=$$major; done
@@ -167,8 +166,8 @@ restorable: setup build ## Draw histories of clusters, and restore the times tha
 	@.ci/setup pgbackrest
 	MINUTES=$(MINUTES) SEED=$(SEED) .ci/in-memory $(CARGO) test $(TESTED) --test suite -- --ignored --nocapture random_histories::many
 
-calm: setup tools ## Inject faults shorter than node-timeout and check that none causes a failover: MINUTES=60 SEED=1 BUSY=1
-	target/debug/chaos calm $(CHAOS_OPTIONS)
+compare: setup tools ## Play rude applications and passing faults on pgtandem and on plain PostgreSQL: MINUTES=60 SEED=1
+	.ci/in-memory target/debug/compare --minutes $(MINUTES) $(addprefix --seed ,$(SEED))
 
 faults: setup tools ## Measure the outage of each lasting fault and write docs/reference/faults.md: ONLY=keeper-dead/primary,port
 	.ci/in-memory target/debug/faults $(addprefix --only ,$(ONLY))

@@ -6,7 +6,6 @@
 
 mod audit;
 mod busy;
-pub mod calm;
 mod disturbance;
 mod episode;
 mod fault;

@@ -5,9 +5,11 @@
 
 mod cell;
 mod clients;
+pub mod compare;
 mod host;
 mod inject;
 mod lab;
+mod layout;
 pub mod page;
 mod table;
 
@@ -23,9 +25,11 @@ const CELLS_OF_A_CLUSTER: usize = 16;
 
 /// The cells whose name, such as `keeper-dead/primary`, contains one of these texts; without any, all.
 pub fn cells(only: &[String]) -> Vec<FaultCell> {
-    let all = table::ROWS
-        .iter()
-        .flat_map(|row| row.places.iter().map(move |place| FaultCell { row, place: *place }));
+    let of_three = table::ROWS.iter().flat_map(|row| {
+        row.places.iter().map(move |place| FaultCell { row, place: *place, is_pair: false })
+    });
+    let of_pair = of_three.clone().filter(|cell| cell.row.suits_pair(cell.place));
+    let all = of_three.chain(of_pair.map(|cell| FaultCell { is_pair: true, ..cell }));
     all.filter(|cell| only.is_empty() || only.iter().any(|text| cell.to_string().contains(text)))
         .collect()
 }
@@ -61,13 +65,11 @@ pub fn check(names: &[&str]) -> Result<()> {
 /// An error is that of the first open cell.
 fn on_one_cluster(open: &mut VecDeque<FaultCell>, results: &mut Vec<CellResult>) -> Result<()> {
     let network = TestNetwork::new()?;
-    let has_slow_drives = open.front().is_some_and(|cell| cell.row.needs_slow_drives());
+    let layout = open.front().context("no cell")?.layout();
     network.block_on(Box::pin(async {
-        let mut lab = FaultLab::start(&network, has_slow_drives).await?;
+        let mut lab = FaultLab::start(&network, layout, &[]).await?;
         for _ in 0..CELLS_OF_A_CLUSTER {
-            let Some(cell) =
-                open.pop_front_if(|cell| cell.row.needs_slow_drives() == has_slow_drives)
-            else {
+            let Some(cell) = open.pop_front_if(|cell| cell.layout() == layout) else {
                 break;
             };
             let result = cell.run(&mut lab).await;

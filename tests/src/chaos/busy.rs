@@ -1,9 +1,10 @@
-//! The busy profile, `make chaos BUSY=1` and `make calm BUSY=1`: a large database, batch writes, long reports that hold
+//! The busy profile, `make chaos BUSY=1`: a large database, batch writes, long reports that hold
 //! up the replay of the standbys, and a consumer of WAL.
 
+use crate::harness::ClusterNode;
 use crate::harness::load::{BackgroundLoad, RepeatedWork, scattered_update};
 use crate::harness::process::command;
-use crate::harness::{ClusterNode, TestCluster, binaries};
+use crate::harness::{TestCluster, binaries};
 use anyhow::{Result, ensure};
 use shared::size::ByteSize;
 use std::path::PathBuf;
@@ -33,17 +34,6 @@ const CONSUMER_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BusyProfile {
     size: ByteSize,
-}
-
-/// Work on the primary that must not cause a failover.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum HeavyWork {
-    /// One transaction changes a fifth of all rows.
-    Writes,
-    /// An index of the largest table is built.
-    IndexBuild,
-    /// Most pages are changed, and then written by an immediate checkpoint.
-    Checkpoint,
 }
 
 /// The running clients of the profile. They stop when this is dropped.
@@ -84,24 +74,6 @@ impl BusyProfile {
         let (mut consumer, segments) = (JoinSet::new(), Arc::default());
         consumer.spawn(WalConsumer::of(cluster)?.run(Arc::clone(&segments)));
         Ok(BusyClients { batches, reports, consumer, segments })
-    }
-
-    /// Does the work, beside the batches.
-    pub(super) async fn strain(self, primary: &ClusterNode, work: HeavyWork) -> Result<()> {
-        let (sql, scale) = (primary.sql().await?, self.scale());
-        // Locked as by a batch, since two updates of scattered rows could deadlock.
-        let update = |rows| format!("{BATCH_LOCK}; {}", scattered_update(scale, scale * rows));
-        match work {
-            HeavyWork::Writes => sql.run(&update(20_000)).await,
-            HeavyWork::IndexBuild => {
-                sql.run("create index balances on pgbench_accounts (abalance, aid)").await?;
-                sql.run("drop index balances").await
-            }
-            HeavyWork::Checkpoint => {
-                sql.run(&update(1500)).await?;
-                sql.run("checkpoint").await
-            }
-        }
     }
 
     fn scale(self) -> u64 {

@@ -2,6 +2,7 @@
 
 use super::clients::{KEYS, LedgerClient};
 use super::lab::{FaultLab, until_ok};
+use super::layout::{LabLayout, LabStorage};
 use super::table::{FaultPlace, FaultRow};
 use crate::harness::sql::SqlSession;
 use crate::harness::wait::eventually_every;
@@ -10,9 +11,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// Three times the default `node-timeout`. Each fault stays at least so long.
+/// Three times the default `node-timeout`. Each fault stays at least so long, and a longer outage fails its cell.
 pub(super) const PROMISE: Duration = Duration::from_secs(9);
-/// After this time, a cluster without writes counts as needing a person.
+/// A longer outage is not measured.
 const LIMIT: Duration = Duration::from_secs(30);
 const STATUS_PAUSE: Duration = Duration::from_millis(500);
 /// How much longer a fault stays while `status` shows no cause.
@@ -24,6 +25,8 @@ const MOST_CHANGES: u64 = 2;
 pub struct FaultCell {
     pub(super) row: &'static FaultRow,
     pub(super) place: FaultPlace,
+    /// The cluster has two nodes and one monitor.
+    pub(super) is_pair: bool,
 }
 
 /// What was observed in a cell.
@@ -58,8 +61,26 @@ impl FaultCell {
         result
     }
 
+    pub(super) fn layout(self) -> LabLayout {
+        let storage = if self.row.needs_slow_drives() {
+            LabStorage::FaultyVolumes
+        } else {
+            LabStorage::Volumes
+        };
+        LabLayout {
+            nodes: if self.is_pair { 2 } else { 3 },
+            has_one_monitor: self.is_pair,
+            storage,
+        }
+    }
+
+    pub(super) fn place_name(self) -> String {
+        format!("{}{}", if self.is_pair { "pair-" } else { "" }, self.place.name())
+    }
+
     fn hosts(self, primary: usize) -> CellHosts {
-        let (standby, observer) = ((primary + 1) % 3, (primary + 2) % 3);
+        let standby = (primary + 1) % usize::from(self.layout().nodes);
+        let observer = 3 - primary - standby;
         let (faulty, leader) = match self.place {
             FaultPlace::Primary => (vec![primary], observer),
             FaultPlace::Standby => (vec![standby], observer),
@@ -162,10 +183,10 @@ fn both_commit(clients: &[LedgerClient; 2], since: Instant) -> Result<()> {
     Ok(())
 }
 
-async fn no_commit_is_lost(
+pub(super) async fn no_commit_is_lost(
     lab: &FaultLab<'_>,
     observer: usize,
-    clients: &[LedgerClient; 2],
+    clients: &[LedgerClient],
 ) -> Result<()> {
     let acknowledged: Vec<_> = clients.iter().flat_map(LedgerClient::keys).collect();
     let stored = until_ok("the rows of the primary", async || {
@@ -191,6 +212,14 @@ impl CellResult {
         }
     }
 
+    /// Fails an outage beyond P8. Tests share the processors, and so leave that out.
+    #[must_use]
+    pub fn held_to_promise(self) -> Self {
+        let is_late = self.outages.iter().any(|outage| *outage > PROMISE);
+        let late = is_late.then(|| "writes were not back within three node timeouts".to_owned());
+        Self { failure: self.failure.or(late), ..self }
+    }
+
     pub(super) fn is_explained(&self) -> bool {
         self.cause.is_some() || self.cell.row.causes.is_empty()
     }
@@ -202,7 +231,7 @@ impl CellResult {
 
 impl fmt::Display for FaultCell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.row.name, self.place.name())
+        write!(f, "{}/{}", self.row.name, self.place_name())
     }
 }
 

@@ -15,7 +15,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, NoTls};
 
 pub(super) const TABLES: &str =
-    "create table ledger (key bigint, pad text); create table copy (like ledger) tablespace space";
+    "create table ledger (key bigint, pad text); create table copy (like ledger)";
 /// The keys of both tables.
 pub(super) const KEYS: &str = "select key from ledger intersect select key from copy";
 /// Its WAL fills a packet, and both tables grow several times a second.
@@ -38,21 +38,25 @@ pub(super) struct LedgerClient {
     task: JoinHandle<()>,
 }
 
-enum ClientRoute {
+pub(super) enum ClientRoute {
     Balancer(SocketAddr),
+    /// The answer to a query stands for a commit.
+    ReadPort(SocketAddr),
     Hosts(NameServers, Vec<String>),
 }
 
 impl LedgerClient {
     /// The one behind HAProxy, and the one with all hosts, of which the primary is the first.
     pub(super) fn start_both(lab: &FaultLab<'_>, primary: usize) -> [Self; 2] {
-        let mut hosts: Vec<_> = lab.hosts.iter().map(super::host::LabHost::dns_name).collect();
+        let mut hosts: Vec<_> = lab.nodes().map(super::host::LabHost::dns_name).collect();
         hosts.rotate_left(primary);
         let balancer = ClientRoute::Balancer((lab.balancer.address(), 5000).into());
-        [balancer, ClientRoute::Hosts(lab.names.clone(), hosts)].map(|route| {
-            let (log, commits) = watch::channel(Vec::new());
-            Self { commits, task: tokio::spawn(write(route, log)) }
-        })
+        [balancer, ClientRoute::Hosts(lab.names.clone(), hosts)].map(Self::start)
+    }
+
+    pub(super) fn start(route: ClientRoute) -> Self {
+        let (log, commits) = watch::channel(Vec::new());
+        Self { commits, task: tokio::spawn(write(route, log)) }
     }
 
     pub(super) fn has_committed_since(&self, since: Instant) -> bool {
@@ -84,12 +88,14 @@ impl Drop for LedgerClient {
 }
 
 async fn write(route: ClientRoute, log: watch::Sender<CommitLog>) {
+    let statement =
+        if matches!(route, ClientRoute::ReadPort(_)) { "table ledger limit 1" } else { INSERT };
     loop {
         sleep(PAUSE).await;
         let Some(session) = route.connect().await else { continue };
         while !session.is_closed() {
             let key: i64 = rand::random();
-            match session.batch_execute(&INSERT.replace("$1", &key.to_string())).await {
+            match session.batch_execute(&statement.replace("$1", &key.to_string())).await {
                 Ok(()) => log.send_modify(|log| log.push((Instant::now(), key))),
                 Err(error) if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => break,
                 Err(_) => {}
@@ -100,13 +106,15 @@ async fn write(route: ClientRoute, log: watch::Sender<CommitLog>) {
 }
 
 impl ClientRoute {
-    async fn connect(&self) -> Option<Client> {
+    pub(super) async fn connect(&self) -> Option<Client> {
         match self {
-            Self::Balancer(address) => connect(*address, HELD_CONNECT).await.ok(),
+            Self::Balancer(address) | Self::ReadPort(address) => {
+                self.log_in(*address, HELD_CONNECT).await.ok()
+            }
             Self::Hosts(names, hosts) => {
                 for host in hosts {
                     if let Ok(session) =
-                        connect((names.get(host)?, 5432).into(), DIRECT_CONNECT).await
+                        self.log_in((names.get(host)?, 5432).into(), DIRECT_CONNECT).await
                     {
                         return Some(session);
                     }
@@ -115,13 +123,16 @@ impl ClientRoute {
             }
         }
     }
-}
 
-async fn connect(address: SocketAddr, limit: Duration) -> Result<Client> {
-    let mut config = sql::config(&[address]);
-    config.target_session_attrs(TargetSessionAttrs::ReadWrite).tcp_user_timeout(SILENCE);
-    config.keepalives_idle(KEEPALIVE).keepalives_interval(KEEPALIVE).keepalives_retries(3);
-    let (session, connection) = timeout(limit, config.connect(NoTls)).await??;
-    tokio::spawn(connection);
-    Ok(session)
+    async fn log_in(&self, address: SocketAddr, limit: Duration) -> Result<Client> {
+        let mut config = sql::config(&[address]);
+        if !matches!(self, Self::ReadPort(_)) {
+            config.target_session_attrs(TargetSessionAttrs::ReadWrite);
+        }
+        config.tcp_user_timeout(SILENCE);
+        config.keepalives_idle(KEEPALIVE).keepalives_interval(KEEPALIVE).keepalives_retries(3);
+        let (session, connection) = timeout(limit, config.connect(NoTls)).await??;
+        tokio::spawn(connection);
+        Ok(session)
+    }
 }

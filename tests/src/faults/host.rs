@@ -1,5 +1,6 @@
 //! A host of the README: a keeper and a monitor with the files of `pgtandem setup apply`, and a volume for each directory.
 
+use super::layout::{LabLayout, LabStorage, dns_name};
 use crate::harness::binaries;
 use crate::harness::process::{TestDaemon, command};
 use crate::harness::sandbox::{Sandbox, give_to_postgres};
@@ -48,6 +49,7 @@ pub(super) struct LabHost {
     pub machine: Arc<NetworkHost>,
     pub programs: BTreeMap<HostProgram, TestDaemon>,
     pub disks: BTreeMap<HostDisk, TestVolume>,
+    layout: LabLayout,
     dir: PathBuf,
 }
 
@@ -56,22 +58,29 @@ impl LabHost {
         network: &TestNetwork,
         sandbox: &Sandbox,
         number: u8,
-        has_slow_drives: bool,
+        layout: LabLayout,
     ) -> Result<Self> {
         let (dir, mut disks) = (sandbox.dir(&format!("node{number}"))?, BTreeMap::new());
         for (disk, name, megabytes) in DISKS {
             let options = VolumeOptions::of(megabytes);
-            let options = if has_slow_drives { options.faulty() } else { options };
+            let options = match layout.storage {
+                LabStorage::Directories => {
+                    sandbox.dir(&format!("node{number}/{name}"))?;
+                    continue;
+                }
+                LabStorage::Volumes => options,
+                LabStorage::FaultyVolumes => options.faulty(),
+            };
             disks.insert(disk, TestVolume::with(&dir.join(name), options)?);
         }
         fs::create_dir(dir.join("space/own"))?;
         give_to_postgres(&dir.join("space/own"))?;
         let machine = network.host(&format!("node{number}"))?;
-        Ok(Self { number, machine, programs: BTreeMap::new(), disks, dir })
+        Ok(Self { number, machine, programs: BTreeMap::new(), disks, layout, dir })
     }
 
     pub(super) fn dns_name(&self) -> String {
-        format!("db{}.test", self.number)
+        dns_name(self.number)
     }
 
     pub(super) fn node_name(&self) -> String {
@@ -100,10 +109,18 @@ impl LabHost {
             "socket-dir = '{dir}'\nwaldir = '{dir}/wal/own'\nstate-dir = '{dir}/state/own'\n"
         );
         for (name, more) in [("monitor", ""), ("keeper", &of_keeper)] {
-            let text = fs::read_to_string(self.config(name))?
+            if !fs::exists(self.config(name))? {
+                continue;
+            }
+            let mut text = fs::read_to_string(self.config(name))?
                 .replace("\"/etc/", &format!("\"{dir}/etc/"))
                 .replace("/var/lib/pgtandem-monitor", &format!("{dir}/store/own"))
                 .replace("/var/lib/postgresql/tandem", &format!("{dir}/data/own"));
+            if self.layout.has_one_monitor {
+                let [_, second, third] = self.layout.listed_monitors().map(dns_name);
+                text = text.replace(&format!(",https://{second}:7432,https://{third}:7432"), "");
+                text = text.replace("peers =", "# peers =");
+            }
             fs::write(
                 self.config(name),
                 format!("{text}{more}bin-dir = '{}'\n", programs.display()),
@@ -114,7 +131,9 @@ impl LabHost {
 
     /// Makes the mounts of a host that was just powered on. A tablespace has the same path on all hosts.
     pub(super) async fn mount(&self, sandbox: &Sandbox) -> Result<()> {
-        self.machine.mount(self.disk(HostDisk::Tablespace)?.device(), &sandbox.dir("space")?)?;
+        if let Some(disk) = self.disks.get(&HostDisk::Tablespace) {
+            self.machine.mount(disk.device(), &sandbox.dir("space")?)?;
+        }
         use_name_servers(&self.machine, sandbox).await
     }
 
@@ -126,7 +145,7 @@ impl LabHost {
     }
 
     pub(super) fn start_program(&mut self, program: HostProgram, sandbox: &Sandbox) -> Result<()> {
-        if self.programs.contains_key(&program) {
+        if self.programs.contains_key(&program) || !self.layout.runs(self.number, program) {
             return Ok(());
         }
         let name = if program == HostProgram::Monitor { "monitor" } else { "keeper" };

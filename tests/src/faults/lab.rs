@@ -1,7 +1,8 @@
-//! The README's cluster, with host names and default timers, and HAProxy on a fourth host.
+//! A cluster from `pgtandem setup`, with host names and default timers, and HAProxy on a further host.
 
 use super::host::{HostProgram, LabHost, pgtandem, use_name_servers};
 use super::inject::ActiveFaults;
+use super::layout::{LabLayout, LabStorage, dns_name};
 use crate::harness::process::{TestDaemon, command};
 use crate::harness::sandbox::Sandbox;
 use crate::harness::verdict::states;
@@ -20,6 +21,7 @@ const POLL: Duration = Duration::from_millis(250);
 pub(super) struct FaultLab<'a> {
     pub network: &'a TestNetwork,
     pub sandbox: Sandbox,
+    pub layout: LabLayout,
     pub names: NameServers,
     pub hosts: Vec<LabHost>,
     pub balancer: Arc<NetworkHost>,
@@ -30,15 +32,21 @@ pub(super) struct FaultLab<'a> {
 }
 
 impl<'a> FaultLab<'a> {
-    pub(super) async fn start(network: &'a TestNetwork, has_slow_drives: bool) -> Result<Self> {
+    /// The options are those of `setup new`.
+    pub(super) async fn start(
+        network: &'a TestNetwork,
+        layout: LabLayout,
+        options: &[String],
+    ) -> Result<Self> {
         let (sandbox, names) = (Sandbox::new()?, NameServers::start(network).await?);
         fs::write(sandbox.root().join("resolv.conf"), NameServers::resolv_conf())?;
-        let hosts = (1..=3).map(|number| LabHost::new(network, &sandbox, number, has_slow_drives));
+        let hosts = layout.hosts().map(|number| LabHost::new(network, &sandbox, number, layout));
         let (hosts, balancer) = (hosts.collect::<Result<_>>()?, network.host("balancer")?);
         let active = ActiveFaults::default();
         let mut lab = Self {
             network,
             sandbox,
+            layout,
             names,
             hosts,
             balancer,
@@ -46,13 +54,22 @@ impl<'a> FaultLab<'a> {
             active,
             has_passed: false,
         };
-        lab.start_hosts().await?;
+        lab.start_hosts(options).await?;
         lab.admit_application().await?;
         Ok(lab)
     }
 
     pub(super) fn host(&self, index: usize) -> Result<&LabHost> {
         self.hosts.get(index).context("no such host")
+    }
+
+    /// Where the operator is, unless a fault is there.
+    pub(super) fn desk(&self) -> Result<&LabHost> {
+        self.host(self.layout.desk())
+    }
+
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &LabHost> {
+        self.hosts.iter().take(self.layout.nodes.into())
     }
 
     /// The status as one host has it.
@@ -70,13 +87,16 @@ impl<'a> FaultLab<'a> {
 
     /// Waits until all nodes and monitors work.
     pub(super) async fn settled(&self) -> Result<GroupStatus> {
-        let nodes: Vec<_> = self.hosts.iter().map(LabHost::node_name).collect();
+        let nodes: Vec<_> = self.nodes().map(LabHost::node_name).collect();
         until_ok("a settled cluster", async || {
-            let status = self.status(0).await?;
+            let status = self.status(self.layout.desk()).await?;
             let unsettled = states::unsettled(&status, &nodes);
             ensure!(unsettled.is_empty(), "{}", unsettled.join("; "));
+            if self.layout.has_one_monitor {
+                return Ok(status);
+            }
             let list: MonitorList =
-                serde_json::from_str(&self.host(0)?.pgtandem(&["monitors", "--json"]).await?)?;
+                serde_json::from_str(&self.desk()?.pgtandem(&["monitors", "--json"]).await?)?;
             let has_keepers = list.monitors.iter().all(|it| it.keepers == Some(nodes.len()));
             ensure!(list.tolerates > 0 && has_keepers && list.warnings.is_empty(), "{list:?}");
             Ok(status)
@@ -85,6 +105,9 @@ impl<'a> FaultLab<'a> {
     }
 
     pub(super) async fn lead_from(&self, index: usize) -> Result<()> {
+        if self.layout.has_one_monitor {
+            return Ok(());
+        }
         let host = self.host(index)?;
         let name = format!("mon{}", host.number);
         until_ok("a transfer", async || {
@@ -93,11 +116,15 @@ impl<'a> FaultLab<'a> {
         .await
     }
 
-    async fn start_hosts(&mut self) -> Result<()> {
+    async fn start_hosts(&mut self, options: &[String]) -> Result<()> {
         let file = format!("{}/cluster.toml", self.sandbox.root().display());
-        let names: Vec<_> = self.hosts.iter().map(LabHost::dns_name).collect();
-        pgtandem(&["setup", "new", &file, "--hosts", &names.join(","), "--balancer", "db.test"])
-            .await?;
+        let names: Vec<_> = self.nodes().map(LabHost::dns_name).collect();
+        let names = format!("--hosts={}", names.join(","));
+        let monitors =
+            format!("--monitors={}", self.layout.listed_monitors().map(dns_name).join(","));
+        let mut arguments = vec!["setup", "new", &file, &names, &monitors, "--balancer=db.test"];
+        arguments.extend(options.iter().map(String::as_str));
+        pgtandem(&arguments).await?;
         for host in &self.hosts {
             self.names.set(&host.dns_name(), host.machine.address());
             host.configure(&file).await?;
@@ -107,19 +134,22 @@ impl<'a> FaultLab<'a> {
             host.start_program(HostProgram::Monitor, &self.sandbox)?;
         }
         // A new keeper exits if it finds no monitor, and here no systemd starts it again.
-        until_ok("the monitors", async || self.host(0)?.pgtandem(&["monitors"]).await).await?;
+        until_ok("the monitors", async || self.desk()?.pgtandem(&["monitors"]).await).await?;
         self.hosts.iter_mut().try_for_each(|host| host.start(&self.sandbox))
     }
 
     async fn admit_application(&mut self) -> Result<()> {
         let primary = self.host(self.primary_in(&self.settled().await?)?)?;
-        primary.pgtandem(&["hba", "add", "host all all 10.0.0.0/24 trust"]).await?;
+        self.desk()?.pgtandem(&["hba", "add", "host all all 10.0.0.0/24 trust"]).await?;
         let (sql, root) =
             (until_ok("a session", async || primary.sql().await).await?, self.sandbox.root());
-        sql.run(&format!("create tablespace space location '{}/space/own'", root.display()))
-            .await?;
         sql.run(super::clients::TABLES).await?;
-        fs::write(root.join("haproxy.cfg"), primary.pgtandem(&["haproxy"]).await?)?;
+        if self.layout.storage != LabStorage::Directories {
+            sql.run(&format!("create tablespace space location '{}/space/own'", root.display()))
+                .await?;
+            sql.run("alter table copy set tablespace space").await?;
+        }
+        fs::write(root.join("haproxy.cfg"), self.desk()?.pgtandem(&["haproxy"]).await?)?;
         use_name_servers(&self.balancer, &self.sandbox).await?;
         let mut haproxy = command("/usr/sbin/haproxy".as_ref());
         haproxy.args(["-W", "-db", "-f"]).arg(root.join("haproxy.cfg"));

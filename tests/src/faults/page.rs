@@ -11,7 +11,8 @@ const HEAD: &str = "# Lasting faults
 `make faults` writes this page. It causes one fault at a time, and measures while the fault stays.
 `make faults ONLY=keeper-dead/primary,port` runs the cells with these texts in their names, and writes no page.
 
-The cluster has three hosts with a keeper and a monitor each, HTTPS, host names and default timers.
+The cluster has three hosts with a keeper and a monitor each, HTTPS, host names and default timers. In the cells with `pair-`,
+two hosts have a keeper, and the third one has the only monitor.
 One client writes through HAProxy, which runs on a fourth host, and one has all hosts in its connection string. Each
 commits 20 times a second, keeps its session like a pool, and has no time limit for statements.
 
@@ -22,7 +23,7 @@ commits 20 times a second, keeps its session like a pool, and has no time limit 
 | changes | how often the primary changed |
 | cause | whether `pgtandem status` named what had failed; a dash if there is nothing to repair |
 
-Each fault stays for at least 9 s. A cell fails if a commit is lost, writes are not back after 30 s, the primary changes
+Each fault stays for at least 9 s. A cell fails if a commit is lost, writes are not back after 9 s, the primary changes
 more than twice or needlessly, or the monitors store no decision. It also fails if the cluster does not recover after a
 fault that can be undone.
 ";
@@ -40,7 +41,7 @@ pub fn render(results: &[CellResult]) -> String {
 }
 
 fn line(result: &CellResult) -> String {
-    let (row, place) = (result.cell.row, result.cell.place.name());
+    let (row, place) = (result.cell.row, result.cell.place_name());
     let [held, direct] = result.outages.map(|outage| {
         let mark = if outage > PROMISE { "**" } else { "" };
         format!("{mark}{:.1} s{mark}", outage.as_secs_f64())

@@ -53,6 +53,11 @@ impl FaultRow {
         self.faults.iter().any(|fault| matches!(fault, SlowDisks(_) | SlowDisk(..)))
     }
 
+    /// The nodes of a pair have no monitor beside them.
+    pub(super) fn suits_pair(&self, place: FaultPlace) -> bool {
+        NODES.contains(&place) && self.causes != MONITOR
+    }
+
     /// Whether the cluster can be used again.
     pub(super) fn can_end(&self) -> bool {
         !self.faults.iter().any(|fault| matches!(fault, ReadOnly(_) | NewAddress | LogWrites))

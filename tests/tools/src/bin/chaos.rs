@@ -1,4 +1,4 @@
-//! `make chaos MINUTES=60 SEED=1` and `make calm MINUTES=60 SEED=1`: see `tests::chaos`.
+//! `make chaos MINUTES=60 SEED=1`: see `tests::chaos`.
 
 use anyhow::Result;
 use clap::Parser as _;
@@ -10,9 +10,6 @@ use tests::chaos::{BusyProfile, EpisodePlan};
 /// Injects random faults into real clusters
 #[derive(Debug, clap::Parser)]
 struct ChaosOptions {
-    /// Only disturbances that must not cause a failover
-    #[arg(value_parser = ["calm"])]
-    calm: Option<String>,
     /// For how long
     #[arg(long, default_value_t = 60.0)]
     minutes: f64,
@@ -20,7 +17,7 @@ struct ChaosOptions {
     #[arg(long)]
     seed: Option<u64>,
     /// Only print the cluster and the faults of the seed's first episode
-    #[arg(long, conflicts_with = "calm")]
+    #[arg(long)]
     plan: bool,
     /// With a large database, batch writes, reports on the standbys and a consumer of WAL
     #[arg(long)]
@@ -31,7 +28,7 @@ struct ChaosOptions {
 }
 
 fn main() -> Result<()> {
-    let ChaosOptions { calm, minutes, seed, plan, busy, size } = ChaosOptions::parse();
+    let ChaosOptions { minutes, seed, plan, busy, size } = ChaosOptions::parse();
     let seed = seed.unwrap_or_else(|| rand::random::<u32>().into());
     let mut out = std::io::stdout();
     let busy = busy.then(|| BusyProfile::of(size));
@@ -40,8 +37,7 @@ fn main() -> Result<()> {
     }
     writeln!(out, "seed {seed}, {minutes} minutes")?;
     let span = Duration::try_from_secs_f64(minutes * 60.0)?;
-    let run = if calm.is_some() { tests::chaos::calm::run } else { tests::chaos::run };
-    let tally = run(seed, span, busy)?;
+    let tally = tests::chaos::run(seed, span, busy)?;
     writeln!(out, "seed {seed}\n{tally}")?;
     Ok(())
 }

@@ -20,12 +20,14 @@ fn main() -> Result<()> {
     let second = std::thread::spawn(|| faults::run(second));
     let first = faults::run(first);
     let second = second.join().map_err(|_| anyhow!("a panic"))?;
-    let results = [first?, second?].concat();
+    let results: Vec<_> =
+        first?.into_iter().chain(second?).map(faults::CellResult::held_to_promise).collect();
     ensure!(!results.is_empty(), "no cell has such a name: see docs/reference/faults.md");
     if only.is_empty() {
         std::fs::write(page::PATH, page::render(&results))?;
     }
-    let failed = results.iter().filter(|result| result.failure.is_some()).count();
-    ensure!(failed == 0, "{failed} of {} cells have failed", results.len());
+    let failed = results.iter().filter(|result| result.failure.is_some());
+    let failed: Vec<_> = failed.map(ToString::to_string).collect();
+    ensure!(failed.is_empty(), "{} cells have failed:\n{}", failed.len(), failed.join("\n"));
     Ok(())
 }
