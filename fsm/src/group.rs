@@ -28,6 +28,7 @@ pub mod record;
 mod restorable;
 pub mod routing;
 pub mod service;
+pub mod silences;
 pub(crate) mod sites;
 mod slow_storage;
 pub mod snapshot;

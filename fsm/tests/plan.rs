@@ -325,6 +325,7 @@ fn flags_do_not_prevent_a_goal() {
                     heard: flag(0),
                     may_write: flag(1),
                     stored_assignment: fsm::node::word::StoredAssignment::default(),
+                    is_bound_by_promise: false,
                     end_on_disk: None,
                     awaits_archive: bits % 19 < 5,
                     stopping: flag(2),

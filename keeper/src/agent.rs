@@ -29,7 +29,7 @@ use fsm::node::balancer::BalancerChecks;
 use fsm::node::delay::MonitorContact;
 use fsm::node::readers::ReadService;
 use fsm::node::view::PostmasterState;
-use fsm::node::word::KeeperWord;
+use fsm::node::word::OwnWord;
 use fsm::node::{LocalView, NextAction, NodePlan};
 use idle::WakeCause;
 use postgres::postmaster::ServerSignal;
@@ -109,7 +109,7 @@ pub struct AgentChannels {
     /// When load balancers last asked for the role of this node.
     pub balancer_checks: watch::Sender<BalancerChecks>,
     /// For the other keepers.
-    pub word: watch::Sender<Option<KeeperWord>>,
+    pub word: watch::Sender<OwnWord>,
     /// For the checks of load balancers.
     pub reads: watch::Sender<ReadService>,
 }
@@ -191,6 +191,7 @@ impl KeeperAgent {
     }
 
     async fn reconcile(&mut self) -> AgentEnd {
+        self.channels.word.send_replace(OwnWord::starting(self.node.persisted(), clock::now()));
         self.recall_later_epoch();
         self.claim_lease(self.node.local().state().claimed);
         loop {
@@ -311,7 +312,9 @@ impl KeeperAgent {
             || self.leaving_since.is_some() && (consent || alone || waited > STOP_TIMEOUT_MS);
         ObservationContext {
             has_answer: link_state.answer.is_some(),
-            may_write: self.may_write(link_state.answer.is_some() || self.is_suspended()),
+            may_write: self.may_write(
+                link_state.answer.is_some() || self.is_suspended() || self.lease.is_promised(),
+            ),
             awaits_archive: self.lease.awaits_archive(),
             stopping,
             full: self.channels.disks.borrow().iter().any(|found| !disk_space(found).suffices()),

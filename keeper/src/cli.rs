@@ -108,9 +108,8 @@ struct SiteKeyOptions {
 /// Leave a lost monitor.
 #[derive(Debug, Args)]
 struct DetachOptions {
-    /// Detaches even if a monitor may promote another node: one responds, or max-data-loss is set.
-    #[arg(long)]
-    force: bool,
+    #[command(flatten)]
+    statements: attach::DetachStatements,
     #[command(flatten)]
     options: KeeperOptions,
 }
@@ -183,7 +182,7 @@ impl KeeperCli {
             }
             Some(KeeperCommand::Status(options)) => status::show(&options.local()?, self.json),
             Some(KeeperCommand::Detach(detach)) => {
-                attach::detach(&detach.options.local()?, detach.force, self.json)
+                attach::detach(&detach.options.local()?, detach.statements, self.json)
             }
             Some(KeeperCommand::Attach(options)) => {
                 // What the file of --config says is the monitor that was lost.

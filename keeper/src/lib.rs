@@ -32,6 +32,7 @@ mod notices;
 mod options;
 mod output;
 mod outside;
+mod overload;
 mod peer;
 mod pgconfig;
 mod replication;

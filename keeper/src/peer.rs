@@ -24,6 +24,9 @@ const REST_LIMIT: Duration = Duration::from_millis(100);
 /// Larger than any answer of a keeper to `/liveness`.
 pub const LONGEST_ANSWER: u64 = 16 * 1024;
 
+/// The parameter of `/liveness` with the address of a primary that needs a promise.
+pub const PROMISE_FOR: &str = "promise_for";
+
 /// The field `cluster` of `/liveness`. Keepers up to 0.4.0 omit it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ClusterEpoch {
@@ -40,7 +43,10 @@ pub async fn cluster_of(
     certificate: Option<&NodeCertificate>,
 ) -> Option<ClusterEpoch> {
     let system = own.assignment.system_identifier?;
-    let (_, answer) = liveness(member, certificate).await;
+    let query = own
+        .address_for_promises()
+        .map(|rest| format!("?{PROMISE_FOR}={}", rest.replace('%', "%25")));
+    let (_, answer) = liveness(member, certificate, &query.unwrap_or_default()).await;
     let process = std::str::from_utf8(&answer).ok().and_then(KeeperProcess::header_in);
     if own.own == Some(member.id) && process != Some(&identity::header()) {
         return None;
@@ -53,11 +59,13 @@ pub async fn cluster_of(
 pub async fn liveness(
     member: &GroupMember,
     certificate: Option<&NodeCertificate>,
+    query: &str,
 ) -> (&'static str, Vec<u8>) {
     let certificate = if member.certified.keeper { certificate } else { None };
     let verified = certificate.map(|own| (Arc::clone(own.client()), own.name_of(member.id)));
-    let question = b"GET /liveness HTTP/1.0\r\n\r\n";
-    let (word, answer) = reach(&member.rest, question, LONGEST_ANSWER, verified.as_ref()).await;
+    let question = format!("GET /liveness{query} HTTP/1.0\r\n\r\n");
+    let (word, answer) =
+        reach(&member.rest, question.as_bytes(), LONGEST_ANSWER, verified.as_ref()).await;
     if is_of_another(&answer, member.id) { ("silent", Vec::new()) } else { (word, answer) }
 }
 

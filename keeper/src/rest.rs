@@ -33,7 +33,7 @@ use axum::{Extension, Json, Router};
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
 use fsm::node::readers::ReadService;
-use fsm::node::word::KeeperWord;
+use fsm::node::word::OwnWord;
 use net::server::{
     ClientConnection, ConnectedClient, ConnectionLimits, ServerCertificate, WebServer,
 };
@@ -74,7 +74,7 @@ pub struct RestInterface {
     pub certificate: watch::Receiver<Option<Arc<NodeCertificate>>>,
     /// The monitor in the keeper's options, and the one that an operator had set in its place.
     pub given: (Vec<String>, Option<AttachedMonitor>),
-    pub word: watch::Receiver<Option<KeeperWord>>,
+    pub word: watch::Sender<OwnWord>,
     pub reads: watch::Receiver<ReadService>,
     pub balancer_checks: watch::Sender<BalancerChecks>,
 }
@@ -95,13 +95,19 @@ impl RestInterface {
             passwords: self.passwords.clone(),
             certificate: latest(&self.certificate),
             step_limit_ms: step.as_ref().and_then(|step| step.view.limit_ms),
-            is_about_to_stop: step.is_some_and(|step| step.is_announced_stop),
-            word: latest(&self.word),
+            defers_connections: step.is_some_and(|step| step.is_announced_stop)
+                || self
+                    .lease
+                    .status()
+                    .is_some_and(|it| Some(clock::now()) < it.admits_standbys_until),
+            word: self.word.clone(),
             reads: latest(&self.reads),
             balancer_checks: self.balancer_checks.clone(),
             observed_at: latest(&self.observed_at),
             now: clock::now(),
-            granted: self.lease.is_granted() || self.lease.is_suspended(),
+            granted: self.lease.is_granted()
+                || self.lease.is_suspended()
+                || self.lease.is_promised(),
             lease_end: self.lease.until(),
             in_force: self.lease.status().and_then(|status| status.in_force),
             // Read last, so that no other value delays it.
@@ -179,7 +185,7 @@ fn routes(source: SnapshotSource) -> Router {
         )
     });
     roles
-        .route("/liveness", all(|snapshot, _, _| alive(snapshot)))
+        .route("/liveness", all(|snapshot, query, _| alive(snapshot, query)))
         .route("/node", all(|snapshot, _, _| show::node(snapshot)))
         .route("/patroni", all(|snapshot, _, _| show::for_patroni(snapshot)))
         .route("/cluster", all(|snapshot, _, _| show::cluster(snapshot)))
@@ -244,11 +250,11 @@ fn in_role(snapshot: &NodeSnapshot, role: RequestedRole, query: &QueryParameters
     }
 }
 
-fn alive(snapshot: &NodeSnapshot) -> Response {
+fn alive(snapshot: &NodeSnapshot, query: &QueryParameters) -> Response {
     let body = json!({
         "look_age_ms": snapshot.look_age_ms(),
         "monitor": show::monitor(snapshot),
-        "cluster": show::cluster_epoch(snapshot),
+        "cluster": show::cluster_epoch(snapshot, query.get(crate::peer::PROMISE_FOR).map(String::as_str)),
     });
     (status(snapshot.is_alive()), Json(body)).into_response()
 }

@@ -10,7 +10,7 @@ mod tasks;
 use crate::destroy;
 use crate::disk::disk;
 use crate::failure::KeeperFailure;
-use crate::fencing::unleased::UnleasedPrimary;
+use crate::fencing::unleased::{PrimaryAfterJoin, UnleasedPrimary};
 use crate::fencing::watchdog::HostWatchdog;
 use crate::identity::{self, IdentityServer};
 use crate::limits::LONGEST_STOP;
@@ -104,10 +104,10 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
     request.token = attachment.token.clone().or(request.token);
     request.running = running;
     let identity_server = IdentityServer::start(listener);
-    let primary = UnleasedPrimary::find(&instance, &state).await;
+    let primary = UnleasedPrimary::find(&config, &instance, &state).await;
     // A keeper that ended during its join would leave that primary suspended.
     let signals = primary.is_some().then(KeeperSignals::catch);
-    let was_fenced = if attachment.detached.is_none() {
+    let primary = if attachment.detached.is_none() {
         match join(&client, &store, &mut state, &request, primary).await {
             Err(error) if error.is(ErrorReason::Dropped) && destroy::is_ordered(&state) => {
                 return destroy_the_rest(&config, &instance, &state).await;
@@ -120,7 +120,7 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
     } else {
         let gone_on = identity::go_on_alone(&store, &mut state, &request).await;
         gone_on.map_err(|error| state_failure(&error))?;
-        false
+        PrimaryAfterJoin::Unchanged
     };
     let (Some(identity), Some(listener)) = (state.identity.clone(), identity_server.leave().await)
     else {
@@ -143,7 +143,7 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
         watchdog,
         claimed,
         signals: signals.unwrap_or_else(KeeperSignals::catch)?,
-        was_fenced,
+        primary,
     };
     Box::pin(tasks::supervise(joined, until)).await
 }

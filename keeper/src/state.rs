@@ -103,6 +103,9 @@ pub struct KeeperState {
     /// An operator has declared the monitor lost, and no other one has answered since. If commits do not wait for
     /// standbys, no lease is needed.
     pub suspended: bool,
+    /// That operator has also given `--fenced`, so no lease is needed in any case.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub are_others_fenced: bool,
     /// This primary has found another member in a later epoch, and no monitor has answered since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_replaced: bool,
@@ -171,6 +174,7 @@ impl KeeperState {
             installs_clone: None,
             claimed: false,
             suspended: false,
+            are_others_fenced: false,
             is_replaced: false,
             adopted_sync: None,
             done: PendingCommands::default(),

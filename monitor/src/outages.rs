@@ -3,8 +3,8 @@
 use crate::certificate::host_of;
 use fsm::group::{GroupRecord, GroupSnapshot, NodeRecord};
 use shared::api::{
-    ApiError, ErrorReason, MonitorList, MonitorRole, MonitorState, MonitorStatus, PredictedOutcome,
-    Prediction,
+    ApiError, ErrorReason, GroupStatus, GroupSummary, HealthLevel, MonitorList, MonitorRole,
+    MonitorState, MonitorStatus, PredictedOutcome, Prediction, SummaryLevel,
 };
 use shared::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,6 +87,38 @@ impl Outage {
             lost.join(" and ")
         ))
     }
+}
+
+/// Corrects the status of a monitor that gets reports, while none stores their states or takes commands.
+pub(crate) fn show_without_leader(status: &mut GroupStatus) {
+    let mut text = "no monitor leads, so there is no failover and this status may be out of date: see `pgtandem monitors`".to_owned();
+    for node in status.nodes.iter_mut().filter(|node| node.health == HealthLevel::Ok) {
+        let name = &node.name;
+        let is_primary = status.primary.as_ref() == Some(name);
+        if is_primary && status.writable {
+            text = format!("{text}; the primary {name} takes writes");
+        } else if is_primary {
+            text = format!(
+                "{text}; the primary {name} takes no writes: `pgtandem-keeper status` there says what helps"
+            );
+        }
+        if !node.pg_running {
+            node.health = HealthLevel::Bad;
+        }
+    }
+    status.summary = Some(GroupSummary { level: SummaryLevel::Bad, text });
+}
+
+/// A warning if no monitor may fail, and the primary would then need more than its usual standbys.
+pub(crate) fn needed_monitor(group: &GroupSnapshot<'_>, monitors: &MonitorList) -> Option<String> {
+    if monitors.tolerates > 0 || !group.record.newest_spec()?.is_asynchronous() {
+        return None;
+    }
+    let effect = match group.record.nodes.len() {
+        1 => "the only node does not start after a reboot",
+        _ => "the primary takes writes only while the keepers of all nodes answer",
+    };
+    Some(format!("while a monitor is down, {effect}; `pgtandem-keeper detach` helps then"))
 }
 
 /// A warning if the nodes are in several zones, and one zone has a majority of the monitors.

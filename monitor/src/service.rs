@@ -37,9 +37,7 @@ use fsm::group::GroupSnapshot;
 use monitors::SeveralMonitors;
 use postgres::embedded::EmbeddedServer;
 use shared::Timestamp;
-use shared::api::{
-    ApiError, ErrorReason, GroupStatus, GroupSummary, ReadyStatus, StorageStatus, SummaryLevel,
-};
+use shared::api::{ApiError, ErrorReason, GroupStatus, ReadyStatus, StorageStatus};
 use shared::ids::{FormationId, NodeName};
 use shared::settings::{GroupSettings, GroupTimers};
 use std::collections::HashMap;
@@ -387,8 +385,7 @@ impl MonitorService {
         status.monitors = self.monitors_for(timers, !status.nodes.is_empty()).map(Box::new);
         status.warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));
         if self.leadership().period().is_none() {
-            let text = "no monitor leads, so there is no failover and this status may be out of date: see `pgtandem monitors`".to_owned();
-            status.summary = Some(GroupSummary { level: SummaryLevel::Bad, text });
+            crate::outages::show_without_leader(status);
         }
     }
 

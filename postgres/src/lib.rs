@@ -40,6 +40,7 @@ pub mod scram;
 pub mod segment;
 pub mod session;
 pub mod sizing;
+pub mod slot_files;
 pub mod storage;
 pub mod timelines;
 pub mod transfer;

@@ -165,7 +165,7 @@ impl SimMachine {
         self.view.heard = heard;
         let conditions = WriteConditions {
             holds_lease: keeper.holds(in_force.as_ref(), lease_ms, now),
-            has_answer: heard,
+            has_answer: heard || keeper.lease.is_promised(fsm::Millis(now)),
             is_running: running,
             written_spec: self.view.file.spec.as_ref(),
         };

@@ -223,6 +223,8 @@ pub struct SimKeeper {
     pub receives: Option<ProvenAdmission>,
     /// What the keepers have said under its present assignment.
     pub words: fsm::node::word::MemberWords,
+    /// What it says itself.
+    pub word: fsm::node::word::OwnWord,
 }
 
 /// A primary that returns.
@@ -426,6 +428,7 @@ impl SimMachine {
             returning: None,
             receives: None,
             words: fsm::node::word::MemberWords::default(),
+            word: fsm::node::word::OwnWord::starting(self.persisted.as_ref(), Millis(now)),
         });
         self.view.receiver = None;
         self.claim_lease(now);

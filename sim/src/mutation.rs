@@ -127,6 +127,8 @@ pub enum Mutation {
     ReturnsOnTimeout,
     /// A standby that was down follows its stored assignment without the word of all members.
     FollowsUnconfirmed,
+    /// A node is promoted while the former primary commits by its promise.
+    BreaksPromise,
     /// A keeper does not report that another program has changed `synchronous_standby_names`.
     HidesOverride,
     /// A timeline counts as that of an epoch because it has the same number and start.
@@ -177,7 +179,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations, and `None`.
-    pub const ALL: [Self; 82] = [
+    pub const ALL: [Self; 83] = [
         Self::None,
         Self::IgnoreCovers,
         Self::DropInherited,
@@ -237,6 +239,7 @@ impl Mutation {
         Self::RestartsSlowReplay,
         Self::ReturnsOnTimeout,
         Self::FollowsUnconfirmed,
+        Self::BreaksPromise,
         Self::HidesOverride,
         Self::TrustsNumbers,
         Self::ReplacesAny,

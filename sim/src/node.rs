@@ -32,6 +32,7 @@ pub fn empty_view() -> LocalView {
         heard: false,
         may_write: false,
         stored_assignment: fsm::node::word::StoredAssignment::default(),
+        is_bound_by_promise: false,
         end_on_disk: None,
         awaits_archive: false,
         least_replayed: None,

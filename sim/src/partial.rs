@@ -82,6 +82,7 @@ impl SimWorld {
                 .collect(),
             balancer: self.is_checked(id).then_some(BalancerKind::Haproxy),
             has_remote_balancer: self.is_checked(id),
+            promise_age_ms: self.promise_age_ms(id),
             ..ServiceReport::default()
         };
         if self.has(id, PartialFault::TablespaceFull) {

@@ -167,7 +167,7 @@ impl SimWorld {
             written: machine.log.end(),
             standbys: &standbys.collect(),
             spec: machine.view.file.spec.as_ref(),
-            is_detached: false,
+            attachment: fsm::node::word::KeeperAttachment::Unanswered,
         };
         let is_late = machine.time(self.now) > returning.since + machine.lease_ms() / 4;
         if (evidence.confirms(persisted) || is_late && self.mutation == Mutation::ReturnsOnTimeout)

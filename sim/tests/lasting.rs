@@ -380,3 +380,47 @@ fn with_two_nodes_the_monitor_shows_whose_port_is_blocked() {
         }
     }
 }
+
+/// The links to these hosts are away for 2 s in every 5 s.
+fn flap(world: &mut SimWorld, id: NodeId, others: &[NodeId], times: usize) -> u64 {
+    let mut changes = 0;
+    for (is_cut, ms) in [(true, 2000), (false, 3000)].repeat(times) {
+        for other in others {
+            world.set_cut(id, *other, is_cut);
+        }
+        changes += watch(world, ms).changes;
+    }
+    changes
+}
+
+#[test]
+fn a_primary_that_comes_and_goes_is_replaced_once() {
+    let (mut world, primary, mut others) = behind_balancer(Mutation::None);
+    assert_eq!(flap(&mut world, primary, &[MONITOR], 6), 0);
+    others.push(MONITOR);
+    assert_eq!(flap(&mut world, primary, &others, 2), 0);
+    assert_eq!(flap(&mut world, primary, &others, 4), 1);
+    assert_eq!(flap(&mut world, primary, &others, 6), 0);
+}
+
+#[test]
+fn a_pause_shows_whether_the_timeout_suits() {
+    let (mut world, primary, _) = behind_balancer(Mutation::None);
+    let check = |world: &SimWorld| {
+        fsm::advice::readiness(&world.monitor.snapshot(world.monitor_now()), None)
+    };
+    assert!(check(&world).longest_silence_ms.values().all(|ms| *ms == 0));
+    world.ask(&OperatorAction::Pause);
+    for count in 1..=2 {
+        LastingFault::Cut { peers: 2, monitor: true }.begin(&mut world, primary);
+        watch(&mut world, 4000);
+        for other in world.ids().into_iter().chain([MONITOR]) {
+            world.set_cut(primary, other, false);
+        }
+        assert_eq!(watch(&mut world, 5000).changes, 0);
+        assert_eq!(check(&world).withheld_failovers, count);
+    }
+    let found = check(&world);
+    assert_eq!(found.longest_silence_ms.values().filter(|ms| **ms >= 4000).count(), 1);
+    assert!(found.warnings.iter().any(|it| it.contains("set formation node-timeout")), "{found:?}");
+}

@@ -118,6 +118,10 @@ fn a_lowered_lease_is_waited_for_as_it_was() {
             ..GroupSettings::default()
         };
         let (mut world, a, b) = asynchronous(&settings, mutation);
+        // Neither a promise of B nor the start of its keeper may hide the lease.
+        world.set_cut(a, b, true);
+        world.restart(b);
+        turns_until(&mut world, |_| false);
         world.set_cut(a, MONITOR, true);
         // A restarted monitor waits for the first report of A until `drain-timeout`, which must not hide the lease.
         for (key, value) in [("lease", "2s"), ("node-timeout", "3s"), ("drain-timeout", "3s")] {
@@ -126,7 +130,6 @@ fn a_lowered_lease_is_waited_for_as_it_was() {
         }
         assert_eq!(world.monitor.record.settings.lease_ms, Some(2000));
         world.crash_monitor(true);
-        world.restart(b);
         accept_loss(&mut world, b);
         assert!(serves(&world, b), "{}", world.trace().join("\n"));
         write(&mut world, a);

@@ -2,7 +2,7 @@
 
 use crate::counterexamples::shows;
 use crate::takeovers::{formed, serves, turns_until};
-use fsm::node::word::{MemberWords, StoredAssignment};
+use fsm::node::word::{KeeperAttachment, MemberWords, StoredAssignment};
 use shared::ids::NodeId;
 use shared::settings::GroupSettings;
 use sim::world::MONITOR;
@@ -46,11 +46,82 @@ fn after_a_power_cut_reads_need_one_standby_and_writes_all_nodes() {
     }
 }
 
+fn asynchronous(mutation: Mutation) -> (SimWorld, NodeId, Vec<NodeId>) {
+    formed(3, crate::asynchronous::settings(1 << 30), mutation)
+}
+
+fn wait(world: &mut SimWorld, ms: u64) {
+    let end = world.now + ms;
+    while world.now < end {
+        walk::turns(world);
+    }
+}
+
 #[test]
-fn no_word_replaces_the_lease_of_an_asynchronous_primary() {
-    let (mut world, a, _) = formed(2, crate::asynchronous::settings(1 << 20), Mutation::None);
+fn an_asynchronous_primary_commits_by_the_promises_of_all_members() {
+    let (mut world, a, standbys) = asynchronous(Mutation::None);
     world.crash_monitor(false);
+    assert!(commits(&mut world, a));
+    world.crash_host(standbys[0]);
     assert!(!commits(&mut world, a) && !serves(&world, a));
+    world.restart(standbys[0]);
+    assert!(commits(&mut world, a));
+    world.ids().into_iter().for_each(|id| world.crash_host(id));
+    world.ids().into_iter().for_each(|id| world.restart(id));
+    assert!(commits(&mut world, a));
+    assert_eq!(world.violation(), None);
+}
+
+/// C76: A loses the monitor, and later its standbys. The monitor waits only for the lease that it has granted.
+#[test]
+fn no_node_is_promoted_within_its_promise() {
+    for restarts_keepers in [false, true] {
+        let script = |mutation| {
+            let (mut world, a, standbys) = asynchronous(mutation);
+            wait(&mut world, 1000);
+            world.set_cut(a, MONITOR, true);
+            wait(&mut world, 4000);
+            for id in &standbys {
+                world.set_cut(a, *id, true);
+                if restarts_keepers {
+                    world.end_keeper(*id);
+                    world.restart(*id);
+                }
+            }
+            turns_until(&mut world, |world| standbys.iter().any(|id| serves(world, *id)));
+            assert!(standbys.iter().any(|id| serves(&world, *id)));
+            world.write(a);
+            wait(&mut world, 100);
+            world.violation()
+        };
+        shows(script, Mutation::BreaksPromise);
+    }
+}
+
+/// C77.
+#[test]
+fn what_was_written_by_promises_is_within_no_limit() {
+    let (mut world, a, standbys) = asynchronous(Mutation::None);
+    wait(&mut world, 1000);
+    world.set_cut(a, MONITOR, true);
+    wait(&mut world, 10_000);
+    assert!(commits(&mut world, a));
+    world.crash_host(a);
+    wait(&mut world, 10_000);
+    assert!(!standbys.iter().any(|id| serves(&world, *id)));
+}
+
+#[test]
+fn the_last_node_serves_reads_until_it_has_a_lease_again() {
+    let (mut world, a, standbys) = formed(2, GroupSettings::default(), Mutation::None);
+    world.crash_host(standbys[0]);
+    assert!(commits(&mut world, a));
+    world.set_cut(a, MONITOR, true);
+    assert!(!commits(&mut world, a));
+    assert!(world.machines.get(a).unwrap().view.server.as_ref().is_some_and(|it| it.in_recovery));
+    world.set_cut(a, MONITOR, false);
+    assert!(commits(&mut world, a));
+    assert_eq!(world.violation(), None);
 }
 
 /// C74: A was cut off and replaced, and runs without its keeper. C returns from a snapshot on the side of A.
@@ -99,7 +170,13 @@ fn no_detach_confirms_an_assignment_that_is_known_to_be_old() {
     let (world, _, standbys) = formed(2, GroupSettings::default(), Mutation::None);
     let own = world.machines.get(standbys[0]).unwrap().persisted.as_ref().unwrap();
     let mut words = MemberWords::default();
-    assert_eq!(words.stored_assignment(own, true), StoredAssignment::Confirmed);
+    assert_eq!(
+        words.stored_assignment(own, KeeperAttachment::Detached),
+        StoredAssignment::Confirmed
+    );
     words.record_epoch(own, own.assignment.epoch.next());
-    assert_eq!(words.stored_assignment(own, true), StoredAssignment::Unconfirmed);
+    assert_eq!(
+        words.stored_assignment(own, KeeperAttachment::Detached),
+        StoredAssignment::Outdated
+    );
 }

@@ -8,6 +8,7 @@ use crate::output;
 use crate::progress::PAUSE;
 use shared::api::GroupReadiness;
 use shared::ids::NodeName;
+use shared::span::format_ms;
 use tokio::time::{Instant, sleep};
 
 /// Checks whether a failover would work, and exits with 3 if not
@@ -54,6 +55,15 @@ fn render(found: &GroupReadiness) -> String {
     let failed = found.failed.iter().map(|it| format!("failed: {} ({})", it.text, it.rule));
     let mut lines: Vec<_> = failed.collect();
     lines.extend(found.warnings.iter().map(|text| format!("warning: {text}")));
+    let silences = found.longest_silence_ms.iter().filter(|(_, ms)| **ms > 0);
+    let silences: Vec<_> =
+        silences.map(|(node, ms)| format!("{node} {}", format_ms(*ms))).collect();
+    if !silences.is_empty() {
+        lines.push(format!("longest silences of the last day: {}", silences.join(", ")));
+    }
+    if found.withheld_failovers > 0 {
+        lines.push(format!("failovers that a pause has withheld: {}", found.withheld_failovers));
+    }
     if !found.waiting_for.is_empty() {
         let names: Vec<_> = found.waiting_for.iter().map(NodeName::as_str).collect();
         lines.push(format!("no result yet from {}: raise --timeout", names.join(", ")));

@@ -240,7 +240,7 @@ pub(super) fn running_without_monitor(group: &GroupSnapshot<'_>) -> Option<Strin
     let has_outlived = group.asynchronous_primary_answered_at()? > group.view.leases_end;
     (has_outlived && !group.lacks_keeper(primary)).then(|| {
         format!(
-            "PostgreSQL on {} still answers, and may take writes: if its keeper is detached, run `pgtandem-keeper attach --monitor URL` there",
+            "PostgreSQL on {} still answers, and may take writes: check its path to the monitors; if its keeper is detached, run `pgtandem-keeper attach --monitor URL` there",
             group.record.name_of(primary)
         )
     })

@@ -27,6 +27,7 @@ pub fn readiness(group: &GroupSnapshot<'_>, check: Option<u64>) -> GroupReadines
     let (mut warnings, mut waiting_for) =
         (Vec::from_iter(group.stream_without_histories()), Vec::new());
     warnings.extend(record.zone_warnings());
+    warnings.extend(group.timeout_advice());
     warnings.extend(super::backups::warnings(group));
     warnings.extend(super::sites::status(group).into_iter().flat_map(|site| site.warnings));
     for (id, node) in record.nodes.iter().filter(|(_, node)| !node.maintenance) {
@@ -53,6 +54,10 @@ pub fn readiness(group: &GroupSnapshot<'_>, check: Option<u64>) -> GroupReadines
             waiting_for.push(name.clone());
         }
     }
+    let silences = record
+        .nodes
+        .iter()
+        .map(|(id, node)| (node.name.to_string(), group.longest_silence_ms(*id)));
     GroupReadiness {
         formation: record.formation.clone(),
         ready: failed.is_empty() && waiting_for.is_empty(),
@@ -60,6 +65,8 @@ pub fn readiness(group: &GroupSnapshot<'_>, check: Option<u64>) -> GroupReadines
         warnings,
         check,
         waiting_for,
+        longest_silence_ms: silences.collect(),
+        withheld_failovers: group.view.withheld.count,
     }
 }
 

@@ -184,6 +184,10 @@ fn shown_state(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
         && group.is_reporting(id)
         && group.record.primary.is_some_and(would_drain)
         && not_streaming(group, id).is_some();
+    // Only a leader stores states, and this one is mostly reported while there is none.
+    if group.report(id).is_some_and(|report| report.state == NodeState::DemoteTimeout) {
+        return NodeState::DemoteTimeout;
+    }
     if is_early { NodeState::Catchingup } else { node.reported_state }
 }
 
@@ -343,6 +347,7 @@ fn reported_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth)
         group.slowness(id).map(|why| format!("{why}; check the disks of its data, WAL and logs")),
     );
     warnings.extend(group.is_overloaded(id).then(|| format!("it is overloaded: {OVERLOAD}")));
+    warnings.extend(group.flapping(id));
     for room in report.room.iter().filter(|room| !room.suffices()) {
         warnings.push(format!("{} is full: {room}", room.path));
     }

@@ -82,8 +82,8 @@ pub fn health(view: &GroupView, id: NodeId, timers: &GroupTimers, now: Millis) -
         ProbeResult::Answered(_) => true,
         ProbeResult::Unknown | ProbeResult::Refused(_) | ProbeResult::Silent(_) => false,
     });
-    let is_long_enough =
-        silence >= longest_silence(timers) || matches!(keeper, ProbeResult::Refused(_));
+    let is_long_enough = silence >= longest_silence(view, id, timers, now)
+        || matches!(keeper, ProbeResult::Refused(_));
     if is_long_enough && !is_reached {
         NodeHealth::Dead(format!("{why}; its last report came {} ago", format_ms(silence)))
     } else {
@@ -99,7 +99,7 @@ pub(super) fn silence(
     now: Millis,
 ) -> Option<u64> {
     let last = view.nodes.get(&id)?.reported_at.max(view.watching_since);
-    Some(now.since(last)).filter(|silence| *silence >= longest_silence(timers))
+    Some(now.since(last)).filter(|silence| *silence >= longest_silence(view, id, timers, now))
 }
 
 /// The time until a silent node is dead; `None` if it has answered a probe.
@@ -116,14 +116,15 @@ pub(crate) fn time_left(
     if probes.any(|probe| matches!(probe.newer_than(last), ProbeResult::Answered(_))) {
         return None;
     }
-    Some(longest_silence(timers).saturating_sub(now.since(last)).max(1))
+    Some(longest_silence(view, id, timers, now).saturating_sub(now.since(last)).max(1))
 }
 
 /// How long a node may be silent. An interruption slightly shorter than the node timeout must not make a node dead.
 /// But the last report before the interruption may be a whole interval old, and the first one after it takes time to
 /// arrive. Half an interval is the average of both.
-fn longest_silence(timers: &GroupTimers) -> u64 {
-    timers.node_timeout_ms.saturating_add(timers.report_interval_ms / 2)
+fn longest_silence(view: &GroupView, id: NodeId, timers: &GroupTimers, now: Millis) -> u64 {
+    let timeout_ms = timers.node_timeout_ms.saturating_mul(view.silent_timeouts(id, now));
+    timeout_ms.saturating_add(timers.report_interval_ms / 2)
 }
 
 impl GroupView {
@@ -219,6 +220,21 @@ mod tests {
         };
         assert_eq!(health_of(silent(4200), 4249), NodeHealth::Suspect);
         assert!(health_of(silent(4200), 4250).is_dead());
+    }
+
+    #[test]
+    fn an_overloaded_node_may_be_silent_longer_and_its_successor_much_longer() {
+        let service = shared::report::ServiceReport { is_overloaded: true, ..Default::default() };
+        let report = Some(NodeReport { service: Some(service), ..NodeReport::of_new_node("k") });
+        let silent = ProbeResult::Silent(Millis(2000));
+        let mut view = GroupView::starting(Millis(0), 0);
+        view.nodes.insert(NodeId(1), NodeEvidence { report, ..silent_since(0, silent, silent) });
+        let timers = GroupSettings::default().timers();
+        for (former, limit) in [(None, 6250), (Some(1), 6250), (Some(2), 30_250)] {
+            view.replaced_in_overload = former.map(|id| (NodeId(id), Millis(0)));
+            let is_dead = |ms| health(&view, NodeId(1), &timers, Millis(ms)).is_dead();
+            assert!(!is_dead(limit - 1) && is_dead(limit), "{former:?}");
+        }
     }
 
     /// The probe begins later, and still ends in time.

@@ -37,6 +37,7 @@ impl GroupView {
     ) -> bool {
         let last_end = self.report(id).and_then(|last| last.end);
         let is_only_slow = self.is_only_slow(record, id, &report, now);
+        self.end_silence(id, &report, &record.settings.timers(), now);
         let evidence = self.nodes.entry(id).or_default();
         let last = evidence.report.as_ref();
         if last.is_some_and(|last| last.keeper == report.keeper && last.seq >= report.seq) {
@@ -164,6 +165,7 @@ impl GroupView {
         if record.phase != before.phase || record.epoch != before.epoch {
             self.phase_since = now;
         }
+        self.follow_overload(before, record, now);
         if before.quarantined && !record.quarantined {
             // The previous monitor may have granted a lease shortly before it was lost.
             self.assume_leases(record, now);

@@ -18,9 +18,8 @@ use shared::settings::GroupTimers;
 use shared::size::{ByteSize, format_bytes};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many node timeouts before its take-over a monitor may have had the last report. Its predecessor may have renewed
-/// the lease since.
-const TAKE_OVER_TIMEOUTS: u64 = 3;
+/// How many node timeouts after the last report an earlier leader or the keepers may have renewed the lease.
+const UNREPORTED_TIMEOUTS: u64 = 3;
 
 impl GroupView {
     /// Takes the position from a report of the primary. A stale report renews the lease too, so the last position is
@@ -98,6 +97,25 @@ impl GroupSnapshot<'_> {
         Replaceability::of_record(self.record).after_lease
     }
 
+    /// The latest time at which all reporting standbys may have given the primary their promise (rule 33).
+    pub(crate) fn promised_at(&self) -> Option<Millis> {
+        let standbys =
+            self.ids().filter(|id| self.record.primary != Some(*id) && self.is_reporting(*id));
+        let time = |id| {
+            let age_ms = self.report(id)?.service.as_ref()?.promise_age_ms?;
+            Some(self.view.nodes.get(&id)?.reported_at.minus(age_ms))
+        };
+        standbys.map(time).min()?
+    }
+
+    /// Whether this is a primary that may commit by those promises now.
+    pub(crate) fn may_hold_promises(&self, id: NodeId) -> bool {
+        let lease_ms = crate::with_drift(self.timers.lease_ms);
+        self.record.primary == Some(id)
+            && !Replaceability::of_record(self.record).by_seals
+            && self.promised_at().is_some_and(|at| self.now.mono.since(at) < lease_ms)
+    }
+
     /// How much of the primary's known WAL a log lacks that ends here.
     pub(crate) fn known_loss(&self, position: LogPosition) -> Option<u64> {
         let (record, view) = (self.record, self.view);
@@ -107,8 +125,8 @@ impl GroupSnapshot<'_> {
         if self.lacks_keeper(primary) && !self.is_dead(primary) {
             return None;
         }
-        let is_recent =
-            view.leading_since.since(at) <= TAKE_OVER_TIMEOUTS * self.timers.node_timeout_ms;
+        let renewed_at = view.leading_since.max(self.promised_at().unwrap_or_default());
+        let is_recent = renewed_at.since(at) <= UNREPORTED_TIMEOUTS * self.timers.node_timeout_ms;
         let reported = is_recent.then(|| record.lineage.shared_part(written));
         let end = view.sealed_position(primary, record.ticket).max(Some(reported?));
         let end = end.max(min_position(record, view, primary))?;

@@ -1,15 +1,66 @@
 //! A server whose sessions compete for the processors is slow. It has not failed, and no firewall is in its way.
 
+use super::record::{GroupPhase, GroupRecord};
 use super::snapshot::GroupSnapshot;
+use super::view::GroupView;
+use crate::Millis;
 use shared::ids::NodeId;
 
 /// The cause and the remedy.
 pub(crate) const OVERLOAD: &str = "far more of its sessions compute than it has processors; look for slow queries in pg_stat_activity, or use fewer connections";
 
-impl GroupSnapshot<'_> {
-    pub(crate) fn is_overloaded(&self, id: NodeId) -> bool {
+/// Its keeper waits for a processor too. A host that fails meanwhile is still replaced within the limit of P8.
+const SILENT_TIMEOUTS: u64 = 2;
+/// The same if the last change of the primary has only moved the load.
+const TIMEOUTS_OF_A_SUCCESSOR: u64 = 10;
+const SUCCESSOR_MS: u64 = 600_000;
+
+impl GroupView {
+    fn is_overloaded(&self, id: NodeId) -> bool {
         let Some(report) = self.report(id) else { return false };
         report.failed.is_none()
             && report.service.as_ref().is_some_and(|service| service.is_overloaded)
+    }
+
+    /// For how many node timeouts a node may be silent.
+    pub(super) fn silent_timeouts(&self, id: NodeId, now: Millis) -> u64 {
+        let is_primary = self.report(id).is_some_and(|it| it.postgres.in_recovery != Some(true));
+        match self.replaced_in_overload {
+            _ if !self.is_overloaded(id) => 1,
+            Some((former, at)) if former != id && is_primary && now.since(at) < SUCCESSOR_MS => {
+                TIMEOUTS_OF_A_SUCCESSOR
+            }
+            Some(_) | None => SILENT_TIMEOUTS,
+        }
+    }
+
+    /// Notes an election that has begun beside an overloaded primary.
+    pub(super) fn follow_overload(
+        &mut self,
+        before: &GroupRecord,
+        after: &GroupRecord,
+        now: Millis,
+    ) {
+        if let Some(primary) = before.primary
+            && before.phase == GroupPhase::Serving
+            && after.phase.election().is_some_and(|election| !election.planned)
+            && self.is_overloaded(primary)
+        {
+            self.replaced_in_overload = Some((primary, now));
+        }
+    }
+}
+
+impl GroupSnapshot<'_> {
+    pub(crate) fn is_overloaded(&self, id: NodeId) -> bool {
+        self.view.is_overloaded(id)
+    }
+
+    /// Whether the primary's load explains why it shows this standby late, or not at all. A change of the sync set would
+    /// block all commits until several logins have ended.
+    pub(super) fn streams_from_overload(&self, id: NodeId) -> bool {
+        self.record.primary.is_some_and(|primary| self.is_overloaded(primary))
+            && self.flushes_promptly(id)
+            && self.report(id).is_some_and(|report| report.streaming)
     }
 }

@@ -14,7 +14,7 @@ use shared::report::{BalancerKind, DiskSpace, NodePort};
 use shared::settings::GroupTimers;
 
 impl ServiceFault {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::NoKeeper,
         Self::Isolated,
         Self::Unreachable,
@@ -22,11 +22,13 @@ impl ServiceFault {
         Self::DiskFull,
         Self::Unconfirmed,
         Self::Unsteady,
+        Self::Flapping,
     ];
 
     /// For how long it has to be observed without a break.
     fn patience_ms(self, timers: &GroupTimers) -> u64 {
         match self {
+            Self::Flapping => 0,
             // These begin after a silence of `node-timeout`.
             Self::NoKeeper | Self::Isolated => timers.fresh_report_ms(),
             // The check that has found it has taken the rest of `node-timeout`.
@@ -41,6 +43,7 @@ impl ServiceFault {
 impl GroupView {
     /// Updates since when each fault of the primary has been observed. To be called before each evaluation.
     pub fn track_service(&mut self, record: &GroupRecord, now: Now) {
+        self.track_silences(record, now);
         let group = GroupSnapshot::new(record, self, now);
         let began = |fault| Some((fault, group.start_of(fault)?));
         self.faults = ServiceFault::ALL.into_iter().filter_map(began).collect();
@@ -121,6 +124,9 @@ impl GroupSnapshot<'_> {
             ServiceFault::Unsteady => {
                 "its reports are late again and again, and it commits nothing in between: check its link for lost packets".to_owned()
             }
+            ServiceFault::Flapping => {
+ self.record.primary.and_then(|id| self.flapping(id)).unwrap_or_default()
+}
             ServiceFault::Unconfirmed => {
                 "its standbys are healthy, but none confirms its WAL".to_owned()
             }
@@ -203,6 +209,7 @@ impl GroupSnapshot<'_> {
             }
             ServiceFault::Unchecked => self.is_reporting(primary) && self.is_unchecked(primary),
             ServiceFault::DiskFull => self.runs(primary) && self.exhausted_disk().is_some(),
+            ServiceFault::Flapping => self.is_away(primary) && self.flapping(primary).is_some(),
             ServiceFault::Unconfirmed => self.runs(primary) && self.is_unconfirmed(),
             ServiceFault::Unsteady => {
                 let seen = self.view.faults.get(&fault).zip(self.view.nodes.get(&primary));
@@ -220,11 +227,8 @@ impl GroupSnapshot<'_> {
             ServiceFault::NoKeeper => are_enough,
             ServiceFault::DiskFull => are_enough && disk_full(self, id).is_none(),
             ServiceFault::Isolated => true,
-            ServiceFault::Unsteady => {
-                are_enough
-                    && !self.record.primary.is_some_and(|id| self.is_overloaded(id))
-                    && self.is_worth_an_attempt()
-            }
+            ServiceFault::Flapping => are_enough && !self.has_been_away(id),
+            ServiceFault::Unsteady => are_enough && self.is_worth_an_attempt(),
             ServiceFault::Unreachable => self.is_open(id, NodePort::Postgres),
             ServiceFault::Unchecked => self.balancer(id).is_some(),
             ServiceFault::Unconfirmed => {
@@ -243,7 +247,9 @@ impl GroupSnapshot<'_> {
         let record = self.record;
         let is_first =
             record.confirmed_spec().is_some_and(|spec| spec.epoch.next() == record.epoch);
-        record.has_taken_writes() || is_first && self.ids().any(|id| self.replica(id).is_some())
+        let has_streams = self.ids().any(|id| self.replica(id).is_some());
+        (record.has_taken_writes() || is_first && has_streams)
+            && !record.primary.is_some_and(|id| self.is_overloaded(id))
     }
 
     fn runs(&self, id: NodeId) -> bool {

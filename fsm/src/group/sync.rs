@@ -71,6 +71,7 @@ impl<'a> GroupSnapshot<'a> {
         let spec = self.record.newest_spec();
         let is_member = spec.is_some_and(|spec| spec.standbys.contains(&id));
         match self.replica(id) {
+            _ if is_member && self.streams_from_overload(id) => true,
             Some(replica) if is_member => replica.stalled_ms < self.longest_stall_ms(),
             Some(_) => self.is_close(id),
             None => is_member && self.absent_for(id) < self.longest_stall_ms(),

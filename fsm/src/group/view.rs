@@ -67,6 +67,12 @@ pub struct GroupView {
     /// Since when each fault of a living primary has been observed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub faults: BTreeMap<ServiceFault, Millis>,
+    /// The last primary that was overloaded when an election began, and that time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_in_overload: Option<(NodeId, Millis)>,
+    /// What a pause has prevented.
+    #[serde(default)]
+    pub withheld: super::silences::WithheldFailovers,
 }
 
 /// The observations of one node.
@@ -107,6 +113,9 @@ pub struct NodeEvidence {
     /// The failure that was taken out of its report, since the other nodes are as slow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slowness: Option<String>,
+    /// Those that were too short for a failover.
+    #[serde(default)]
+    pub silences: super::silences::NodeSilences,
 }
 
 /// The result of a probe.
@@ -257,4 +266,6 @@ pub enum ServiceFault {
     Unconfirmed,
     /// Its reports are late again, and it has committed nothing since they first were.
     Unsteady,
+    /// It has been away for a large share of the last minute, and is away again.
+    Flapping,
 }

@@ -72,15 +72,16 @@ impl LocalHealth {
         }
     }
 
-    /// Whether PostgreSQL has owed an answer for so long that its load is worth measuring.
-    pub fn is_late(&self, now: Millis, timers: &GroupTimers) -> bool {
+    /// Whether PostgreSQL owes an answer or was overloaded lately, so that its load is worth measuring.
+    pub fn may_be_overloaded(&self, now: Millis, timers: &GroupTimers) -> bool {
         self.postgres.silence(now, timers.report_interval_ms / 2).is_some()
+            || self.is_overloaded(now, timers)
     }
 
     /// The postmaster works, and its sessions compete for the processors. The time until now is no silence, since another
     /// node would get the same load.
     pub fn record_overload(&mut self, now: Millis) {
-        self.postgres.began = Some(now);
+        self.postgres.began = self.postgres.began.map(|_| now);
         self.overloaded_at = Some(now);
     }
 

@@ -23,9 +23,13 @@ pub struct PrimaryLease {
     replies: BTreeMap<NodeId, MonitorReply>,
     /// See [`super::word::MemberWords::lease_end`].
     by_words: Option<Millis>,
+    /// See [`super::word::MemberWords::promised_until`].
+    promised: Millis,
+    /// When the lease last ended on an overloaded server.
+    starved_at: Option<Millis>,
     /// It limits both: neither the monitor nor the standbys know whether another site has taken over (rule 24).
     turn: TurnRight,
-    /// An operator has declared the monitor lost, and no election can end the commits of this primary by seals.
+    /// An operator has declared the monitor lost. See [`PersistedState::may_waive_lease`].
     is_waived: bool,
     /// When another member was found in a later epoch. That overrides everything but a lease requested afterwards.
     replaced_at: Option<Millis>,
@@ -99,7 +103,7 @@ pub fn is_refused(accepted: Option<AssignmentVersion>, answer: &ReportAnswer) ->
 pub struct WriteConditions<'a> {
     /// It holds a lease, or its standbys prove that it is the primary.
     pub holds_lease: bool,
-    /// The monitor has answered this keeper process, or an operator has declared the monitor lost.
+    /// The monitor has answered this keeper process, or an operator or the promises of all members stand in for it.
     pub has_answer: bool,
     /// Its PostgreSQL runs.
     pub is_running: bool,
@@ -213,6 +217,21 @@ impl PrimaryLease {
         self.by_words = until;
     }
 
+    /// Adds the promises of all members (rule 33).
+    pub fn add_promises(&mut self, until: Option<Millis>) {
+        self.promised = self.promised.max(until.unwrap_or_default());
+    }
+
+    /// Whether those exclude a promotion now.
+    pub fn is_promised(&self, now: Millis) -> bool {
+        now < self.promised && self.is_in_turn(now) && !self.is_replaced()
+    }
+
+    /// The lease has ended while the sessions left the keeper no time to renew it.
+    pub fn record_overload(&mut self, now: Millis) {
+        self.starved_at = Some(now);
+    }
+
     /// Whether the primary needs no lease.
     pub fn is_waived(&self) -> bool {
         self.is_waived && !self.is_replaced()
@@ -255,6 +274,7 @@ impl PrimaryLease {
     pub fn end(&mut self, accepted: AssignmentVersion) {
         self.granted = self.granted.filter(|(order, _)| *order > accepted);
         self.replies.clear();
+        self.promised = Millis(0);
         self.replaced_at = None;
     }
 
@@ -315,16 +335,19 @@ impl PrimaryLease {
 
     /// Until when a primary whose lease has ended may be suspended instead of stopped, so that a short interruption costs
     /// no crash recovery. Its clients wait meanwhile, also if another node has taken over. `None`: it has to be stopped,
-    /// since it could acknowledge commits alone if another program let it continue.
+    /// since it could acknowledge commits alone if another program let it continue. An overloaded one is suspended all
+    /// the same: that gives its keeper the processors, and the monitor waits longer for it.
     pub fn suspend_until(
         &self,
         in_force: Option<&SyncSpec>,
         timers: &GroupTimers,
     ) -> Option<Millis> {
-        if in_force.is_none_or(SyncSpec::is_asynchronous) || self.is_replaced() {
+        if self.is_replaced() {
             return None;
         }
-        let until = self.group_until(in_force, timers.lease_ms)?;
+        let needs_standbys = in_force.is_some_and(|spec| !spec.is_asynchronous());
+        let end = self.group_until(in_force, timers.lease_ms)?;
+        let until = needs_standbys.then_some(end).max(self.starved_at)?;
         earlier(Some(until.plus(timers.node_timeout_ms)), self.turn.fence_at())
     }
 
@@ -346,9 +369,9 @@ impl PrimaryLease {
             return false;
         }
         self.is_granted(now)
-            || in_force.map_or(self.is_waived(), |spec| {
-                spec.standbys.intersection(streaming).count() >= spec.required
-            })
+            || self.is_waived()
+            || in_force
+                .is_some_and(|spec| spec.standbys.intersection(streaming).count() >= spec.required)
     }
 
     fn is_in_turn(&self, now: Millis) -> bool {
@@ -366,12 +389,12 @@ impl PrimaryLease {
     }
 
     /// `required` members have replied within the last lease. To elect another node, one of them would have to be
-    /// sealed.
+    /// sealed. Without such members, only promises count.
     fn proof_until(&self, in_force: Option<&SyncSpec>, lease_ms: u64) -> Millis {
         if self.is_replaced() {
             return Millis(0);
         }
-        let Some(spec) = in_force.filter(|spec| spec.required > 0) else { return Millis(0) };
+        let Some(spec) = in_force.filter(|spec| spec.required > 0) else { return self.promised };
         let mut times: Vec<_> =
             spec.standbys.iter().filter_map(|node| self.replies.get(node)?.advanced).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));

@@ -18,7 +18,9 @@ pub fn plan(view: &LocalView, persisted: Option<&PersistedState>) -> NodePlan {
     let plan = match persisted {
         _ if view.stopping => stop(view, persisted),
         // A replay that is meant to stand still needs no remedy.
-        Some(persisted) if persisted.assignment.replay_delay_ms > Some(0) => {
+        Some(persisted)
+            if persisted.assignment.replay_delay_ms > Some(0) || persisted.spares_readers(view) =>
+        {
             for_goal(&LocalView { stall: ReplayStall::default(), ..view.clone() }, persisted)
         }
         Some(persisted) => for_goal(view, persisted),

@@ -127,6 +127,9 @@ fn begin(view: &LocalView, timeline: TimelineId) -> NodePlan {
     if !view.heard {
         return NodePlan::wait(state, "the monitor's answer");
     }
+    if view.is_bound_by_promise {
+        return NodePlan::wait(state, "the end of the former primary's lease");
+    }
     match view.hook {
         HookAnswer::Clear => NodePlan::step(state, PlanStep::Promote { timeline }),
         HookAnswer::Running => NodePlan::wait(state, "the pre_promote hook"),
@@ -265,12 +268,15 @@ fn serve(
     if !view.adopted && view.process != PostmasterState::Starting {
         return NodePlan::step(state, PlanStep::Adopt);
     }
+    if let Some(next) = super::readers::without_lease(view, persisted) {
+        return NodePlan::new(down, next);
+    }
     match (view.process, &view.server) {
         (PostmasterState::Stopped, _) if !view.may_write => {
             let what = if view.awaits_archive {
                 "the archive: it has not answered within the lease of this site; if the other site cannot become active, `pgtandem site promote --lease none --fenced` continues without it"
             } else {
-                "a lease from the monitor"
+                super::readers::LEASE
             };
             NodePlan::wait(down, what)
         }

@@ -4,6 +4,7 @@
 //! What must hold: it starts only after an answer that confirms the end of its log. No time replaces that answer.
 
 use super::view::{LocalView, PersistedState, PostmasterState};
+use super::word::KeeperAttachment;
 use shared::ids::NodeId;
 use shared::lsn::Lsn;
 use shared::spec::SyncSpec;
@@ -18,8 +19,8 @@ pub struct ReturnEvidence<'a> {
     pub standbys: &'a BTreeMap<NodeId, Lsn>,
     /// The spec in its managed file.
     pub spec: Option<&'a SyncSpec>,
-    /// An operator has declared the monitor lost.
-    pub is_detached: bool,
+    /// What an operator has stated.
+    pub attachment: KeeperAttachment,
 }
 
 impl ReturnEvidence<'_> {
@@ -30,7 +31,10 @@ impl ReturnEvidence<'_> {
             return false;
         }
         let answered: BTreeSet<_> = self.standbys.keys().copied().collect();
-        if self.is_detached {
+        if self.attachment == KeeperAttachment::OthersFenced {
+            return true;
+        }
+        if self.attachment == KeeperAttachment::Detached {
             return self
                 .spec
                 .is_some_and(|spec| spec.is_asynchronous() || spec.is_covered_by(&answered));

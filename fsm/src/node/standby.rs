@@ -125,11 +125,12 @@ fn before_first_answer(view: &LocalView, persisted: &PersistedState) -> Option<N
     let is_readable = persisted.is_readable(view);
     match view.stored_assignment {
         StoredAssignment::Confirmed if is_readable || !is_stopped => None,
-        StoredAssignment::Unconfirmed if is_readable && is_stopped => {
+        StoredAssignment::Unconfirmed | StoredAssignment::Outdated if is_readable && is_stopped => {
             sealed_standby(view, NodeState::Catchingup).map(|plan| plan.next)
         }
         StoredAssignment::AwaitsMonitor
         | StoredAssignment::Unconfirmed
+        | StoredAssignment::Outdated
         | StoredAssignment::Confirmed => Some(NextAction::wait("the monitor's answer")),
     }
 }

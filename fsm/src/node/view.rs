@@ -231,6 +231,9 @@ pub struct LocalView {
     /// What stands in for that answer.
     #[serde(default)]
     pub stored_assignment: super::word::StoredAssignment,
+    /// This node is elected, and the former primary may still commit by its promise (rule 33).
+    #[serde(default)]
+    pub is_bound_by_promise: bool,
     /// The primary can start or continue without the monitor: it has a lease, or the conditions of rule 13 hold.
     pub may_write: bool,
     /// It may not, because it could not read the archive within the lease of its site.
@@ -469,7 +472,7 @@ impl LocalView {
         if is_replayed { self.established() } else { None }
     }
 
-    fn clean_end(&self) -> Option<Lsn> {
+    pub(super) fn clean_end(&self) -> Option<Lsn> {
         match &self.data {
             LocalData::Present { clean_end, .. } if self.process == PostmasterState::Stopped => {
                 *clean_end

@@ -1,21 +1,44 @@
-//! What keepers tell each other while no monitor answers them (docs/internals/safety.md, rule 33).
+//! What keepers tell each other in place of a monitor's answer (docs/internals/safety.md, rule 33).
 //!
-//! What must hold: a word never lets a primary acknowledge a commit without a standby. A missing word allows nothing.
+//! What must hold: a primary acknowledges a commit without a standby only while each member is bound by its promise. A
+//! missing word allows nothing.
 
-use super::view::{ConfiguredUpstream, LocalView, PersistedState, PostmasterState};
+mod own;
+
+pub use own::OwnWord;
+
+use super::view::{LocalView, PersistedState, PostmasterState};
 use crate::Millis;
 use serde::{Deserialize, Serialize};
-use shared::goal::NodeGoal;
 use shared::ids::{Epoch, NodeId};
+use shared::spec::SyncSpec;
 use std::collections::BTreeMap;
 
-/// The statement of a keeper that has no monitor and is not sealed.
+/// The statement of a keeper that takes no part in an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeeperWord {
     /// The epoch of its assignment.
     pub epoch: Epoch,
     /// The node from which its running standby is admitted to stream.
     pub upstream: Option<NodeId>,
+    /// Whether a monitor could still tell it of an election.
+    pub attachment: KeeperAttachment,
+    /// For so long its node is not promoted.
+    pub promise_ms: Option<u64>,
+}
+
+/// How far a keeper has to do without a monitor. Each state includes those between it and the first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KeeperAttachment {
+    /// Its last call has not failed.
+    Attached,
+    /// That call has failed.
+    Unanswered,
+    /// An operator has declared the monitor lost.
+    Detached,
+    /// The operator has also stated that the members which do not answer are off.
+    OthersFenced,
 }
 
 /// Whether the stored assignment counts before a monitor has answered this keeper process.
@@ -26,7 +49,9 @@ pub enum StoredAssignment {
     AwaitsMonitor,
     /// It may be from a snapshot.
     Unconfirmed,
-    /// All members are in its epoch, or an operator has detached the node.
+    /// A member is in a later epoch.
+    Outdated,
+    /// All members are in its epoch, or an operator has stated that.
     Confirmed,
 }
 
@@ -34,26 +59,22 @@ pub enum StoredAssignment {
 /// not get that one, since the original answers at the node's address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MemberWords {
-    /// When the newest question was sent that got a word.
+    /// When the newest question was sent that a keeper without a monitor has answered.
     in_epoch: BTreeMap<NodeId, Millis>,
-    /// A member is in a later epoch.
-    is_outdated: bool,
     /// The same for the standbys of this node.
     followers: BTreeMap<NodeId, Millis>,
+    /// When the promise of each member ends.
+    promises: BTreeMap<NodeId, Millis>,
+    is_outdated: bool,
+    are_others_fenced: bool,
 }
 
 impl PersistedState {
-    /// What this keeper says while no monitor answers it.
-    pub fn word(&self, view: &LocalView) -> Option<KeeperWord> {
-        let upstream = match view.file.upstream {
-            _ if view.process == PostmasterState::Stopped => None,
-            Some(ConfiguredUpstream::Member { node, .. }) => Some(node),
-            Some(ConfiguredUpstream::Fetch { .. }) | None => None,
-        };
-        // The stored seal of a new node stays while it follows under the same ticket.
-        let is_sealed =
-            matches!(self.assignment.goal, NodeGoal::Seal { .. } | NodeGoal::FastForward { .. });
-        (!is_sealed).then_some(KeeperWord { epoch: self.assignment.epoch, upstream })
+    /// The address by which this node asks for promises; `None` unless it is a primary that commits alone.
+    pub fn address_for_promises(&self) -> Option<&str> {
+        let commits_alone = self.assignment.goal.spec().is_some_and(SyncSpec::is_asynchronous);
+        let own = self.assignment.member(self.own?)?;
+        (commits_alone && self.is_primary()).then_some(&own.rest)
     }
 }
 
@@ -63,6 +84,13 @@ impl MemberWords {
         if word.epoch != own.assignment.epoch {
             return;
         }
+        if let Some(ms) = word.promise_ms {
+            self.promises.insert(from, asked.plus(ms.min(own.assignment.timers.lease_ms)));
+        }
+        if word.attachment == KeeperAttachment::Attached {
+            return;
+        }
+        self.are_others_fenced |= word.attachment == KeeperAttachment::OthersFenced;
         self.in_epoch.insert(from, asked);
         if word.upstream == own.own {
             self.followers.insert(from, asked);
@@ -74,36 +102,54 @@ impl MemberWords {
         self.is_outdated |= epoch > own.assignment.epoch;
     }
 
-    /// For a keeper whose call to the monitor has failed.
-    pub fn stored_assignment(&self, own: &PersistedState, is_detached: bool) -> StoredAssignment {
-        let mut members = own.assignment.members.iter();
-        let all_agree = members.all(|member| self.in_epoch.contains_key(&member.id));
-        if (is_detached || all_agree) && !self.is_outdated {
+    /// What the words and the operator say of the stored assignment.
+    pub fn stored_assignment(
+        &self,
+        own: &PersistedState,
+        attachment: KeeperAttachment,
+    ) -> StoredAssignment {
+        let all_agree = earliest_of_all(own, &self.in_epoch).is_some();
+        if attachment == KeeperAttachment::Attached {
+            StoredAssignment::AwaitsMonitor
+        } else if self.is_outdated {
+            StoredAssignment::Outdated
+        } else if all_agree || self.are_others_fenced || attachment >= KeeperAttachment::Detached {
             StoredAssignment::Confirmed
         } else {
             StoredAssignment::Unconfirmed
         }
     }
 
-    /// Until when the words replace the lease of this primary. An election needs the seal of one of these standbys.
+    /// Until when no member can be promoted.
+    pub fn promised_until(&self, own: &PersistedState) -> Option<Millis> {
+        earliest_of_all(own, &self.promises)
+    }
+
+    /// Until when the words replace the lease of a synchronous primary. An election needs the seal of one of these standbys.
     pub fn lease_end(&self, own: &PersistedState, view: &LocalView) -> Option<Millis> {
         let spec = own.assignment.goal.spec()?;
+        let is_running = view.process != PostmasterState::Stopped;
+        // A running server may not have read the blocking value yet.
         if !own.is_primary()
-            || view.file.spec.as_ref() != Some(spec)
+            || view.file.spec.as_ref().map_or(is_running, SyncSpec::is_asynchronous)
             || !self.in_epoch.contains_key(&spec.primary)
         {
             return None;
         }
         let mut times: Vec<_> =
-            spec.standbys.iter().filter_map(|id| self.followers.get(id)).collect();
+            spec.standbys.iter().filter_map(|id| self.followers.get(id).copied()).collect();
         times.sort_unstable();
-        let mut asked = times.into_iter().nth_back(spec.required.checked_sub(1)?)?;
+        let of_standbys = times.into_iter().nth_back(spec.required.checked_sub(1)?);
+        let mut asked = earliest_of_all(own, &self.in_epoch);
         // An operator may have taken a stopped primary for fenced, and promoted any member (C75).
-        if view.process == PostmasterState::Stopped {
-            for member in &own.assignment.members {
-                asked = asked.min(self.in_epoch.get(&member.id)?);
-            }
+        if is_running && view.file.spec.as_ref() == Some(spec) {
+            asked = asked.max(of_standbys);
         }
-        Some(asked.plus(own.assignment.timers.lease_ms))
+        Some(asked?.plus(own.assignment.timers.lease_ms))
     }
+}
+
+/// `None` if a member has no time.
+fn earliest_of_all(own: &PersistedState, times: &BTreeMap<NodeId, Millis>) -> Option<Millis> {
+    own.assignment.members.iter().map(|member| times.get(&member.id).copied()).min()?
 }

@@ -33,7 +33,9 @@ impl RequestContext<'_> {
     }
 
     pub(crate) fn accept_gap(&self) -> Result<RequestReply, ApiError> {
-        let (group, primary) = (&self.group, self.serving_primary()?);
+        let group = &self.group;
+        // Full disks may have begun an election that cannot end.
+        let primary = group.record.primary.map_or_else(|| self.serving_primary(), Ok)?;
         self.discarder(primary)?;
         let mut next = group.record.clone();
         let archive = next.archive.as_mut().ok_or_else(no_archive)?;

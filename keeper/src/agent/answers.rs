@@ -30,6 +30,7 @@ impl KeeperAgent {
             self.channels.link.borrow().answer.as_ref().and_then(|answer| answer.needed_tokens);
         let stored = self.node.local_mut().persist(|state| {
             state.suspended = suspended;
+            state.are_others_fenced = suspended && (state.are_others_fenced || attachment.fenced);
             state.needed_tokens = needed_tokens.or(state.needed_tokens);
             state.apply_attachment(&attachment, &given);
             if let Some(urls) = listed.of(&attachment) {

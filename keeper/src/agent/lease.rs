@@ -90,6 +90,7 @@ impl KeeperAgent {
     pub(super) fn is_suspended(&self) -> bool {
         let may_waive = |persisted: &PersistedState| {
             persisted.may_waive_lease(written_spec(self.node.server()).as_ref())
+                || persisted.is_primary() && self.node.local().state().are_others_fenced
         };
         self.node.local().state().suspended && self.node.persisted().is_some_and(may_waive)
     }
@@ -146,6 +147,7 @@ impl KeeperAgent {
                 && self.node.persisted().is_some_and(|persisted| persisted.promoted.is_some()),
             primary_epoch: self.primary_epoch(observed),
             in_force: self.spec_in_force(observed),
+            admits_standbys_until: self.admits_standbys_until(observed),
             lease_ms: timers.map_or(0, |timers| timers.lease_ms),
             timers,
         });
@@ -155,6 +157,15 @@ impl KeeperAgent {
         {
             tracing::warn!("{error}");
         }
+    }
+
+    /// No commit ends before the first barrier, and a crowd of clients would delay the logins that it needs.
+    fn admits_standbys_until(&self, observed: &NodeObservation) -> Option<fsm::Millis> {
+        if observed.view.settled || self.primary_epoch(observed).is_none() {
+            return None;
+        }
+        let end = observed.began.plus(self.node.persisted()?.assignment.timers.node_timeout_ms);
+        Some(self.lease.status()?.admits_standbys_until.unwrap_or(end))
     }
 
     pub(super) fn record_replies(&self, walsenders: &[WalsenderRow]) {

@@ -12,7 +12,7 @@ use crate::peer::cluster_of;
 use crate::task::{self, OwnedTask};
 use fsm::node::LocalView;
 use fsm::node::view::PersistedState;
-use fsm::node::word::MemberWords;
+use fsm::node::word::{KeeperAttachment, MemberWords, StoredAssignment};
 use shared::goal::GroupMember;
 use tokio::sync::watch::{Receiver, Sender};
 
@@ -46,15 +46,34 @@ impl KeeperAgent {
     /// Publishes the word of this keeper, and applies those of the others.
     pub(super) fn exchange_words(&self, view: &mut LocalView) {
         let Some(own) = self.node.persisted() else { return };
-        let lacks_monitor = self.channels.link.borrow().unreachable.is_some();
-        let gives_word = lacks_monitor && !self.lease.is_replaced();
-        self.channels.word.send_replace(if gives_word { own.word(view) } else { None });
+        let attachment = self.attachment();
+        let is_replaced = self.lease.is_replaced();
+        self.channels.word.send_modify(|word| {
+            word.observe(own, view, attachment, clock::now());
+            if is_replaced {
+                word.withdraw();
+            }
+        });
         let words = self.keepers.as_ref().map(|watch| watch.questions.words.borrow().clone());
         let words = words.unwrap_or_default();
         self.lease.update(|lease| lease.set_by_words(words.lease_end(own, view)));
-        if lacks_monitor {
-            view.stored_assignment =
-                words.stored_assignment(own, self.node.local().state().suspended);
+        view.stored_assignment = if is_replaced {
+            StoredAssignment::Outdated
+        } else {
+            words.stored_assignment(own, attachment)
+        };
+    }
+
+    pub(super) fn attachment(&self) -> KeeperAttachment {
+        let state = self.node.local().state();
+        if state.are_others_fenced {
+            KeeperAttachment::OthersFenced
+        } else if state.suspended {
+            KeeperAttachment::Detached
+        } else if self.channels.link.borrow().unreachable.is_some() {
+            KeeperAttachment::Unanswered
+        } else {
+            KeeperAttachment::Attached
         }
     }
 
@@ -98,18 +117,24 @@ impl KeeperAgent {
 
 impl MemberQuestions {
     async fn repeat(self, member: GroupMember) {
+        let timers = self.own.assignment.timers;
+        // An asynchronous primary is stopped when its lease ends. The monitor renews that while half of it is left.
+        let margin_ms = self.own.address_for_promises().map_or(0, |_| timers.lease_ms * 2 / 5);
         loop {
             // Before the first answer, a lease is only claimed.
-            let is_granted = self.link.borrow().answer.is_some() && self.lease.is_granted();
-            if !is_granted && !self.lease.is_replaced() {
+            let has_answer = self.link.borrow().answer.is_some();
+            let is_granted = |ms| has_answer && self.lease.is_granted_for(margin_ms + ms);
+            if !is_granted(0) && !self.lease.is_replaced() {
                 self.ask(&member).await;
             }
-            tokio::time::sleep(self.own.assignment.timers.report_interval()).await;
+            let share = if is_granted(timers.report_interval_ms) { 1 } else { 2 };
+            tokio::time::sleep(timers.report_interval() / share).await;
         }
     }
 
     async fn ask(&self, member: &GroupMember) {
-        let (asked, certificate) = (clock::now(), self.certificate.borrow().clone());
+        let certificate = self.certificate.borrow().clone();
+        let asked = clock::now();
         let Some(found) = cluster_of(member, &self.own, certificate.as_deref()).await else {
             return;
         };
@@ -127,6 +152,8 @@ impl MemberQuestions {
             self.lease.update(|lease| lease.saw_later_epoch(clock::now()));
         } else if let Some(word) = found.word {
             self.words.send_modify(|words| words.record(&self.own, member.id, word, asked));
+            let until = self.words.borrow().promised_until(&self.own);
+            self.lease.update(|lease| lease.add_promises(until));
         }
     }
 }

@@ -65,7 +65,7 @@ impl KeeperAgent {
                 written: extent.written,
                 standbys: &returning.standbys,
                 spec: view.file.spec.as_ref(),
-                is_detached: self.node.local().state().suspended,
+                attachment: self.attachment(),
             };
             evidence.confirms(persisted)
         })

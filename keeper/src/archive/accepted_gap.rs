@@ -3,21 +3,28 @@
 //! What must hold: that ends only when the archive has accepted a whole segment, and a backup follows.
 
 use super::condition::FailingWork;
-use super::direct;
 use super::gate::ArchiveGate;
+use super::{direct, queue};
+use crate::disk::disk_in_task;
 use crate::engine::error::ArchiveError;
 use fsm::node::archive::{WalFile, is_confirmed_primary};
+use postgres::control::ControlData;
+use postgres::datadir::DataDir;
 use postgres::session::SessionError;
+use postgres::{slot_files, storage};
 use shared::Timestamp;
 use shared::ids::Epoch;
 use shared::site::LogEnd;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 /// Between two attempts to store a segment.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The checkpoint continues after that.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(30);
+/// Enough for a start of PostgreSQL, and for the writes until its first checkpoint.
+const FREE_SEGMENTS: u64 = 16;
 
 impl ArchiveGate {
     /// When the gap was accepted for which WAL is discarded now.
@@ -51,6 +58,13 @@ impl ArchiveGate {
 pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
     loop {
         let accepted_at = gate.gap_opens().await;
+        let instance = gate.configured.borrow().clone();
+        if gate.session().await.is_err()
+            && let Ok(control) = instance.control_data().await
+            && let Err(error) = disk_in_task(move || make_room(&instance.data_dir, &control)).await
+        {
+            tracing::warn!("cannot make room in pg_wal: {error}");
+        }
         if gate.persisted().is_some_and(|it| is_confirmed_primary(&it)) && gate.lease.serves() {
             if let Some((name, content)) = last_discarded(&gate).await {
                 try_archive(&gate, &name, content, accepted_at).await;
@@ -60,6 +74,32 @@ pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
         }
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// PostgreSQL cannot start on a full disk, and so removes nothing. This removes waiting segments that neither its
+/// recovery nor a slot needs. Blocks on the disk.
+fn make_room(dir: &DataDir, control: &ControlData) -> io::Result<()> {
+    // The recovery of a new copy begins before the checkpoint in its control file.
+    if dir.join("backup_label").exists() || control.backup_end_required {
+        return Ok(());
+    }
+    let size = control.wal_segment_size;
+    let needed = slot_files::oldest_retained(dir)?.unwrap_or(control.redo).min(control.redo);
+    for name in queue::waiting(dir)? {
+        if storage::free_space_in(dir.wal_dir())?.free >= FREE_SEGMENTS * size {
+            break;
+        }
+        let path = dir.wal_dir().join(&name);
+        if matches!(WalFile::parse(&name, size), Some(WalFile::Segment(it)) if it.end < needed)
+            && path.exists()
+        {
+            fs::remove_file(path)?;
+            tracing::warn!(
+                "removed {name} from the full disk, since a gap in the archive was accepted"
+            );
+        }
+    }
+    Ok(())
 }
 
 async fn last_discarded(gate: &ArchiveGate) -> Option<(String, Vec<u8>)> {

@@ -20,6 +20,17 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the keeper is queried.
 const ASK: Duration = Duration::from_millis(100);
 
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct DetachStatements {
+    /// Detaches even if a monitor may promote another node: one responds, or max-data-loss is set.
+    #[arg(long)]
+    force: bool,
+    /// Starts this primary without the monitors and nodes that do not answer. You state that they are off, that none of
+    /// them was promoted, and that this host was not set back to a snapshot.
+    #[arg(long)]
+    fenced: bool,
+}
+
 /// Makes the keeper call the monitor at these URLs.
 pub(crate) fn attach(
     local: &LocalOptions,
@@ -46,7 +57,7 @@ pub(crate) fn attach(
 /// Makes the keeper call no monitor. A running monitor would detect this node as failed and may replace it.
 pub(crate) fn detach(
     local: &LocalOptions,
-    force: bool,
+    DetachStatements { force, fenced }: DetachStatements,
     as_json: bool,
 ) -> Result<ExitCode, ApiError> {
     let state = state::load(&local.state_dir)
@@ -54,6 +65,10 @@ pub(crate) fn detach(
     let Some(identity) = state.identity.clone() else {
         return Err(KeeperFailure::NotANode.error("this node has never joined a formation"));
     };
+    if fenced && !state.persisted.as_ref().is_some_and(PersistedState::is_primary) {
+        let message = "this node is not the primary, and `detach` promotes no standby: use --fenced on the primary, or start a monitor";
+        return Err(KeeperFailure::BadValue.error(message));
+    }
     let before = read(local)?;
     if !force && let Some(url) = block_on(answering(local, &state, &before, &identity))? {
         let message = format!(
@@ -66,12 +81,15 @@ pub(crate) fn detach(
         return Err(KeeperFailure::MayBeReplaced.error(message));
     }
     let is_at_risk = state.persisted.as_ref().is_some_and(PersistedState::is_replaced_after_lease);
-    if is_at_risk && !force && before.detached.is_none() {
+    if is_at_risk && !force && !fenced && before.detached.is_none() {
         let message = "max-data-loss is set, so monitors that this host cannot reach may have promoted another node: make sure that all monitors are off and no other node is a primary, then use --force";
         return Err(KeeperFailure::MayBeReplaced.error(message));
     }
     let since = before.detached.unwrap_or_else(chrono::Utc::now);
-    write(local, &MonitorAttachment { detached: Some(since), ..before })?;
+    write(
+        local,
+        &MonitorAttachment { detached: Some(since), fenced: fenced || before.fenced, ..before },
+    )?;
     let shown_text =
         "this node is detached and reports to no monitor; `pgtandem-keeper attach --monitor URL` connects it to one".to_owned();
     say(&if as_json { json!({ "detached": since }).to_string() } else { shown_text });

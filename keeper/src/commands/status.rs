@@ -120,10 +120,14 @@ fn explanation(state: &KeeperState, document: &Value) -> Option<String> {
                 .to_owned(),
         );
     }
-    if at(document, "/postgres/running") == true {
+    let lacks_lease = at(document, "/reported_state") == "demote_timeout";
+    let persisted = state.persisted.as_ref();
+    if at(document, "/postgres/running") == true && !lacks_lease {
+        if state.are_others_fenced && !persisted?.assignment.goal.spec()?.is_asynchronous() {
+            return Some("lease suspended: commits still wait for a standby; if none returns, see \"When the monitor is lost\" in docs/guides/troubleshooting.md".to_owned());
+        }
         let text = "lease suspended: under an asynchronous spec this primary serves without one";
-        return (state.suspended && state.persisted.as_ref()?.is_primary())
-            .then(|| text.to_owned());
+        return (state.suspended && persisted?.is_primary()).then(|| text.to_owned());
     }
     let awaited = at(document, "/step/name");
     let cause = format!("the keeper waits for {}", awaited.as_str()?);
@@ -133,9 +137,11 @@ fn explanation(state: &KeeperState, document: &Value) -> Option<String> {
     if at(document, "/monitor/reachable") == true {
         return Some(cause);
     }
-    let persisted = state.persisted.as_ref()?;
+    let persisted = persisted?;
     let other_way = match persisted.assignment.goal.spec() {
-        Some(spec) if !spec.is_asynchronous() => ", or the keepers of all standbys",
+        Some(spec) if !spec.is_asynchronous() => {
+            ", or the keepers of all standbys; if those that do not answer are off and were not promoted, `pgtandem-keeper detach --fenced` starts PostgreSQL without them"
+        }
         Some(_) if state.suspended => "",
         Some(_) if persisted.is_replaced_after_lease() => {
             "; if all monitors are down, `pgtandem-keeper detach --force` continues without them"

@@ -45,6 +45,8 @@ pub struct PrimaryStatus {
     pub primary_epoch: Option<Epoch>,
     /// The spec whose barrier has been passed.
     pub in_force: Option<SyncSpec>,
+    /// Until then load balancers hold new connections, unless a spec comes into force earlier.
+    pub admits_standbys_until: Option<Millis>,
     /// The lease duration of the formation.
     pub lease_ms: u64,
     /// The timers of the formation, after the first assignment.
@@ -180,7 +182,16 @@ impl LeaseGuard {
 
     /// Whether the monitor has granted a lease that is still valid.
     pub fn is_granted(&self) -> bool {
-        self.lock().is_granted(clock::now())
+        self.is_granted_for(0)
+    }
+
+    pub fn is_granted_for(&self, ms: u64) -> bool {
+        self.lock().is_granted(clock::now().plus(ms))
+    }
+
+    /// Whether the promises of all members stand in for that lease.
+    pub fn is_promised(&self) -> bool {
+        self.lock().is_promised(clock::now())
     }
 
     /// Whether an operator has suspended the lease.
@@ -318,6 +329,9 @@ async fn outlasts(
         });
         is_wanted && lease.may_stay_suspended()
     };
+    if crate::overload::is_overloaded(postmaster.pid()) {
+        lease.update(|lease| lease.record_overload(clock::now()));
+    }
     if !may_continue() || postmaster.suspend().is_err() {
         return false;
     }

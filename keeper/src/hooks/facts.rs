@@ -214,6 +214,7 @@ mod tests {
             heard: true,
             may_write: false,
             stored_assignment: fsm::node::word::StoredAssignment::default(),
+            is_bound_by_promise: false,
             end_on_disk: None,
             awaits_archive: false,
             least_replayed: None,

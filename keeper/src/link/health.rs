@@ -12,10 +12,11 @@
 use super::state::LinkState;
 use crate::clock;
 use crate::fencing::guard::LeaseGuard;
+use crate::overload::{is_overloaded, is_stopped};
 use crate::roles::lock_waits::{end_lock_waits, ended_waits};
 use crate::roles::{self, KnownPasswords};
 use fsm::Millis;
-use fsm::node::health::{LocalHealth, OVERLOAD_PER_CORE};
+use fsm::node::health::LocalHealth;
 use postgres::activity::{ProcessWork, WorkWatch};
 use postgres::instance::ServerInstance;
 use postgres::log_file;
@@ -25,7 +26,7 @@ use postgres::storage::{self, FreeSpace};
 use shared::goal::NodeGoal;
 use shared::report::{FailedCondition, NodeReport, PortCheck, RoundTrip};
 use shared::settings::GroupTimers;
-use std::io::{self, Read as _};
+use std::io;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -99,7 +100,7 @@ pub struct HealthWatch {
     pub stop_advanced: watch::Sender<Option<Millis>>,
     /// The source of the timers.
     pub link_state: watch::Receiver<LinkState>,
-    /// The findings. Receivers are notified only of a change of `failure`.
+    /// The findings. Receivers are notified only of a change of `failure` or `is_overloaded`.
     pub health: watch::Sender<HealthFindings>,
     /// The free space of each file system at the last successful check.
     pub disks: watch::Sender<Vec<FreeSpace>>,
@@ -159,6 +160,7 @@ impl HealthWatch {
         let mut of: Option<Postmaster> = None;
         let mut next = CheckTime { earliest: Millis(0), latest: Millis(0) };
         let mut is_answered = false;
+        let mut is_delayed = false;
         let mut checkpointer = WorkWatch::checkpointer();
         loop {
             let now = clock::now();
@@ -180,9 +182,9 @@ impl HealthWatch {
                 next = CheckTime::after(now, is_answered, self.timers().report_interval_ms);
             }
             if let Some(server) = &of
-                && local.is_late(now, &self.timers())
+                && (is_delayed || local.may_be_overloaded(now, &self.timers()))
                 && asked.fault.is_none()
-                && is_overloaded(server.pid()).await
+                && is_overloaded(server.pid())
             {
                 local.record_overload(clock::now());
             }
@@ -193,7 +195,9 @@ impl HealthWatch {
             self.publish(&local, pid(&of).zip(asked.fault.clone()), now);
             let pause = self.pause(&local, next.latest, now);
             is_answered = self.wait(&mut local, &mut asked, pause).await;
-            if clock::now().since(now) > pause.saturating_add(self.timers().report_interval_ms) {
+            let delay_ms = clock::now().since(now).saturating_sub(pause);
+            is_delayed = delay_ms > self.timers().report_interval_ms / 4;
+            if delay_ms > self.timers().report_interval_ms {
                 local.resume(clock::now());
             }
         }
@@ -303,7 +307,8 @@ impl HealthWatch {
                 (None, true) => tracing::info!("PostgreSQL and its storage respond again"),
                 (Some(_), true) | (None, false) => {}
             }
-            let is_new = was != failure.is_some();
+            let is_new = was != failure.is_some()
+                || health.is_overloaded != local.is_overloaded(now, &timers);
             health.broken = broken;
             health.hangs = local.hangs(now, &timers);
             health.is_slow = local.is_slow(now, &timers);
@@ -379,28 +384,6 @@ async fn ask_new_session(target: &SessionTarget, pid: i32, limit: Duration) -> S
         Err(error) if error.is_server_fault() => (Some(Err(error)), None),
         Err(_) => (Some(Ok(())), None),
     }
-}
-
-/// The processors are those that a container may use.
-async fn is_overloaded(postmaster: i32) -> bool {
-    let measured = tokio::task::spawn_blocking(move || {
-        let crowd = OVERLOAD_PER_CORE * std::thread::available_parallelism().map_or(1, usize::from);
-        !is_stopped(postmaster) && postgres::process::runnable_children(postmaster, crowd) == crowd
-    });
-    measured.await.unwrap_or_default()
-}
-
-/// Whether a process was suspended by a signal or a debugger, or waits for a disk.
-fn is_stopped(pid: i32) -> bool {
-    // `pid (name) state ...` (proc_pid_stat(5)); the name may contain any character.
-    let mut start = [0; 64];
-    drop(
-        std::fs::File::open(format!("/proc/{pid}/stat"))
-            .and_then(|mut file| file.read_exact(&mut start)),
-    );
-    let stat = String::from_utf8_lossy(&start);
-    let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
-    matches!(state, Some('T' | 't' | 'D'))
 }
 
 #[cfg(test)]

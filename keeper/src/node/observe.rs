@@ -98,6 +98,7 @@ impl LocalNode {
             awaits_archive: context.awaits_archive,
             // These three are answers to the rest of the view, which the agent adds.
             stored_assignment: fsm::node::word::StoredAssignment::default(),
+            is_bound_by_promise: false,
             returning: false,
             hook: HookAnswer::Clear,
             stopping: context.stopping,

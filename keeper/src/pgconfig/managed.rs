@@ -142,8 +142,11 @@ pub fn render(
     }
     neighbours::write(&mut config, own, assignment, file.spec.as_ref(), given);
     if is_sealed_standby(local, file) {
+        let spares_readers = local.persisted().is_some_and(PersistedState::is_for_readers);
         for (name, value) in SEALED {
-            config.set(*name, *value);
+            if !(spares_readers && name.starts_with("max_standby")) {
+                config.set(*name, *value);
+            }
         }
     }
     if let Some(ms) = assignment.replay_delay_ms {

@@ -11,7 +11,7 @@ pub(super) fn answer(snapshot: &NodeSnapshot, has_role: bool) -> Response {
     snapshot.balancer_checks.send_modify(|checks| checks.record_agent(snapshot.now));
     let words = if snapshot.hangs || snapshot.is_unhealthy && !has_role {
         "down"
-    } else if has_role && !snapshot.is_about_to_stop {
+    } else if has_role && !snapshot.defers_connections {
         "up ready"
     } else {
         "up drain"

@@ -23,7 +23,7 @@ pub(super) async fn answer(State(source): State<SnapshotSource>, Path(id): Path<
     let (Some(member), Some(assigned)) = (member, assignment) else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    let keeper = liveness(member, snapshot.certificate.as_deref());
+    let keeper = liveness(member, snapshot.certificate.as_deref(), "");
     let postgres = reach_postgres(&snapshot, member, assigned.system_identifier);
     let ((keeper, response), postgres) = tokio::join!(keeper, postgres);
     let monitor = monitor(&response);

@@ -89,11 +89,16 @@ pub(super) fn monitor(snapshot: &NodeSnapshot) -> Option<Value> {
 }
 
 /// For a primary that may have been replaced.
-pub(super) fn cluster_epoch(snapshot: &NodeSnapshot) -> Option<ClusterEpoch> {
+pub(super) fn cluster_epoch(
+    snapshot: &NodeSnapshot,
+    primary: Option<&str>,
+) -> Option<ClusterEpoch> {
     let DataState::Present { system_identifier } = snapshot.report.as_ref()?.data else {
         return None;
     };
-    Some(ClusterEpoch { system_identifier, epoch: snapshot.epoch()?, word: snapshot.word })
+    let mut word = None;
+    snapshot.word.send_modify(|own| word = own.give(primary, snapshot.now));
+    Some(ClusterEpoch { system_identifier, epoch: snapshot.epoch()?, word })
 }
 
 /// `/cluster`: the group according to the monitor's last answer. Only the primary itself can confirm its role.

@@ -12,7 +12,7 @@ use crate::state::attachment::MonitorAttachment;
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
 use fsm::node::readers::ReadService;
-use fsm::node::word::KeeperWord;
+use fsm::node::word::OwnWord;
 use shared::goal::{Assignment, NodeGoal};
 use shared::ids::{Epoch, NodeId};
 use shared::lsn::Lsn;
@@ -42,7 +42,7 @@ pub(super) struct NodeSnapshot {
     pub(super) serves_reads: bool,
     /// The epoch in which this node is the primary, if its lease is valid and its server accepts sessions.
     pub(super) primary_epoch: Option<Epoch>,
-    /// The lease does not depend on standbys: the monitor has granted it, or an operator has suspended it.
+    /// The lease does not depend on standbys: the monitor or all members have granted it, or an operator has suspended it.
     pub(super) granted: bool,
     /// `None`: the lease has no end.
     pub(super) lease_end: Option<Millis>,
@@ -64,8 +64,9 @@ pub(super) struct NodeSnapshot {
     /// When the agent started its last observation.
     pub(super) observed_at: Millis,
     pub(super) now: Millis,
-    pub(super) is_about_to_stop: bool,
-    pub(super) word: Option<KeeperWord>,
+    /// PostgreSQL is about to stop, or a new primary lets its standbys in first.
+    pub(super) defers_connections: bool,
+    pub(super) word: tokio::sync::watch::Sender<OwnWord>,
     pub(super) reads: ReadService,
     pub(super) balancer_checks: tokio::sync::watch::Sender<BalancerChecks>,
 }

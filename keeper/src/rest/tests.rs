@@ -67,9 +67,9 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
     let report = NodeReport { state: goal_state, postgres, ..NodeReport::of_new_node("") };
     Ok(NodeSnapshot {
         balancer_checks: tokio::sync::watch::Sender::default(),
-        word: None,
+        word: tokio::sync::watch::Sender::default(),
         reads: fsm::node::readers::ReadService::default(),
-        is_about_to_stop: false,
+        defers_connections: false,
         serves_reads: true,
         certificate: None,
         id: OWN,
@@ -235,7 +235,7 @@ async fn the_leader_of_a_standby_cluster_has_the_paths_of_patroni() -> Result<()
 fn haproxy_is_notified_before_a_stop() -> Result<()> {
     for (snapshot, words) in [
         (primary()?, "up ready"),
-        (with(primary()?, |it| it.is_about_to_stop = true), "up drain"),
+        (with(primary()?, |it| it.defers_connections = true), "up drain"),
         (with(primary()?, |it| it.is_unhealthy = true), "up ready"),
         (with(primary()?, |it| (it.is_unhealthy, it.hangs) = (true, true)), "down"),
     ] {

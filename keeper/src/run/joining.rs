@@ -2,7 +2,7 @@
 
 use super::{dropped, state_failure};
 use crate::failure::KeeperFailure;
-use crate::fencing::unleased::UnleasedPrimary;
+use crate::fencing::unleased::{PrimaryAfterJoin, UnleasedPrimary};
 use crate::identity;
 use crate::link::is_about;
 use crate::options::config::KeeperConfig;
@@ -89,24 +89,22 @@ fn systems_of(assignment: &shared::goal::Assignment) -> Vec<shared::ids::SystemI
     systems
 }
 
-/// Returns whether it has stopped the primary, since no monitor will renew its lease.
+/// Stops a primary whose lease neither a monitor nor the members will renew.
 pub async fn join(
     client: &MonitorClient,
     store: &StateDirectory,
     state: &mut KeeperState,
     request: &JoinRequest,
     primary: Option<UnleasedPrimary>,
-) -> Result<bool, ApiError> {
-    let joined = match &primary {
-        Some(primary) => {
-            primary
-                .hold_during(join_within(client, request, primary.lease()), lets_primary_continue)
-                .await
-        }
-        None => join_with_retries(client, request, state.identity.is_none()).await,
+) -> Result<PrimaryAfterJoin, ApiError> {
+    let (joined, after) = if let Some(primary) = &primary {
+        let call = join_beside(primary, client, request);
+        primary.hold_during(call, |(_, after)| *after != PrimaryAfterJoin::Stopped).await
+    } else {
+        let joined = join_with_retries(client, request, state.identity.is_none()).await;
+        (joined, PrimaryAfterJoin::Unchanged)
     };
-    let fenced = if lets_primary_continue(&joined) { None } else { primary };
-    if let Some(primary) = &fenced {
+    if let (Some(primary), PrimaryAfterJoin::Stopped) = (primary, after) {
         primary.stop().await;
     }
     match joined {
@@ -123,7 +121,7 @@ pub async fn join(
                 zone: request.zone.clone(),
             });
             store.save(state).map_err(|error| state_failure(&error))?;
-            Ok(fenced.is_some())
+            Ok(after)
         }
         // A node that has joined before continues with its stored state.
         Err(error)
@@ -134,7 +132,7 @@ pub async fn join(
             identity::go_on_alone(store, state, request)
                 .await
                 .map_err(|error| state_failure(&error))?;
-            Ok(fenced.is_some())
+            Ok(after)
         }
         Err(error) if is_about(&error, &[ErrorReason::Copy]) => {
             Err(identity::record_copy(store, state, &error.to_api_error()))
@@ -180,23 +178,26 @@ fn lets_primary_continue(result: &Result<JoinAnswer, ClientError>) -> bool {
     }
 }
 
-/// Waits for a monitor that restarts together with this keeper.
-async fn join_within(
+/// Waits for a monitor or for members that restart together with this keeper.
+async fn join_beside(
+    primary: &UnleasedPrimary,
     client: &MonitorClient,
     request: &JoinRequest,
-    limit: Duration,
-) -> Result<JoinAnswer, ClientError> {
+) -> (Result<JoinAnswer, ClientError>, PrimaryAfterJoin) {
     let began = tokio::time::Instant::now();
     loop {
-        match Box::pin(join_with_retries(client, request, false)).await {
-            Err(error)
-                if without_monitor(&error).is_some()
-                    && began.elapsed() < limit.min(JOIN_TIMEOUT) =>
-            {
-                tokio::time::sleep(JOIN_RETRY).await;
-            }
-            joined => return joined,
+        let joined = Box::pin(join_with_retries(client, request, false)).await;
+        if lets_primary_continue(&joined) {
+            return (joined, PrimaryAfterJoin::Unchanged);
         }
+        let lacks_monitor = joined.as_ref().is_err_and(|error| without_monitor(error).is_some());
+        if lacks_monitor && let Some(until) = primary.promised_until().await {
+            return (joined, PrimaryAfterJoin::Promised(until));
+        }
+        if !lacks_monitor || began.elapsed() >= primary.lease().min(JOIN_TIMEOUT) {
+            return (joined, PrimaryAfterJoin::Stopped);
+        }
+        tokio::time::sleep(JOIN_RETRY).await;
     }
 }
 

@@ -10,6 +10,7 @@ use crate::certificate::CertificateHolder;
 use crate::disk::disk;
 use crate::failure::KeeperFailure;
 use crate::fencing::guard::{self, FenceMethod, LeaseGuard};
+use crate::fencing::unleased::PrimaryAfterJoin;
 use crate::fencing::watchdog::{HostWatchdog, WatchedServer};
 use crate::link::health::{HealthFindings, HealthWatch};
 use crate::link::ports::PortWatch;
@@ -50,8 +51,7 @@ pub(super) struct JoinedNode {
     pub(super) watchdog: Option<HostWatchdog>,
     pub(super) claimed: UnconfirmedClaim,
     pub(super) signals: KeeperSignals,
-    /// The primary was stopped during the join.
-    pub(super) was_fenced: bool,
+    pub(super) primary: PrimaryAfterJoin,
 }
 
 /// The other ends of the agent's channels.
@@ -131,9 +131,7 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     }
     let node = LocalNode::new(local, server, stop_advanced);
     let agent = KeeperAgent::new(node, channels, lease.clone(), watchdog, gate);
-    if joined.was_fenced {
-        lease.count_fence();
-    }
+    joined.primary.pass_to(&lease);
     Box::pin(run_agent(agent, &tasks.ending)).await
 }
 
@@ -210,9 +208,10 @@ fn own_thread(name: &str) -> Result<OwnThread, ApiError> {
     let thread =
         OwnThread::start(name).map_err(|error| KeeperFailure::Internal.error(error.to_string()))?;
     thread.spawn(async {
-        if let Err(error) =
-            rustix::process::setpriority_process(Some(rustix::thread::gettid()), -20)
-        {
+        if let Err(error) = rustix::process::setpriority_process(
+            Some(rustix::thread::gettid()),
+            crate::overload::NICENESS,
+        ) {
             tracing::debug!("cannot raise the priority of a thread: {error}");
         }
     });
@@ -277,7 +276,7 @@ fn rest_interface(
         report: channels.outgoing.subscribe(),
         observed_at: channels.observed_at.subscribe(),
         step: channels.step.subscribe(),
-        word: channels.word.subscribe(),
+        word: channels.word.clone(),
         reads: channels.reads.subscribe(),
         balancer_checks: channels.balancer_checks.clone(),
         postmaster: server.watch_postmaster(),

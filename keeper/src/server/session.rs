@@ -60,7 +60,7 @@ impl LocalServer {
 
     /// The server has not answered in time.
     pub(super) fn record_silence(&mut self) {
-        self.session = None;
+        let slow = self.session.take();
         let (target, Some(postmaster)) = (self.target(), self.running()) else { return };
         self.run.login = Some(PendingLogin(task::spawn(async move {
             let was_locked = end_lock_waits(postmaster.pid()).await;
@@ -68,7 +68,15 @@ impl LocalServer {
                 let session = PostgresSession::connect(&target, SQL_LIMIT).await?;
                 session.overview().await.map(|_| session)
             };
-            (was_locked, answered.await)
+            // An overloaded server answers an open session long before it completes a login.
+            let continued = async {
+                let session = slow?;
+                session.overview().await.ok().map(|_| session)
+            };
+            tokio::select! {
+                Some(session) = continued => (was_locked, Ok(session)),
+                answer = answered => (was_locked, answer),
+            }
         })));
     }
 

@@ -28,6 +28,9 @@ pub struct MonitorAttachment {
     pub token: Option<String>,
     /// When the node was detached; no monitor is called since then.
     pub detached: Option<Timestamp>,
+    /// It was detached with `--fenced`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub fenced: bool,
     /// The monitor in the keeper's options, if that one is called. Not in the file.
     #[serde(skip)]
     pub given: Vec<String>,

@@ -85,6 +85,7 @@ pub(super) async fn checks(
         let mut found = advice::readiness(group, check);
         found.warnings.extend(outages::crowded_zone(group.record, &monitors));
         found.warnings.extend(outages::crowded_hosts(group.record, &monitors));
+        found.warnings.extend(outages::needed_monitor(group, &monitors));
         found.warnings.extend(outages::crowded_machines(group, &monitors));
         Ok(found)
     });

@@ -51,6 +51,11 @@ fn of_group(text: &mut GaugeText, group: &GroupSnapshot<'_>, status: &GroupStatu
     text.add("nodes", "The number of nodes.", status.nodes.len());
     text.add("writable", "Whether the group accepts writes.", u8::from(status.writable));
     text.add("paused", "Whether automation is paused.", u8::from(status.paused));
+    text.add(
+        "withheld_failovers",
+        "Failovers that a pause has withheld.",
+        group.view.withheld.count,
+    );
     let rejected = group.record.lineage.0.iter().filter(|entry| entry.is_rejected).count();
     text.add("rejected_promotions", "Promotions that have left out WAL.", rejected);
     let follows = u8::from(status.standby_cluster.is_some());
@@ -160,6 +165,8 @@ fn of_node(text: &mut GaugeText, group: &GroupSnapshot<'_>, node: &NodeStatus) {
     let since = evidence.map_or(group.view.watching_since, |evidence| evidence.reported_at);
     let help = "Time since the last report, or since the monitor began to wait for one.";
     text.add("report_age_seconds", help, seconds(group.now.mono.since(since)));
+    let help = "The longest silence from which the node has recovered in the last day.";
+    text.add("longest_silence_seconds", help, seconds(group.longest_silence_ms(node.id)));
     for gauge in group.report(node.id).iter().flat_map(|report| report.gauges()) {
         text.add_with(gauge.name, gauge.help, gauge.label.as_slice(), gauge.value);
     }

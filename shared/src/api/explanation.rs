@@ -51,6 +51,12 @@ pub struct GroupReadiness {
     pub check: Option<u64>,
     /// The nodes that have not completed it.
     pub waiting_for: Vec<NodeName>,
+    /// For each node, the longest silence from which it has recovered in the last day; 0: none.
+    #[serde(default)]
+    pub longest_silence_ms: std::collections::BTreeMap<String, u64>,
+    /// How often a pause has prevented a failover since this monitor started.
+    #[serde(default)]
+    pub withheld_failovers: u64,
 }
 
 /// Which node would replace the primary if it failed now.

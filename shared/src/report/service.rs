@@ -17,6 +17,9 @@ pub struct ServiceReport {
     /// PostgreSQL answers late, since many of its processes wait for a processor.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_overloaded: bool,
+    /// For how long its keeper has given no promise by which an asynchronous primary could commit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub promise_age_ms: Option<u64>,
     /// The ports of other members, while the same port of its upstream is closed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<PortCheck>,

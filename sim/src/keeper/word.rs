@@ -1,38 +1,63 @@
 //! Keepers without a monitor ask each other (rule 33).
 
-use crate::machine::SimMachine;
 use crate::world::{MONITOR, Mutation, SimWorld};
 use fsm::Millis;
-use fsm::node::word::{KeeperWord, StoredAssignment};
+use fsm::node::word::{KeeperAttachment, KeeperWord};
 use shared::ids::NodeId;
 
 impl SimWorld {
-    pub(super) fn exchange_words(&mut self, id: NodeId) {
-        let lacks_monitor = self.lacks_monitor(id);
-        let reached = self.machines.values().filter(|it| lacks_monitor && self.reaches(id, it.id));
-        let words: Vec<_> = reached.filter_map(|it| Some((it.id, self.word_of(it)?))).collect();
-        let Some(machine) = self.machines.get_mut(id) else { return };
+    pub(super) fn exchange_words(&mut self, id: NodeId) -> Option<()> {
+        let attachment = self.attachment(id);
+        self.update_word(id);
+        let mut asked = self.ids();
+        asked.retain(|other| attachment != KeeperAttachment::Attached && self.reaches(id, *other));
+        let words: Vec<_> =
+            asked.into_iter().filter_map(|from| Some((from, self.word_of(from, id)?))).collect();
+        let machine = self.machines.get_mut(id)?;
         let now = Millis(machine.time(self.now));
-        let (Some(own), Some(keeper)) = (&machine.persisted, &mut machine.keeper) else { return };
+        let own = machine.persisted.as_ref()?;
+        let keeper = machine.keeper.as_mut()?;
         for (from, word) in words {
             keeper.words.record(own, from, word, now);
         }
         keeper.lease.set_by_words(keeper.words.lease_end(own, &machine.view));
-        machine.view.stored_assignment = if lacks_monitor {
-            keeper.words.stored_assignment(own, self.mutation == Mutation::FollowsUnconfirmed)
+        keeper.lease.add_promises(keeper.words.promised_until(own));
+        machine.view.stored_assignment = keeper.words.stored_assignment(own, attachment);
+        machine.view.is_bound_by_promise &= self.mutation != Mutation::BreaksPromise;
+        Some(())
+    }
+
+    fn update_word(&mut self, id: NodeId) -> Option<()> {
+        let attachment = self.attachment(id);
+        let machine = self.machines.get_mut(id)?;
+        let now = Millis(machine.time(self.now));
+        let own = machine.persisted.as_ref()?;
+        machine.keeper.as_mut()?.word.observe(own, &mut machine.view, attachment, now);
+        Some(())
+    }
+
+    fn word_of(&mut self, id: NodeId, asker: NodeId) -> Option<KeeperWord> {
+        let own = self.machines.get(asker)?.persisted.as_ref()?;
+        let primary = own.address_for_promises().map(str::to_owned);
+        let machine = self.machines.get_mut(id).filter(|machine| machine.is_guarded())?;
+        let now = Millis(machine.time(self.now));
+        machine.keeper.as_mut()?.word.give(primary.as_deref(), now)
+    }
+
+    fn attachment(&self, id: NodeId) -> KeeperAttachment {
+        if self.monitor.up && self.reaches(id, MONITOR) {
+            KeeperAttachment::Attached
+        } else if self.mutation == Mutation::FollowsUnconfirmed {
+            KeeperAttachment::Detached
         } else {
-            StoredAssignment::AwaitsMonitor
-        };
-    }
-
-    fn word_of(&self, machine: &SimMachine) -> Option<KeeperWord> {
-        if !machine.is_guarded() || !self.lacks_monitor(machine.id) {
-            return None;
+            KeeperAttachment::Unanswered
         }
-        machine.persisted.as_ref()?.word(&machine.view)
     }
 
-    fn lacks_monitor(&self, id: NodeId) -> bool {
-        !self.monitor.up || !self.reaches(id, MONITOR)
+    /// Only a limit of loss depends on it, and it would make each report of a search a new one.
+    pub(crate) fn promise_age_ms(&self, id: NodeId) -> Option<u64> {
+        self.monitor.record.settings.max_data_loss?;
+        let machine = self.machines.get(id)?;
+        Some(machine.keeper.as_ref()?.word.promise_age_ms(Millis(machine.time(self.now))))
     }
 }

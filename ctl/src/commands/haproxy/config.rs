@@ -132,7 +132,9 @@ fn checks(plan: &HaproxyPlan, backend: &str, question: &str, agent_ms: u64) -> S
     };
     format!(
         "backend {backend}\n    option httpchk {health}\n    http-check expect status 200\n    \
+         timeout check {}ms # for the keeper of an overloaded node\n    \
          default-server inter {}ms fastinter {}ms downinter {down_ms}ms fall 2 rise 1 agent-inter {agent_ms}ms\n{}",
+        plan.check.timeout_ms.max(plan.check.grace_ms / 2),
         plan.check.interval_ms,
         plan.check.grace_ms,
         plan.servers.iter().map(line).collect::<String>()

@@ -76,7 +76,8 @@ pub fn admit(
     let evidence = group.view.nodes.get(&id);
     let fresh_ms = evidence.map_or(group.timers.fresh_report_ms(), |it| it.fresh_ms(&group.timers));
     let reports = last.is_connected() && last.silent_ms <= fresh_ms;
-    let may_hold_lease = last.silent_ms < with_drift(group.timers.lease_ms);
+    let may_hold_lease =
+        last.silent_ms < with_drift(group.timers.lease_ms) || group.may_hold_promises(id);
     // The start number of a copied or restored machine may be one that the monitor has already seen.
     let is_next = match (accepted, joining) {
         (Some(accepted), Some(joining)) => joining.start > accepted.start,

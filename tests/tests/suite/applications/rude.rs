@@ -15,11 +15,13 @@ const SAVEPOINTS: &str = "begin; create table imported (id int); do $$ begin for
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standbys_that_admit_no_session_elect_a_primary() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
-    let (primary, standbys) = (cluster.primary().await?, cluster.standbys().await?);
+    let primary = cluster.primary().await?;
+    let standbys = cluster.standbys().await?;
     let [preferred, other] = standbys[..] else { anyhow::bail!("not two standbys") };
     cluster.perform(&["set", "node", other.name(), "candidate-priority", "0"]).await?;
-    let (workload, import, sql) =
-        (cluster.workload().await?, primary.sql().await?, primary.sql().await?);
+    let workload = cluster.workload().await?;
+    let import = primary.sql().await?;
+    let sql = primary.sql().await?;
     import.run(SAVEPOINTS).await?;
     sql.run("checkpoint").await?;
     for standby in standbys {
@@ -45,7 +47,8 @@ async fn standbys_that_admit_no_session_elect_a_primary() -> Result<()> {
 async fn a_session_that_ignores_a_switchover_is_named_and_ended() -> Result<()> {
     let cluster = TestCluster::timed().nodes(2).start().await?;
     cluster.settled().await?;
-    let (old, workload) = (cluster.primary().await?, cluster.workload().await?);
+    let old = cluster.primary().await?;
+    let workload = cluster.workload().await?;
     let session = old.sql().await?;
     let pid = session.value("select pg_backend_pid()", &[]).await?;
     signal(pid, Signal::STOP)?;
@@ -61,7 +64,8 @@ async fn a_session_that_ignores_a_switchover_is_named_and_ended() -> Result<()> 
 async fn overload_is_no_failure_but_a_frozen_postmaster_is() -> Result<()> {
     let cluster = TestCluster::timed().nodes(2).start().await?;
     let epoch = cluster.settled().await?.epoch;
-    let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
+    let primary = cluster.primary().await?;
+    let workload = cluster.workload().await?;
     let standby = cluster.standbys().await?.pop().context("no standby")?;
     let mut one_core = rustix::thread::CpuSet::new();
     one_core.set(rustix::thread::sched_getcpu());
@@ -98,4 +102,25 @@ async fn overload_is_no_failure_but_a_frozen_postmaster_is() -> Result<()> {
         .of(workload)
         .await
         .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_report_that_holds_up_no_write_outlasts_a_switchover() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let primary = cluster.primary().await?;
+    let reporting = cluster.standbys().await?.pop().context("no standby")?;
+    for [key, value] in [["candidate-priority", "0"], ["replication-quorum", "false"]] {
+        cluster.perform(&["set", "node", reporting.name(), key, value]).await?;
+    }
+    let workload = cluster.workload().await?;
+    let sql = primary.sql().await?;
+    sql.run("create table staging ()").await?;
+    reporting.catches_up_with(primary).await?;
+    let report = reporting.sql().await?;
+    report.run("begin; table staging").await?;
+    sql.run("truncate staging").await?;
+    cluster.perform(&["switchover"]).await?;
+    workload.goes_on().await?;
+    report.run("table staging; commit").await?;
+    cluster.verdict(workload).await.map(drop)
 }

@@ -144,3 +144,28 @@ async fn a_repository_is_listed_while_another_is_not_mounted() -> Result<()> {
     repository.mount()?;
     cluster.checks().without_workload().await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gap_is_accepted_when_the_disk_is_already_full() -> Result<()> {
+    let repository = BackupRepository::new()?.compact("");
+    let builder = TestCluster::builder().untraced().node(repository.options(1)?).on_volume(600);
+    let cluster = builder.start().await?;
+    cluster.backed_up().await?;
+    let node = cluster.primary().await?;
+    repository.unmount()?;
+    fill(node, 8).await?;
+    let sql = node.sql().await?;
+    sql.run("select pg_create_physical_replication_slot('neighbour', true)").await?;
+    sql.run("checkpoint").await?;
+    sql.run("select pg_replication_slot_advance('neighbour', pg_current_wal_lsn())").await?;
+    let retained = fill(node, 3).await?;
+    sql.run("checkpoint").await?;
+    node.volume()?.fill()?;
+    ensure!(fill(node, 20).await.is_err(), "the disk is not full");
+    cluster.wait_until("a stopped server", |it| !it.writable).await?;
+    cluster.perform(&["accept", "gap"]).await?;
+    cluster.wait_until("writes", |it| it.writable).await?;
+    fill(node, 1).await?;
+    ensure!(retained.iter().all(|name| node.pgdata().join("pg_wal").join(name).exists()));
+    cluster.pass()
+}

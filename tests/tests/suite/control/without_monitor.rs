@@ -16,11 +16,20 @@ async fn says(node: &ClusterNode, text: &str) -> Result<()> {
     .await
 }
 
+async fn serves_reads(node: &ClusterNode) -> Result<()> {
+    eventually("reads", DEADLINE, async || {
+        let answer = node.ask_keeper("/replica?stale").await;
+        Ok(if matches!(answer, Ok((200, _))) { Ok(()) } else { Err(format!("{answer:?}")) })
+    })
+    .await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_continue_after_a_pause_of_the_standby_and_after_a_power_cut() -> Result<()> {
     let cluster = TestCluster::timed().nodes(2).start().await?;
     let epoch = cluster.settled().await?.epoch;
-    let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
+    let primary = cluster.primary().await?;
+    let workload = cluster.workload().await?;
     let standby = cluster.standbys().await?.pop().context("no standby")?;
     cluster.monitor().kill()?;
 
@@ -32,11 +41,7 @@ async fn writes_continue_after_a_pause_of_the_standby_and_after_a_power_cut() ->
     primary.kill_all()?;
     standby.kill_all()?;
     standby.start_keeper()?;
-    eventually("reads", DEADLINE, async || {
-        let answer = standby.ask_keeper("/replica?stale").await;
-        Ok(if matches!(answer, Ok((200, _))) { Ok(()) } else { Err(format!("{answer:?}")) })
-    })
-    .await?;
+    serves_reads(standby).await?;
     let upstream: String = standby.sql().await?.value("show primary_conninfo", &[]).await?;
     ensure!(upstream.is_empty(), "it follows an assignment that is not confirmed");
     primary.start_keeper()?;
@@ -48,15 +53,54 @@ async fn writes_continue_after_a_pause_of_the_standby_and_after_a_power_cut() ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_node_names_the_command_that_starts_it() -> Result<()> {
+async fn the_last_node_serves_reads_and_names_the_command_that_starts_it() -> Result<()> {
     let cluster = TestCluster::timed().nodes(2).start().await?;
     cluster.settled().await?;
-    let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
+    let primary = cluster.primary().await?;
+    let workload = cluster.workload().await?;
     cluster.standbys().await?.pop().context("no standby")?.stop_keeper().await?;
     cluster.wait_until("asynchronous commits", |it| it.sync.required == 0).await?;
     cluster.monitor().kill()?;
+    serves_reads(primary).await?;
     says(primary, "`pgtandem-keeper detach` continues").await?;
     ensure!(primary.run_keeper_tool("detach", &[]).await?.success());
+    workload.goes_on().await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_of_an_asynchronous_primary_continue_through_a_restart_of_its_keeper() -> Result<()>
+{
+    let cluster = TestCluster::start(2).await?;
+    cluster.perform(&["set", "formation", "max-data-loss", "16MB"]).await?;
+    cluster.wait_until("asynchronous commits", |it| it.sync.required == 0).await?;
+    let primary = cluster.primary().await?;
+    let session = primary.sql().await?;
+    let workload = cluster.workload().await?;
+    cluster.monitor().kill()?;
+    primary.kill_keeper()?;
+    primary.start_keeper()?;
+    // Longer than the lease.
+    workload.goes_on_for(std::time::Duration::from_secs(6)).await?;
+    session.run("select 'no restart'").await?;
+    ensure!(primary.ask_keeper("/primary").await?.0 == 200);
+    cluster.monitor().start()?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_command_starts_two_of_three_nodes() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let primary = cluster.primary().await?;
+    let standby = cluster.standbys().await?.pop().context("no standby")?;
+    let workload = cluster.workload().await?;
+    cluster.monitor().kill()?;
+    cluster.nodes().iter().try_for_each(ClusterNode::kill_all)?;
+    primary.start_keeper()?;
+    standby.start_keeper()?;
+    says(primary, "`pgtandem-keeper detach --fenced` starts").await?;
+    ensure!(!standby.run_keeper_tool("detach", &["--fenced"]).await?.success());
+    ensure!(primary.run_keeper_tool("detach", &["--fenced"]).await?.success());
     workload.goes_on().await?;
     cluster.pass()
 }

@@ -102,7 +102,10 @@ async fn a_keeper_that_starts_without_a_monitor_takes_no_new_lease() -> Result<(
     cluster.perform(&["set", "formation", "node-timeout", "10min"]).await?;
     limit_loss(&cluster, "64MB").await?;
     let primary = cluster.primary().await?;
+    let standbys = cluster.standbys().await?;
     cluster.monitor().kill()?;
+    // It would give its promise.
+    standbys[0].kill_keeper()?;
     primary.kill_keeper()?;
     primary.start_keeper()?;
     until_commits(primary, false).await?;
@@ -113,6 +116,7 @@ async fn a_keeper_that_starts_without_a_monitor_takes_no_new_lease() -> Result<(
     })
     .await?;
     cluster.monitor().start()?;
+    standbys[0].start_keeper()?;
     let url = cluster.monitor().url();
     ensure!(primary.keeper_tool("attach")?.args(["--monitor", &url]).output()?.status.success());
     cluster.settled().await?;
@@ -232,4 +236,23 @@ fn a_primary_behind_a_rejecting_firewall_is_no_second_writer() -> Result<()> {
         cluster.settled().await?;
         cluster.checks().expecting("the lease has expired", "each fences itself").logs_only()
     })
+}
+
+/// The monitor cannot tell this from a primary that was detached, and has written all night.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_command_replaces_a_primary_that_a_power_cut_has_taken() -> Result<()> {
+    let cluster = TestCluster::timed().nodes(2).start().await?;
+    limit_loss(&cluster, "64MB").await?;
+    let standby = cluster.standbys().await?[0];
+    cluster.monitor().kill()?;
+    cluster.nodes().iter().try_for_each(ClusterNode::kill_all)?;
+    cluster.monitor().start()?;
+    standby.start_keeper()?;
+    let advice = "`pgtandem failover --allow-data-loss --fenced`";
+    cluster
+        .wait_until(advice, |it| it.summary.as_ref().is_some_and(|it| it.text.contains(advice)))
+        .await?;
+    cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
+    until_commits(standby, true).await?;
+    cluster.pass()
 }

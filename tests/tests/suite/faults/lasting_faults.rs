@@ -107,3 +107,8 @@ fn the_state_cannot_be_flushed() -> Result<()> {
 fn the_link_of_the_primary_loses_packets() -> Result<()> {
     check(&["packet-loss/primary"])
 }
+
+#[test]
+fn the_primary_of_a_pair_gets_no_connections() -> Result<()> {
+    check(&["port-5432/pair-primary"])
+}
