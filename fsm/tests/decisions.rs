@@ -48,7 +48,7 @@ fn so_many_walks(
 #[test]
 fn decisions_are_sound() {
     let mut rules_seen = BTreeSet::new();
-    so_many_walks(2 * SEEDS, 3, |_, decisions| {
+    so_many_walks(3 * SEEDS, 3, |_, decisions| {
         for (before, decision) in decisions {
             monitor::check(before, decision).unwrap();
             rules_seen.extend(decision.events.iter().map(|event| event.rule.clone()));

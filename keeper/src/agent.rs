@@ -86,6 +86,8 @@ pub struct ShownStep {
 /// The agent's ends of the channels to the other tasks.
 #[derive(Debug)]
 pub struct AgentChannels {
+    /// The thread for tasks on which the lease depends.
+    pub reporting: std::sync::Arc<program::thread::OwnThread>,
     /// The latest answers of the monitor.
     pub link: watch::Receiver<LinkState>,
     /// The monitor that the link calls.

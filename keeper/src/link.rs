@@ -365,13 +365,12 @@ impl MonitorLink {
         true
     }
 
-    /// While no leader answers, each of several monitors fails in its own way.
+    /// While no leader answers, each of several monitors fails in its own way, and so does each call to a lost host.
     fn is_repeated(&self, error: &ClientError) -> bool {
-        let is_outage =
-            matches!(error, ClientError::Unreachable { .. } | ClientError::Api { status: 503, .. });
-        is_outage
-            && self.link_state.borrow().unreachable.is_some()
-            && self.client.monitors().len() > 1
+        let is_outage = matches!(error, ClientError::Unreachable { .. })
+            || matches!(error, ClientError::Api { status: 503, .. })
+                && self.client.monitors().len() > 1;
+        is_outage && self.link_state.borrow().unreachable.is_some()
     }
 
     /// Logs a failure once until it changes.

@@ -186,14 +186,18 @@ pub(crate) fn children_of(parent: i32) -> Vec<i32> {
     living(|stat| stat.parent == parent)
 }
 
+/// The kernel's list, which may miss a child while another one exits; without it, all processes.
+pub(crate) fn likely_children(parent: i32) -> Vec<i32> {
+    match fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")) {
+        Ok(listed) => listed.split_whitespace().filter_map(|pid| pid.parse().ok()).collect(),
+        Err(_) => all().collect(),
+    }
+}
+
 /// How many children compute or wait for a processor, up to `most`. It reads no more than needed, since the caller
 /// competes with them.
 pub fn runnable_children(parent: i32, most: usize) -> usize {
-    let pids: Vec<_> = match fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")) {
-        Ok(listed) => listed.split_whitespace().filter_map(|pid| pid.parse().ok()).collect(),
-        Err(_) => all().collect(),
-    };
-    let newest_first = pids.into_iter().rev().filter_map(ProcessStat::read);
+    let newest_first = likely_children(parent).into_iter().rev().filter_map(ProcessStat::read);
     newest_first.filter(|stat| stat.parent == parent && stat.is_runnable).take(most).count()
 }
 

@@ -37,6 +37,7 @@ impl GroupView {
     ) -> bool {
         let last_end = self.report(id).and_then(|last| last.end);
         let is_only_slow = self.is_only_slow(record, id, &report, now);
+        self.note_wal_of_silent_primary(record, id, &report);
         self.end_silence(id, &report, &record.settings.timers(), now);
         let evidence = self.nodes.entry(id).or_default();
         let last = evidence.report.as_ref();
@@ -46,6 +47,7 @@ impl GroupView {
         evidence.reported_at = now;
         evidence.closed = false;
         evidence.is_unguarded = false;
+        evidence.sent_wal_after = None;
         evidence.saved = report.saved.take();
         evidence.slowness = if is_only_slow { report.failed.take() } else { None };
         let catalogue = report.catalogue.take();

@@ -5,6 +5,7 @@ use super::snapshot::GroupSnapshot;
 use super::view::GroupView;
 use crate::Millis;
 use shared::ids::NodeId;
+use shared::report::NodeReport;
 
 /// The cause and the remedy.
 pub(crate) const OVERLOAD: &str = "far more of its sessions compute than it has processors; look for slow queries in pg_stat_activity, or use fewer connections";
@@ -32,6 +33,27 @@ impl GroupView {
             }
             Some(_) | None => SILENT_TIMEOUTS,
         }
+    }
+
+    /// An overload may begin so suddenly that no report has it. Then only the standbys show that commits advance.
+    pub(super) fn note_wal_of_silent_primary(
+        &mut self,
+        record: &GroupRecord,
+        id: NodeId,
+        report: &NodeReport,
+    ) -> Option<()> {
+        let standby = self.nodes.get(&id)?;
+        let has_advanced = report.postgres.received? > standby.report.as_ref()?.postgres.received?;
+        let is_direct = report.streaming && record.nodes.get(&id)?.cascade.upstream.is_none();
+        let after = standby.reported_at;
+        let primary = self.nodes.get_mut(&record.primary?)?;
+        // A failure may follow the last report by an interval, and a standby's observation may be two intervals old.
+        let is_later =
+            after.since(primary.reported_at) > 3 * record.settings.timers().report_interval_ms;
+        if has_advanced && is_direct && is_later && record.phase == GroupPhase::Serving {
+            primary.sent_wal_after = Some(after);
+        }
+        Some(())
     }
 
     /// Notes an election that has begun beside an overloaded primary.

@@ -113,6 +113,9 @@ pub struct NodeEvidence {
     /// The failure that was taken out of its report, since the other nodes are as slow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slowness: Option<String>,
+    /// For a silent primary: a standby has received WAL from it after this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sent_wal_after: Option<Millis>,
     /// Those that were too short for a failover.
     #[serde(default)]
     pub silences: super::silences::NodeSilences,

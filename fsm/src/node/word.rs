@@ -14,6 +14,8 @@ use shared::ids::{Epoch, NodeId};
 use shared::spec::SyncSpec;
 use std::collections::BTreeMap;
 
+const FOR_EVER: Millis = Millis(u64::MAX / 2);
+
 /// The statement of a keeper that takes no part in an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeeperWord {
@@ -84,6 +86,13 @@ impl MemberWords {
         if word.epoch != own.assignment.epoch {
             return;
         }
+        // Its own word only shows that this process has the node's address, and so does not expire. That of an only
+        // node does, since others may join.
+        let asked = if own.own == Some(from) && own.assignment.members.len() > 1 {
+            FOR_EVER
+        } else {
+            asked
+        };
         if let Some(ms) = word.promise_ms {
             self.promises.insert(from, asked.plus(ms.min(own.assignment.timers.lease_ms)));
         }
@@ -95,6 +104,11 @@ impl MemberWords {
         if word.upstream == own.own {
             self.followers.insert(from, asked);
         }
+    }
+
+    /// Whether a further answer of this member would add nothing.
+    pub fn is_final(&self, from: NodeId) -> bool {
+        self.in_epoch.get(&from) == Some(&FOR_EVER)
     }
 
     /// A member has named its epoch, with or without a word.

@@ -33,6 +33,8 @@ struct MemberQuestions {
     lease: LeaseGuard,
     link: Receiver<LinkState>,
     words: Sender<MemberWords>,
+    /// The last observation. The next one may wait for a suspended server.
+    view: Sender<Option<LocalView>>,
 }
 
 impl KeeperAgent {
@@ -54,6 +56,9 @@ impl KeeperAgent {
                 word.withdraw();
             }
         });
+        if let Some(watch) = &self.keepers {
+            watch.questions.view.send_replace(Some(view.clone()));
+        }
         let words = self.keepers.as_ref().map(|watch| watch.questions.words.borrow().clone());
         let words = words.unwrap_or_default();
         self.lease.update(|lease| lease.set_by_words(words.lease_end(own, view)));
@@ -84,9 +89,11 @@ impl KeeperAgent {
             lease: self.lease.clone(),
             link: self.channels.link.clone(),
             words: Sender::default(),
+            view: Sender::default(),
         };
         let members = own.assignment.members.iter().cloned();
-        let tasks = members.map(|member| task::spawn(questions.clone().repeat(member))).collect();
+        let tasks = members.map(|member| task::spawn(questions.clone().repeat(member)));
+        let tasks = self.channels.reporting.create(|| tasks.collect());
         KeeperWatch { questions, _tasks: tasks }
     }
 
@@ -120,14 +127,15 @@ impl MemberQuestions {
         let timers = self.own.assignment.timers;
         // An asynchronous primary is stopped when its lease ends. The monitor renews that while half of it is left.
         let margin_ms = self.own.address_for_promises().map_or(0, |_| timers.lease_ms * 2 / 5);
-        loop {
+        while !self.words.borrow().is_final(member.id) {
             // Before the first answer, a lease is only claimed.
             let has_answer = self.link.borrow().answer.is_some();
             let is_granted = |ms| has_answer && self.lease.is_granted_for(margin_ms + ms);
             if !is_granted(0) && !self.lease.is_replaced() {
                 self.ask(&member).await;
             }
-            let share = if is_granted(timers.report_interval_ms) { 1 } else { 2 };
+            let is_fresh = self.lease.until() > Some(clock::now().plus(timers.lease_ms * 7 / 8));
+            let share = if is_granted(timers.report_interval_ms) || is_fresh { 1 } else { 2 };
             tokio::time::sleep(timers.report_interval() / share).await;
         }
     }
@@ -152,8 +160,12 @@ impl MemberQuestions {
             self.lease.update(|lease| lease.saw_later_epoch(clock::now()));
         } else if let Some(word) = found.word {
             self.words.send_modify(|words| words.record(&self.own, member.id, word, asked));
-            let until = self.words.borrow().promised_until(&self.own);
-            self.lease.update(|lease| lease.add_promises(until));
+            let words = self.words.borrow().clone();
+            let view = self.view.borrow();
+            self.lease.update(|lease| {
+                lease.add_promises(words.promised_until(&self.own));
+                lease.set_by_words(view.as_ref().and_then(|it| words.lease_end(&self.own, it)));
+            });
         }
     }
 }

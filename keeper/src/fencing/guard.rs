@@ -329,12 +329,18 @@ async fn outlasts(
         });
         is_wanted && lease.may_stay_suspended()
     };
-    if crate::overload::is_overloaded(postmaster.pid()) {
-        lease.update(|lease| lease.record_overload(clock::now()));
-    }
+    let is_overloaded = crate::overload::is_overloaded(postmaster.pid());
+    let record_overload = || {
+        if is_overloaded {
+            lease.update(|lease| lease.record_overload(clock::now()));
+        }
+    };
+    record_overload();
     if !may_continue() || postmaster.suspend().is_err() {
         return false;
     }
+    // Only now does the keeper have the processors.
+    record_overload();
     tracing::warn!(pid = postmaster.pid(), "{}: suspending PostgreSQL", lease.why_over());
     while may_continue() && !lease.lasts() {
         tokio::time::sleep(SUSPENDED_POLL).await;

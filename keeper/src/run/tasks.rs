@@ -33,6 +33,7 @@ use program::thread::OwnThread;
 use shared::api::{ApiError, JoinRequest, NodeIdentity};
 use shared::application::ApplicationReport;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -75,9 +76,9 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let server = open_server(&local, instance, joined.claimed);
 
     // The link and the health checks must continue while a disk hangs, and the guard must wait for no other task.
-    let (reporting, guarding) = (own_thread("reporting")?, own_thread("guard")?);
+    let (reporting, guarding) = (Arc::new(own_thread("reporting")?), own_thread("guard")?);
     let (lease, stop_advanced) = (LeaseGuard::default(), watch::Sender::new(None));
-    let (channels, tasks) = connect(joined.attachment);
+    let (channels, tasks) = connect(joined.attachment, Arc::clone(&reporting));
     guarding.spawn(guard::run(
         lease.clone(),
         server.watch_postmaster(),
@@ -231,7 +232,10 @@ fn serve_rest(
     Ok(thread)
 }
 
-fn connect(attachment: MonitorAttachment) -> (AgentChannels, TaskChannels) {
+fn connect(
+    attachment: MonitorAttachment,
+    reporting: Arc<OwnThread>,
+) -> (AgentChannels, TaskChannels) {
     let tasks = TaskChannels {
         link: watch::Sender::default(),
         attachment: watch::Sender::new(attachment),
@@ -242,6 +246,7 @@ fn connect(attachment: MonitorAttachment) -> (AgentChannels, TaskChannels) {
         application: watch::Sender::default(),
     };
     let agent = AgentChannels {
+        reporting,
         link: tasks.link.subscribe(),
         attachment: tasks.attachment.subscribe(),
         outgoing: watch::Sender::default(),

@@ -12,8 +12,10 @@ impl Postmaster {
     /// No client gets an answer until [`Self::resume`].
     pub fn suspend(&self) -> io::Result<()> {
         self.process.signal(Signal::STOP)?;
-        // The first pass may miss a child whose fork was under way.
-        self.signal_children(Signal::STOP)?;
+        // A search of all processes takes seconds beside busy sessions. It finds those that the list has missed.
+        for child in self.children_among(process::likely_children(self.pid())).flatten() {
+            drop(child.signal(Signal::STOP));
+        }
         self.signal_children(Signal::STOP)
     }
 
@@ -45,7 +47,11 @@ impl Postmaster {
     }
 
     pub(super) fn children(&self) -> impl Iterator<Item = io::Result<ProcessHandle>> {
-        process::children_of(self.pid()).into_iter().filter_map(|pid| {
+        self.children_among(process::children_of(self.pid()))
+    }
+
+    fn children_among(&self, pids: Vec<i32>) -> impl Iterator<Item = io::Result<ProcessHandle>> {
+        pids.into_iter().filter_map(|pid| {
             // Checked with the pidfd open, since the process ID may have been reused.
             ProcessHandle::open(pid)
                 .transpose()

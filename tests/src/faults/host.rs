@@ -2,7 +2,7 @@
 
 use super::layout::{LabLayout, LabStorage, dns_name};
 use crate::harness::binaries;
-use crate::harness::process::{TestDaemon, command};
+use crate::harness::process::{TestDaemon, command, service};
 use crate::harness::sandbox::{Sandbox, give_to_postgres};
 use crate::harness::sql::SqlSession;
 use crate::harness::volume::{TestVolume, VolumeOptions};
@@ -119,7 +119,6 @@ impl LabHost {
             if self.layout.has_one_monitor {
                 let [_, second, third] = self.layout.listed_monitors().map(dns_name);
                 text = text.replace(&format!(",https://{second}:7432,https://{third}:7432"), "");
-                text = text.replace("peers =", "# peers =");
             }
             fs::write(
                 self.config(name),
@@ -149,7 +148,7 @@ impl LabHost {
             return Ok(());
         }
         let name = if program == HostProgram::Monitor { "monitor" } else { "keeper" };
-        let mut run = command(&binaries::ours(&format!("pgtandem-{name}"))?);
+        let mut run = service(&binaries::ours(&format!("pgtandem-{name}"))?);
         run.args(["run", "--config", &self.config(name)]);
         let log = sandbox.log(&format!("{name}{}", self.number));
         self.programs.insert(program, self.machine.start(name, &run, &log)?);

@@ -3,7 +3,7 @@
 use super::host::{HostProgram, LabHost, pgtandem, use_name_servers};
 use super::inject::ActiveFaults;
 use super::layout::{LabLayout, LabStorage, dns_name};
-use crate::harness::process::{TestDaemon, command};
+use crate::harness::process::{TestDaemon, service};
 use crate::harness::sandbox::Sandbox;
 use crate::harness::verdict::states;
 use crate::harness::wait::{DEADLINE, eventually_every};
@@ -151,7 +151,7 @@ impl<'a> FaultLab<'a> {
         }
         fs::write(root.join("haproxy.cfg"), self.desk()?.pgtandem(&["haproxy"]).await?)?;
         use_name_servers(&self.balancer, &self.sandbox).await?;
-        let mut haproxy = command("/usr/sbin/haproxy".as_ref());
+        let mut haproxy = service("/usr/sbin/haproxy".as_ref());
         haproxy.args(["-W", "-db", "-f"]).arg(root.join("haproxy.cfg"));
         self.haproxy =
             Some(self.balancer.start("haproxy", &haproxy, &self.sandbox.log("haproxy"))?);

@@ -26,7 +26,11 @@ impl TestDaemon {
     pub fn start(name: &str, mut command: Command, log: &Path) -> Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(log);
         let file = file.with_context(|| format!("cannot open {}", log.display()))?;
-        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).process_group(0);
+        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        // `setsid` makes the group itself, and would fork if it led one.
+        if !command.get_args().any(|word| word == "setsid") {
+            command.process_group(0);
+        }
         let child = command.spawn().with_context(|| format!("cannot start {name}"))?;
         Ok(Self { name: name.to_owned(), child })
     }
@@ -89,6 +93,13 @@ pub fn command(program: &Path) -> Command {
     // Backtraces only for panics, since errors are frequent.
     command.env("RUST_BACKTRACE", "1").env("RUST_LIB_BACKTRACE", "0");
     command.env("PGTANDEM_TEST_HOOKS", "1");
+    command
+}
+
+/// The same for a program on a host, in a session of its own like a service. Linux shares a processor between sessions.
+pub fn service(program: &Path) -> Command {
+    let mut command = command("setsid".as_ref());
+    command.arg(program);
     command
 }
 

@@ -4,6 +4,7 @@ mod asynchronous;
 pub mod busy;
 pub mod cannot_run;
 pub mod chaos;
+mod compared;
 pub mod distances;
 pub mod elections;
 mod failed_flushes;

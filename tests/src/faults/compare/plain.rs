@@ -6,7 +6,7 @@ use crate::faults::clients::TABLES;
 use crate::faults::host::shell;
 use crate::faults::lab::until_ok;
 use crate::harness::binaries;
-use crate::harness::process::{TestDaemon, command};
+use crate::harness::process::{TestDaemon, service};
 use crate::harness::sandbox::Sandbox;
 use crate::harness::sql::SqlSession;
 use crate::network::{NetworkHost, TestNetwork};
@@ -44,7 +44,7 @@ impl PlainHost {
             self.machine.power_on()?;
         }
         if self.daemon.is_none() {
-            let mut run = command("sh".as_ref());
+            let mut run = service("sh".as_ref());
             run.args(["-ec", &self.script]);
             self.daemon = Some(self.machine.start("plain", &run, &self.dir.join("plain.log"))?);
         }
