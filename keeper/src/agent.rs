@@ -193,7 +193,12 @@ impl KeeperAgent {
     }
 
     async fn reconcile(&mut self) -> AgentEnd {
-        self.channels.word.send_replace(OwnWord::starting(self.node.persisted(), clock::now()));
+        let is_marked = self.node.local().state().may_have_promised;
+        self.channels.word.send_replace(OwnWord::starting(
+            self.node.persisted(),
+            is_marked,
+            clock::now(),
+        ));
         self.recall_later_epoch();
         self.claim_lease(self.node.local().state().claimed);
         loop {

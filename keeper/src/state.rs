@@ -106,6 +106,12 @@ pub struct KeeperState {
     /// That operator has also given `--fenced`, so no lease is needed in any case.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub are_others_fenced: bool,
+    /// The time of the last `detach --fenced` that was applied. It holds only until the other nodes confirm this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fenced_at: Option<shared::Timestamp>,
+    /// See [`fsm::node::word::OwnWord::needs_mark`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_have_promised: bool,
     /// This primary has found another member in a later epoch, and no monitor has answered since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_replaced: bool,
@@ -175,6 +181,8 @@ impl KeeperState {
             claimed: false,
             suspended: false,
             are_others_fenced: false,
+            fenced_at: None,
+            may_have_promised: false,
             is_replaced: false,
             adopted_sync: None,
             done: PendingCommands::default(),

@@ -91,6 +91,24 @@ impl SystemUser {
     /// empty, and it has a separate process group and the working directory `/`. Environment variables that may
     /// contain a secret or change a PostgreSQL program are removed.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = self.command_in_group(program);
+        command.process_group(0);
+        command
+    }
+
+    /// The same in a session of its own, as by `pg_ctl`, if the system has the program for that.
+    pub(crate) fn server_command(&self, program: &Path) -> Command {
+        const SETSID: &str = "/usr/bin/setsid";
+        if !Path::new(SETSID).exists() || !program.exists() {
+            return self.command(program);
+        }
+        // It would fork if it led a process group.
+        let mut command = self.command_in_group(SETSID);
+        command.arg(program);
+        command
+    }
+
+    fn command_in_group(&self, program: impl AsRef<OsStr>) -> Command {
         let setpriv = if self.must_switch() && self.has_name() { switcher() } else { None };
         let mut command = Command::new(setpriv.map_or(program.as_ref(), Path::as_os_str));
         if setpriv.is_some() {
@@ -99,7 +117,7 @@ impl SystemUser {
         } else if self.must_switch() {
             command.uid(self.uid).gid(self.gid);
         }
-        command.stdin(Stdio::null()).process_group(0).current_dir("/");
+        command.stdin(Stdio::null()).current_dir("/");
         for (name, _) in env::vars_os() {
             if is_foreign(&name) {
                 command.env_remove(&name);

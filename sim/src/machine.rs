@@ -49,6 +49,8 @@ pub struct SimMachine {
     pub persisted_before: Option<PersistedState>,
     /// The keeper has claimed a lease, and the monitor has granted none since; durable.
     pub claimed: bool,
+    /// See [`fsm::node::word::OwnWord::needs_mark`].
+    pub may_have_promised: bool,
     /// The newest one-shot commands that the keeper has carried out; durable.
     pub done: PendingCommands,
     /// Admission slots: the node and the ticket of each.
@@ -379,6 +381,7 @@ impl SimMachine {
             persisted: None,
             persisted_before: None,
             claimed: false,
+            may_have_promised: false,
             done: PendingCommands::default(),
             slots: BTreeSet::new(),
             control: TimelineId(1),
@@ -428,7 +431,11 @@ impl SimMachine {
             returning: None,
             receives: None,
             words: fsm::node::word::MemberWords::default(),
-            word: fsm::node::word::OwnWord::starting(self.persisted.as_ref(), Millis(now)),
+            word: fsm::node::word::OwnWord::starting(
+                self.persisted.as_ref(),
+                self.may_have_promised,
+                Millis(now),
+            ),
         });
         self.view.receiver = None;
         self.claim_lease(now);

@@ -3,6 +3,7 @@
 use crate::counterexamples::shows;
 use crate::takeovers::{formed, serves, turns_until};
 use fsm::node::word::{KeeperAttachment, MemberWords, StoredAssignment};
+use shared::api::OperatorAction;
 use shared::ids::NodeId;
 use shared::settings::GroupSettings;
 use sim::world::MONITOR;
@@ -46,8 +47,8 @@ fn after_a_power_cut_reads_need_one_standby_and_writes_all_nodes() {
     }
 }
 
-fn asynchronous(mutation: Mutation) -> (SimWorld, NodeId, Vec<NodeId>) {
-    formed(3, crate::asynchronous::settings(1 << 30), mutation)
+fn asynchronous() -> (SimWorld, NodeId, Vec<NodeId>) {
+    formed(3, crate::asynchronous::settings(1 << 30), Mutation::None)
 }
 
 fn wait(world: &mut SimWorld, ms: u64) {
@@ -59,7 +60,7 @@ fn wait(world: &mut SimWorld, ms: u64) {
 
 #[test]
 fn an_asynchronous_primary_commits_by_the_promises_of_all_members() {
-    let (mut world, a, standbys) = asynchronous(Mutation::None);
+    let (mut world, a, standbys) = asynchronous();
     world.crash_monitor(false);
     assert!(commits(&mut world, a));
     world.crash_host(standbys[0]);
@@ -77,10 +78,12 @@ fn an_asynchronous_primary_commits_by_the_promises_of_all_members() {
 fn no_node_is_promoted_within_its_promise() {
     for restarts_keepers in [false, true] {
         let script = |mutation| {
-            let (mut world, a, standbys) = asynchronous(mutation);
-            wait(&mut world, 1000);
+            let (mut world, a, standbys) = formed(2, GroupSettings::default(), mutation);
+            world.crash_host(standbys[0]);
+            assert!(commits(&mut world, a));
             world.set_cut(a, MONITOR, true);
-            wait(&mut world, 4000);
+            world.restart(standbys[0]);
+            assert!(commits(&mut world, a));
             for id in &standbys {
                 world.set_cut(a, *id, true);
                 if restarts_keepers {
@@ -88,6 +91,7 @@ fn no_node_is_promoted_within_its_promise() {
                     world.restart(*id);
                 }
             }
+            world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: false });
             turns_until(&mut world, |world| standbys.iter().any(|id| serves(world, *id)));
             assert!(standbys.iter().any(|id| serves(&world, *id)));
             world.write(a);
@@ -98,17 +102,33 @@ fn no_node_is_promoted_within_its_promise() {
     }
 }
 
-/// C77.
+/// C77, also after a restart of the keepers that have promised. Without promises, that restart prevents no failover.
 #[test]
 fn what_was_written_by_promises_is_within_no_limit() {
-    let (mut world, a, standbys) = asynchronous(Mutation::None);
+    for lacks_monitor in [true, false] {
+        let (mut world, a, standbys) = asynchronous();
+        wait(&mut world, 1000);
+        world.ids().into_iter().for_each(|id| world.set_cut(id, MONITOR, lacks_monitor));
+        assert!(commits(&mut world, a));
+        world.ids().into_iter().for_each(|id| world.crash_host(id));
+        wait(&mut world, 12_000);
+        for id in &standbys {
+            world.set_cut(*id, MONITOR, false);
+            world.restart(*id);
+        }
+        wait(&mut world, 15_000);
+        assert_eq!(standbys.iter().any(|id| serves(&world, *id)), !lacks_monitor);
+    }
+}
+
+/// Its clients may have lost it too.
+#[test]
+fn promises_do_not_keep_a_primary_that_the_monitor_would_replace() {
+    let (mut world, a, standbys) = asynchronous();
     wait(&mut world, 1000);
     world.set_cut(a, MONITOR, true);
-    wait(&mut world, 10_000);
-    assert!(commits(&mut world, a));
-    world.crash_host(a);
-    wait(&mut world, 10_000);
-    assert!(!standbys.iter().any(|id| serves(&world, *id)));
+    wait(&mut world, 9000);
+    assert!(!serves(&world, a) && standbys.iter().any(|id| serves(&world, *id)));
 }
 
 #[test]

@@ -97,7 +97,7 @@ impl GroupSnapshot<'_> {
         Replaceability::of_record(self.record).after_lease
     }
 
-    /// The latest time at which all reporting standbys may have given the primary their promise (rule 33).
+    /// The latest time at which a reporting standby may have given the primary its promise (rule 33).
     pub(crate) fn promised_at(&self) -> Option<Millis> {
         let standbys =
             self.ids().filter(|id| self.record.primary != Some(*id) && self.is_reporting(*id));
@@ -105,7 +105,7 @@ impl GroupSnapshot<'_> {
             let age_ms = self.report(id)?.service.as_ref()?.promise_age_ms?;
             Some(self.view.nodes.get(&id)?.reported_at.minus(age_ms))
         };
-        standbys.map(time).min()?
+        standbys.filter_map(time).max()
     }
 
     /// Whether this is a primary that may commit by those promises now.

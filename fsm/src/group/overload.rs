@@ -83,6 +83,9 @@ impl GroupSnapshot<'_> {
     pub(super) fn streams_from_overload(&self, id: NodeId) -> bool {
         self.record.primary.is_some_and(|primary| self.is_overloaded(primary))
             && self.flushes_promptly(id)
+            && self
+                .replica(id)
+                .is_none_or(|row| row.stalled_ms < SILENT_TIMEOUTS * self.longest_stall_ms())
             && self.report(id).is_some_and(|report| report.streaming)
     }
 }

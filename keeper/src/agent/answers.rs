@@ -28,9 +28,13 @@ impl KeeperAgent {
             self.channels.link.borrow().answer.as_ref().and_then(|answer| answer.monitor_rank);
         let needed_tokens =
             self.channels.link.borrow().answer.as_ref().and_then(|answer| answer.needed_tokens);
+        let is_proven = self.lease.is_proven();
         let stored = self.node.local_mut().persist(|state| {
             state.suspended = suspended;
-            state.are_others_fenced = suspended && (state.are_others_fenced || attachment.fenced);
+            let is_new = attachment.fenced.is_some() && attachment.fenced != state.fenced_at;
+            state.are_others_fenced =
+                suspended && !is_proven && (state.are_others_fenced || is_new);
+            state.fenced_at = attachment.fenced;
             state.needed_tokens = needed_tokens.or(state.needed_tokens);
             state.apply_attachment(&attachment, &given);
             if let Some(urls) = listed.of(&attachment) {

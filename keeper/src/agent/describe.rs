@@ -35,7 +35,7 @@ impl KeeperAgent {
             service: Some(ServiceReport {
                 balancer: checks.kind(clock::now()),
                 has_remote_balancer: checks.is_remote(clock::now()),
-                promise_age_ms: Some(self.channels.word.borrow().promise_age_ms(clock::now())),
+                promise_age_ms: self.channels.word.borrow().promise_age_ms(clock::now()),
                 ..ServiceReport::default()
             }),
             step: if plan.next == NextAction::Reached {

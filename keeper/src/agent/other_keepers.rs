@@ -46,13 +46,14 @@ impl KeeperAgent {
     }
 
     /// Publishes the word of this keeper, and applies those of the others.
-    pub(super) fn exchange_words(&self, view: &mut LocalView) {
-        let Some(own) = self.node.persisted() else { return };
+    pub(super) fn exchange_words(&mut self, view: &mut LocalView) {
         let attachment = self.attachment();
+        let may_promise = self.store_mark(view, attachment);
+        let Some(own) = self.node.persisted() else { return };
         let is_replaced = self.lease.is_replaced();
         self.channels.word.send_modify(|word| {
             word.observe(own, view, attachment, clock::now());
-            if is_replaced {
+            if is_replaced || !may_promise {
                 word.withdraw();
             }
         });
@@ -67,6 +68,17 @@ impl KeeperAgent {
         } else {
             words.stored_assignment(own, attachment)
         };
+    }
+
+    /// Returns `false` if a mark is needed, and is not stored.
+    fn store_mark(&mut self, view: &LocalView, attachment: KeeperAttachment) -> bool {
+        let is_marked = self.node.local().state().may_have_promised;
+        let is_needed = self.node.persisted().is_some_and(|own| {
+            self.channels.word.borrow().needs_mark(own, view, attachment, is_marked)
+        });
+        is_needed == is_marked
+            || self.node.local_mut().persist(|state| state.may_have_promised = is_needed).is_ok()
+            || !is_needed
     }
 
     pub(super) fn attachment(&self) -> KeeperAttachment {

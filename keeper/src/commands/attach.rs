@@ -88,7 +88,11 @@ pub(crate) fn detach(
     let since = before.detached.unwrap_or_else(chrono::Utc::now);
     write(
         local,
-        &MonitorAttachment { detached: Some(since), fenced: fenced || before.fenced, ..before },
+        &MonitorAttachment {
+            detached: Some(since),
+            fenced: fenced.then(chrono::Utc::now).or(before.fenced),
+            ..before
+        },
     )?;
     let shown_text =
         "this node is detached and reports to no monitor; `pgtandem-keeper attach --monitor URL` connects it to one".to_owned();

@@ -108,6 +108,9 @@ pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiE
         if let Some(line) = explanation(&state, &document) {
             say(&line);
         }
+        for warning in at(&report, "/warnings").as_array().into_iter().flatten() {
+            say(&format!("warning: {}", text(warning)));
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

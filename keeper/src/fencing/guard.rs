@@ -329,7 +329,8 @@ async fn outlasts(
         });
         is_wanted && lease.may_stay_suspended()
     };
-    let is_overloaded = crate::overload::is_overloaded(postmaster.pid());
+    let is_overloaded =
+        crate::overload::is_overloaded(postmaster.pid()) && postmaster.stays_suspended();
     let record_overload = || {
         if is_overloaded {
             lease.update(|lease| lease.record_overload(clock::now()));

@@ -7,7 +7,7 @@ use crate::integrity::continuity::{ContinuityWatch, before_removing_lock};
 use crate::integrity::damage::check_tablespaces_to_start;
 use crate::member::LocalMember;
 use crate::pgconfig::managed::{self, has_no_connection_info, read_managed};
-use crate::pgconfig::settings::{allow_slots, lacking_settings};
+use crate::pgconfig::settings::{allow_slots, lacking_settings, lower_than_required};
 use crate::server::LocalServer;
 use postgres::control::{ClusterState, ControlData};
 use postgres::postmaster::{PostmasterError, end_children};
@@ -75,7 +75,11 @@ pub async fn start(
     })?;
     disk(|| secure_received_wal(server, &control))?;
     allow_slots(server).await?;
-    let mut settings = lacking_settings(server, &control).await;
+    let mut settings = if standby && local.is_primary() {
+        lower_than_required(server.instance(), &control).await
+    } else {
+        lacking_settings(server, &control).await
+    };
     server.begin_run();
     warn_of_raised(local, &settings);
     continuity.expect_own_server(local, server)?;

@@ -28,9 +28,9 @@ pub struct MonitorAttachment {
     pub token: Option<String>,
     /// When the node was detached; no monitor is called since then.
     pub detached: Option<Timestamp>,
-    /// It was detached with `--fenced`.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub fenced: bool,
+    /// When `--fenced` was last given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fenced: Option<Timestamp>,
     /// The monitor in the keeper's options, if that one is called. Not in the file.
     #[serde(skip)]
     pub given: Vec<String>,

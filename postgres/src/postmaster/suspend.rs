@@ -1,7 +1,4 @@
 //! Suspends all processes of a server. Nothing here waits for the disk or for the server.
-//!
-//! If the keeper ends meanwhile, the kernel lets only the postmaster continue, as the member of an orphaned process group.
-//! A later keeper resumes the others.
 
 use super::Postmaster;
 use crate::process::{self, ProcessHandle};
@@ -17,6 +14,16 @@ impl Postmaster {
             drop(child.signal(Signal::STOP));
         }
         self.signal_children(Signal::STOP)
+    }
+
+    /// Whether a suspension outlasts this process. The kernel lets a postmaster of the same session continue, as the
+    /// member of an orphaned process group.
+    pub fn stays_suspended(&self) -> bool {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap_or_default();
+        // `pid (name) state parent group session ...`
+        let session =
+            stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(3)?.parse().ok());
+        self.exit.is_none() || session == Some(self.pid())
     }
 
     /// The sessions continue.

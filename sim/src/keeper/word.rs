@@ -32,7 +32,10 @@ impl SimWorld {
         let machine = self.machines.get_mut(id)?;
         let now = Millis(machine.time(self.now));
         let own = machine.persisted.as_ref()?;
-        machine.keeper.as_mut()?.word.observe(own, &mut machine.view, attachment, now);
+        let word = &mut machine.keeper.as_mut()?.word;
+        machine.may_have_promised =
+            word.needs_mark(own, &machine.view, attachment, machine.may_have_promised);
+        word.observe(own, &mut machine.view, attachment, now);
         Some(())
     }
 
@@ -58,6 +61,6 @@ impl SimWorld {
     pub(crate) fn promise_age_ms(&self, id: NodeId) -> Option<u64> {
         self.monitor.record.settings.max_data_loss?;
         let machine = self.machines.get(id)?;
-        Some(machine.keeper.as_ref()?.word.promise_age_ms(Millis(machine.time(self.now))))
+        machine.keeper.as_ref()?.word.promise_age_ms(Millis(machine.time(self.now)))
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{KeeperAttachment, KeeperWord};
 use crate::node::view::{ConfiguredUpstream, LocalView, PersistedState, PostmasterState};
+use crate::replaceable::Replaceability;
 use crate::{Millis, with_drift};
 use shared::goal::NodeGoal;
 
@@ -11,16 +12,41 @@ pub struct OwnWord {
     offer: Option<KeeperWord>,
     /// Of the members' keepers. A primary whose node has moved to another machine gets no promise.
     addresses: Vec<String>,
-    promised_at: Millis,
+    /// A monitor answers this keeper, and would replace a silent primary by itself.
+    only_bridges: bool,
+    /// The first and the last question since then, without a break of a lease.
+    questions: Option<(Millis, Millis)>,
+    promised_at: Option<Millis>,
     promise_end: Millis,
     assumed_end: Millis,
+    /// A stream that the last promise has allowed would have timed out by now.
+    has_rested: bool,
 }
 
 impl OwnWord {
-    /// For a keeper process that starts with this state.
-    pub fn starting(own: Option<&PersistedState>, now: Millis) -> Self {
+    /// For a keeper process that starts with this state, and with the last result of [`Self::needs_mark`].
+    pub fn starting(own: Option<&PersistedState>, is_marked: bool, now: Millis) -> Self {
         let lease_ms = own.map_or(0, |own| own.assignment.timers.lease_ms);
-        Self { promised_at: now, assumed_end: now.plus(with_drift(lease_ms)), ..Self::default() }
+        Self {
+            promised_at: is_marked.then_some(now),
+            assumed_end: now.plus(with_drift(lease_ms)),
+            ..Self::default()
+        }
+    }
+
+    /// Whether a later process has to assume that the primary has written much by promises (rule 30). It is stored before
+    /// [`Self::observe`]. A primary that streams without them has had a lease from a monitor since.
+    pub fn needs_mark(
+        &self,
+        own: &PersistedState,
+        view: &LocalView,
+        attachment: KeeperAttachment,
+        is_marked: bool,
+    ) -> bool {
+        let streams = view.heard && view.server.as_ref().is_some_and(|server| server.streaming);
+        let is_settled = streams && self.has_rested;
+        has_loss_limit(own)
+            && (attachment != KeeperAttachment::Attached || is_marked && !is_settled)
     }
 
     /// To be called before each plan. It completes the view.
@@ -45,6 +71,12 @@ impl OwnWord {
         let word = KeeperWord { epoch: assignment.epoch, upstream, attachment, promise_ms };
         self.offer = (!is_sealed && !is_elected).then_some(word);
         self.addresses = assignment.members.iter().map(|member| member.rest.clone()).collect();
+        self.only_bridges = attachment == KeeperAttachment::Attached && has_loss_limit(own);
+        if !self.only_bridges {
+            self.questions = None;
+        }
+        let rest_ms = assignment.timers.node_timeout_ms.saturating_mul(4);
+        self.has_rested = self.promise_age_ms(now).is_none_or(|ms| ms > rest_ms);
         // Any other election has the seal of a primary that commits alone.
         let accepts_loss =
             assignment.lineage.entry(assignment.epoch).is_some_and(|entry| entry.accepts_loss);
@@ -63,13 +95,32 @@ impl OwnWord {
         if !self.addresses.iter().any(|address| Some(address.as_str()) == primary) {
             return Some(KeeperWord { promise_ms: None, ..word });
         }
-        self.promised_at = now;
-        self.promise_end = self.promise_end.max(now.plus(with_drift(word.promise_ms?)));
-        Some(word)
+        let promise_ms = self.promise_ms(word.promise_ms?, now);
+        if let Some(ms) = promise_ms {
+            self.promised_at = Some(now);
+            self.promise_end = self.promise_end.max(now.plus(with_drift(ms)));
+        }
+        Some(KeeperWord { promise_ms, ..word })
     }
 
-    /// For how long this node has given no promise.
-    pub fn promise_age_ms(&self, now: Millis) -> u64 {
-        now.since(self.promised_at)
+    /// This keeper notices a lost monitor later than the primary needs its promise. So it bridges that time in any case,
+    /// which ends before the primary has been silent for `node-timeout`.
+    fn promise_ms(&mut self, lease_ms: u64, now: Millis) -> Option<u64> {
+        if !self.only_bridges {
+            return Some(lease_ms);
+        }
+        self.questions.take_if(|(_, last)| now.since(*last) > lease_ms);
+        let first = self.questions.map_or(now, |(first, _)| first);
+        self.questions = Some((first, now));
+        (lease_ms * 3 / 4).checked_sub(now.since(first))
     }
+
+    /// For how long this node has given no promise; `None` if it never has.
+    pub fn promise_age_ms(&self, now: Millis) -> Option<u64> {
+        Some(now.since(self.promised_at?))
+    }
+}
+
+fn has_loss_limit(own: &PersistedState) -> bool {
+    Replaceability::of_assignment(&own.assignment, None).after_lease.is_some()
 }

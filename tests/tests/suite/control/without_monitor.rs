@@ -101,6 +101,9 @@ async fn one_command_starts_two_of_three_nodes() -> Result<()> {
     says(primary, "`pgtandem-keeper detach --fenced` starts").await?;
     ensure!(!standby.run_keeper_tool("detach", &["--fenced"]).await?.success());
     ensure!(primary.run_keeper_tool("detach", &["--fenced"]).await?.success());
-    workload.goes_on().await?;
+    workload.goes_on_for(std::time::Duration::from_secs(2)).await?;
+    // The statement was about the time of the command.
+    standby.kill_all()?;
+    says(primary, "PostgreSQL not running").await?;
     cluster.pass()
 }
