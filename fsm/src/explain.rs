@@ -140,7 +140,7 @@ fn explain_node(group: &GroupSnapshot<'_>, id: NodeId) -> Vec<String> {
         NodeHealth::Good => "reports".to_owned(),
         NodeHealth::Unknown => "has not reported since the monitor started".to_owned(),
         NodeHealth::Suspect => {
-            "is suspected to be dead: its reports have stopped, but it is still reachable"
+            "is suspected to be dead: its reports have stopped, but no probe has confirmed that"
                 .to_owned()
         }
         NodeHealth::Dead(why) => format!("is dead: {why}"),

@@ -92,17 +92,22 @@ impl Outage {
 /// Corrects the status of a monitor that gets reports, while none stores their states or takes commands.
 pub(crate) fn show_without_leader(status: &mut GroupStatus) {
     let mut text = "no monitor leads, so there is no failover and this status may be out of date: see `pgtandem monitors`".to_owned();
-    for node in status.nodes.iter_mut().filter(|node| node.health == HealthLevel::Ok) {
+    for node in &mut status.nodes {
         let name = &node.name;
         let is_primary = status.primary.as_ref() == Some(name);
         if is_primary && status.writable {
             text = format!("{text}; the primary {name} takes writes");
         } else if is_primary {
+            let state = if node.health == HealthLevel::Ok {
+                "takes no writes"
+            } else {
+                "does not report here"
+            };
             text = format!(
-                "{text}; the primary {name} takes no writes: `pgtandem-keeper status` there says what helps"
+                "{text}; the primary {name} {state}: `pgtandem-keeper status` there says what helps"
             );
         }
-        if !node.pg_running {
+        if node.health == HealthLevel::Ok && !node.pg_running {
             node.health = HealthLevel::Bad;
         }
     }
@@ -115,10 +120,12 @@ pub(crate) fn needed_monitor(group: &GroupSnapshot<'_>, monitors: &MonitorList) 
         return None;
     }
     let effect = match group.record.nodes.len() {
-        1 => "the only node does not start after a reboot",
+        1 => "the only node does not start again once its keeper has stopped it",
         _ => "the primary takes writes only while the keepers of all nodes answer",
     };
-    Some(format!("while a monitor is down, {effect}; `pgtandem-keeper detach` helps then"))
+    Some(format!(
+        "while a monitor is down, {effect}; `pgtandem-keeper status` then says what helps"
+    ))
 }
 
 /// A warning if the nodes are in several zones, and one zone has a majority of the monitors.

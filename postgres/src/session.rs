@@ -438,6 +438,13 @@ impl PostgresSession {
         rows.first().map_or(Ok(None), |row| column(row, 0, "wait_event"))
     }
 
+    /// Whether the startup process waits for a lock, a pinned buffer or a snapshot at this instant.
+    pub async fn replay_waits_for_session(&self) -> Result<bool, SessionError> {
+        let sql = "SELECT FROM pg_stat_activity WHERE backend_type = 'startup' \
+            AND (wait_event_type ~ '^(Lock|Buffer)' OR wait_event ~ '^RecoveryConflict')";
+        Ok(!self.rows("ask what the replay waits for", sql, &[]).await?.is_empty())
+    }
+
     async fn rows(
         &self,
         what: &'static str,

@@ -165,7 +165,9 @@ impl SimWorld {
         let standbys = self.machines.values().filter(answers).map(|it| (it.id, it.log.end()));
         let evidence = ReturnEvidence {
             written: machine.log.end(),
-            standbys: &standbys.collect(),
+            standbys: &standbys
+                .chain(keeper.into_iter().flat_map(|it| it.words.left_behind()))
+                .collect(),
             spec: machine.view.file.spec.as_ref(),
             attachment: fsm::node::word::KeeperAttachment::Unanswered,
         };

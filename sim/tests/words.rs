@@ -200,3 +200,16 @@ fn no_detach_confirms_an_assignment_that_is_known_to_be_old() {
         StoredAssignment::Outdated
     );
 }
+
+#[test]
+fn a_former_primary_does_not_keep_its_successor_down() {
+    let (mut world, a, _) = formed(3, GroupSettings::default(), Mutation::None);
+    world.crash_host(a);
+    wait(&mut world, 10_000);
+    let b = world.monitor.record.primary.unwrap();
+    world.crash_monitor(false);
+    world.ids().into_iter().for_each(|id| world.crash_host(id));
+    world.ids().into_iter().for_each(|id| world.restart(id));
+    assert!(commits(&mut world, b) && !serves(&world, a));
+    assert_eq!(world.violation(), None);
+}

@@ -182,7 +182,7 @@ fn unheard(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
     match group.health(id) {
         NodeHealth::Good => None,
         NodeHealth::Unknown => Some(format!("{name} has not reported since the monitor started")),
-        NodeHealth::Suspect => Some(format!("{name} does not report, but it is still reachable")),
+        NodeHealth::Suspect => Some(format!("{name} does not report, and is not known to be dead")),
         NodeHealth::Dead(why) => Some(format!("{name} is dead: {why}")),
     }
 }

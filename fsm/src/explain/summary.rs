@@ -171,7 +171,7 @@ fn silent(group: &GroupSnapshot<'_>, primary: NodeId) -> String {
     } else if group.successors().len() <= record.number_sync_standbys() {
         "a new primary would have too few standbys to commit: check its keeper".to_owned()
     } else {
-        "its host still answers, so it is replaced only if applications cannot commit: check its keeper, or run `pgtandem failover`; a detached keeper needs `pgtandem-keeper attach --monitor URL`".to_owned()
+        "its host still answers, so it is replaced only if applications cannot commit: if it is detached, run `pgtandem-keeper attach --monitor URL` there; else check its keeper, or run `pgtandem failover`".to_owned()
     };
     let writes = if group.takes_writes() { "takes writes, but " } else { "" };
     format!(

@@ -11,8 +11,9 @@ use super::view::{LocalView, PersistedState, PostmasterState};
 use crate::Millis;
 use serde::{Deserialize, Serialize};
 use shared::ids::{Epoch, NodeId};
+use shared::lsn::Lsn;
 use shared::spec::SyncSpec;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const FOR_EVER: Millis = Millis(u64::MAX / 2);
 
@@ -53,7 +54,7 @@ pub enum StoredAssignment {
     Unconfirmed,
     /// A member is in a later epoch.
     Outdated,
-    /// All members are in its epoch, or an operator has stated that.
+    /// No member is in a later epoch, or an operator has stated that.
     Confirmed,
 }
 
@@ -62,11 +63,12 @@ pub enum StoredAssignment {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MemberWords {
     /// When the newest question was sent that a keeper without a monitor has answered.
-    in_epoch: BTreeMap<NodeId, Millis>,
+    answered: BTreeMap<NodeId, Millis>,
     /// The same for the standbys of this node.
     followers: BTreeMap<NodeId, Millis>,
     /// When the promise of each member ends.
     promises: BTreeMap<NodeId, Millis>,
+    left_behind: BTreeSet<NodeId>,
     is_outdated: bool,
     are_others_fenced: bool,
 }
@@ -83,7 +85,7 @@ impl PersistedState {
 impl MemberWords {
     /// Adds the answer to a question that was sent at `asked`.
     pub fn record(&mut self, own: &PersistedState, from: NodeId, word: KeeperWord, asked: Millis) {
-        if word.epoch != own.assignment.epoch {
+        if word.epoch > own.assignment.epoch {
             return;
         }
         // Its own word only shows that this process has the node's address, and so does not expire. That of an only
@@ -99,16 +101,26 @@ impl MemberWords {
         if word.attachment == KeeperAttachment::Attached {
             return;
         }
+        self.answered.insert(from, asked);
+        if word.epoch < own.assignment.epoch {
+            self.left_behind.insert(from);
+            return;
+        }
+        self.left_behind.remove(&from);
         self.are_others_fenced |= word.attachment == KeeperAttachment::OthersFenced;
-        self.in_epoch.insert(from, asked);
         if word.upstream == own.own {
             self.followers.insert(from, asked);
         }
     }
 
+    /// The members that have missed the last election, with the end of what they have of the present primary's log.
+    pub fn left_behind(&self) -> impl Iterator<Item = (NodeId, Lsn)> {
+        self.left_behind.iter().map(|id| (*id, Lsn(0)))
+    }
+
     /// Whether a further answer of this member would add nothing.
     pub fn is_final(&self, from: NodeId) -> bool {
-        self.in_epoch.get(&from) == Some(&FOR_EVER)
+        self.answered.get(&from) == Some(&FOR_EVER)
     }
 
     /// A member has named its epoch, with or without a word.
@@ -122,7 +134,7 @@ impl MemberWords {
         own: &PersistedState,
         attachment: KeeperAttachment,
     ) -> StoredAssignment {
-        let all_agree = earliest_of_all(own, &self.in_epoch).is_some();
+        let all_agree = earliest_of_all(own, &self.answered).is_some();
         if attachment == KeeperAttachment::Attached {
             StoredAssignment::AwaitsMonitor
         } else if self.is_outdated {
@@ -146,7 +158,7 @@ impl MemberWords {
         // A running server may not have read the blocking value yet.
         if !own.is_primary()
             || view.file.spec.as_ref().map_or(is_running, SyncSpec::is_asynchronous)
-            || !self.in_epoch.contains_key(&spec.primary)
+            || !self.answered.contains_key(&spec.primary)
         {
             return None;
         }
@@ -154,7 +166,7 @@ impl MemberWords {
             spec.standbys.iter().filter_map(|id| self.followers.get(id).copied()).collect();
         times.sort_unstable();
         let of_standbys = times.into_iter().nth_back(spec.required.checked_sub(1)?);
-        let mut asked = earliest_of_all(own, &self.in_epoch);
+        let mut asked = earliest_of_all(own, &self.answered);
         // An operator may have taken a stopped primary for fenced, and promoted any member (C75).
         if is_running && view.file.spec.as_ref() == Some(spec) {
             asked = asked.max(of_standbys);

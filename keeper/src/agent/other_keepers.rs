@@ -53,21 +53,27 @@ impl KeeperAgent {
         let is_replaced = self.lease.is_replaced();
         self.channels.word.send_modify(|word| {
             word.observe(own, view, attachment, clock::now());
-            if is_replaced || !may_promise {
+            if !may_promise {
                 word.withdraw();
             }
         });
         if let Some(watch) = &self.keepers {
             watch.questions.view.send_replace(Some(view.clone()));
         }
-        let words = self.keepers.as_ref().map(|watch| watch.questions.words.borrow().clone());
-        let words = words.unwrap_or_default();
+        let words = self.words();
         self.lease.update(|lease| lease.set_by_words(words.lease_end(own, view)));
         view.stored_assignment = if is_replaced {
             StoredAssignment::Outdated
         } else {
             words.stored_assignment(own, attachment)
         };
+    }
+
+    pub(super) fn words(&self) -> MemberWords {
+        self.keepers
+            .as_ref()
+            .map(|watch| watch.questions.words.borrow().clone())
+            .unwrap_or_default()
     }
 
     /// Returns `false` if a mark is needed, and is not stored.

@@ -89,10 +89,12 @@ impl KeeperAgent {
     }
 
     fn ask_standbys(&mut self, written: Lsn) {
+        let words = self.words();
         let (Some(returning), now) = (&mut self.returning, clock::now()) else { return };
         while let Some(answer) = returning.questions.try_join_next() {
             returning.standbys.extend(answer.ok().flatten());
         }
+        returning.standbys.extend(words.left_behind());
         returning.has_asked_all |= returning.asked_at.is_some() && returning.questions.is_empty();
         let is_early = returning.asked_at.is_some_and(|at| now.since(at) < ASK_AGAIN_MS);
         let Some(persisted) = self.node.persisted() else { return };

@@ -15,6 +15,7 @@ use postgres::{slot_files, storage};
 use shared::Timestamp;
 use shared::ids::Epoch;
 use shared::site::LogEnd;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
@@ -25,6 +26,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(30);
 /// Enough for a start of PostgreSQL, and for the writes until its first checkpoint.
 const FREE_SEGMENTS: u64 = 16;
+/// With room for fewer, a disk counts as full.
+const FULL_SEGMENTS: u64 = 2;
 
 impl ArchiveGate {
     /// When the gap was accepted for which WAL is discarded now.
@@ -59,8 +62,7 @@ pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
     loop {
         let accepted_at = gate.gap_opens().await;
         let instance = gate.configured.borrow().clone();
-        if gate.session().await.is_err()
-            && let Ok(control) = instance.control_data().await
+        if let Ok(control) = instance.control_data().await
             && let Err(error) = disk_in_task(move || make_room(&instance.data_dir, &control)).await
         {
             tracing::warn!("cannot make room in pg_wal: {error}");
@@ -76,24 +78,26 @@ pub(super) async fn run_loop(gate: Arc<ArchiveGate>) {
     }
 }
 
-/// PostgreSQL cannot start on a full disk, and so removes nothing. This removes waiting segments that neither its
-/// recovery nor a slot needs. Blocks on the disk.
+/// On a full disk a primary cannot start, and a standby receives no checkpoint, so neither removes anything. This removes
+/// segments that neither a recovery nor a slot needs. Blocks on the disk.
 fn make_room(dir: &DataDir, control: &ControlData) -> io::Result<()> {
     // The recovery of a new copy begins before the checkpoint in its control file.
     if dir.join("backup_label").exists() || control.backup_end_required {
         return Ok(());
     }
     let size = control.wal_segment_size;
+    let free_segments = || storage::free_space_in(dir.wal_dir()).map(|it| it.free / size.max(1));
+    if free_segments()? >= FULL_SEGMENTS {
+        return Ok(());
+    }
     let needed = slot_files::oldest_retained(dir)?.unwrap_or(control.redo).min(control.redo);
-    for name in queue::waiting(dir)? {
-        if storage::free_space_in(dir.wal_dir())?.free >= FREE_SEGMENTS * size {
-            break;
-        }
-        let path = dir.wal_dir().join(&name);
+    let entries = fs::read_dir(dir.wal_dir())?.flatten();
+    let names: BTreeSet<_> = entries.filter_map(|it| it.file_name().into_string().ok()).collect();
+    for name in names {
         if matches!(WalFile::parse(&name, size), Some(WalFile::Segment(it)) if it.end < needed)
-            && path.exists()
+            && free_segments()? < FREE_SEGMENTS
         {
-            fs::remove_file(path)?;
+            queue::remove(dir, &name)?;
             tracing::warn!(
                 "removed {name} from the full disk, since a gap in the archive was accepted"
             );

@@ -302,6 +302,12 @@ impl ArchiveGate {
                 }
                 ArchivePush::Store => (self.to_push(question, file, &facts), true),
                 ArchivePush::Forget(why) => (ArchiveReply::Done { why: why.to_owned() }, true),
+                // It would hold up all segments of a standby. PostgreSQL never removes it.
+                ArchivePush::Keep(_)
+                    if matches!(file, WalFile::History(_)) && self.open_gap().is_some() =>
+                {
+                    (ArchiveReply::Done { why: "an operator has accepted a gap".to_owned() }, true)
+                }
                 ArchivePush::Keep(why) => (no(why), facts.is_replay_stalled),
                 ArchivePush::Leave => (ArchiveReply::Leave, true),
             },

@@ -54,6 +54,16 @@ pub fn waiting(dir: &DataDir) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
+/// Removes a file with its status. Blocks on the disk.
+pub fn remove(dir: &DataDir, file: &str) -> io::Result<()> {
+    fs::remove_file(dir.wal_dir().join(file))?;
+    for mark in [READY, DONE] {
+        // At most one exists.
+        drop(fs::remove_file(status_dir(dir).join(format!("{file}.{mark}"))));
+    }
+    Ok(())
+}
+
 /// Whether a file has been archived or does not need to be. Reads one directory entry.
 pub fn is_done(dir: &DataDir, file: &str) -> bool {
     status_dir(dir).join(format!("{file}.{DONE}")).exists()

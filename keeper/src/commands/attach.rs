@@ -95,7 +95,7 @@ pub(crate) fn detach(
         },
     )?;
     let shown_text =
-        "this node is detached and reports to no monitor; `pgtandem-keeper attach --monitor URL` connects it to one".to_owned();
+        "this node is detached and reports to no monitor; `pgtandem-keeper attach --monitor URL` connects it to one, and `pgtandem-keeper status` shows whether PostgreSQL still waits".to_owned();
     say(&if as_json { json!({ "detached": since }).to_string() } else { shown_text });
     Ok(ExitCode::SUCCESS)
 }
@@ -143,7 +143,7 @@ async fn taken_up(local: &LocalOptions, wanted: &MonitorAttachment) -> bool {
     }
 }
 
-/// The URLs of the present monitor, if it answers and has this node in its records.
+/// The URLs of the present monitor, if it answers, has a leader and has this node in its records.
 async fn answering(
     local: &LocalOptions,
     state: &state::KeeperState,
@@ -156,5 +156,6 @@ async fn answering(
     let client = client_of(state, &parse_monitor_urls(&urls).ok()?).ok()?;
     let status = client.status(&identity.formation, None, 0).await.ok()?;
     let known = status.nodes.iter().any(|node| node.id == identity.node_id);
-    known.then_some(urls)
+    let has_leader = status.monitors.is_none_or(|list| list.leader.is_some());
+    (known && has_leader).then_some(urls)
 }

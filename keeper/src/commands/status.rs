@@ -103,7 +103,9 @@ pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiE
             if running { "running" } else { "not running" },
         ));
         if let Some(since) = attachment.detached {
-            say(&format!("detached since {since}: this node reports to no monitor"));
+            say(&format!(
+                "detached since {since}: this node reports to no monitor until `pgtandem-keeper attach --monitor URL`"
+            ));
         }
         if let Some(line) = explanation(&state, &document) {
             say(&line);

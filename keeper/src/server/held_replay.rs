@@ -9,6 +9,8 @@ use postgres::children::{ChildRole, ServerChild};
 
 /// How often a replay that stands still is examined. That starts a process.
 const EXAMINE_MS: u64 = 2000;
+/// For so long sessions are spared while the startup process shows no wait for one.
+const EXCUSED_MS: u64 = 1000;
 
 impl LocalServer {
     /// A startup process that waits for a query reads no new configuration, so it would wait as long as the old one
@@ -16,16 +18,19 @@ impl LocalServer {
     pub async fn release_replay(&mut self) {
         let Some(postmaster) = self.running() else { return };
         let children = ServerChild::all(postmaster.pid()).await;
-        let (mut sessions, mut is_paused) = (0, false);
+        let (mut sessions, mut is_paused, mut may_wait) = (0, false, true);
         if let Some(session) = &self.session {
             let resumed = async {
                 is_paused = session.recovery().await?.replay_paused;
+                may_wait = session.replay_waits_for_session().await?;
                 if is_paused { session.resume_replay().await } else { Ok(()) }
             };
             drop(tokio::time::timeout(QUERY_LIMIT, resumed).await);
         }
+        let has_readers = children.iter().any(ServerChild::may_block_replay);
+        let spares = has_readers && !may_wait && self.run.replay.excuse(EXCUSED_MS);
         for child in &children {
-            let blocks = child.may_block_replay();
+            let blocks = child.may_block_replay() && !spares;
             if blocks || child.role == ChildRole::Walreceiver {
                 child.terminate();
             }
@@ -40,7 +45,9 @@ impl LocalServer {
                 "replay stands still: terminated {sessions} sessions with open transactions"
             );
         }
-        self.run.replay.release();
+        if !spares {
+            self.run.replay.release();
+        }
     }
 
     /// Finds out why a standby that follows does not replay. PostgreSQL pauses by itself if the primary has raised a

@@ -69,6 +69,8 @@ pub struct ReplayWatch {
     /// When the position last changed, or the watch began. After a release: when the process last worked.
     moved_at: Millis,
     released: bool,
+    /// For how long it has stood still without a wait that the keeper could end.
+    excused_ms: u64,
     /// What had been received at some time, and whether replay had not reached the mark before it.
     mark: Option<(Millis, Lsn)>,
     lags: bool,
@@ -88,6 +90,7 @@ impl Default for ReplayWatch {
             position: None,
             moved_at: clock::now(),
             released: false,
+            excused_ms: 0,
             mark: None,
             lags: false,
             startup: WorkWatch::startup(),
@@ -102,6 +105,17 @@ impl ReplayWatch {
     /// Something has happened that lets the replay advance.
     pub fn expect_progress(&mut self) {
         (self.moved_at, self.released) = (clock::now(), false);
+        self.excused_ms = 0;
+    }
+
+    /// Lets the time of a stall begin again, up to this sum; returns whether it does.
+    pub(super) fn excuse(&mut self, most_ms: u64) -> bool {
+        let is_excused = self.excused_ms < most_ms;
+        if is_excused {
+            self.excused_ms += self.stall().ms;
+            self.moved_at = clock::now();
+        }
+        is_excused
     }
 
     /// The keeper has ended pauses and queries.

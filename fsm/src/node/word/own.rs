@@ -84,7 +84,7 @@ impl OwnWord {
             is_elected && (now < self.promise_end || accepts_loss && now < self.assumed_end);
     }
 
-    /// Another member is in a later epoch.
+    /// The mark could not be stored.
     pub fn withdraw(&mut self) {
         self.offer = None;
     }

@@ -21,7 +21,8 @@ pub(super) const PARAMETERS: [&str; 5] = [
 
 /// More than three times `node-timeout`.
 const SPAN: Duration = Duration::from_secs(10);
-const POOL: usize = 200;
+/// With far more on a shared core, plain PostgreSQL commits nothing either.
+const POOL: usize = 32;
 const STORMING_CLIENTS: usize = 10;
 
 const SAVEPOINTS: &str = "begin; do $$ begin for id in 1..100 loop \

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tests::harness::TestCluster;
 use tests::harness::process::signal;
 use tests::harness::sql::SqlSession;
+use tests::harness::wait::{DEADLINE, eventually};
 
 /// A standby that starts during this transaction admits no session.
 const SAVEPOINTS: &str = "begin; create table imported (id int); do $$ begin for id in 1..100 loop \
@@ -123,4 +124,29 @@ async fn a_report_that_holds_up_no_write_outlasts_a_switchover() -> Result<()> {
     workload.goes_on().await?;
     report.run("table staging; commit").await?;
     cluster.verdict(workload).await.map(drop)
+}
+
+/// The stopped startup process stands for a busy host.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_replay_ends_no_report_that_it_does_not_wait_for() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    let standby = cluster.standbys().await?.pop().context("no standby")?;
+    let report = standby.sql().await?;
+    report.run("begin").await?;
+    let startup = report
+        .value("select pid from pg_stat_activity where backend_type = 'startup'", &[])
+        .await?;
+    let logged = standby.keeper_log()?.len();
+    let release = format!("{} done", fsm::node::PlanStep::ReleaseReplay.name());
+    signal(startup, Signal::STOP)?;
+    cluster.primary().await?.kill_all()?;
+    eventually(&release, DEADLINE, async || {
+        let log = standby.keeper_log()?.split_off(logged);
+        Ok(if log.contains(&release) { Ok(()) } else { Err(log) })
+    })
+    .await?;
+    signal(startup, Signal::CONT)?;
+    becomes_primary(&cluster, standby).await?;
+    report.run("commit").await?;
+    cluster.pass()
 }

@@ -107,3 +107,11 @@ async fn one_command_starts_two_of_three_nodes() -> Result<()> {
     says(primary, "PostgreSQL not running").await?;
     cluster.pass()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_warns_of_a_primary_that_would_need_the_monitor() -> Result<()> {
+    let cluster = TestCluster::start(1).await?;
+    let said = format!("{:?}", cluster.pgtandem(&["check"]).await?);
+    ensure!(said.contains("while a monitor is down, the only node"), "{said}");
+    cluster.pass()
+}
