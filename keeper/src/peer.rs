@@ -46,7 +46,9 @@ pub async fn cluster_of(
     let query = own
         .address_for_promises()
         .map(|rest| format!("?{PROMISE_FOR}={}", rest.replace('%', "%25")));
-    let (_, answer) = liveness(member, certificate, &query.unwrap_or_default()).await;
+    // A shorter limit would multiply the handshakes of a keeper that is short of processor time.
+    let limit = own.assignment.timers.lease().clamp(LIMIT, 3 * LIMIT);
+    let (_, answer) = liveness(member, certificate, &query.unwrap_or_default(), limit).await;
     let process = std::str::from_utf8(&answer).ok().and_then(KeeperProcess::header_in);
     if own.own == Some(member.id) && process != Some(&identity::header()) {
         return None;
@@ -60,12 +62,13 @@ pub async fn liveness(
     member: &GroupMember,
     certificate: Option<&NodeCertificate>,
     query: &str,
+    limit: Duration,
 ) -> (&'static str, Vec<u8>) {
     let certificate = if member.certified.keeper { certificate } else { None };
     let verified = certificate.map(|own| (Arc::clone(own.client()), own.name_of(member.id)));
     let question = format!("GET /liveness{query} HTTP/1.0\r\n\r\n");
     let (word, answer) =
-        reach(&member.rest, question.as_bytes(), LONGEST_ANSWER, verified.as_ref()).await;
+        reach(&member.rest, question.as_bytes(), LONGEST_ANSWER, verified.as_ref(), limit).await;
     if is_of_another(&answer, member.id) { ("silent", Vec::new()) } else { (word, answer) }
 }
 
@@ -91,8 +94,9 @@ pub async fn reach(
     question: &[u8],
     more: u64,
     verified: Option<&VerifiedKeeper>,
+    limit: Duration,
 ) -> (&'static str, Vec<u8>) {
-    let reached = hedge(LIMIT, || async {
+    let reached = hedge(limit, || async {
         match ask(address, question, verified).await {
             Ok((first, stream)) => Some(("answered", Some((first, stream)))),
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {

@@ -81,11 +81,13 @@ impl GroupSnapshot<'_> {
     /// Whether the primary's load explains why it shows this standby late, or not at all. A change of the sync set would
     /// block all commits until several logins have ended.
     pub(super) fn streams_from_overload(&self, id: NodeId) -> bool {
-        self.record.primary.is_some_and(|primary| self.is_overloaded(primary))
+        let is_explained = match self.replica(id) {
+            Some(row) => row.stalled_ms < SILENT_TIMEOUTS * self.longest_stall_ms(),
+            None => self.primary_report().is_some_and(|report| !report.postgres.running),
+        };
+        is_explained
+            && self.record.primary.is_some_and(|primary| self.is_overloaded(primary))
             && self.flushes_promptly(id)
-            && self
-                .replica(id)
-                .is_none_or(|row| row.stalled_ms < SILENT_TIMEOUTS * self.longest_stall_ms())
             && self.report(id).is_some_and(|report| report.streaming)
     }
 }

@@ -107,14 +107,14 @@ pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiE
                 "detached since {since}: this node reports to no monitor until `pgtandem-keeper attach --monitor URL`"
             ));
         }
-        if let Some(line) = explanation(&state, &document) {
-            say(&line);
-        }
-        for warning in at(&report, "/warnings").as_array().into_iter().flatten() {
-            say(&format!("warning: {}", text(warning)));
-        }
+        explanation(&state, &document).into_iter().chain(warnings(&report)).for_each(|it| say(&it));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn warnings(report: &Value) -> impl Iterator<Item = String> {
+    let all = report.get("warnings").and_then(Value::as_array).into_iter().flatten();
+    all.filter_map(Value::as_str).map(|text| format!("warning: {text}"))
 }
 
 /// Why PostgreSQL is down and what helps, or else what is special about its lease.

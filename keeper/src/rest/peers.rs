@@ -23,7 +23,7 @@ pub(super) async fn answer(State(source): State<SnapshotSource>, Path(id): Path<
     let (Some(member), Some(assigned)) = (member, assignment) else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    let keeper = liveness(member, snapshot.certificate.as_deref(), "");
+    let keeper = liveness(member, snapshot.certificate.as_deref(), "", LIMIT);
     let postgres = reach_postgres(&snapshot, member, assigned.system_identifier);
     let ((keeper, response), postgres) = tokio::join!(keeper, postgres);
     let monitor = monitor(&response);
@@ -39,7 +39,7 @@ async fn reach_postgres(
 ) -> &'static str {
     let began = Instant::now();
     let address = format!("{}:{}", bracketed(&member.host), member.port);
-    let (word, _) = reach(&address, &[0, 0, 0, 8, 4, 210, 22, 47], 0, None).await;
+    let (word, _) = reach(&address, &[0, 0, 0, 8, 4, 210, 22, 47], 0, None, LIMIT).await;
     if word != "answered" {
         return word;
     }
@@ -78,7 +78,7 @@ mod tests {
             }
         });
         let (word, response) =
-            reach(&address, b"GET /liveness HTTP/1.0\r\n\r\n", LONGEST_ANSWER, None).await;
+            reach(&address, b"GET /liveness HTTP/1.0\r\n\r\n", LONGEST_ANSWER, None, LIMIT).await;
         server.abort();
         (word, monitor(&response))
     }

@@ -21,8 +21,7 @@ pub(super) const PARAMETERS: [&str; 5] = [
 
 /// More than three times `node-timeout`.
 const SPAN: Duration = Duration::from_secs(10);
-/// With far more on a shared core, plain PostgreSQL commits nothing either.
-const POOL: usize = 32;
+const POOL: usize = 100;
 const STORMING_CLIENTS: usize = 10;
 
 const SAVEPOINTS: &str = "begin; do $$ begin for id in 1..100 loop \
@@ -168,7 +167,10 @@ async fn overload(address: ApplicationAddress) -> Result<()> {
         pool.push(address.session().await?);
     }
     let end = chrono::Utc::now() + 2 * SPAN;
-    let computes = format!("do $$ begin while clock_timestamp() < '{end}' loop end loop; end $$");
+    // A loop of PL/pgSQL would take snapshots so often that no commit gets their lock.
+    let computes = format!(
+        "set jit = off; select from (select generate_series(1, 1e15::bigint)) numbers where clock_timestamp() > '{end}' limit 1"
+    );
     try_join_all(pool.iter().map(|session| session.batch_execute(&computes))).await?;
     Ok(())
 }
