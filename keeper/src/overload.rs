@@ -26,3 +26,13 @@ pub fn is_stopped(pid: i32) -> bool {
     let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
     matches!(state, Some('T' | 't' | 'D'))
 }
+
+/// Outside a control group for processors, Linux shares them between sessions first, and each process of PostgreSQL has
+/// one of its own (sched(7)). A service leads its session; that of a shell is left alone.
+pub fn raise_own_session() {
+    if postgres::process::leads_session(rustix::process::getpid().as_raw_pid())
+        && let Err(error) = std::fs::write("/proc/self/autogroup", "-10")
+    {
+        tracing::debug!("cannot raise the priority of the keeper's session: {error}");
+    }
+}

@@ -130,6 +130,7 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
     request.unchanged = state.announced.as_ref() == Some(&config.announcement());
     request.identity = Some(identity.clone());
     request.passwords.clone_from(&state.passwords);
+    crate::overload::raise_own_session();
     let joined = tasks::JoinedNode {
         identity,
         config,

@@ -218,6 +218,13 @@ pub(crate) fn members_of(group: i32) -> Vec<i32> {
     living(|stat| stat.group == group)
 }
 
+/// Whether a process has begun its session, as by `setsid`.
+pub fn leads_session(pid: i32) -> bool {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    // `pid (name) state parent group session ...`
+    stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(3)?.parse().ok()) == Some(pid)
+}
+
 /// The parent of a live process.
 pub(crate) fn parent(pid: i32) -> Option<i32> {
     ProcessStat::read(pid).filter(|stat| !stat.is_dead).map(|stat| stat.parent)

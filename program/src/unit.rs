@@ -150,7 +150,7 @@ impl fmt::Display for SystemdUnit {
         writeln!(f, "# Each session is a process.\nTasksMax=infinity\nLimitNOFILE=65536")?;
         writeln!(
             f,
-            "# Reports and the lease get processor time before the sessions.\nLimitNICE=-5"
+            "# Reports and the lease get processor time before the sessions.\nLimitNICE=-10"
         )?;
         writeln!(f, "ProtectControlGroups=yes")?;
         if self.user.is_none() {

@@ -84,10 +84,7 @@ pub fn health(view: &GroupView, id: NodeId, timers: &GroupTimers, now: Millis) -
     });
     let is_long_enough = silence >= longest_silence(view, id, timers, now)
         || matches!(keeper, ProbeResult::Refused(_));
-    let sends_wal =
-        evidence.sent_wal_after.is_some_and(|at| now.since(at) < timers.node_timeout_ms);
-    let may_be_slow = sends_wal && matches!(postgres, ProbeResult::Silent(_));
-    if is_long_enough && !is_reached && !may_be_slow {
+    if is_long_enough && !is_reached {
         NodeHealth::Dead(format!("{why}; its last report came {} ago", format_ms(silence)))
     } else {
         NodeHealth::Suspect

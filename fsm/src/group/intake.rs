@@ -47,7 +47,7 @@ impl GroupView {
         evidence.reported_at = now;
         evidence.closed = false;
         evidence.is_unguarded = false;
-        evidence.sent_wal_after = None;
+        evidence.sends_wal = false;
         evidence.saved = report.saved.take();
         evidence.slowness = if is_only_slow { report.failed.take() } else { None };
         let catalogue = report.catalogue.take();

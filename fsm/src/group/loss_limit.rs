@@ -18,8 +18,9 @@ use shared::settings::GroupTimers;
 use shared::size::{ByteSize, format_bytes};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many node timeouts after the last report an earlier leader or the keepers may have renewed the lease.
-const UNREPORTED_TIMEOUTS: u64 = 3;
+/// How many node timeouts before its take-over a monitor may have had the last report. Its predecessor may have renewed
+/// the lease since.
+const TAKE_OVER_TIMEOUTS: u64 = 3;
 
 impl GroupView {
     /// Takes the position from a report of the primary. A stale report renews the lease too, so the last position is
@@ -125,8 +126,11 @@ impl GroupSnapshot<'_> {
         if self.lacks_keeper(primary) && !self.is_dead(primary) {
             return None;
         }
-        let renewed_at = view.leading_since.max(self.promised_at().unwrap_or_default());
-        let is_recent = renewed_at.since(at) <= UNREPORTED_TIMEOUTS * self.timers.node_timeout_ms;
+        // The keepers bridge so much in any case.
+        let bridge_ms = self.timers.node_timeout_ms + self.timers.report_interval_ms;
+        let is_recent = view.leading_since.since(at)
+            <= TAKE_OVER_TIMEOUTS * self.timers.node_timeout_ms
+            && self.promised_at().is_none_or(|promised| promised.since(at) <= bridge_ms);
         let reported = is_recent.then(|| record.lineage.shared_part(written));
         let end = view.sealed_position(primary, record.ticket).max(Some(reported?));
         let end = end.max(min_position(record, view, primary))?;

@@ -2,7 +2,7 @@
 
 use super::record::{GroupPhase, GroupRecord};
 use super::snapshot::GroupSnapshot;
-use super::view::GroupView;
+use super::view::{GroupView, ProbeResult};
 use crate::Millis;
 use shared::ids::NodeId;
 use shared::report::NodeReport;
@@ -26,8 +26,15 @@ impl GroupView {
     /// For how many node timeouts a node may be silent.
     pub(super) fn silent_timeouts(&self, id: NodeId, now: Millis) -> u64 {
         let is_primary = self.report(id).is_some_and(|it| it.postgres.in_recovery != Some(true));
+        let only_sends_wal = self.nodes.get(&id).is_some_and(|evidence| {
+            evidence.sends_wal
+                && matches!(
+                    evidence.postgres.newer_than(evidence.reported_at),
+                    ProbeResult::Silent(_)
+                )
+        });
         match self.replaced_in_overload {
-            _ if !self.is_overloaded(id) => 1,
+            _ if !self.is_overloaded(id) && !only_sends_wal => 1,
             Some((former, at)) if former != id && is_primary && now.since(at) < SUCCESSOR_MS => {
                 TIMEOUTS_OF_A_SUCCESSOR
             }
@@ -51,7 +58,7 @@ impl GroupView {
         let is_later =
             after.since(primary.reported_at) > 3 * record.settings.timers().report_interval_ms;
         if has_advanced && is_direct && is_later && record.phase == GroupPhase::Serving {
-            primary.sent_wal_after = Some(after);
+            primary.sends_wal = true;
         }
         Some(())
     }

@@ -113,9 +113,9 @@ pub struct NodeEvidence {
     /// The failure that was taken out of its report, since the other nodes are as slow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slowness: Option<String>,
-    /// For a silent primary: a standby has received WAL from it after this time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sent_wal_after: Option<Millis>,
+    /// A standby has received WAL from it long after its last report.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sends_wal: bool,
     /// Those that were too short for a failover.
     #[serde(default)]
     pub silences: super::silences::NodeSilences,

@@ -95,7 +95,7 @@ impl MemberWords {
         } else {
             asked
         };
-        if let Some(ms) = word.promise_ms {
+        if let Some(ms) = word.promise_ms.or((asked == FOR_EVER).then_some(0)) {
             self.promises.insert(from, asked.plus(ms.min(own.assignment.timers.lease_ms)));
         }
         if word.attachment == KeeperAttachment::Attached {

@@ -48,14 +48,12 @@ impl KeeperAgent {
     /// Publishes the word of this keeper, and applies those of the others.
     pub(super) fn exchange_words(&mut self, view: &mut LocalView) {
         let attachment = self.attachment();
-        let may_promise = self.store_mark(view, attachment);
+        self.store_mark(view, attachment);
         let Some(own) = self.node.persisted() else { return };
         let is_replaced = self.lease.is_replaced();
         self.channels.word.send_modify(|word| {
+            word.set_mark(self.node.local().state().may_have_promised);
             word.observe(own, view, attachment, clock::now());
-            if !may_promise {
-                word.withdraw();
-            }
         });
         if let Some(watch) = &self.keepers {
             watch.questions.view.send_replace(Some(view.clone()));
@@ -76,15 +74,14 @@ impl KeeperAgent {
             .unwrap_or_default()
     }
 
-    /// Returns `false` if a mark is needed, and is not stored.
-    fn store_mark(&mut self, view: &LocalView, attachment: KeeperAttachment) -> bool {
-        let is_marked = self.node.local().state().may_have_promised;
-        let is_needed = self.node.persisted().is_some_and(|own| {
-            self.channels.word.borrow().needs_mark(own, view, attachment, is_marked)
-        });
-        is_needed == is_marked
-            || self.node.local_mut().persist(|state| state.may_have_promised = is_needed).is_ok()
-            || !is_needed
+    fn store_mark(&mut self, view: &LocalView, attachment: KeeperAttachment) {
+        let is_needed = self.channels.word.borrow().needs_mark(view, attachment);
+        if is_needed != self.node.local().state().may_have_promised
+            && let Err(error) =
+                self.node.local_mut().persist(|state| state.may_have_promised = is_needed)
+        {
+            tracing::warn!("{error}");
+        }
     }
 
     pub(super) fn attachment(&self) -> KeeperAttachment {

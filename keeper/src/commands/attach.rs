@@ -81,7 +81,7 @@ pub(crate) fn detach(
         return Err(KeeperFailure::MayBeReplaced.error(message));
     }
     let is_at_risk = state.persisted.as_ref().is_some_and(PersistedState::is_replaced_after_lease);
-    if is_at_risk && !force && !fenced && before.detached.is_none() {
+    if is_at_risk && !force && before.detached.is_none() {
         let message = "max-data-loss is set, so monitors that this host cannot reach may have promoted another node: make sure that all monitors are off and no other node is a primary, then use --force";
         return Err(KeeperFailure::MayBeReplaced.error(message));
     }
@@ -153,9 +153,12 @@ async fn answering(
     let attached = Some(before.monitors.join(",")).filter(|urls| !urls.is_empty());
     let given = attached.or_else(|| local.monitor.clone());
     let urls = given.unwrap_or_else(|| state.monitors.join(","));
-    let client = client_of(state, &parse_monitor_urls(&urls).ok()?).ok()?;
-    let status = client.status(&identity.formation, None, 0).await.ok()?;
-    let known = status.nodes.iter().any(|node| node.id == identity.node_id);
-    let has_leader = status.monitors.is_none_or(|list| list.leader.is_some());
-    (known && has_leader).then_some(urls)
+    // One without a leader may only be cut off from the others.
+    let questions = parse_monitor_urls(&urls).ok()?.into_iter().map(async |url| {
+        let client = client_of(state, &[url]).ok()?;
+        let status = client.status(&identity.formation, None, 0).await.ok()?;
+        let known = status.nodes.iter().any(|node| node.id == identity.node_id);
+        Some(known && status.monitors.is_none_or(|list| list.leader.is_some()))
+    });
+    futures::future::join_all(questions).await.contains(&Some(true)).then_some(urls)
 }

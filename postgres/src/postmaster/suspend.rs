@@ -19,11 +19,7 @@ impl Postmaster {
     /// Whether a suspension outlasts this process. The kernel lets a postmaster of the same session continue, as the
     /// member of an orphaned process group.
     pub fn stays_suspended(&self) -> bool {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap_or_default();
-        // `pid (name) state parent group session ...`
-        let session =
-            stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(3)?.parse().ok());
-        self.exit.is_none() || session == Some(self.pid())
+        self.exit.is_none() || process::leads_session(self.pid())
     }
 
     /// The sessions continue.

@@ -33,8 +33,8 @@ impl SimWorld {
         let now = Millis(machine.time(self.now));
         let own = machine.persisted.as_ref()?;
         let word = &mut machine.keeper.as_mut()?.word;
-        machine.may_have_promised =
-            word.needs_mark(own, &machine.view, attachment, machine.may_have_promised);
+        machine.may_have_promised = word.needs_mark(&machine.view, attachment);
+        word.set_mark(machine.may_have_promised);
         word.observe(own, &mut machine.view, attachment, now);
         Some(())
     }

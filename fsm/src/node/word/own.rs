@@ -12,7 +12,7 @@ pub struct OwnWord {
     offer: Option<KeeperWord>,
     /// Of the members' keepers. A primary whose node has moved to another machine gets no promise.
     addresses: Vec<String>,
-    /// A monitor answers this keeper, and would replace a silent primary by itself.
+    /// A monitor answers this keeper, and would replace a silent primary by itself; or the mark is not stored.
     only_bridges: bool,
     /// The first and the last question since then, without a break of a lease.
     questions: Option<(Millis, Millis)>,
@@ -21,6 +21,7 @@ pub struct OwnWord {
     assumed_end: Millis,
     /// A stream that the last promise has allowed would have timed out by now.
     has_rested: bool,
+    is_marked: bool,
 }
 
 impl OwnWord {
@@ -29,24 +30,25 @@ impl OwnWord {
         let lease_ms = own.map_or(0, |own| own.assignment.timers.lease_ms);
         Self {
             promised_at: is_marked.then_some(now),
+            is_marked,
             assumed_end: now.plus(with_drift(lease_ms)),
             ..Self::default()
         }
     }
 
-    /// Whether a later process has to assume that the primary has written much by promises (rule 30). It is stored before
-    /// [`Self::observe`]. A primary that streams without them has had a lease from a monitor since.
-    pub fn needs_mark(
-        &self,
-        own: &PersistedState,
-        view: &LocalView,
-        attachment: KeeperAttachment,
-        is_marked: bool,
-    ) -> bool {
+    /// Whether a later process has to assume that the primary has written much by promises (rule 30). A primary that
+    /// streams without them has had a lease from a monitor since.
+    pub fn needs_mark(&self, view: &LocalView, attachment: KeeperAttachment) -> bool {
+        if attachment != KeeperAttachment::Attached {
+            return self.is_marked || self.questions.is_some();
+        }
         let streams = view.heard && view.server.as_ref().is_some_and(|server| server.streaming);
-        let is_settled = streams && self.has_rested;
-        has_loss_limit(own)
-            && (attachment != KeeperAttachment::Attached || is_marked && !is_settled)
+        self.is_marked && !(streams && self.has_rested)
+    }
+
+    /// What is stored now.
+    pub fn set_mark(&mut self, is_marked: bool) {
+        self.is_marked = is_marked;
     }
 
     /// To be called before each plan. It completes the view.
@@ -71,10 +73,11 @@ impl OwnWord {
         let word = KeeperWord { epoch: assignment.epoch, upstream, attachment, promise_ms };
         self.offer = (!is_sealed && !is_elected).then_some(word);
         self.addresses = assignment.members.iter().map(|member| member.rest.clone()).collect();
-        self.only_bridges = attachment == KeeperAttachment::Attached && has_loss_limit(own);
-        if !self.only_bridges {
-            self.questions = None;
-        }
+        self.only_bridges =
+            has_loss_limit(own) && (attachment == KeeperAttachment::Attached || !self.is_marked);
+        self.questions.take_if(|(_, last)| {
+            !self.only_bridges || now.since(*last) > assignment.timers.lease_ms
+        });
         let rest_ms = assignment.timers.node_timeout_ms.saturating_mul(4);
         self.has_rested = self.promise_age_ms(now).is_none_or(|ms| ms > rest_ms);
         // Any other election has the seal of a primary that commits alone.
@@ -82,11 +85,6 @@ impl OwnWord {
             assignment.lineage.entry(assignment.epoch).is_some_and(|entry| entry.accepts_loss);
         view.is_bound_by_promise =
             is_elected && (now < self.promise_end || accepts_loss && now < self.assumed_end);
-    }
-
-    /// The mark could not be stored.
-    pub fn withdraw(&mut self) {
-        self.offer = None;
     }
 
     /// The answer to a question. It has a promise if a primary has asked for one by its address.

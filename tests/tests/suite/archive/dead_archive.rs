@@ -167,5 +167,5 @@ async fn a_gap_is_accepted_when_the_disk_is_already_full() -> Result<()> {
     cluster.wait_until("writes", |it| it.writable).await?;
     fill(node, 1).await?;
     ensure!(retained.iter().all(|name| node.pgdata().join("pg_wal").join(name).exists()));
-    cluster.pass()
+    cluster.checks().expecting_damage("No space left", "the disk is full").logs_only()
 }
