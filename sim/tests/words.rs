@@ -131,6 +131,24 @@ fn promises_do_not_keep_a_primary_that_the_monitor_would_replace() {
     assert!(!serves(&world, a) && standbys.iter().any(|id| serves(&world, *id)));
 }
 
+/// After promises, the monitor cannot bound the loss of a failover.
+#[test]
+fn some_node_commits_if_only_the_standbys_get_their_monitor_back() {
+    for away_ms in [1000, 2000, 2800, 4000, 20_000] {
+        let (mut world, _, standbys) = asynchronous();
+        wait(&mut world, 1000);
+        world.ids().into_iter().for_each(|id| world.set_cut(id, MONITOR, true));
+        wait(&mut world, away_ms);
+        for id in standbys {
+            world.set_cut(id, MONITOR, false);
+        }
+        wait(&mut world, 9000);
+        let serving = world.ids().into_iter().filter(|id| serves(&world, *id));
+        assert_eq!(serving.count(), 1, "{away_ms} ms");
+        assert_eq!(world.violation(), None);
+    }
+}
+
 #[test]
 fn the_last_node_serves_reads_until_it_has_a_lease_again() {
     let (mut world, a, standbys) = formed(2, GroupSettings::default(), Mutation::None);
