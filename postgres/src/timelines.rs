@@ -393,6 +393,16 @@ mod tests {
     }
 
     #[test]
+    fn gaps_are_closed_up_to_the_end_of_the_own_log() {
+        let first = "1\t0/64\tx\n";
+        let second = "1\t0/64\tx\n\n2\t0/C8\tx\n";
+        let wal = WalDirectory::new(&[(2, first), (4, second), (6, second)], &[1, 2, 4]);
+        skipped::close_gaps(&wal.0, &control(1), &SystemUser::current()).unwrap();
+        assert_eq!(read_history(&wal.0, TimelineId(3)).unwrap(), "");
+        read_history(&wal.0, TimelineId(5)).unwrap_err();
+    }
+
+    #[test]
     fn an_abandoned_timeline_without_wal_counts_as_skipped() {
         let newest = "1\t0/64\tx\n";
         let wal = WalDirectory::new(&[(2, ""), (3, "1\t0/32\tx\n"), (4, ""), (5, newest)], &[1]);

@@ -66,6 +66,7 @@ pub async fn start(
             if let Some(skipped) = SkippedTimelines::find(&instance.data_dir, &control) {
                 skipped.replace(&instance.data_dir, &instance.owner)?;
             }
+            timelines::skipped::close_gaps(&instance.data_dir, &control, &instance.owner)?;
         } else {
             instance.data_dir.clear_standby()?;
         }

@@ -48,3 +48,27 @@ impl SkippedTimelines {
         Ok(())
     }
 }
+
+/// Writes the missing history files between the last restartpoint and the end of the own log. PostgreSQL does not keep
+/// all that it has seen in an archive, and without that archive its replay would end at the first gap.
+pub fn close_gaps(
+    dir: &DataDir,
+    control: &ControlData,
+    owner: &SystemUser,
+) -> Result<(), TimelinesError> {
+    // PostgreSQL reports an invalid file itself, if it needs it.
+    let Ok(log) = own_history(dir, control) else { return Ok(()) };
+    let first = control.timeline.max(control.min_recovery_timeline.unwrap_or(control.timeline));
+    let is_continued = log.ancestors.iter().any(|ancestor| ancestor.timeline == first);
+    if !is_continued || log.timeline.0 - first.0 > MOST_PLACEHOLDERS {
+        return Ok(());
+    }
+    let content = read_history(dir, log.timeline)?;
+    for timeline in (first.0 + 1..log.timeline.0).map(TimelineId) {
+        let path = history_path(dir, timeline);
+        if !path.exists() {
+            dir.write(path, file_of(timeline, &log, &content).as_bytes(), owner)?;
+        }
+    }
+    Ok(())
+}
