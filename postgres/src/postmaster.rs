@@ -12,6 +12,7 @@ mod stop;
 mod suspend;
 
 pub use cause::CrashCause;
+pub use suspend::ServerSuspension;
 
 use crate::instance::ServerInstance;
 use crate::log_file;

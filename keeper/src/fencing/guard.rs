@@ -337,9 +337,7 @@ async fn outlasts(
         }
     };
     record_overload();
-    if !may_continue() || postmaster.suspend().is_err() {
-        return false;
-    }
+    let Some(Ok(_suspension)) = may_continue().then(|| postmaster.suspend()) else { return false };
     // Only now does the keeper have the processors.
     record_overload();
     tracing::warn!(pid = postmaster.pid(), "{}: suspending PostgreSQL", lease.why_over());

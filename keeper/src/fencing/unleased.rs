@@ -91,8 +91,9 @@ impl UnleasedPrimary {
         if let Ok(result) = tokio::time::timeout(self.lease() / GRACE_SHARE, &mut call).await {
             return result;
         }
-        match self.postmaster.suspend() {
-            Ok(()) => tracing::info!("PostgreSQL is suspended until a monitor answers"),
+        let suspension = self.postmaster.suspend();
+        match &suspension {
+            Ok(_) => tracing::info!("PostgreSQL is suspended until a monitor answers"),
             Err(error) => tracing::warn!("cannot suspend PostgreSQL: {error}"),
         }
         let result = call.await;

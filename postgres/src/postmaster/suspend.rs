@@ -3,17 +3,53 @@
 use super::Postmaster;
 use crate::process::{self, ProcessHandle};
 use rustix::process::Signal;
+use std::io::PipeWriter;
+use std::process::Stdio;
 use std::{fs, io};
+
+/// Gets the postmaster and its children as arguments, and waits for the end of its input. A postmaster that stays
+/// suspended reaps no child, so no process ID is reused.
+const WATCHER: &str = r#"read -r nothing
+for tenth in $(seq 50); do
+  grep -q '^State:.T' "/proc/$1/status" || exit
+  sleep 0.1
+done
+kill -QUIT "$@"
+kill -CONT "$@""#;
+
+/// After this is dropped or its process has died, a new keeper has 5 s to resume the server. Then the server gets an
+/// immediate shutdown, since it would hold its clients for ever.
+#[derive(Debug)]
+#[must_use]
+pub struct ServerSuspension {
+    _to_watcher: PipeWriter,
+}
 
 impl Postmaster {
     /// No client gets an answer until [`Self::resume`].
-    pub fn suspend(&self) -> io::Result<()> {
+    pub fn suspend(&self) -> io::Result<ServerSuspension> {
         self.process.signal(Signal::STOP)?;
         // A search of all processes takes seconds beside busy sessions. It finds those that the list has missed.
         for child in self.children_among(process::likely_children(self.pid())).flatten() {
             drop(child.signal(Signal::STOP));
         }
-        self.signal_children(Signal::STOP)
+        self.signal_children(Signal::STOP)?;
+        Ok(ServerSuspension { _to_watcher: self.start_watcher()? })
+    }
+
+    fn start_watcher(&self) -> io::Result<PipeWriter> {
+        let (input, to_watcher) = io::pipe()?;
+        let pids = [self.pid()].into_iter().chain(process::children_of(self.pid()));
+        let mut watcher = tokio::process::Command::new("/bin/sh");
+        watcher.args(["-c", WATCHER, "sh"]).args(pids.map(|pid| pid.to_string()));
+        watcher.stdin(input).stdout(Stdio::null()).stderr(Stdio::null());
+        watcher.current_dir("/").process_group(0);
+        // The disk of the program may hang.
+        tokio::task::spawn_blocking(move || match watcher.spawn() {
+            Ok(mut child) => drop(tokio::spawn(async move { child.wait().await })),
+            Err(error) => tracing::warn!("cannot watch the suspension of PostgreSQL: {error}"),
+        });
+        Ok(to_watcher)
     }
 
     /// Whether a suspension outlasts this process. The kernel lets a postmaster of the same session continue, as the

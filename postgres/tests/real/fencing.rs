@@ -13,22 +13,39 @@ async fn a_suspended_server_answers_nothing_and_keeps_its_sessions() {
     let place = TestPlace::new();
     let instance = place.cluster("a").await;
     let (server, session) = (start(&instance).await, connect(&instance).await);
-    server.suspend().unwrap();
+    let _suspension = server.suspend().unwrap();
     eventually("the suspension", async || {
         server.is_suspended().then_some(()).ok_or_else(String::new)
     })
     .await;
     let mut query = std::pin::pin!(session.execute("SELECT 1"));
     assert!(timeout(Duration::from_millis(300), &mut query).await.is_err());
-    // The kernel does this when the keeper ends.
+    // The kernel does this to a postmaster in the session of a keeper that ends.
     kill_process(Pid::from_raw(server.pid()).unwrap(), Signal::CONT).unwrap();
     assert!(server.is_suspended());
     server.resume().unwrap();
     query.await.unwrap();
 
-    server.suspend().unwrap();
+    let _suspension = server.suspend().unwrap();
     server.quit_suspended().unwrap();
     session.execute("SELECT 1").await.unwrap_err();
+    timeout(LIMIT, server.exited()).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_abandoned_suspension_ends_the_server_before_any_commit() {
+    let place = TestPlace::new();
+    let instance = place.cluster("a").await;
+    let (server, session) = (start(&instance).await, connect(&instance).await);
+    assert!(server.stays_suspended());
+    let suspension = server.suspend().unwrap();
+    eventually("the suspension", async || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+        if status.contains("State:\tT") { Ok(()) } else { Err(status) }
+    })
+    .await;
+    drop(suspension);
+    timeout(LIMIT, session.execute("CREATE TABLE late ()")).await.unwrap().unwrap_err();
     timeout(LIMIT, server.exited()).await.unwrap();
 }
 

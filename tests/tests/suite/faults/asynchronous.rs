@@ -3,10 +3,12 @@
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use shared::api::{GroupStatus, HealthLevel};
+use std::time::Duration;
 use tests::harness::site::{NetworkSite, host_of};
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterBuilder, ClusterNode, TestCluster};
 use tests::network::{LinkFault, TestNetwork};
+use tokio::time::timeout;
 
 const LAGS: &str = "max-data-loss is 64kB";
 
@@ -151,6 +153,29 @@ async fn a_primary_is_suspended_while_its_new_keeper_waits_for_the_monitor() -> 
     cluster.settled().await?;
     session.run("create table same_session ()").await?;
     cluster.checks().logs_only()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_suspended_primary_ends_if_its_keeper_stays_dead() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    cluster.perform(&["set", "formation", "report-interval", "500ms"]).await?;
+    cluster.perform(&["set", "formation", "node-timeout", "10s"]).await?;
+    limit_loss(&cluster, "64MB").await?;
+    let primary = cluster.primary().await?;
+    let session = primary.sql().await?;
+    // It would give its promise.
+    cluster.standbys().await?[0].kill_keeper()?;
+    restart_keeper_beside_frozen_monitor(&cluster, primary).await?;
+    let mut commit = std::pin::pin!(session.run("select pg_sleep(0.5); create table late ()"));
+    ensure!(timeout(Duration::from_secs(1), &mut commit).await.is_err(), "it has answered");
+    let process = format!("/proc/{}/cwd", primary.postmaster()?);
+    primary.kill_keeper()?;
+    ensure!(commit.await.is_err(), "it has committed");
+    eventually("its end", DEADLINE, async || {
+        Ok(if std::fs::read_link(&process).is_err() { Ok(()) } else { Err(process.clone()) })
+    })
+    .await?;
+    cluster.pass()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
