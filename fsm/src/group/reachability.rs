@@ -128,7 +128,8 @@ impl GroupSnapshot<'_> {
 
     /// What to do about a primary that other nodes cannot reach.
     pub(crate) fn address_advice(&self) -> Option<String> {
-        let id = self.record.primary?;
+        let is_up = |id: &NodeId| self.report(*id).is_some_and(|it| it.postgres.running);
+        let id = self.record.primary.filter(is_up)?;
         let node = self.node(id)?;
         let recently = self.now.mono.minus(self.timers.node_timeout_ms);
         match self.view.nodes.get(&id)?.postgres.newer_than(recently) {
