@@ -76,7 +76,8 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let server = open_server(&local, instance, joined.claimed);
 
     // The link and the health checks must continue while a disk hangs, and the guard must wait for no other task.
-    let (reporting, guarding) = (Arc::new(own_thread("reporting")?), own_thread("guard")?);
+    let reporting = Arc::new(own_thread("reporting")?);
+    let guarding = own_thread("guard")?;
     let (lease, stop_advanced) = (LeaseGuard::default(), watch::Sender::new(None));
     let (channels, tasks) = connect(joined.attachment, Arc::clone(&reporting));
     guarding.spawn(guard::run(

@@ -18,7 +18,9 @@ impl LocalServer {
     pub async fn release_replay(&mut self) {
         let Some(postmaster) = self.running() else { return };
         let children = ServerChild::all(postmaster.pid()).await;
-        let (mut sessions, mut is_paused, mut may_wait) = (0, false, true);
+        let mut sessions = 0;
+        let mut is_paused = false;
+        let mut may_wait = true;
         if let Some(session) = &self.session {
             let resumed = async {
                 is_paused = session.recovery().await?.replay_paused;

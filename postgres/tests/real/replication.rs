@@ -355,3 +355,27 @@ async fn a_copy_that_fails_tells_why() {
     let error = copy.wait().await.unwrap_err().to_string();
     assert!(error.contains("pg_basebackup") && error.contains(".s.PGSQL.5432"), "{error}");
 }
+
+#[tokio::test]
+async fn the_files_of_the_slots_give_the_oldest_retained_wal() {
+    let place = TestPlace::new();
+    let instance = place.cluster("a").await;
+    let _server = start(&instance).await;
+    let session = connect(&instance).await;
+    let retained = || postgres::slot_files::oldest_retained(&instance.data_dir);
+    session.execute("SELECT pg_create_physical_replication_slot('unused')").await.unwrap();
+    assert_eq!(retained().unwrap(), None);
+
+    session.execute("SELECT pg_create_physical_replication_slot('used', true)").await.unwrap();
+    let lsn = retained().unwrap().unwrap();
+    let is_same =
+        format!("SELECT 1 / count(*) FROM pg_replication_slots WHERE restart_lsn = '{lsn}'");
+    session.execute(&is_same).await.unwrap();
+
+    let path = instance.data_dir.join("pg_replslot/used/state");
+    let whole = fs::read(&path).unwrap();
+    for damaged in [&[], &whole[..100], &whole[1..]] {
+        fs::write(&path, damaged).unwrap();
+        retained().unwrap_err();
+    }
+}

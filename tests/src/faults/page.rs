@@ -41,7 +41,8 @@ pub fn render(results: &[CellResult]) -> String {
 }
 
 fn line(result: &CellResult) -> String {
-    let (row, place) = (result.cell.row, result.cell.place_name());
+    let row = result.cell.row;
+    let place = result.cell.place_name();
     let [held, direct] = result.outages.map(|outage| {
         let mark = if outage > PROMISE { "**" } else { "" };
         format!("{mark}{:.1} s{mark}", outage.as_secs_f64())

@@ -95,7 +95,8 @@ fn a_lowered_lease_is_waited_for_as_it_was() -> Result<()> {
         let promoted = |status: &GroupStatus| is_primary(status, standby);
         cluster.wait_until("another primary", promoted).await?;
         ensure!(cut.elapsed() > LONG_LEASE, "promoted after {:?}", cut.elapsed());
-        ensure!(old.postmaster().is_err(), "the old primary still serves");
+        let serves_only_reads = old.pgdata().join("standby.signal").exists();
+        ensure!(old.postmaster().is_err() || serves_only_reads, "the old primary still writes");
         site.join(host_of(old)?)?;
         cluster.settled().await?;
         let workload = cluster.workload().await?;

@@ -1,8 +1,10 @@
 //! Further faults while the monitor is down (docs/internals/safety.md, rule 33).
 
 use anyhow::{Context as _, Result, ensure};
+use tests::harness::faults::DiskSnapshot;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, TestCluster};
+use tests::network::TestNetwork;
 
 /// Waits until `pgtandem-keeper status` has this text.
 async fn says(node: &ClusterNode, text: &str) -> Result<()> {
@@ -101,8 +103,9 @@ async fn one_command_starts_two_of_three_nodes() -> Result<()> {
     says(primary, "`pgtandem-keeper detach --fenced` starts").await?;
     ensure!(!standby.run_keeper_tool("detach", &["--fenced"]).await?.success());
     ensure!(primary.run_keeper_tool("detach", &["--fenced"]).await?.success());
-    workload.goes_on_for(std::time::Duration::from_secs(2)).await?;
-    // The statement was about the time of the command.
+    workload.goes_on().await?;
+    // The statement ends with the first proof by streaming. Then only that of a plain `detach` is left.
+    says(primary, "lease suspended: under an asynchronous spec").await?;
     standby.kill_all()?;
     says(primary, "PostgreSQL not running").await?;
     cluster.pass()
@@ -114,4 +117,39 @@ async fn check_warns_of_a_primary_that_would_need_the_monitor() -> Result<()> {
     let said = format!("{:?}", cluster.pgtandem(&["check"]).await?);
     ensure!(said.contains("while a monitor is down, the only node"), "{said}");
     cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_command_starts_a_snapshot_of_the_primary_beside_a_standby_that_has_more() -> Result<()>
+{
+    let cluster = TestCluster::start(2).await?;
+    let primary = cluster.primary().await?;
+    let workload = cluster.workload().await?;
+    cluster.monitor().kill()?;
+    primary.kill_all()?;
+    let snapshot = DiskSnapshot::take(primary.dir())?;
+    primary.start_keeper()?;
+    workload.goes_on().await?;
+    primary.sql().await?.run("create table later as select generate_series(1, 100000)").await?;
+    primary.kill_all()?;
+    snapshot.restore()?;
+    primary.start_keeper()?;
+    says(primary, "the keeper waits for").await?;
+    primary.run_keeper_tool("detach", &["--fenced"]).await?;
+    let starts = tokio::time::timeout(std::time::Duration::from_secs(5), workload.goes_on());
+    ensure!(starts.await.is_err(), "it commits without the table");
+    cluster.pass()
+}
+
+#[test]
+fn check_warns_of_the_only_monitor_on_the_host_of_the_only_standby() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let shared = network.host("node2")?;
+        let builder = TestCluster::builder().monitor_on(&shared).on(&network.host("node1")?);
+        let cluster = builder.on(&shared).start().await?;
+        let said = format!("{:?}", cluster.pgtandem(&["check"]).await?);
+        ensure!(said.contains("the primary would stop too"), "{said}");
+        cluster.pass()
+    })
 }
