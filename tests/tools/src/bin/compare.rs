@@ -20,6 +20,9 @@ struct CompareOptions {
     plan: bool,
 }
 
+/// Each failed seed leaves its directories.
+const MOST_FAILURES: usize = 3;
+
 fn main() -> Result<()> {
     let CompareOptions { minutes, seed, plan } = CompareOptions::parse();
     let end = Instant::now() + Duration::from_mins(minutes);
@@ -31,7 +34,7 @@ fn main() -> Result<()> {
             writeln!(std::io::stdout(), "seed {seed} FAILED: {error:#}")?;
             failed.push(seed);
         }
-        if plan || Instant::now() >= end {
+        if plan || Instant::now() >= end || failed.len() == MOST_FAILURES {
             break;
         }
     }
