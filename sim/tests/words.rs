@@ -150,6 +150,19 @@ fn some_node_commits_if_only_the_standbys_get_their_monitor_back() {
 }
 
 #[test]
+fn promises_that_start_no_primary_prevent_no_failover() {
+    let (mut world, a, standbys) = asynchronous();
+    world.crash_host(standbys[1]);
+    wait(&mut world, 5000);
+    world.ask(&OperatorAction::Pause);
+    world.set_cut(a, MONITOR, true);
+    wait(&mut world, 12_000);
+    world.ask(&OperatorAction::Resume);
+    wait(&mut world, 9000);
+    assert!(!serves(&world, a) && serves(&world, standbys[0]));
+}
+
+#[test]
 fn the_last_node_serves_reads_until_it_has_a_lease_again() {
     let (mut world, a, standbys) = formed(2, GroupSettings::default(), Mutation::None);
     world.crash_host(standbys[0]);

@@ -66,6 +66,8 @@ pub struct MemberWords {
     answered: BTreeMap<NodeId, Millis>,
     /// The same for the standbys of this node.
     followers: BTreeMap<NodeId, Millis>,
+    /// The same for any keeper, under a loss limit.
+    reached: BTreeMap<NodeId, Millis>,
     /// When the promise of each member ends.
     promises: BTreeMap<NodeId, Millis>,
     left_behind: BTreeSet<NodeId>,
@@ -95,6 +97,9 @@ impl MemberWords {
         } else {
             asked
         };
+        if own.is_replaced_after_lease() {
+            self.reached.insert(from, asked);
+        }
         if let Some(ms) = word.promise_ms.or((asked == FOR_EVER).then_some(0)) {
             self.promises.insert(from, asked.plus(ms.min(own.assignment.timers.lease_ms)));
         }
@@ -144,6 +149,20 @@ impl MemberWords {
         } else {
             StoredAssignment::Unconfirmed
         }
+    }
+
+    /// The address for the next question. The promises of only some members would not start a stopped primary, but
+    /// would prevent its replacement under a loss limit.
+    pub fn address_to_ask_by<'a>(
+        &self,
+        own: &'a PersistedState,
+        holds_lease: bool,
+        now: Millis,
+    ) -> Option<&'a str> {
+        let all_answer = earliest_of_all(own, &self.reached)
+            .is_some_and(|asked| now < asked.plus(own.assignment.timers.lease_ms));
+        own.address_for_promises()
+            .filter(|_| holds_lease || all_answer || !own.is_replaced_after_lease())
     }
 
     /// Until when no member can be promoted.

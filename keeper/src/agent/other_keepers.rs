@@ -158,7 +158,10 @@ impl MemberQuestions {
     async fn ask(&self, member: &GroupMember) {
         let certificate = self.certificate.borrow().clone();
         let asked = clock::now();
-        let Some(found) = cluster_of(member, &self.own, certificate.as_deref()).await else {
+        let holds_lease = self.lease.holds();
+        let address = self.words.borrow().address_to_ask_by(&self.own, holds_lease, asked);
+        let Some(found) = cluster_of(member, &self.own, address, certificate.as_deref()).await
+        else {
             return;
         };
         let epoch = found.epoch;

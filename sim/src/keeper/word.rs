@@ -40,8 +40,13 @@ impl SimWorld {
     }
 
     fn word_of(&mut self, id: NodeId, asker: NodeId) -> Option<KeeperWord> {
-        let own = self.machines.get(asker)?.persisted.as_ref()?;
-        let primary = own.address_for_promises().map(str::to_owned);
+        let asker = self.machines.get(asker)?;
+        let asked = asker.time(self.now);
+        let holds_lease = asker.right_until().is_none_or(|until| asked < until);
+        let words = &asker.keeper.as_ref()?.words;
+        let address =
+            words.address_to_ask_by(asker.persisted.as_ref()?, holds_lease, Millis(asked));
+        let primary = address.map(str::to_owned);
         let machine = self.machines.get_mut(id).filter(|machine| machine.is_guarded())?;
         let now = Millis(machine.time(self.now));
         machine.keeper.as_mut()?.word.give(primary.as_deref(), now)
