@@ -10,15 +10,19 @@ use std::{fs, io};
 /// Gets the postmaster and its children as arguments, and waits for the end of its input. A postmaster that stays
 /// suspended reaps no child, so no process ID is reused.
 const WATCHER: &str = r#"read -r nothing
-for tenth in $(seq 50); do
-  grep -q '^State:.T' "/proc/$1/status" || exit
-  sleep 0.1
-done
-kill -QUIT "$@"
-kill -CONT "$@""#;
+PATH=$PATH:/usr/bin:/bin
+rounds=0
+while grep -q '^State:.T' "/proc/$1/status"; do
+  if [ $((rounds += 1)) -gt 30 ]; then
+    kill -QUIT "$@"
+    kill -CONT "$@"
+    exit
+  fi
+  sleep 0.5 || exit
+done"#;
 
-/// After this is dropped or its process has died, a new keeper has 5 s to resume the server. Then the server gets an
-/// immediate shutdown, since it would hold its clients for ever.
+/// After this is dropped or its process has died, a new keeper has 15 s to join and resume the server. Then the server
+/// gets an immediate shutdown, since it would hold its clients for ever.
 #[derive(Debug)]
 #[must_use]
 pub struct ServerSuspension {
