@@ -40,11 +40,12 @@ pub struct ClusterEpoch {
 pub async fn cluster_of(
     member: &GroupMember,
     own: &PersistedState,
-    promise_for: Option<&str>,
     certificate: Option<&NodeCertificate>,
 ) -> Option<ClusterEpoch> {
     let system = own.assignment.system_identifier?;
-    let query = promise_for.map(|rest| format!("?{PROMISE_FOR}={}", rest.replace('%', "%25")));
+    let query = own
+        .address_for_promises()
+        .map(|rest| format!("?{PROMISE_FOR}={}", rest.replace('%', "%25")));
     // A shorter limit would multiply the handshakes of a keeper that is short of processor time.
     let limit = own.assignment.timers.lease().clamp(LIMIT, 3 * LIMIT);
     let (_, answer) = liveness(member, certificate, &query.unwrap_or_default(), limit).await;

@@ -272,6 +272,7 @@ impl SimMonitor {
             flushed: Vec::new(),
             acknowledged,
             awaits_standbys: self.view.awaits_standbys,
+            keeps_primary: self.snapshot(now).keeps_primary(),
             sync_members: Vec::new(),
             monitors: Vec::new(),
             report_to: Vec::new(),

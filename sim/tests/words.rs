@@ -150,16 +150,17 @@ fn some_node_commits_if_only_the_standbys_get_their_monitor_back() {
 }
 
 #[test]
-fn promises_that_start_no_primary_prevent_no_failover() {
-    let (mut world, a, standbys) = asynchronous();
-    world.crash_host(standbys[1]);
-    wait(&mut world, 5000);
-    world.ask(&OperatorAction::Pause);
-    world.set_cut(a, MONITOR, true);
-    wait(&mut world, 12_000);
-    world.ask(&OperatorAction::Resume);
-    wait(&mut world, 9000);
-    assert!(!serves(&world, a) && serves(&world, standbys[0]));
+fn promises_prevent_no_late_failover() {
+    for paused_ms in (4000..12_000).step_by(500) {
+        let (mut world, a, standbys) = asynchronous();
+        wait(&mut world, 1000);
+        world.ask(&OperatorAction::Pause);
+        world.set_cut(a, MONITOR, true);
+        wait(&mut world, paused_ms);
+        world.ask(&OperatorAction::Resume);
+        wait(&mut world, 9000);
+        assert!(standbys.iter().any(|id| serves(&world, *id)), "{paused_ms} ms");
+    }
 }
 
 #[test]

@@ -117,6 +117,20 @@ impl GroupSnapshot<'_> {
             && self.promised_at().is_some_and(|at| self.now.mono.since(at) < lease_ms)
     }
 
+    /// Whether no election will replace a silent primary, since its loss is unknown. Then promises prevent nothing.
+    pub fn keeps_primary(&self) -> bool {
+        let is_silent = self.record.primary.is_some_and(|id| !self.is_reporting(id));
+        // A delayed report makes a promise seem later than it was, until the next report.
+        let stays_unknown = |written: WrittenLog| {
+            self.now.mono.since(written.reported_at) >= 2 * self.timers.node_timeout_ms
+                && self.known_loss(written.end).is_none()
+        };
+        self.record.phase == GroupPhase::Serving
+            && is_silent
+            && self.loss_limit().is_some()
+            && self.view.written.is_none_or(stays_unknown)
+    }
+
     /// How much of the primary's known WAL a log lacks that ends here.
     pub(crate) fn known_loss(&self, position: LogPosition) -> Option<u64> {
         let (record, view) = (self.record, self.view);

@@ -12,6 +12,7 @@ use crate::Millis;
 use serde::{Deserialize, Serialize};
 use shared::ids::{Epoch, NodeId};
 use shared::lsn::Lsn;
+use shared::report::ReportAnswer;
 use shared::spec::SyncSpec;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,6 +45,25 @@ pub enum KeeperAttachment {
     OthersFenced,
 }
 
+/// What a keeper can expect of the monitors.
+#[derive(Clone, Copy, Debug)]
+pub struct MonitorContact {
+    attachment: KeeperAttachment,
+    /// A monitor may replace a silent primary.
+    expects_failover: bool,
+}
+
+impl MonitorContact {
+    /// With the last answer.
+    pub fn new(attachment: KeeperAttachment, answer: Option<&ReportAnswer>) -> Self {
+        let keeps_primary = answer.is_some_and(|answer| answer.keeps_primary);
+        Self {
+            attachment,
+            expects_failover: attachment == KeeperAttachment::Attached && !keeps_primary,
+        }
+    }
+}
+
 /// Whether the stored assignment counts before a monitor has answered this keeper process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum StoredAssignment {
@@ -66,8 +86,6 @@ pub struct MemberWords {
     answered: BTreeMap<NodeId, Millis>,
     /// The same for the standbys of this node.
     followers: BTreeMap<NodeId, Millis>,
-    /// The same for any keeper, under a loss limit.
-    reached: BTreeMap<NodeId, Millis>,
     /// When the promise of each member ends.
     promises: BTreeMap<NodeId, Millis>,
     left_behind: BTreeSet<NodeId>,
@@ -97,9 +115,6 @@ impl MemberWords {
         } else {
             asked
         };
-        if own.is_replaced_after_lease() {
-            self.reached.insert(from, asked);
-        }
         if let Some(ms) = word.promise_ms.or((asked == FOR_EVER).then_some(0)) {
             self.promises.insert(from, asked.plus(ms.min(own.assignment.timers.lease_ms)));
         }
@@ -149,20 +164,6 @@ impl MemberWords {
         } else {
             StoredAssignment::Unconfirmed
         }
-    }
-
-    /// The address for the next question. The promises of only some members would not start a stopped primary, but
-    /// would prevent its replacement under a loss limit.
-    pub fn address_to_ask_by<'a>(
-        &self,
-        own: &'a PersistedState,
-        holds_lease: bool,
-        now: Millis,
-    ) -> Option<&'a str> {
-        let all_answer = earliest_of_all(own, &self.reached)
-            .is_some_and(|asked| now < asked.plus(own.assignment.timers.lease_ms));
-        own.address_for_promises()
-            .filter(|_| holds_lease || all_answer || !own.is_replaced_after_lease())
     }
 
     /// Until when no member can be promoted.

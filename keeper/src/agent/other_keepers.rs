@@ -12,7 +12,7 @@ use crate::peer::cluster_of;
 use crate::task::{self, OwnedTask};
 use fsm::node::LocalView;
 use fsm::node::view::PersistedState;
-use fsm::node::word::{KeeperAttachment, MemberWords, StoredAssignment};
+use fsm::node::word::{KeeperAttachment, MemberWords, MonitorContact, StoredAssignment};
 use shared::goal::GroupMember;
 use tokio::sync::watch::{Receiver, Sender};
 
@@ -48,12 +48,13 @@ impl KeeperAgent {
     /// Publishes the word of this keeper, and applies those of the others.
     pub(super) fn exchange_words(&mut self, view: &mut LocalView) {
         let attachment = self.attachment();
-        self.store_mark(view, attachment);
+        let contact = MonitorContact::new(attachment, self.channels.link.borrow().answer.as_ref());
+        self.store_mark(view, contact);
         let Some(own) = self.node.persisted() else { return };
         let is_replaced = self.lease.is_replaced();
         self.channels.word.send_modify(|word| {
             word.set_mark(self.node.local().state().may_have_promised);
-            word.observe(own, view, attachment, clock::now());
+            word.observe(own, view, contact, clock::now());
         });
         if let Some(watch) = &self.keepers {
             watch.questions.view.send_replace(Some(view.clone()));
@@ -74,8 +75,8 @@ impl KeeperAgent {
             .unwrap_or_default()
     }
 
-    fn store_mark(&mut self, view: &LocalView, attachment: KeeperAttachment) {
-        let is_needed = self.channels.word.borrow().needs_mark(view, attachment);
+    fn store_mark(&mut self, view: &LocalView, contact: MonitorContact) {
+        let is_needed = self.channels.word.borrow().needs_mark(view, contact);
         if is_needed != self.node.local().state().may_have_promised
             && let Err(error) =
                 self.node.local_mut().persist(|state| state.may_have_promised = is_needed)
@@ -158,10 +159,7 @@ impl MemberQuestions {
     async fn ask(&self, member: &GroupMember) {
         let certificate = self.certificate.borrow().clone();
         let asked = clock::now();
-        let holds_lease = self.lease.holds();
-        let address = self.words.borrow().address_to_ask_by(&self.own, holds_lease, asked);
-        let Some(found) = cluster_of(member, &self.own, address, certificate.as_deref()).await
-        else {
+        let Some(found) = cluster_of(member, &self.own, certificate.as_deref()).await else {
             return;
         };
         let epoch = found.epoch;

@@ -71,9 +71,7 @@ impl UnleasedPrimary {
         others.assignment.members.retain(|member| Some(member.id) != self.own.own);
         let asked = clock::now();
         let questions = others.assignment.members.iter().map(async |member| {
-            let address = self.own.address_for_promises();
-            let found =
-                peer::cluster_of(member, &self.own, address, self.certificate.as_deref()).await?;
+            let found = peer::cluster_of(member, &self.own, self.certificate.as_deref()).await?;
             Some((member.id, found.word?))
         });
         let mut words = MemberWords::default();

@@ -49,6 +49,7 @@ fn answer() -> Result<ReportAnswer> {
         flushed: Vec::new(),
         acknowledged: None,
         awaits_standbys: false,
+        keeps_primary: false,
         sync_members: Vec::new(),
         monitors: Vec::new(),
         report_to: Vec::new(),

@@ -49,6 +49,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         flushed: vec![(OTHER, Lsn(END))],
         acknowledged: None,
         awaits_standbys: false,
+        keeps_primary: false,
         sync_members: vec![OWN],
         monitors: Vec::new(),
         report_to: Vec::new(),

@@ -11,10 +11,10 @@ use super::TaskContext;
 use super::command::{IncomingReport, ReportHold, ReportRefused, ReportReply};
 use crate::leadership::ConfirmedLead;
 use crate::secret;
-use fsm::Millis;
 use fsm::group::foreign_slots::shared_slots;
 use fsm::group::{GroupPhase, GroupRecord, GroupSnapshot, GroupView, goals, join, positions};
 use fsm::recovery::unknown_assignment;
+use fsm::{Millis, Now};
 use shared::goal::Assignment;
 use shared::ids::{NodeId, Revision};
 use shared::lsn::Lsn;
@@ -230,6 +230,7 @@ impl HeldAnswers {
         let contents = self.contents.get(&id).ok_or(ReportRefused::Dropped)?;
         let lease = goals::lease(record, id);
         view.record_lease(lease, now);
+        let group = GroupSnapshot::new(record, view, Now { mono: now, wall: crate::clock::wall() });
         let (tag, report) = (contents.tag, view.report(id));
         let whole = (held.hold.known != Some(tag)).then(|| Arc::clone(&contents.assignment));
         Ok(Box::new(ReportAnswer {
@@ -240,6 +241,7 @@ impl HeldAnswers {
             flushed: flushed(record, view, id),
             acknowledged: positions::acknowledged(record, view),
             awaits_standbys: view.awaits_standbys,
+            keeps_primary: group.keeps_primary(),
             sync_members: sync_members(record),
             monitors: Vec::new(),
             report_to: Vec::new(),

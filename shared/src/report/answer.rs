@@ -29,6 +29,9 @@ pub struct ReportAnswer<A = Arc<Assignment>> {
     /// The end of a returning primary's log is not confirmed yet (rule 11).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_standbys: bool,
+    /// The silent primary is not replaced, since the loss is unknown (rule 33).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_primary: bool,
     /// The members of the sync set in force.
     #[serde(default)]
     pub sync_members: Vec<NodeId>,
@@ -87,6 +90,7 @@ impl<A> ReportAnswer<A> {
             lease: self.lease,
             flushed: self.flushed,
             awaits_standbys: self.awaits_standbys,
+            keeps_primary: self.keeps_primary,
             acknowledged: self.acknowledged,
             sync_members: self.sync_members,
             monitors: self.monitors,

@@ -2,7 +2,7 @@
 
 use crate::world::{MONITOR, Mutation, SimWorld};
 use fsm::Millis;
-use fsm::node::word::{KeeperAttachment, KeeperWord};
+use fsm::node::word::{KeeperAttachment, KeeperWord, MonitorContact};
 use shared::ids::NodeId;
 
 impl SimWorld {
@@ -32,21 +32,18 @@ impl SimWorld {
         let machine = self.machines.get_mut(id)?;
         let now = Millis(machine.time(self.now));
         let own = machine.persisted.as_ref()?;
-        let word = &mut machine.keeper.as_mut()?.word;
-        machine.may_have_promised = word.needs_mark(&machine.view, attachment);
+        let keeper = machine.keeper.as_mut()?;
+        let contact = MonitorContact::new(attachment, keeper.heard.as_ref());
+        let word = &mut keeper.word;
+        machine.may_have_promised = word.needs_mark(&machine.view, contact);
         word.set_mark(machine.may_have_promised);
-        word.observe(own, &mut machine.view, attachment, now);
+        word.observe(own, &mut machine.view, contact, now);
         Some(())
     }
 
     fn word_of(&mut self, id: NodeId, asker: NodeId) -> Option<KeeperWord> {
-        let asker = self.machines.get(asker)?;
-        let asked = asker.time(self.now);
-        let holds_lease = asker.right_until().is_none_or(|until| asked < until);
-        let words = &asker.keeper.as_ref()?.words;
-        let address =
-            words.address_to_ask_by(asker.persisted.as_ref()?, holds_lease, Millis(asked));
-        let primary = address.map(str::to_owned);
+        let own = self.machines.get(asker)?.persisted.as_ref()?;
+        let primary = own.address_for_promises().map(str::to_owned);
         let machine = self.machines.get_mut(id).filter(|machine| machine.is_guarded())?;
         let now = Millis(machine.time(self.now));
         machine.keeper.as_mut()?.word.give(primary.as_deref(), now)

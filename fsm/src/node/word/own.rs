@@ -1,13 +1,10 @@
 //! The word of this keeper, and the promise that it has given.
 
-use super::{KeeperAttachment, KeeperWord};
+use super::{KeeperWord, MonitorContact};
 use crate::node::view::{ConfiguredUpstream, LocalView, PersistedState, PostmasterState};
 use crate::replaceable::Replaceability;
 use crate::{Millis, with_drift};
 use shared::goal::NodeGoal;
-
-/// Within so many node timeouts a monitor seals the standbys of a silent primary, unless it is paused or cannot bound the loss.
-const FAILOVER_TIMEOUTS: u64 = 2;
 
 /// It is not stored, so a new process assumes that the last one has just given a promise.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -15,14 +12,10 @@ pub struct OwnWord {
     offer: Option<KeeperWord>,
     /// Of the members' keepers. A primary whose node has moved to another machine gets no promise.
     addresses: Vec<String>,
-    /// Under a loss limit, a failover is expected or the mark is not stored.
+    /// A monitor answers this keeper, and would replace a silent primary by itself; or the mark is not stored.
     only_bridges: bool,
-    /// The first question since then.
-    bridge_start: Option<Millis>,
-    /// Under a loss limit, the first and the last question without a break of a lease.
+    /// The first and the last question since then, without a break of a lease.
     questions: Option<(Millis, Millis)>,
-    /// The time in which a monitor replaces a silent primary; `None` without a loss limit.
-    failover_ms: Option<u64>,
     promised_at: Option<Millis>,
     promise_end: Millis,
     assumed_end: Millis,
@@ -45,18 +38,12 @@ impl OwnWord {
 
     /// Whether a later process has to assume that the primary has written much by promises (rule 30). A primary that
     /// streams without them has had a lease from a monitor since.
-    pub fn needs_mark(&self, view: &LocalView, attachment: KeeperAttachment) -> bool {
-        if !self.leaves_it_to_monitor(attachment) {
+    pub fn needs_mark(&self, view: &LocalView, contact: MonitorContact) -> bool {
+        if !contact.expects_failover {
             return self.is_marked || self.questions.is_some();
         }
         let streams = view.heard && view.server.as_ref().is_some_and(|server| server.streaming);
         self.is_marked && !(streams && self.has_rested)
-    }
-
-    /// Whether a monitor answers this keeper, and has not had its time to replace a primary that asks.
-    fn leaves_it_to_monitor(&self, attachment: KeeperAttachment) -> bool {
-        let asked_ms = self.questions.map_or(0, |(first, last)| last.since(first));
-        attachment == KeeperAttachment::Attached && self.failover_ms.is_none_or(|ms| asked_ms < ms)
     }
 
     /// What is stored now.
@@ -69,7 +56,7 @@ impl OwnWord {
         &mut self,
         own: &PersistedState,
         view: &mut LocalView,
-        attachment: KeeperAttachment,
+        MonitorContact { attachment, expects_failover }: MonitorContact,
         now: Millis,
     ) {
         let assignment = &own.assignment;
@@ -86,12 +73,10 @@ impl OwnWord {
         let word = KeeperWord { epoch: assignment.epoch, upstream, attachment, promise_ms };
         self.offer = (!is_sealed && !is_elected).then_some(word);
         self.addresses = assignment.members.iter().map(|member| member.rest.clone()).collect();
-        self.notice_break(assignment.timers.lease_ms, now);
-        self.failover_ms =
-            has_loss_limit(own).then_some(FAILOVER_TIMEOUTS * assignment.timers.node_timeout_ms);
-        self.only_bridges =
-            has_loss_limit(own) && (self.leaves_it_to_monitor(attachment) || !self.is_marked);
-        self.bridge_start.take_if(|_| !self.only_bridges);
+        self.only_bridges = has_loss_limit(own) && (expects_failover || !self.is_marked);
+        self.questions.take_if(|(_, last)| {
+            !self.only_bridges || now.since(*last) > assignment.timers.lease_ms
+        });
         let rest_ms = assignment.timers.node_timeout_ms.saturating_mul(4);
         self.has_rested = self.promise_age_ms(now).is_none_or(|ms| ms > rest_ms);
         // Any other election has the seal of a primary that commits alone.
@@ -118,19 +103,13 @@ impl OwnWord {
     /// This keeper notices a lost monitor later than the primary needs its promise. So it bridges that time in any case,
     /// which ends before the primary has been silent for `node-timeout`.
     fn promise_ms(&mut self, lease_ms: u64, now: Millis) -> Option<u64> {
-        self.notice_break(lease_ms, now);
-        let first = self.questions.map_or(now, |(first, _)| first);
-        self.questions = self.failover_ms.and(Some((first, now)));
         if !self.only_bridges {
             return Some(lease_ms);
         }
-        (lease_ms * 3 / 4).checked_sub(now.since(*self.bridge_start.get_or_insert(now)))
-    }
-
-    fn notice_break(&mut self, lease_ms: u64, now: Millis) {
-        if self.questions.take_if(|(_, last)| now.since(*last) > lease_ms).is_some() {
-            self.bridge_start = None;
-        }
+        self.questions.take_if(|(_, last)| now.since(*last) > lease_ms);
+        let first = self.questions.map_or(now, |(first, _)| first);
+        self.questions = Some((first, now));
+        (lease_ms * 3 / 4).checked_sub(now.since(first))
     }
 
     /// For how long this node has given no promise; `None` if it never has.

@@ -37,6 +37,7 @@ impl SearchState {
             flushed: Vec::new(),
             acknowledged: None,
             awaits_standbys: false,
+            keeps_primary: false,
             sync_members: Vec::new(),
             monitors: Vec::new(),
             report_to: Vec::new(),
