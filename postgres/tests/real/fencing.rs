@@ -36,7 +36,8 @@ async fn a_suspended_server_answers_nothing_and_keeps_its_sessions() {
 async fn an_abandoned_suspension_ends_the_server_before_any_commit() {
     let place = TestPlace::new();
     let instance = place.cluster("a").await;
-    let (server, session) = (start(&instance).await, connect(&instance).await);
+    let server = start(&instance).await;
+    let session = connect(&instance).await;
     assert!(server.stays_suspended());
     let suspension = server.suspend().unwrap();
     eventually("the suspension", async || {
