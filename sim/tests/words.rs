@@ -164,6 +164,22 @@ fn promises_prevent_no_late_failover() {
 }
 
 #[test]
+fn a_primary_that_has_served_by_promises_has_to_be_fenced() {
+    let (mut world, a, standbys) = asynchronous();
+    wait(&mut world, 1000);
+    world.ids().into_iter().for_each(|id| world.set_cut(id, MONITOR, true));
+    wait(&mut world, 10_000);
+    for id in &standbys {
+        world.set_cut(*id, MONITOR, false);
+    }
+    wait(&mut world, 9000);
+    world.end_keeper(a);
+    world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: false });
+    wait(&mut world, 15_000);
+    assert!(serves(&world, a) && !standbys.iter().any(|id| serves(&world, *id)));
+}
+
+#[test]
 fn the_last_node_serves_reads_until_it_has_a_lease_again() {
     let (mut world, a, standbys) = formed(2, GroupSettings::default(), Mutation::None);
     world.crash_host(standbys[0]);

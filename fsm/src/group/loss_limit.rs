@@ -109,6 +109,12 @@ impl GroupSnapshot<'_> {
         standbys.filter_map(time).max()
     }
 
+    /// Whether they have gone on after a report for longer than the keepers bridge in any case.
+    pub(super) fn has_promises_after(&self, reported_at: Millis) -> bool {
+        let bridge_ms = self.timers.node_timeout_ms + self.timers.report_interval_ms;
+        self.promised_at().is_some_and(|promised| promised.since(reported_at) > bridge_ms)
+    }
+
     /// Whether this is a primary that may commit by those promises now.
     pub(crate) fn may_hold_promises(&self, id: NodeId) -> bool {
         let lease_ms = crate::with_drift(self.timers.lease_ms);
@@ -140,11 +146,9 @@ impl GroupSnapshot<'_> {
         if self.lacks_keeper(primary) && !self.is_dead(primary) {
             return None;
         }
-        // The keepers bridge so much in any case.
-        let bridge_ms = self.timers.node_timeout_ms + self.timers.report_interval_ms;
         let is_recent = view.leading_since.since(at)
             <= TAKE_OVER_TIMEOUTS * self.timers.node_timeout_ms
-            && self.promised_at().is_none_or(|promised| promised.since(at) <= bridge_ms);
+            && !self.has_promises_after(at);
         let reported = is_recent.then(|| record.lineage.shared_part(written));
         let end = view.sealed_position(primary, record.ticket).max(Some(reported?));
         let end = end.max(min_position(record, view, primary))?;
