@@ -225,7 +225,9 @@ impl<'a> WalPages<'a> {
         while start > redo.0 {
             if let Some(page) = self.page(start)? {
                 let record = page.first_record();
-                if record < page.end().min(written.0) {
+                // No record follows a switch that ends on this page.
+                let is_padding = field(page.from(record), 0) == Some([0; 4]);
+                if record < page.end().min(written.0) && !is_padding {
                     return Ok(Lsn(record));
                 }
             }

@@ -12,7 +12,7 @@ use postgres::postmaster::{Postmaster, ServerSignal};
 use postgres::process;
 use postgres::rewind::{self, RewindOptions, RewindResult};
 use postgres::timelines;
-use postgres::wal::{WalMark, marks_if_restore_point};
+use postgres::wal::{WalFiles, WalMark, marks_if_restore_point};
 use shared::ids::TimelineId;
 use shared::lsn::Lsn;
 use std::fs;
@@ -378,4 +378,23 @@ async fn the_files_of_the_slots_give_the_oldest_retained_wal() {
         fs::write(&path, damaged).unwrap();
         retained().unwrap_err();
     }
+}
+
+#[tokio::test]
+async fn the_end_of_the_log_is_found_after_a_switch_that_crosses_a_page() {
+    let place = TestPlace::new();
+    let a = place.cluster("a").await;
+    let server = start(&a).await;
+    let session = connect(&a).await;
+    for space in [8, 16, 24] {
+        pad_page(&a, space).await;
+        session.switch_wal().await.unwrap();
+        session.execute("SELECT pg_logical_emit_message(true, '', 'x')").await.unwrap();
+        let known = session.flush_lsn().await.unwrap();
+        let control = a.control_data().await.unwrap();
+        let history = timelines::own_history(&a.data_dir, &control).unwrap();
+        let files = WalFiles { dir: &a.data_dir, control: &control, history: &history };
+        assert!(files.readable_end(Some(known)).unwrap() >= Some(known), "{space}");
+    }
+    stop(&server, ServerSignal::FastStop).await;
 }
