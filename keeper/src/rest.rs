@@ -108,6 +108,7 @@ impl RestInterface {
             granted: self.lease.is_granted()
                 || self.lease.is_suspended()
                 || self.lease.is_promised(),
+            is_writable: self.lease.status().is_some_and(|status| status.writable),
             lease_end: self.lease.until(),
             in_force: self.lease.status().and_then(|status| status.in_force),
             // Read last, so that no other value delays it.
@@ -236,9 +237,9 @@ fn in_role(snapshot: &NodeSnapshot, role: RequestedRole, query: &QueryParameters
             agent::answer(snapshot, role.holds(snapshot, &wanted))
         }
         Ok(wanted) => {
-            let keeps = role == RequestedRole::Replica
-                && query.contains_key("sessions")
-                && snapshot.keeps_sessions();
+            let keeps = query.contains_key("sessions")
+                && (role == RequestedRole::Replica && snapshot.keeps_readers()
+                    || role == RequestedRole::Primary && snapshot.keeps_writers());
             (status(keeps || role.holds(snapshot, &wanted)), Json(show::role(snapshot)))
                 .into_response()
         }

@@ -44,6 +44,8 @@ pub(super) struct NodeSnapshot {
     pub(super) primary_epoch: Option<Epoch>,
     /// The lease does not depend on standbys: the monitor or all members have granted it, or an operator has suspended it.
     pub(super) granted: bool,
+    /// PostgreSQL runs as a primary, with or without a lease.
+    pub(super) is_writable: bool,
     /// `None`: the lease has no end.
     pub(super) lease_end: Option<Millis>,
     pub(super) in_force: Option<SyncSpec>,
@@ -159,7 +161,16 @@ impl NodeSnapshot {
         self.reads.takes_stale_reads && self.is_up() && self.fresh().is_some_and(is_fit)
     }
 
-    pub(super) fn keeps_sessions(&self) -> bool {
+    /// Whether the sessions of a primary may stay although its lease is renewed late. If it is not renewed at all, the guard
+    /// ends them.
+    pub(super) fn keeps_writers(&self) -> bool {
+        let is_wanted = self.assignment().is_none_or(|assigned| is_primary(&assigned.goal));
+        let is_recent =
+            self.lease_end.is_none_or(|end| self.now.since(end) < self.timers().lease_ms);
+        self.is_writable && self.has_server && !self.hangs && is_wanted && is_recent
+    }
+
+    pub(super) fn keeps_readers(&self) -> bool {
         self.serves_reads && self.has_server && self.reads.keeps_sessions(self.now)
     }
 

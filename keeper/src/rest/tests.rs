@@ -77,6 +77,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         name: "node1".to_owned(),
         primary_epoch: None,
         granted: true,
+        is_writable: false,
         has_server: true,
         lease_end: None,
         in_force: None,
@@ -522,5 +523,20 @@ async fn readers_stay_on_a_promoted_standby_only_for_a_while() -> Result<()> {
     ensure!(status(&promoted, "/replica?stale").await? == 503);
     let later = with(promoted, |it| it.now = NOW.plus(600_000));
     ensure!(status(&later, "/replica?sessions").await? == 503);
+    Ok(())
+}
+
+#[tokio::test]
+async fn writers_stay_while_a_lease_is_renewed_late() -> Result<()> {
+    let late = with(primary()?, |late| {
+        late.is_writable = true;
+        late.primary_epoch = None;
+        late.lease_end = Some(NOW);
+    });
+    ensure!(status(&late, "/primary").await? == 503);
+    ensure!(status(&late, "/primary?sessions").await? == 200);
+    let too_late = with(late, |late| late.now = NOW.plus(3000));
+    ensure!(status(&too_late, "/primary?sessions").await? == 503);
+    ensure!(status(&standby(0)?, "/primary?sessions").await? == 503);
     Ok(())
 }

@@ -117,7 +117,7 @@ fn tracking(plan: &HaproxyPlan, backend: &str, suffix: &str, options: &str) -> S
 /// One successful check is enough, since the keeper's answer is reliable.
 fn checks(plan: &HaproxyPlan, backend: &str, question: &str, agent_ms: u64) -> String {
     let (health, down_ms) = if question == PRIMARY {
-        (question.to_owned(), AGENT_INTERVAL_MS)
+        (format!("{question}?sessions"), AGENT_INTERVAL_MS)
     } else {
         (format!("{question}&sessions"), plan.check.fast_ms)
     };

@@ -65,7 +65,7 @@ impl HostFile {
         let sections =
             self.lasting.split_inclusive("\n\n").filter(|it| !it.contains("/replica?stale"));
         let earlier = sections.flat_map(str::lines).filter(|it| !is_new(it)).map(|line| {
-            line.replace("&sessions", "").replace(
+            line.replace("&sessions", "").replace("?sessions", "").replace(
                 "else to the primary; else to any standby",
                 "if there are none, to the primary",
             )
