@@ -73,7 +73,7 @@ fn an_asynchronous_primary_commits_by_the_promises_of_all_members() {
     assert_eq!(world.violation(), None);
 }
 
-/// C76: A loses the monitor, and later its standbys. The monitor waits only for the lease that it has granted.
+/// C76: A loses the monitor, and later its standbys. The operator wrongly states that it is fenced.
 #[test]
 fn no_node_is_promoted_within_its_promise() {
     for restarts_keepers in [false, true] {
@@ -91,7 +91,7 @@ fn no_node_is_promoted_within_its_promise() {
                     world.restart(*id);
                 }
             }
-            world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: false });
+            world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: true });
             turns_until(&mut world, |world| standbys.iter().any(|id| serves(world, *id)));
             assert!(standbys.iter().any(|id| serves(&world, *id)));
             world.write(a);
@@ -177,6 +177,20 @@ fn a_primary_that_has_served_by_promises_has_to_be_fenced() {
     world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: false });
     wait(&mut world, 15_000);
     assert!(serves(&world, a) && !standbys.iter().any(|id| serves(&world, *id)));
+}
+
+#[test]
+fn promises_need_a_fence_without_a_limit_of_loss_too() {
+    let (mut world, a, standbys) = formed(2, GroupSettings::default(), Mutation::None);
+    world.crash_host(standbys[0]);
+    assert!(commits(&mut world, a));
+    world.set_cut(a, MONITOR, true);
+    world.restart(standbys[0]);
+    assert!(commits(&mut world, a));
+    world.end_keeper(a);
+    world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: false });
+    wait(&mut world, 15_000);
+    assert!(serves(&world, a) && !serves(&world, standbys[0]));
 }
 
 #[test]

@@ -76,13 +76,12 @@ impl GroupSnapshot<'_> {
 
     /// Whether such a primary may have outlived its lease. If it no longer answers, it may only be cut off (C73).
     pub(crate) fn has_unguarded_primary(&self) -> bool {
-        let evidence = self.asynchronous_primary();
-        // An earlier monitor process may have seen that. While it served by promises, its keeper may have died unseen.
-        let is_unknown = evidence.is_some_and(|evidence| {
-            evidence.report.is_none() || self.has_promises_after(evidence.reported_at)
-        });
-        evidence.is_some_and(|evidence| evidence.is_unguarded)
-            || is_unknown && self.loss_limit().is_some()
+        self.asynchronous_primary().is_some_and(|evidence| {
+            // An earlier monitor process may have seen that.
+            let is_unknown = evidence.report.is_none() && self.loss_limit().is_some();
+            // While it served by promises, its keeper may have died unseen.
+            evidence.is_unguarded || is_unknown || self.has_promises_after(evidence.reported_at)
+        })
     }
 
     fn asynchronous_primary(&self) -> Option<&NodeEvidence> {
