@@ -59,9 +59,12 @@ impl SimWorld {
         }
     }
 
-    /// Only a limit of loss depends on it, and it would make each report of a search a new one.
+    /// Only an election with a loss depends on it, and it would make each report of a search a new one.
     pub(crate) fn promise_age_ms(&self, id: NodeId) -> Option<u64> {
-        self.monitor.record.settings.max_data_loss?;
+        let record = &self.monitor.record;
+        if record.settings.max_data_loss.is_none() {
+            record.phase.election()?.loss()?;
+        }
         let machine = self.machines.get(id)?;
         machine.keeper.as_ref()?.word.promise_age_ms(Millis(machine.time(self.now)))
     }
