@@ -16,5 +16,7 @@ pub(super) fn answer(snapshot: &NodeSnapshot, has_role: bool) -> Response {
     } else {
         "up drain"
     };
-    Extension(ReasonPhrase::from_static(words.as_bytes())).into_response()
+    // HAProxy's rules cannot read the reason phrase.
+    let header = [("pgtandem-has-role", if has_role { "true" } else { "false" })];
+    (header, Extension(ReasonPhrase::from_static(words.as_bytes()))).into_response()
 }

@@ -121,6 +121,9 @@ fn checks(plan: &HaproxyPlan, backend: &str, question: &str, agent_ms: u64) -> S
     } else {
         (format!("{question}&sessions"), plan.check.fast_ms)
     };
+    // The agent check closes the sessions of a primary that has a successor.
+    let patience_ms =
+        if question == PRIMARY { plan.check.grace_ms * 2 } else { plan.check.grace_ms / 2 };
     let agent = question.replace("OPTIONS", "GET")
         + if question.contains('?') { "&agent" } else { "?agent" };
     let HostPort { host, port } = agents_address(plan);
@@ -134,7 +137,7 @@ fn checks(plan: &HaproxyPlan, backend: &str, question: &str, agent_ms: u64) -> S
         "backend {backend}\n    option httpchk {health}\n    http-check expect status 200\n    \
          timeout check {}ms # for the keeper of an overloaded node\n    \
          default-server inter {}ms fastinter {}ms downinter {down_ms}ms fall 2 rise 1 agent-inter {agent_ms}ms\n{}",
-        plan.check.timeout_ms.max(plan.check.grace_ms / 2),
+        plan.check.timeout_ms.max(patience_ms),
         plan.check.interval_ms,
         plan.check.grace_ms,
         plan.servers.iter().map(line).collect::<String>()
@@ -143,20 +146,29 @@ fn checks(plan: &HaproxyPlan, backend: &str, question: &str, agent_ms: u64) -> S
 
 /// HAProxy ignores an agent that does not answer, so this proxy answers for it. An immediate error is a keeper that is
 /// being replaced, whose PostgreSQL takes connections. With `weight 0`, no keeper is asked in place of another.
+///
+/// A silent primary may only be overloaded, so it keeps its sessions until another keeper has answered as the primary.
 fn agents(plan: &HaproxyPlan) -> String {
     let line = |HaproxyServer { name, keeper, .. }: &HaproxyServer| {
         format!("    server {name} {keeper} weight 0{}\n", lookup(keeper))
     };
     let connect_ms = plan.choices.connect_ms;
+    let is_silent = format!(
+        "{{ status 503 504 }} {{ date(0,ms),sub(txn.began) ge {} }}",
+        connect_ms.div_ceil(2)
+    );
+    let primary = format!("proc.primary_{}", agents_address(plan).host);
     format!(
         "listen {}:agents\n    bind {}\n    mode http\n    no log\n    retries 0\n    timeout connect {connect_ms}ms\n    \
          timeout server {}ms\n    http-request set-var(txn.began) date(0,ms)\n    \
-         http-after-response set-status 200 reason drain if {{ status 503 504 }} {{ date(0,ms),sub(txn.began) ge {} }}\n    \
+         http-request set-var(txn.node) req.hdr(host) if {{ path /primary }}\n    \
+         http-response set-var({primary}) var(txn.node) if {{ res.hdr(pgtandem-has-role) true }}\n    \
+         http-after-response set-status 200 reason down if {is_silent} {{ var(txn.node),strcmp({primary}) -m bool }}\n    \
+         http-after-response set-status 200 reason drain if {is_silent}\n    \
          use-server %[req.hdr(host)] if TRUE\n{}",
         plan.formation,
         agents_address(plan),
         plan.check.answer_ms(),
-        connect_ms.div_ceil(2),
         plan.servers.iter().map(line).collect::<String>()
     )
 }

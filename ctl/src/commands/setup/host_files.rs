@@ -58,7 +58,7 @@ impl HostFile {
     /// Whether these are its lasting lines, or those of 0.3.0, which kept no record of what it wrote.
     pub fn is_derived(&self, lasting: &str) -> bool {
         let is_new = |line: &&str| {
-            ["hard-stop-after", "# After a reload", ":stale/", "an overloaded node"]
+            ["hard-stop-after", "# After a reload", ":stale/", "txn.node", "an overloaded node"]
                 .iter()
                 .any(|it| line.contains(it))
         };

@@ -171,6 +171,21 @@ async fn a_connection_waits_while_the_primary_is_frozen() -> Result<()> {
         .map(drop)
 }
 
+/// The pause stands for a keeper that gets no processor time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silent_primary_without_a_successor_keeps_its_sessions() -> Result<()> {
+    let cluster = TestCluster::start(1).await?;
+    cluster.perform(&["set", "formation", "node-timeout", "3s"]).await?;
+    let haproxy = RunningHaproxy::start(&cluster, &[]).await?;
+    let primary = cluster.primary().await?;
+    lead_to("the primary", haproxy.rw(), &[primary]).await?;
+    let session = SqlSession::connect(haproxy.rw()).await?;
+    primary.freeze_keeper()?;
+    let query = session.run("select pg_sleep(8)").await;
+    primary.thaw_keeper()?;
+    query
+}
+
 /// Replay is paused on one standby, then on both, and resumed.
 async fn reads_go_to_standbys_that_are_near(
     cluster: &TestCluster,
