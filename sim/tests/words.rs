@@ -188,9 +188,18 @@ fn promises_need_a_fence_without_a_limit_of_loss_too() {
     world.restart(standbys[0]);
     assert!(commits(&mut world, a));
     world.end_keeper(a);
-    world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: false });
-    wait(&mut world, 15_000);
-    assert!(serves(&world, a) && !serves(&world, standbys[0]));
+    for restarts_others in [false, true] {
+        let mut world = world.clone();
+        if restarts_others {
+            world.end_keeper(standbys[0]);
+            world.restart(standbys[0]);
+            world.crash_monitor(true);
+            wait(&mut world, 5000);
+        }
+        world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: false });
+        wait(&mut world, 45_000);
+        assert!(serves(&world, a) && !serves(&world, standbys[0]));
+    }
 }
 
 #[test]

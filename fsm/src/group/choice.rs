@@ -77,8 +77,9 @@ impl GroupSnapshot<'_> {
     /// Whether such a primary may have outlived its lease. If it no longer answers, it may only be cut off (C73).
     pub(crate) fn has_unguarded_primary(&self) -> bool {
         self.asynchronous_primary().is_some_and(|evidence| {
-            // An earlier monitor process may have seen that.
-            let is_unknown = evidence.report.is_none() && self.loss_limit().is_some();
+            // An earlier monitor process may have seen that. A promise may be older than the clock of this host.
+            let is_unknown = evidence.report.is_none()
+                && (self.loss_limit().is_some() || self.promised_at().is_some());
             // While it served by promises, its keeper may have died unseen.
             evidence.is_unguarded || is_unknown || self.has_promises_after(evidence.reported_at)
         })

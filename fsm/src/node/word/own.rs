@@ -39,6 +39,10 @@ impl OwnWord {
     /// Whether a later process has to assume that the primary has written much by promises (rule 30). A primary that
     /// streams without them has had a lease from a monitor since.
     pub fn needs_mark(&self, view: &LocalView, contact: MonitorContact) -> bool {
+        // Without a limit of loss no promise waits for the mark, since only those that outlast `node-timeout` count.
+        if !self.only_bridges && self.promised_at.is_some() && !self.has_rested {
+            return true;
+        }
         if !contact.expects_failover {
             return self.is_marked || self.questions.is_some();
         }
