@@ -148,6 +148,7 @@ fn checks(plan: &HaproxyPlan, backend: &str, question: &str, agent_ms: u64) -> S
 /// being replaced, whose PostgreSQL takes connections. With `weight 0`, no keeper is asked in place of another.
 ///
 /// A silent primary may only be overloaded, so it keeps its sessions until another keeper has answered as the primary.
+/// A keeper of an earlier release does not say that, so beside one only the health check closes sessions.
 fn agents(plan: &HaproxyPlan) -> String {
     let line = |HaproxyServer { name, keeper, .. }: &HaproxyServer| {
         format!("    server {name} {keeper} weight 0{}\n", lookup(keeper))
@@ -163,6 +164,7 @@ fn agents(plan: &HaproxyPlan) -> String {
          timeout server {}ms\n    http-request set-var(txn.began) date(0,ms)\n    \
          http-request set-var(txn.node) req.hdr(host) if {{ path /primary }}\n    \
          http-response set-var({primary}) var(txn.node) if {{ res.hdr(pgtandem-has-role) true }}\n    \
+         http-response unset-var({primary}) unless {{ res.hdr(pgtandem-has-role) -m found }}\n    \
          http-after-response set-status 200 reason down if {is_silent} {{ var(txn.node),strcmp({primary}) -m bool }}\n    \
          http-after-response set-status 200 reason drain if {is_silent}\n    \
          use-server %[req.hdr(host)] if TRUE\n{}",

@@ -58,9 +58,16 @@ impl HostFile {
     /// Whether these are its lasting lines, or those of 0.3.0, which kept no record of what it wrote.
     pub fn is_derived(&self, lasting: &str) -> bool {
         let is_new = |line: &&str| {
-            ["hard-stop-after", "# After a reload", ":stale/", "txn.node", "an overloaded node"]
-                .iter()
-                .any(|it| line.contains(it))
+            [
+                "hard-stop-after",
+                "# After a reload",
+                ":stale/",
+                "txn.node",
+                "unset-var",
+                "an overloaded node",
+            ]
+            .iter()
+            .any(|it| line.contains(it))
         };
         let sections =
             self.lasting.split_inclusive("\n\n").filter(|it| !it.contains("/replica?stale"));
