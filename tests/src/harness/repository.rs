@@ -293,10 +293,15 @@ impl BackupRepository {
         }
         let lock = |suffix| {
             let path = dir.join(format!("{STANZA}-backup{suffix}.lock"));
-            let file = File::options().create(true).append(true).open(&path)?;
-            give_to_postgres(&path)?;
-            file.lock()?;
-            Ok(file)
+            loop {
+                let file = File::options().create(true).append(true).open(&path)?;
+                file.lock()?;
+                // pgBackRest removes the file before it releases its own lock.
+                if std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) > 0 {
+                    give_to_postgres(&path)?;
+                    return Ok(file);
+                }
+            }
         };
         // Later versions have one for each repository.
         ["", "-1"].into_iter().map(lock).collect()
