@@ -191,6 +191,7 @@ fn promises_need_a_fence_without_a_limit_of_loss_too() {
     for restarts_others in [false, true] {
         let mut world = world.clone();
         if restarts_others {
+            wait(&mut world, 30_000);
             world.end_keeper(standbys[0]);
             world.restart(standbys[0]);
             world.crash_monitor(true);

@@ -123,9 +123,13 @@ impl GroupSnapshot<'_> {
             && self.promised_at().is_some_and(|at| self.now.mono.since(at) < lease_ms)
     }
 
-    /// Whether no election will replace a silent primary, since its loss is unknown. Then promises prevent nothing.
+    /// Whether no election will replace a silent primary, since its loss is unknown. Then promises prevent nothing,
+    /// and a stream does not show that it still has a keeper.
     pub fn keeps_primary(&self) -> bool {
         let is_silent = self.record.primary.is_some_and(|id| !self.is_reporting(id));
+        if self.loss_limit().is_none() {
+            return is_silent && !Replaceability::of_record(self.record).by_seals;
+        }
         // A delayed report makes a promise seem later than it was, until the next report.
         let stays_unknown = |written: WrittenLog| {
             self.now.mono.since(written.reported_at) >= 2 * self.timers.node_timeout_ms
@@ -133,7 +137,6 @@ impl GroupSnapshot<'_> {
         };
         self.record.phase == GroupPhase::Serving
             && is_silent
-            && self.loss_limit().is_some()
             && self.view.written.is_none_or(stays_unknown)
     }
 
