@@ -192,6 +192,10 @@ fn promises_need_a_fence_without_a_limit_of_loss_too() {
         let mut world = world.clone();
         if restarts_others {
             wait(&mut world, 30_000);
+            for is_cut in [true, false] {
+                world.set_cut(standbys[0], MONITOR, is_cut);
+                wait(&mut world, 4000);
+            }
             world.end_keeper(standbys[0]);
             world.restart(standbys[0]);
             world.crash_monitor(true);

@@ -126,7 +126,9 @@ impl GroupSnapshot<'_> {
     /// Whether no election will replace a silent primary, since its loss is unknown. Then promises prevent nothing,
     /// and a stream does not show that it still has a keeper.
     pub fn keeps_primary(&self) -> bool {
-        let is_silent = self.record.primary.is_some_and(|id| !self.is_reporting(id));
+        // After a pause of the monitor, each node counts as reporting for a moment.
+        let is_silent = self.has_unguarded_primary()
+            || self.record.primary.is_some_and(|id| !self.is_reporting(id));
         if self.loss_limit().is_none() {
             return is_silent && !Replaceability::of_record(self.record).by_seals;
         }
