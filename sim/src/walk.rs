@@ -374,6 +374,10 @@ pub fn converge(world: &mut SimWorld) -> Result<usize, BrokenPromise> {
     let mut probes = Vec::new();
     for rounds in 0..ROUNDS {
         round(world);
+        // `resume --force` is refused until a primary that was cut off has reported again.
+        if rounds == TIMEOUT / 2 && world.monitor.record.is_on_way_back() {
+            world.mend();
+        }
         // A node that could be elected may have been in the middle of a copy.
         let looks = rounds == TIMEOUT || rounds == 3 * TIMEOUT;
         if looks && !is_provable(world) {

@@ -98,6 +98,8 @@ fn a_lease_without_end_outlives_the_monitor() {
         let b = world.join(true).unwrap();
         let machine = world.machines.get_mut(b).unwrap();
         (machine.log, machine.view) = (data.log, data.view);
+        // No promise of B may hide the lease.
+        world.set_cut(a, b, true);
         world.crash_monitor(true);
         accept_loss(&mut world, b);
         assert_eq!(serves(&world, b), mutation != Mutation::None, "{}", world.trace().join("\n"));
