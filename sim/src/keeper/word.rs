@@ -59,10 +59,13 @@ impl SimWorld {
         }
     }
 
-    /// Only an election with a loss depends on it, and it would make each report of a search a new one.
+    /// It would make each report of a search a new one. So it is left out unless a loss is accepted, or the primary has
+    /// no keeper.
     pub(crate) fn promise_age_ms(&self, id: NodeId) -> Option<u64> {
         let record = &self.monitor.record;
-        if record.settings.max_data_loss.is_none() {
+        let has_keeper =
+            self.machines.get(record.primary?).is_some_and(|primary| primary.keeper.is_some());
+        if record.settings.max_data_loss.is_none() && has_keeper {
             record.phase.election()?.loss()?;
         }
         let machine = self.machines.get(id)?;
