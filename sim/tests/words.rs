@@ -215,6 +215,7 @@ fn the_last_node_serves_reads_until_it_has_a_lease_again() {
     world.set_cut(a, MONITOR, true);
     assert!(!commits(&mut world, a));
     assert!(world.machines.get(a).unwrap().view.server.as_ref().is_some_and(|it| it.in_recovery));
+    assert_eq!(world.machines.get(a).unwrap().view.file.spec, None, "a promotion by hand commits");
     world.set_cut(a, MONITOR, false);
     assert!(commits(&mut world, a));
     assert_eq!(world.violation(), None);

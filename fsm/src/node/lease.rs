@@ -173,7 +173,16 @@ impl PersistedState {
     /// Whether `detach` lets this node serve without a lease, under the spec in its file. A primary that seals can
     /// replace has the replies of its standbys instead.
     pub fn may_waive_lease(&self, written_spec: Option<&SyncSpec>) -> bool {
-        self.is_primary() && !Replaceability::of_assignment(&self.assignment, written_spec).by_seals
+        let spec = self.spec_when_detached(written_spec);
+        self.is_primary() && !Replaceability::of_assignment(&self.assignment, spec).by_seals
+    }
+
+    /// The spec in the file. An asynchronous primary has none there while it only serves reads, so the assigned one counts.
+    pub(super) fn spec_when_detached<'a>(
+        &'a self,
+        written_spec: Option<&'a SyncSpec>,
+    ) -> Option<&'a SyncSpec> {
+        written_spec.or(self.assignment.goal.spec().filter(|spec| spec.is_asynchronous()))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Where readers may go if no standby is close, and how long their open sessions may stay.
 
 use super::step::{NextAction, PlanStep};
-use super::view::{LocalData, LocalView, PersistedState, PostmasterState};
+use super::view::{LocalData, LocalView, ManagedFile, PersistedState, PostmasterState};
 use super::word::StoredAssignment;
 use crate::Millis;
 use shared::goal::NodeGoal;
@@ -57,7 +57,13 @@ pub(super) fn without_lease(view: &LocalView, own: &PersistedState) -> Option<Ne
     if view.process == PostmasterState::Stopped {
         // Each recovery empties the unlogged tables. After an immediate shutdown they are lost anyway.
         let starts = own.only_reads(view) && view.clean_end().is_none();
-        return starts.then_some(NextAction::Do(PlanStep::StartStandby));
+        // As on any standby, commits must block after a promotion by hand.
+        let step = if view.file == ManagedFile::SEALED {
+            PlanStep::StartStandby
+        } else {
+            PlanStep::Configure(ManagedFile::SEALED)
+        };
+        return starts.then_some(NextAction::Do(step));
     }
     if view.is_primary() || own.address_for_promises().is_none() {
         return None;

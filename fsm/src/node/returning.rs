@@ -35,8 +35,8 @@ impl ReturnEvidence<'_> {
             return true;
         }
         if self.attachment == KeeperAttachment::Detached {
-            return self
-                .spec
+            return persisted
+                .spec_when_detached(self.spec)
                 .is_some_and(|spec| spec.is_asynchronous() || spec.is_covered_by(&answered));
         }
         let mut members = persisted.assignment.members.iter();
