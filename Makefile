@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test can-test nextest test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites compare faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-commits bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
+.PHONY: help setup build tools release demo test can-test nextest test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites compare faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-commits bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day whole-file all-hosts from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z_-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -62,10 +62,14 @@ nextest: setup
 	  echo 'compiling cargo-nextest, which takes some minutes'; \
 	  CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off $(CARGO) install --quiet --locked cargo-nextest@0.9.143; }
 
-test-all: can-test nextest build release ## Run all tests on the release build, the upgrades from the releases, the packages, and the gate on PostgreSQL 18
+test-all: can-test nextest build release ## Run all tests on the release build, the upgrades from the releases, the packages, `setup` on hosts with systemd, and the gate on PostgreSQL 18
 	.ci/released
 	$(MAKE) --no-print-directory --jobs 2 --keep-going all-by-nextest all-besides
+	PROGRAMS_DIR=target/release $(MAKE) --no-print-directory all-hosts
 	PGTANDEM_TEST_PROGRAMS=$(CURDIR)/target/release $(MAKE) --no-print-directory test-on POSTGRES=18
+
+all-hosts: second-day whole-file from-patroni
+	SYNCHRONOUS=false .ci/from-patroni
 
 all-by-nextest:
 	PGTANDEM_TEST_PROGRAMS=$(CURDIR)/target/release $(NEXTEST) --profile all
@@ -85,6 +89,10 @@ first-day: dist ## Type the README on three new hosts with systemd, and check th
 second-day: setup build ## Change a cluster by its file on hosts with systemd: add, replace and remove a host
 	@.ci/setup first-day
 	.ci/second-day
+
+whole-file: setup build ## Make a cluster from its file alone on hosts with systemd, replace its secrets and a machine, and add a site
+	@.ci/setup first-day
+	.ci/whole-file
 
 from-patroni: setup build ## Take over a real Patroni on hosts with systemd, and give it back: SYNCHRONOUS=false LAYOUT=debian INTERRUPT=1 HALFWAY=1 ABORT=1 LOST=1
 	@.ci/setup first-day
@@ -116,7 +124,7 @@ test-drivers: setup build ## Run pgjdbc, pgx and SQLAlchemy through a failover; 
 	$(NEXTEST) --run-ignored only -E 'test(/^applications::drivers::/)'
 
 soak: MINUTES = 30
-soak: setup build tools check-deep restorable test-drivers test-kubernetes first-day second-day from-patroni from-repmgr from-pg_auto_failover beside-production ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
+soak: setup build tools check-deep restorable test-drivers test-kubernetes first-day from-repmgr from-pg_auto_failover beside-production ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
 	target/debug/chaos --minutes $(MINUTES)
 	target/debug/chaos --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_NODE_TIMEOUT=1s target/debug/chaos --minutes $(MINUTES)

@@ -1,4 +1,5 @@
 //! The operator's command `pgtandem`. It sends requests and prints the answers; the monitor validates every request.
+//! Only `setup` does more: it is the installer, and changes its host as root.
 
 pub mod cli;
 mod help;
@@ -15,6 +16,7 @@ mod operation;
 mod other_tools;
 mod output;
 mod prediction;
+mod setup;
 mod text;
 mod user_file;
 mod version;

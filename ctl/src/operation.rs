@@ -267,6 +267,7 @@ mod tests {
             timeline: Some(TimelineId(3)),
             started_at: "2026-01-02T03:04:05Z".parse().unwrap(),
             finished_at: None,
+            difference: None,
         }
     }
 

@@ -8,6 +8,7 @@ use crate::operations::site::TurnRequest;
 use shared::api::{ApiError, OperatorAction};
 
 mod access_rules;
+mod declaration;
 mod pause;
 mod pgsettings;
 mod quarantine;
@@ -15,9 +16,11 @@ mod replacement;
 mod replicate_from;
 mod scope;
 mod settings;
+pub mod values;
 
 pub use crate::operations::context::{RequestReply, unknown_node};
 pub use crate::operations::tasks::no_archive;
+pub use declaration::check_declaration;
 pub use replacement::join;
 
 /// Decides on a request.
@@ -69,6 +72,8 @@ fn decide(request: &RequestContext<'_>, action: &OperatorAction) -> Result<Reque
         OperatorAction::SetAccessRules { rules, if_revision, by } => {
             request.set_access_rules(rules, *if_revision, by.as_deref())
         }
+        OperatorAction::Declare { request: declared } => request.declare(declared),
+        OperatorAction::MonitorTurn { host, on } => request.monitor_turn(host, *on),
         OperatorAction::Drop { node, force, destroy, .. } => request.remove(node, *force, *destroy),
         OperatorAction::AcceptTimeline { timeline, reason, fenced } => {
             request.accept_timeline(*timeline, reason.trim(), LossAccepted { fenced: *fenced })

@@ -16,6 +16,7 @@ mod birth;
 mod cascades;
 mod catching_up;
 mod decisions;
+mod declarations;
 mod distances;
 mod election;
 mod explain;

@@ -56,7 +56,7 @@ fn catalogue() -> SettingCatalogue {
 }
 
 /// A healthy group of three, whose servers have reported their settings.
-fn world() -> SimWorld {
+pub fn world() -> SimWorld {
     let mut world = healthy(3);
     world.monitor.view_mut().catalogues.insert("15.18".to_owned(), catalogue().into());
     world

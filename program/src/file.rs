@@ -3,6 +3,10 @@
 //! Errors name the line and the key, and never show a secret. The caller decides on the precedence of flags,
 //! variables and file.
 
+mod tables;
+
+pub use tables::TableEntry;
+
 use crate::{arguments, input};
 use clap::builder::{BoolishValueParser, Resettable, TypedValueParser as _};
 use clap::{Arg, Args, Command};
@@ -37,8 +41,13 @@ pub fn of_host(name: &str) -> Option<PathBuf> {
 
 /// Reads the options of a file, or returns the error in one line.
 pub fn read<T: Args>(path: &Path, others: OtherKeys) -> Result<T, String> {
+    read_as(path, |text| parse(text, others))
+}
+
+/// Reads a file with another parser, and adds its path to errors.
+pub fn read_as<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<T, String> {
     let content = input::read(path).map_err(|error| error.to_string());
-    let options = content.and_then(|content| parse(&text(content)?, others));
+    let options = content.and_then(|content| parse(&text(content)?));
     options.map_err(|why| format!("cannot use {}: {why}", path.display()))
 }
 
@@ -53,9 +62,21 @@ pub fn uncommented(example: &str) -> String {
 
 /// Parses the options of a text.
 pub fn parse<T: Args>(text: &str, others: OtherKeys) -> Result<T, String> {
+    options(text, table(text)?.get_ref(), others)
+}
+
+/// Parses the options of a text, and returns the entries of its tables in the order of the text.
+pub fn parse_with_tables<T: Args>(text: &str) -> Result<(T, Vec<TableEntry>), String> {
+    let all = table(text)?.into_inner().into_iter();
+    let (nested, plain): (DeTable<'_>, DeTable<'_>) =
+        all.partition(|(_, value)| value.get_ref().is_table());
+    Ok((options(text, &plain, OtherKeys::Rejected)?, tables::entries(text, &nested)?))
+}
+
+fn options<T: Args>(text: &str, keys: &DeTable<'_>, others: OtherKeys) -> Result<T, String> {
     let command = command::<T>();
     let mut words = Vec::new();
-    for (key, value) in table(text)?.get_ref() {
+    for (key, value) in keys {
         let name = key.get_ref().replace('_', "-");
         let options = || command.get_arguments().filter(|option| option.get_id() != NOT_IN_FILES);
         let option = options().find(|option| option.get_long() == Some(&name));
@@ -118,10 +139,7 @@ fn flags(
     text: &str,
     value: &Spanned<DeValue<'_>>,
 ) -> Result<Vec<String>, &'static str> {
-    let values = match value.get_ref().as_array() {
-        Some(list) => list.iter().map(|value| scalar(text, value)).collect(),
-        None => scalar(text, value).map(|value| vec![value]),
-    }?;
+    let values = values(text, value)?;
     if option.get_action().takes_values() {
         return Ok(values.iter().map(|value| format!("--{name}={value}")).collect());
     }
@@ -133,6 +151,13 @@ fn flags(
         Ok([true]) => Ok(vec![format!("--{name}")]),
         Ok([false]) => Ok(Vec::new()),
         _ => Err("expected true or false"),
+    }
+}
+
+fn values(text: &str, value: &Spanned<DeValue<'_>>) -> Result<Vec<String>, &'static str> {
+    match value.get_ref().as_array() {
+        Some(list) => list.iter().map(|value| scalar(text, value)).collect(),
+        None => scalar(text, value).map(|value| vec![value]),
     }
 }
 
@@ -157,7 +182,7 @@ fn scalar(text: &str, value: &Spanned<DeValue<'_>>) -> Result<String, &'static s
 fn table(text: &str) -> Result<Spanned<DeTable<'_>>, String> {
     let (table, errors) = DeTable::parse_recoverable(text);
     let mut words: Vec<Range<usize>> = Vec::new();
-    for value in table.get_ref().values() {
+    for (_, value) in tables::leaves(table.get_ref()) {
         let list = value.get_ref().as_array().into_iter().flat_map(|list| list.iter());
         let spans = list.chain([value]).map(Spanned::span);
         words.extend(spans.filter(|span| is_word(text, span)));

@@ -4,6 +4,7 @@
 mod access;
 mod action;
 mod backups;
+mod declaration;
 mod explanation;
 mod formations;
 mod join;
@@ -23,6 +24,10 @@ pub use access::{
 };
 pub use action::{ActionScope, OperationOutcome, OperationResult, OperatorAction};
 pub use backups::{BackupList, BackupStatus, ListedBackup, RepositoryStatus, TaskStatus};
+pub use declaration::{
+    ClusterDeclaration, ClusterDifference, DeclarationRequest, DeclaredNode, DeclaredParameters,
+    ValueChange, ValueKind,
+};
 pub use explanation::{
     FailedCheck, GroupExplanation, GroupReadiness, OutageEstimate, PredictedOutcome, PredictedStep,
     Prediction, RankedNode, Succession,

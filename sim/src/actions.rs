@@ -1,10 +1,11 @@
 //! Each action of an operator, with arguments that a simulated group can accept. The walks draw from these lists.
 
-use shared::api::OperatorAction;
+use shared::api::{DeclarationRequest, OperatorAction};
 use shared::application::ApplicationLogin;
 use shared::backup::{BackupKind, RestoreTarget};
 use shared::ids::{NodeName, SystemIdentifier, TimelineId};
 use shared::lsn::Lsn;
+use shared::settings::FormationKey;
 use shared::site::SiteHost;
 use shared::upgrade::UpgradeOptions;
 
@@ -66,6 +67,8 @@ action_lists! {
         "hba" => SetAccessRules {
             rules: vec!["host all all samenet scram-sha-256".into()], if_revision: None, by: None
         },
+        "setup apply" => Declare { request: Box::new(declaration()) },
+        "monitor turn" => MonitorTurn { host: "monitor".into(), on: true },
         "pause" => Pause,
         "resume" => Resume,
         "backup now" => Backup { kind: BackupKind::Full },
@@ -126,6 +129,13 @@ pub fn promote_site(allow_data_loss: bool) -> OperatorAction {
         lease_ms: None,
         new_archive: false,
     }
+}
+
+fn declaration() -> DeclarationRequest {
+    let mut request = DeclarationRequest::default();
+    request.declaration.settings.insert(FormationKey::NumberSyncStandbys, "1".into());
+    request.declaration.monitors.insert("monitor".into());
+    request
 }
 
 #[expect(clippy::expect_used, reason = "constants")]

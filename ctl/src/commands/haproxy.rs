@@ -114,7 +114,7 @@ fn packaged_user() -> Option<RunAs> {
 }
 
 /// The configuration for nodes that need not run yet. Each has a name and a host, and all have the same two ports.
-pub(super) fn of_new_nodes(
+pub fn of_new_nodes(
     nodes: &[(String, &str)],
     (postgres, keeper): (u16, u16),
     port: u16,

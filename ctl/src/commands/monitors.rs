@@ -56,7 +56,7 @@ impl MonitorsCommand {
 }
 
 /// A leader hands over first.
-pub(super) async fn remove(
+pub async fn remove(
     client: &MonitorClient,
     name: &NodeName,
     yes: bool,

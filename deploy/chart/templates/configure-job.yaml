@@ -9,25 +9,10 @@
 {{- range $key, $value := .Values.formation }}{{ $_ := set $settings $key $value }}{{ end }}
 {{- .Files.Get "files/configure" }}
 apply set formation node-count {{ include "pgtandem.word" (get $settings "node-count") }}
-await_monitors
-await_data
-{{- range $key, $value := omit $settings "node-count" }}
-apply set formation {{ include "pgtandem.word" $key }} {{ include "pgtandem.word" $value }}
-{{- end }}
-{{- $assignments := "" }}
-{{- range $key, $value := .Values.postgresql }}
-{{- if eq (toString $value) "default" }}
-apply config unset {{ include "pgtandem.word" $key }}
-{{- else }}
-{{- $assignments = print $assignments " " (include "pgtandem.word" (print $key "=" (include "pgtandem.text" $value))) }}
-{{- end }}
-{{- end }}
-{{- with $assignments }}
-apply config set{{ . }}
-{{- end }}
-{{- if kindIs "slice" .Values.hba }}
-replace_hba{{ range .Values.hba }} {{ include "pgtandem.word" . }}{{ end }}
-{{- end }}
+pgtandem setup declare
+{{- range $key, $value := $settings }} --setting {{ include "pgtandem.word" (print $key "=" (include "pgtandem.text" $value)) }}{{ end }}
+{{- range $key, $value := .Values.postgresql }} --parameter {{ include "pgtandem.word" (print $key "=" (include "pgtandem.text" $value)) }}{{ end }}
+{{- if kindIs "slice" .Values.hba }} --rules{{ range .Values.hba }} {{ include "pgtandem.word" . }}{{ end }}{{ end }}
 {{- with .Values.site.name }}
 declare_site {{ include "pgtandem.word" . }}
 {{- end }}

@@ -5,6 +5,7 @@
 mod application;
 mod archive;
 mod decision;
+mod declarations;
 mod leases;
 mod node;
 mod numbers;
@@ -19,6 +20,7 @@ mod upgrade;
 pub use application::PendingApplication;
 pub use archive::{ArchiveRecord, TaskRecord};
 pub use decision::{ActionOrigin, EventNote, GroupDecision};
+pub use declarations::DeclarationRecord;
 pub use node::NodeRecord;
 pub use numbers::{SKIPPED_AT_START, SkippedNumbers};
 pub use operation::{OperationKind, OperationRecord};
@@ -137,6 +139,9 @@ pub struct GroupRecord {
     /// Major upgrades.
     #[serde(default, skip_serializing_if = "GroupVersions::is_default")]
     pub versions: GroupVersions,
+    /// Set once a declaration was applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared: Option<std::sync::Arc<DeclarationRecord>>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -230,6 +235,7 @@ impl GroupRecord {
             founded: 0,
             is_rescued: false,
             versions: GroupVersions::default(),
+            declared: None,
         }
     }
 

@@ -68,6 +68,7 @@ impl RequestContext<'_> {
             timeline: record.present_timeline().map(|entry| entry.timeline),
             started_at: now.wall,
             finished_at: (outcome == OperationOutcome::Done).then_some(now.wall),
+            difference: None,
         }
     }
 

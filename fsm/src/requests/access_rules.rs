@@ -22,17 +22,7 @@ impl RequestContext<'_> {
             return Ok(self.already("the access rules are so already"));
         }
         self.supports_access_rules()?;
-        let only_in = |word: &str, one: &[String], other: &[String]| -> Vec<_> {
-            let rules = one.iter().filter(|rule| !other.contains(rule));
-            rules.map(|rule| format!("{word} '{rule}'")).collect()
-        };
-        let changes =
-            [only_in("added", &after, before), only_in("removed", before, &after)].concat();
-        let changes = if changes.is_empty() { "reordered".to_owned() } else { changes.join(", ") };
-        let who = by.map(|by| format!(", by {by}")).unwrap_or_default();
-        let reason = format!("access rules of all nodes: {changes}{who}");
-        let note = EventNote::new(EventKind::PostgresSetting, "operator", reason)
-            .evidence(json!({ "name": "hba", "by": by, "before": before, "after": after }));
+        let note = note(before, &after, by);
         let mut next = self.group.record.clone();
         next.postgres.hba = after;
         next.postgres.revision = self.next_settings_revision();
@@ -86,7 +76,7 @@ impl RequestContext<'_> {
         Ok(self.continued(next, id, EventNote::new(EventKind::Operation, "operator", reason)))
     }
 
-    fn supports_access_rules(&self) -> Result<(), ApiError> {
+    pub(super) fn supports_access_rules(&self) -> Result<(), ApiError> {
         let is_older = |id: &_| self.group.report(*id).is_some_and(|it| it.readiness.is_none());
         if let Some(id) = self.group.ids().find(is_older) {
             let name = self.group.record.name_of(id);
@@ -97,7 +87,7 @@ impl RequestContext<'_> {
     }
 }
 
-fn checked(rules: &[String]) -> Result<Vec<String>, ApiError> {
+pub(super) fn checked(rules: &[String]) -> Result<Vec<String>, ApiError> {
     let bad = |message| ApiError::new(ErrorReason::BadValue, message);
     if rules.len() > MOST_RULES {
         return Err(bad(format!(
@@ -108,4 +98,17 @@ fn checked(rules: &[String]) -> Result<Vec<String>, ApiError> {
         check_rule(rule).map_err(|why| bad(format!("rule {number}: {why}")))
     };
     (1..).zip(rules).map(check).collect()
+}
+
+pub(super) fn note(before: &[String], after: &[String], by: Option<&str>) -> EventNote {
+    let only_in = |word: &str, one: &[String], other: &[String]| -> Vec<_> {
+        let rules = one.iter().filter(|rule| !other.contains(rule));
+        rules.map(|rule| format!("{word} '{rule}'")).collect()
+    };
+    let changes = [only_in("added", after, before), only_in("removed", before, after)].concat();
+    let changes = if changes.is_empty() { "reordered".to_owned() } else { changes.join(", ") };
+    let who = by.map(|by| format!(", by {by}")).unwrap_or_default();
+    let reason = format!("access rules of all nodes: {changes}{who}");
+    EventNote::new(EventKind::PostgresSetting, "operator", reason)
+        .evidence(json!({ "name": "hba", "by": by, "before": before, "after": after }))
 }

@@ -66,7 +66,7 @@ impl RequestContext<'_> {
     }
 
     /// The values for the formation or a node after the changes, or one line for each invalid change.
-    fn checked(
+    pub(super) fn checked(
         &self,
         before: &SettingValues,
         changes: &BTreeMap<String, Option<String>>,
@@ -98,7 +98,7 @@ impl RequestContext<'_> {
 }
 
 /// Settings that are beyond the limit already can still be reduced.
-fn check_size(before: &SettingValues, after: &SettingValues) -> Result<(), ApiError> {
+pub(super) fn check_size(before: &SettingValues, after: &SettingValues) -> Result<(), ApiError> {
     let size = |values: &SettingValues| -> usize {
         values.iter().map(|(name, value)| name.len() + value.len()).sum()
     };
@@ -128,7 +128,7 @@ fn check_all(
     Ok(checked)
 }
 
-fn changed(
+pub(super) fn changed(
     before: &PostgresSettings,
     node: Option<NodeId>,
     values: SettingValues,
@@ -146,7 +146,7 @@ fn changed(
 }
 
 /// One event for each setting, with its old and new value.
-fn notes(
+pub(super) fn notes(
     before: &SettingValues,
     after: &SettingValues,
     place: SettingScope<'_>,

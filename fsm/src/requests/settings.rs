@@ -1,6 +1,7 @@
 //! Settings of nodes and formations. All changes of a request are parsed and checked before any is stored.
 
-use crate::group::join::{check_zone, rest_at};
+use super::values::{self, parse};
+use crate::group::join::rest_at;
 use crate::group::record::{EventNote, GroupRecord, NodeRecord};
 use crate::operations::context::{RequestContext, RequestReply};
 use shared::api::{ApiError, ErrorReason};
@@ -8,30 +9,12 @@ use shared::event::EventKind;
 use shared::host::HostAddress;
 use shared::ids::{NodeId, NodeName};
 use shared::named::UnknownName;
-use shared::settings::{FormationKey, GroupSettings, NodeKey, duration_text, parse_duration};
+use shared::settings::{FormationKey, GroupSettings, NodeKey, duration_text};
 
 fn unknown_setting(error: &UnknownName, whose: &str) -> ApiError {
     let UnknownName { given, known } = error;
     let message = format!("'{given}' is not a setting of a {whose}; there are {known}");
     ApiError::new(ErrorReason::UnknownSetting, message)
-}
-
-fn parse<T: std::str::FromStr>(value: &str, wanted: &str) -> Result<T, ApiError> {
-    value
-        .trim()
-        .parse()
-        .map_err(|_| ApiError::new(ErrorReason::BadValue, format!("'{value}' is not {wanted}")))
-}
-
-/// PostgreSQL's parameter is an `int` of milliseconds.
-fn parse_delay(value: &str) -> Result<u64, ApiError> {
-    if ["0", "none", "off", "default"].contains(&value.trim()) {
-        return Ok(0);
-    }
-    parse_duration(value).ok().filter(|ms| i32::try_from(*ms).is_ok()).ok_or_else(|| {
-        let message = format!("'{value}' is not 0 or a time of at most 24d, such as 30min");
-        ApiError::new(ErrorReason::BadValue, message)
-    })
 }
 
 impl RequestContext<'_> {
@@ -70,18 +53,14 @@ impl RequestContext<'_> {
     ) -> Result<NodeRecord, ApiError> {
         let mut changed = node.clone();
         match key {
-            NodeKey::CandidatePriority => {
-                let priority: u8 = parse(value, "a number from 0 to 100")?;
-                if priority > 100 {
-                    return Err(ApiError::new(
-                        ErrorReason::BadValue,
-                        format!("'{value}' is not a number from 0 to 100"),
-                    ));
-                }
-                changed.preferences.candidate_priority = priority;
+            NodeKey::CandidatePriority
+            | NodeKey::ReplayDelay
+            | NodeKey::WarmCache
+            | NodeKey::Zone => {
+                values::set_preference(&mut changed.preferences, key, value)?;
             }
             NodeKey::ReplicationQuorum => {
-                changed.preferences.replication_quorum = parse(value, "true or false")?;
+                values::set_preference(&mut changed.preferences, key, value)?;
                 if !changed.preferences.replication_quorum
                     && self.group.record.settings.number_sync_standbys.is_some()
                 {
@@ -94,14 +73,6 @@ impl RequestContext<'_> {
                     changed.cascade.replicate_from = upstream;
                     changed.cascade.failed_attempts = 0;
                 }
-            }
-            NodeKey::ReplayDelay => changed.preferences.replay_delay_ms = Some(parse_delay(value)?),
-            NodeKey::WarmCache => {
-                changed.preferences.keeps_own_cache = !parse::<bool>(value, "true or false")?;
-            }
-            NodeKey::Zone => {
-                check_zone(value)?;
-                changed.preferences.zone = (!value.is_empty()).then(|| value.to_owned());
             }
             NodeKey::Name => {
                 let name: NodeName = value.parse().map_err(|error: shared::ids::InvalidName| {
@@ -143,13 +114,7 @@ impl RequestContext<'_> {
             let message = format!("{name} is the primary: only a standby can have a replay-delay");
             return Err(ApiError::about(ErrorReason::IsPrimary, message, &[name]));
         }
-        if !preferences.is_spare() {
-            let message = format!(
-                "a failover cannot wait for a delayed standby: {name} needs either replay-delay 0, or candidate-priority 0 and replication-quorum false"
-            );
-            return Err(ApiError::about(ErrorReason::BadValue, message, &[name]));
-        }
-        Ok(())
+        values::check_delay(name, preferences)
     }
 
     /// Another node may meanwhile have the address of a failed one.
@@ -174,15 +139,16 @@ impl RequestContext<'_> {
     ) -> Result<RequestReply, ApiError> {
         let key = key.parse().map_err(|error| unknown_setting(&error, "formation"))?;
         let mut settings = self.group.record.settings.clone();
-        self.change_settings(&mut settings, key, value)?;
-        settings
-            .validate()
-            .map_err(|error| ApiError::new(ErrorReason::BadValue, error.to_string()))?;
+        values::set_setting(&mut settings, key, value)?;
+        if key == FormationKey::NumberSyncStandbys {
+            let standbys = self.group.record.lasting_standbys().count();
+            values::check_standbys(values::wanted_standbys(&settings), standbys)?;
+        }
+        settings.validate().map_err(values::bad)?;
         if settings == self.group.record.settings {
             return Ok(self.already(format!("{key} is {value} already")));
         }
-        let is_lost = |former: &&String| settings.shared_names().all(|name| name != *former);
-        if let Some(former) = self.group.record.settings.shared_names().find(is_lost)
+        if let Some(former) = values::lost_name(&self.group.record.settings, &settings)
             && !force
         {
             let message = format!(
@@ -190,16 +156,7 @@ impl RequestContext<'_> {
             );
             return Err(ApiError::new(ErrorReason::BadValue, message));
         }
-        let mut next = GroupRecord { settings, ..self.group.record.clone() };
-        if let Some(archive) = &mut next.archive {
-            let (before, after) = (&self.group.record.settings.backups, &next.settings.backups);
-            let kept: Vec<_> =
-                after.schedules().filter(|new| before.schedules().any(|old| old == *new)).collect();
-            archive.due.retain(|kind, _| kept.iter().any(|(same, _)| same == kind));
-            if before.verify != after.verify {
-                archive.verify_due = None;
-            }
-        }
+        let next = self.with_settings(settings);
         if !force {
             self.keeps_writing(
                 &next,
@@ -211,43 +168,24 @@ impl RequestContext<'_> {
         Ok(self.done(next, note))
     }
 
-    fn change_settings(
-        &self,
-        settings: &mut GroupSettings,
-        key: FormationKey,
-        value: &str,
-    ) -> Result<(), ApiError> {
-        if settings.text(key).is_some() {
-            let set = settings.set_text(key, value);
-            return set.map_err(|why| ApiError::new(ErrorReason::BadValue, why));
+    /// The record with these settings. A changed schedule begins anew.
+    pub(super) fn with_settings(&self, settings: GroupSettings) -> GroupRecord {
+        let mut next = GroupRecord { settings, ..self.group.record.clone() };
+        if let Some(archive) = &mut next.archive {
+            let (before, after) = (&self.group.record.settings.backups, &next.settings.backups);
+            let kept: Vec<_> =
+                after.schedules().filter(|new| before.schedules().any(|old| old == *new)).collect();
+            archive.due.retain(|kind, _| kept.iter().any(|(same, _)| same == kind));
+            if before.verify != after.verify {
+                archive.verify_due = None;
+            }
         }
-        let value = Some(value).filter(|value| value.trim() != "default");
-        if key == FormationKey::NumberSyncStandbys {
-            let number = value.map(|value| self.number_sync_standbys(value));
-            settings.number_sync_standbys = number.transpose()?;
-        } else {
-            let ms = value.map(parse_duration).transpose();
-            let ms = ms.map_err(|error| ApiError::new(ErrorReason::BadValue, error.to_string()))?;
-            settings.set_timer(key, ms);
-        }
-        Ok(())
-    }
-
-    fn number_sync_standbys(&self, value: &str) -> Result<u32, ApiError> {
-        let number: u32 = parse(value, "a number from 0 upwards")?;
-        let standbys = self.group.record.lasting_standbys().count();
-        if usize::try_from(number).unwrap_or(usize::MAX) > standbys {
-            let message = format!(
-                "number-sync-standbys {number} needs as many standbys with replication-quorum that are not in maintenance and do not replicate from another standby, and there are {standbys}"
-            );
-            return Err(ApiError::about(ErrorReason::TooFewStandbys, message, &[]));
-        }
-        Ok(number)
+        next
     }
 }
 
 /// A setting of a node as text.
-fn node_value(record: &GroupRecord, node: &NodeRecord, key: NodeKey) -> String {
+pub(super) fn node_value(record: &GroupRecord, node: &NodeRecord, key: NodeKey) -> String {
     match key {
         NodeKey::CandidatePriority => node.preferences.candidate_priority.to_string(),
         NodeKey::ReplicationQuorum => node.preferences.replication_quorum.to_string(),
@@ -264,7 +202,7 @@ fn node_value(record: &GroupRecord, node: &NodeRecord, key: NodeKey) -> String {
 }
 
 /// A setting of a formation as text, in force.
-fn formation_value(record: &GroupRecord, key: FormationKey) -> String {
+pub(super) fn formation_value(record: &GroupRecord, key: FormationKey) -> String {
     if let Some(value) = record.settings.text(key) {
         return value;
     }

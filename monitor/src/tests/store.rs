@@ -40,6 +40,7 @@ fn receipt() -> RequestReceipt {
         timeline: None,
         started_at: clock::wall(),
         finished_at: None,
+        difference: None,
     };
     let request = json!({ "action": "x" });
     RequestReceipt { key: "k".to_owned(), request, result, at: clock::wall() }

@@ -1,6 +1,7 @@
 //! What operators can request, and the results.
 
 use super::access::TokenRole;
+use super::declaration::{ClusterDifference, DeclarationRequest};
 use crate::Timestamp;
 use crate::application::ApplicationLogin;
 use crate::backup::{BackupKind, RestoreTarget};
@@ -93,6 +94,19 @@ pub enum OperatorAction {
         /// The operator's name, for the events.
         #[serde(default)]
         by: Option<String>,
+    },
+    /// Puts all values of a declaration in force at once, or none.
+    Declare {
+        /// The declaration, and how it is applied.
+        #[serde(flatten)]
+        request: Box<DeclarationRequest>,
+    },
+    /// Takes or returns the turn to restart or remove a monitor. Only one host has it, and it does not expire.
+    MonitorTurn {
+        /// The host.
+        host: String,
+        /// Whether its turn begins or ends.
+        on: bool,
     },
     /// Restarts a node's PostgreSQL; the restart does not count as a failure.
     Restart {
@@ -282,7 +296,10 @@ impl OperatorAction {
         let admin_if = |condition: bool| if condition { Admin } else { Operator };
         match self {
             Self::Configure { .. } => (admin_if(self.privileged_setting().is_some()), Record),
-            Self::SetAccessRules { .. } | Self::SetSiteLink { .. } => (Admin, Record),
+            Self::SetAccessRules { .. }
+            | Self::Declare { .. }
+            | Self::MonitorTurn { .. }
+            | Self::SetSiteLink { .. } => (Admin, Record),
             Self::SetNode { .. }
             | Self::SetFormation { .. }
             | Self::SetSiteFailover { .. }
@@ -357,4 +374,7 @@ pub struct OperationResult {
     pub started_at: Timestamp,
     /// When it ended.
     pub finished_at: Option<Timestamp>,
+    /// What a declaration changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub difference: Option<Box<ClusterDifference>>,
 }

@@ -140,6 +140,10 @@ reasons! {
     TooFewMonitors => "too_few_monitors", 3;
     /// Commits would have too few standbys to wait for.
     TooFewStandbys => "too_few_standbys", 3;
+    /// The declaration takes later changes back.
+    OlderDeclaration => "older_declaration", 3;
+    /// Clients may verify a name that the certificates would lose.
+    NameInUse => "name_in_use", 3;
     /// There is no such timeline to accept.
     UnknownTimeline => "unknown_timeline", 3;
     /// Another operation or an election is in progress.

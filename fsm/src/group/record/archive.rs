@@ -152,6 +152,7 @@ impl GroupRecord {
             timeline: self.present_timeline().map(|entry| entry.timeline),
             started_at: task.requested_at,
             finished_at: None,
+            difference: None,
         }
     }
 

@@ -141,6 +141,7 @@ impl GroupRecord {
             timeline: self.present_timeline().map(|entry| entry.timeline),
             started_at: operation.requested_at,
             finished_at: None,
+            difference: None,
         }
     }
 

@@ -3,8 +3,8 @@
 use anyhow::{Result, ensure};
 use std::fs;
 use std::path::Path;
-use tests::harness::binaries;
 use tests::harness::process::command;
+use tests::harness::{TestCluster, binaries};
 
 const APPLY: &str = "setup apply cluster.toml --root . --host 192.0.2.2";
 
@@ -52,7 +52,7 @@ fn a_changed_file_replaces_only_what_apply_has_written() -> Result<()> {
         "{written}"
     );
 
-    edit(&dir.join("cluster.toml"), "b.pgdata=/srv/b", "b.pgdata=/srv/other")?;
+    edit(&dir.join("cluster.toml"), "/srv/b", "/srv/other")?;
     ensure!(
         run(dir, APPLY)? == (0, "this host is b\nwrote ./etc/pgtandem/keeper.toml\n".to_owned())
     );
@@ -60,7 +60,7 @@ fn a_changed_file_replaces_only_what_apply_has_written() -> Result<()> {
         fs::create_dir_all(path.with_file_name(""))?;
         fs::write(path, "")?;
     }
-    edit(&dir.join("cluster.toml"), "work_mem=8MB", "work_mem=9MB")?;
+    edit(&dir.join("cluster.toml"), "\"8MB", "\"9MB")?;
     ensure!(run(dir, APPLY)?.1.contains("up to date"));
     edit(&dir.join("cluster.toml"), "/srv/other", "/srv/empty")?;
     ensure!(run(dir, APPLY)?.1.contains("the data of this host are in /srv/other"));
@@ -71,10 +71,15 @@ fn a_changed_file_replaces_only_what_apply_has_written() -> Result<()> {
 }
 
 #[test]
-fn a_host_of_the_release_keeps_its_files() -> Result<()> {
-    let (temp, released) =
-        (tempfile::tempdir()?, concat!(env!("CARGO_MANIFEST_DIR"), "/released/c8672615/setup"));
-    let (dir, released) = (temp.path(), Path::new(released));
+fn a_host_of_each_release_keeps_its_files() -> Result<()> {
+    ["c8672615", "54a57cda"].into_iter().try_for_each(keeps_its_files)
+}
+
+fn keeps_its_files(release: &str) -> Result<()> {
+    let temp = tempfile::tempdir()?;
+    let dir = temp.path();
+    let released =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(release).join("setup");
     for data in [
         "etc/haproxy",
         "etc/pgtandem",
@@ -89,10 +94,76 @@ fn a_host_of_the_release_keeps_its_files() -> Result<()> {
     }
     fs::copy(released.join("haproxy.cfg"), dir.join("etc/haproxy/haproxy.cfg"))?;
     fs::copy(released.join("cluster.toml"), dir.join("cluster.toml"))?;
-    let (code, said) = run(dir, APPLY)?;
+    let mut apply = APPLY.to_owned();
+    if release == "54a57cda" {
+        fs::copy(released.join("applied.json"), dir.join("etc/pgtandem/applied.json"))?;
+        apply = apply.replace("192.0.2.2", "10.0.0.12");
+    }
+    let (code, said) = run(dir, &apply)?;
     ensure!(
         code == 0 && said.contains("this host is node2") && !said.contains("etc/pgtandem"),
         "{said}"
     );
     Ok(())
+}
+
+#[test]
+fn tables_reach_the_files_of_their_hosts_and_secrets_stay_apart() -> Result<()> {
+    let temp = tempfile::tempdir()?;
+    let dir = temp.path();
+    let read = |name: &str| fs::read_to_string(dir.join(name));
+    let new = "setup new cluster.toml --secrets secrets.toml --hosts 192.0.2.1,192.0.2.2 --monitors 192.0.2.2 \
+        --pgbackrest repo1-path=/b --pgbackrest repo1-cipher-type=aes-256-cbc --pgbackrest repo1-cipher-pass=sesame";
+    ensure!(run(dir, new)?.0 == 0);
+    let shared = read("cluster.toml")?;
+    ensure!(!shared.contains("sesame") && !shared.contains("pgt1."), "{shared}");
+    let apply_with = |more: &str| {
+        fs::write(dir.join("cluster.toml"), format!("{shared}{more}"))?;
+        run(dir, APPLY)
+    };
+    for (more, why) in [
+        ("[keper]\nwatchdog = 1", "there is no table [keper]"),
+        ("[keeper.node9]\nwatchdog = 1", "node9 is none of the hosts"),
+        ("[nodes.node1]\nwatchdog = 1", "[keeper.node1]"),
+        ("[monitor]\nnode-timeout = 5s", "[settings]"),
+        ("[parameters]\nbalancer = db", "above the first [table]"),
+    ] {
+        let (code, said) = apply_with(more)?;
+        ensure!(code == 2 && said.contains(why) && said.contains("line "), "{more}: {said}");
+    }
+    let (code, said) = apply_with(
+        "[keeper]\nmax-rate = 1M\nhook = ['on_fence=/a', 'on_fence=/b']\n[keeper.node2]\nmax_rate = 2M\n\
+        [monitor.192.0.2.2]\nmetrics-open = true\n[environment]\nA = 'x \"y\"'\n[environment.node1]\nA = 1",
+    )?;
+    ensure!(code == 0, "{said}");
+    for (name, wanted) in [
+        ("keeper.toml", "hook = [\"on_fence=/a\", \"on_fence=/b\"]\nmax-rate = \"2M\"\n"),
+        ("monitor.toml", "metrics-open = \"true\""),
+        ("keeper.variables", r#"A="x \"y\"""#),
+        ("pgbackrest.conf", "repo1-cipher-pass=sesame"),
+    ] {
+        let written = read(&format!("etc/pgtandem/{name}"))?;
+        ensure!(written.contains(wanted), "{written}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_declaration_is_in_force_whole_or_not_at_all() -> Result<()> {
+    let cluster = TestCluster::start(1).await?;
+    let declare = async |more: &[&str]| {
+        let timers = ["setup", "declare", "--setting=lease=50s", "--setting=node-timeout=1min"];
+        cluster.pgtandem_as_text(&[&timers, more].concat()).await
+    };
+    let refused = declare(&["--parameter=work_mem=much"]).await?;
+    ensure!(refused.code == 1 && refused.stderr.contains("work_mem"), "{refused:?}");
+    let values = ["--parameter=work_mem=9MB", "--rules", "local all nobody reject"];
+    let first = declare(&values).await?;
+    ensure!(first.code == 0 && first.stdout.contains("lease to 50s"), "{first:?}");
+    cluster.monitor().kill()?;
+    cluster.monitor().start()?;
+    let again = declare(&values).await?;
+    ensure!(again.code == 0 && again.stdout.trim().is_empty(), "{again:?}");
+    ensure!(declare(&[]).await?.stdout.trim() == "reset parameter work_mem");
+    cluster.pass()
 }

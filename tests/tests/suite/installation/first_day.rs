@@ -145,7 +145,7 @@ fn one_file_configures_a_host_and_replaces_nothing_unasked() -> Result<()> {
     ensure!(applied.contains("files as ./etc/pgtandem/keeper.toml.2"), "{applied}");
     ensure!(run(apply)? == "this host is node2\nits files are up to date");
     let file = fs::read_to_string(dir.path().join("cluster.toml"))?;
-    let swapped = file.replace(r#""192.0.2.1","127.0.0.1""#, r#""127.0.0.1","192.0.2.1""#);
+    let swapped = file.replace(r#""192.0.2.1", "127.0.0.1""#, r#""127.0.0.1", "192.0.2.1""#);
     fs::write(dir.path().join("swapped.toml"), swapped)?;
     let refused = run("pgtandem setup apply swapped.toml --root . --replace");
     ensure!(refused.is_err_and(|error| error.to_string().contains("keep the order of hosts")));

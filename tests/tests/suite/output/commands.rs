@@ -23,7 +23,7 @@ enum CommandEffect {
     Changes,
     /// Prints something, and does not end by itself.
     GoesOn,
-    /// Takes a minute, and is tested in this other module.
+    /// Takes a minute, and is tested in this other module or script.
     Elsewhere(&'static str),
 }
 
@@ -63,7 +63,9 @@ const ROWS: &[CommandRow] = &[
     row("pgtandem prometheus", Elsewhere("first_day"), "", ("--dir /dev/null/none", 2)),
     row("pgtandem setup new", Elsewhere("first_day"), "", ("/dev/null/none --hosts a,b", 1)),
     row("pgtandem setup apply", Elsewhere("first_day"), "", ("/nonexistent", 2)),
-    row("pgtandem setup undo", Elsewhere("first_day"), "", ("/nonexistent", 2)),
+    row("pgtandem setup undo", Elsewhere(".ci/second-day"), "", ("/nonexistent", 2)),
+    row("pgtandem setup secrets", Elsewhere(".ci/whole-file"), "", ("/nonexistent", 2)),
+    row("pgtandem setup declare", Elsewhere("cluster_file"), "", ("--setting nothing=1", 1)),
     row("pgtandem sync", Looks, "", ("--formation nowhere", 1)),
     row("pgtandem timelines", Looks, "", ("--formation nowhere", 1)),
     row("pgtandem settings", Looks, "", ("--monitor http://127.0.0.1:1", 4)),

@@ -1,0 +1,139 @@
+//! `pgtandem setup`: one file describes a cluster, and each host derives its own files from it. These are ordinary files of
+//! the programs.
+//!
+//! `apply` and `undo` work in [`rounds`]: they observe the host, get the next step from [`plan`], and take it.
+
+mod applied;
+mod apply;
+mod auto_failover;
+mod cluster;
+mod cluster_file;
+mod declare;
+mod host_files;
+mod leftovers;
+mod patroni;
+mod plan;
+mod platform;
+mod preflight;
+mod psql;
+mod rounds;
+mod secrets;
+mod services;
+mod takeover;
+mod undo;
+mod values;
+
+use crate::context::CommandContext;
+use crate::exit::CommandExit;
+use crate::failure::CommandFailure;
+use crate::output;
+use cluster_file::ClusterOptions;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// Sets up a cluster from one file, and keeps it as the file says
+#[derive(Debug, clap::Args)]
+pub struct SetupCommand {
+    #[command(subcommand)]
+    what: SetupAction,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum SetupAction {
+    /// Writes the file of a cluster, with its secrets
+    New(Box<NewOptions>),
+    /// Makes this host and the cluster match the file, and waits until the host works
+    Apply(apply::ApplyOptions),
+    /// Ends the keeper of this host, and leaves its PostgreSQL running; starts Patroni again if it was taken over
+    Undo(undo::UndoOptions),
+    /// Puts new tokens of the running cluster into the file, as after `pgtandem tls rotate-authority`
+    Secrets(secrets::SecretsOptions),
+    /// Puts the values of the Helm chart in force; for its Job
+    #[command(hide = true)]
+    Declare(declare::DeclareOptions),
+}
+
+#[derive(Debug, clap::Args)]
+struct NewOptions {
+    /// The file; it must not exist
+    file: PathBuf,
+    /// Describes the running cluster of Patroni that has this configuration file, for a takeover without a restart
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["hosts", "adopt", "pgdata", "pgbackrest"])]
+    from_patroni: Option<PathBuf>,
+    /// Writes the secrets into this second file, with the keys of pgBackRest, so that the first one can be shared
+    #[arg(long, value_name = "FILE")]
+    secrets: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+}
+
+impl SetupCommand {
+    pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
+        if context.formation.as_str() != "default" {
+            return Err(CommandFailure::bad_value(
+                "a new cluster has the formation default; `pgtandem formation create` adds others later",
+            ));
+        }
+        let (document, text) = match self.what {
+            SetupAction::New(options) => options.create()?,
+            SetupAction::Apply(options) => {
+                let done = Box::pin(options.apply()).await?;
+                (json!(done), done.describe())
+            }
+            SetupAction::Secrets(options) => Box::pin(options.replace()).await?,
+            SetupAction::Declare(options) => {
+                let changes = Box::pin(options.declare(context)).await?;
+                (json!({ "changes": changes }), changes.join("\n"))
+            }
+            SetupAction::Undo(options) => {
+                let lines = Box::pin(options.undo()).await?;
+                (json!({ "notes": lines }), lines.join("\n"))
+            }
+        };
+        if context.json {
+            output::json(&document)?;
+        } else {
+            output::text(&text)?;
+        }
+        Ok(CommandExit::Done)
+    }
+}
+
+impl NewOptions {
+    fn create(mut self) -> Result<(Value, String), CommandFailure> {
+        let path = self.from_patroni.as_deref();
+        let takeover = path.map(|path| patroni::describe(path, &mut self.cluster)).transpose()?;
+        let takeover = takeover.unwrap_or_default();
+        self.cluster.create(&self.file, self.secrets.as_deref(), &takeover.lines)?;
+        let file = self.file.display().to_string();
+        let how = if self.cluster.adopt { "on all of them at the same time" } else { "there" };
+        let (files, them) = match &self.secrets {
+            Some(secrets) => (format!("{file}, and {}", secrets.display()), "both"),
+            None => (file.clone(), "it"),
+        };
+        let text = format!(
+            "{takeover}created {files}, which has the cluster's secrets: copy {them} to each host, and run `pgtandem setup apply {file}` {how}"
+        );
+        let (carried, not_carried) = (takeover.carried, takeover.not_carried);
+        Ok((json!({ "file": file, "carried": carried, "not_carried": not_carried }), text))
+    }
+}
+
+fn unusable(message: impl Into<String>) -> CommandFailure {
+    CommandFailure::new(CommandExit::Configuration, "configuration", message)
+}
+
+fn refused(reason: &str, message: impl Into<String>) -> CommandFailure {
+    CommandFailure::new(CommandExit::Refused, reason, message)
+}
+
+/// The standard output of a program, or why it has failed, in one line.
+fn output_of(command: &mut std::process::Command) -> Result<String, String> {
+    let output =
+        command.stdin(std::process::Stdio::null()).output().map_err(|it| it.to_string())?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+    }
+    let said = if output.stderr.trim_ascii().is_empty() { output.stdout } else { output.stderr };
+    Err(String::from_utf8_lossy(&said).trim().lines().last().unwrap_or_default().to_owned())
+}

@@ -1,0 +1,83 @@
+//! What `setup` has done on this host: which files and services are its own, and how far the node has come.
+
+mod earlier;
+
+use super::plan::facts::HostStage;
+use super::unusable;
+use crate::failure::CommandFailure;
+pub use earlier::EarlierRecord;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::path::Path;
+
+const FILE: &str = "etc/pgtandem/applied.json";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AppliedRecord {
+    /// This host, as the file has named it.
+    pub host: String,
+    /// The hashes of the contents that were written. A file with another one was changed by the operator.
+    contents: BTreeSet<String>,
+    /// The services that were enabled.
+    pub services: BTreeSet<String>,
+    /// Those that have not read their newest file.
+    pub outdated: BTreeSet<String>,
+    pub stage: HostStage,
+    #[serde(flatten)]
+    pub earlier: EarlierRecord,
+    /// The unit of the Patroni that this host was taken over from.
+    pub patroni_unit: Option<String>,
+    /// Patroni's `synchronous_mode`, while `setup undo` has turned it off.
+    pub synchronous_mode: Option<String>,
+}
+
+impl AppliedRecord {
+    pub fn read(root: &Path) -> Result<Self, CommandFailure> {
+        let path = root.join(FILE);
+        match content(&path)?.trim() {
+            "" => Ok(Self::default()),
+            text => serde_json::from_str(text).map(Self::with_stage).map_err(|error| {
+                unusable(format!("cannot use {}: {error}; delete it", path.display()))
+            }),
+        }
+    }
+
+    pub fn write(&self, root: &Path) -> Result<(), CommandFailure> {
+        let (path, text) = (root.join(FILE), serde_json::to_vec_pretty(self)?);
+        std::fs::create_dir_all(postgres::durable::parent(&path))
+            .and_then(|()| crate::user_file::replace(&path, &text, 0o600))
+            .map_err(|error| unusable(format!("cannot write {}: {error}", path.display())))
+    }
+
+    /// Records that a service is about to start with its newest file.
+    pub fn write_start_of(&mut self, unit: &str) -> Result<(), CommandFailure> {
+        self.services.insert(unit.to_owned());
+        self.outdated.remove(unit);
+        self.write(Path::new("/"))
+    }
+
+    pub fn add_content(&mut self, text: &str) {
+        self.contents.insert(hash(text));
+    }
+
+    pub fn has_content(&self, text: &str) -> bool {
+        self.contents.contains(&hash(text))
+    }
+}
+
+/// Empty if the file is missing.
+pub fn content(path: &Path) -> Result<String, CommandFailure> {
+    match program::input::read(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(unusable(format!("cannot read {}: {error}", path.display())))
+        }
+        read => Ok(String::from_utf8_lossy(&read.unwrap_or_default()).into_owned()),
+    }
+}
+
+fn hash(text: &str) -> String {
+    format!("{:x}", Sha256::digest(text))
+}

@@ -1,0 +1,95 @@
+//! What a file declares to the monitors.
+
+use super::{ClusterFile, ClusterOptions};
+use crate::setup::values::{self, NodeValue};
+use sha2::{Digest as _, Sha256};
+use shared::api::{ClusterDeclaration, DeclaredNode};
+use shared::settings::{FormationKey, NodeKey};
+use std::collections::BTreeMap;
+
+impl ClusterOptions {
+    /// The settings that follow from the backups and the balancer, unless the file has them itself.
+    pub fn implied_settings(&self) -> Vec<(FormationKey, String)> {
+        let mut all = Vec::new();
+        // The operator's own stanza has its own schedules.
+        if !self.pgbackrest.is_empty() {
+            all.push((FormationKey::BackupFull, "0 1 * * 0".to_owned()));
+            all.push((FormationKey::BackupIncremental, "0 1 * * 1-6".to_owned()));
+            all.push((FormationKey::BackupVerify, "0 4 * * 0".to_owned()));
+            if !self.pgbackrest.iter().any(|it| it.contains("retention-full")) {
+                all.push((FormationKey::BackupRetention, "2".to_owned()));
+            }
+        }
+        all.extend(self.balancer.iter().map(|it| (FormationKey::Balancer, it.to_string())));
+        all.retain(|(key, _)| self.settings.iter().all(|it| it.0 != *key));
+        all
+    }
+
+    pub(super) fn declaration(&self) -> Result<ClusterDeclaration, String> {
+        let mut nodes = BTreeMap::new();
+        for (name, host) in self.members() {
+            let is_own = |given: &&NodeValue| given.node.as_str() == name;
+            let settings = self.nodes.iter().filter(is_own);
+            let parameters = self.node_parameters.iter().filter(is_own);
+            let node = DeclaredNode {
+                host: host.to_owned(),
+                settings: settings
+                    .filter_map(|given| Some((given.key.parse().ok()?, given.value.clone())))
+                    .collect(),
+                parameters: parameters
+                    .map(|given| (given.key.clone(), Some(given.value.clone())))
+                    .collect(),
+            };
+            nodes.insert(values::node_name(&name)?, node);
+        }
+        Ok(ClusterDeclaration {
+            settings: self.settings.iter().cloned().collect(),
+            defaults: self.implied_settings().into_iter().collect(),
+            parameters: self
+                .parameters
+                .iter()
+                .map(|(name, value)| (name.clone(), Some(value.clone())))
+                .collect(),
+            nodes,
+            monitors: self.monitor_hosts().into_iter().map(str::to_owned).collect(),
+            access_rules: self.access_rules.clone(),
+            ..ClusterDeclaration::default()
+        })
+    }
+}
+
+impl ClusterFile {
+    /// The options of the hosts may be passwords, so their hashes are salted with a secret.
+    pub fn declaration(&self) -> Result<ClusterDeclaration, String> {
+        let options = &self.options;
+        let mut hashes = BTreeMap::<String, Sha256>::new();
+        let mut add = |key: String, value: &str| {
+            let salted = || Sha256::new_with_prefix(&self.secrets.monitor_secrets);
+            hashes.entry(key).or_insert_with(salted).update(format!("{value}\n"));
+        };
+        for option in &options.programs {
+            let host = option.host.as_ref().map(|host| format!(" on {host}")).unwrap_or_default();
+            add(format!("{}.{}{host}", option.table.name(), option.key), &option.values.join("\n"));
+        }
+        for (key, value) in options.pgbackrest.iter().filter_map(|option| option.split_once('=')) {
+            add(format!("pgbackrest.{key}"), value);
+        }
+        for given in options.nodes.iter().filter(|given| given.key.parse::<NodeKey>().is_err()) {
+            add(format!("{} of {}", given.key, given.node), &given.value);
+        }
+        for (key, value) in [
+            ("bin-dir", options.bin_dir.as_ref().and_then(|path| path.to_str())),
+            ("waldir", options.waldir.as_ref().and_then(|path| path.to_str())),
+            ("pgbackrest-config", self.pgbackrest_config.as_ref().and_then(|path| path.to_str())),
+            ("pgbackrest-stanza", self.pgbackrest_stanza.as_deref()),
+            ("follow", options.follow.as_deref()),
+        ] {
+            if let Some(value) = value {
+                add(key.to_owned(), value);
+            }
+        }
+        let hashes =
+            hashes.into_iter().map(|(key, hash)| (key, format!("{:.16x}", hash.finalize())));
+        Ok(ClusterDeclaration { host_options: hashes.collect(), ..options.declaration()? })
+    }
+}

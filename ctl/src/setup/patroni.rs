@@ -1,0 +1,120 @@
+//! Reads a running cluster of Patroni. `patronictl` does all the talking, so its store, TLS and passwords are configured as
+//! they are for the operator.
+
+mod translation;
+
+pub use translation::describe;
+
+use super::{output_of, unusable};
+use crate::failure::CommandFailure;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// Patroni's default of `loop_wait`.
+const DEFAULT_CYCLE_S: u64 = 10;
+/// `patronictl` waits for its store without a limit.
+const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+
+/// A row of `patronictl list`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct PatroniMember {
+    pub member: String,
+    /// With a port, unless all have the default.
+    host: String,
+    role: String,
+    state: String,
+    #[serde(default)]
+    tags: Map<String, Value>,
+}
+
+impl PatroniMember {
+    pub fn is_leader(&self) -> bool {
+        self.role == "Leader"
+    }
+
+    pub fn is_running(&self) -> bool {
+        ["running", "streaming"].contains(&self.state.as_str())
+    }
+
+    pub fn is_synchronous(&self) -> bool {
+        ["Sync Standby", "Quorum Standby"].contains(&self.role.as_str())
+    }
+
+    pub fn address(&self) -> (&str, Option<u16>) {
+        let with_port =
+            self.host.rsplit_once(':').filter(|it| !it.0.contains(':') || it.0.ends_with(']'));
+        let (host, port) =
+            with_port.map_or((self.host.as_str(), None), |it| (it.0, it.1.parse().ok()));
+        (host.trim_matches(['[', ']']), port)
+    }
+
+    /// Its name as that of a node.
+    fn node(&self) -> String {
+        node_name(&self.member)
+    }
+}
+
+pub fn patronictl(config: &Path, arguments: &[&str]) -> Result<String, CommandFailure> {
+    let limit = if arguments.contains(&"--wait") { ANSWER_LIMIT * 10 } else { ANSWER_LIMIT };
+    let (mut command, began) = (Command::new("timeout"), Instant::now());
+    command.args(["--foreground", &limit.as_secs().to_string(), "patronictl", "-c"]);
+    output_of(command.arg(config).args(arguments)).map_err(|mut why| {
+        if began.elapsed() >= limit {
+            why =
+                format!("no answer in {} s; check Patroni's store, such as etcd", limit.as_secs());
+        }
+        unusable(format!("`patronictl {}` failed: {why}", arguments.join(" ")))
+    })
+}
+
+pub fn members(config: &Path) -> Result<Vec<PatroniMember>, CommandFailure> {
+    serde_json::from_str(&patronictl(config, &["list", "--format", "json"])?)
+        .map_err(|error| unusable(format!("cannot read the output of `patronictl list`: {error}")))
+}
+
+/// The configuration that all members share.
+pub fn shared_config(config: &Path) -> Result<Value, CommandFailure> {
+    yaml(&patronictl(config, &["show-config"])?).map_err(|why| {
+        unusable(format!("cannot read the output of `patronictl show-config`: {why}"))
+    })
+}
+
+pub fn is_paused(config: &Path) -> Result<bool, CommandFailure> {
+    Ok(shared_config(config)?.get("pause") == Some(&Value::Bool(true)))
+}
+
+/// The time between two rounds of a member, with a margin.
+pub fn cycle(shared: &Value) -> Duration {
+    let seconds = shared.get("loop_wait").and_then(Value::as_u64);
+    Duration::from_secs(seconds.unwrap_or(DEFAULT_CYCLE_S).saturating_add(1))
+}
+
+/// Changes the configuration that all members share. Unlike `patronictl pause`, this needs none of them to run.
+pub fn set(config: &Path, assignment: &str) -> Result<(), CommandFailure> {
+    let edit = || patronictl(config, &["edit-config", "--force", "--quiet", "--set", assignment]);
+    // It fails if another host changes something at the same moment.
+    edit().or_else(|_| edit()).or_else(|_| edit()).map(drop)
+}
+
+/// The file of this host.
+pub fn local_config(config: &Path) -> Result<Value, CommandFailure> {
+    let text = program::input::read(config).map_err(|error| error.to_string());
+    let local = text.and_then(|text| yaml(&String::from_utf8_lossy(&text)));
+    local.map_err(|why| unusable(format!("cannot use {}: {why}", config.display())))
+}
+
+fn node_name(member: &str) -> String {
+    member.replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "-")
+}
+
+fn yaml(text: &str) -> Result<Value, String> {
+    let mut value: serde_yaml_ng::Value =
+        serde_yaml_ng::from_str(text.trim_start_matches('\u{feff}'))
+            .map_err(|it| it.to_string())?;
+    value.apply_merge().map_err(|it| it.to_string())?;
+    serde_json::to_value(value).map_err(|it| it.to_string())
+}

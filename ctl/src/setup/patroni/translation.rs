@@ -1,0 +1,420 @@
+//! Describes a cluster of Patroni in the options of pgtandem.
+
+use super::{PatroniMember, local_config, members, node_name, shared_config};
+use crate::commands::set::UNFENCED_PRIMARY;
+use crate::failure::CommandFailure;
+use crate::setup::cluster_file::ClusterOptions;
+use crate::setup::host_files::line;
+use crate::setup::values::{self, ListedHost};
+use crate::setup::{preflight, refused};
+use fsm::pgsettings::managed::least;
+use serde_json::{Value, json};
+use shared::settings::FormationKey;
+use shared::size::ByteSize;
+use std::fmt;
+use std::path::Path;
+
+/// These stay in `postgresql.conf`: the archive is handed over later, and PostgreSQL 13 has renamed the last one.
+const LEFT: [&str; 4] = ["archive_mode", "archive_command", "archive_library", "wal_keep_segments"];
+
+/// Patroni's default of `maximum_lag_on_failover`, in bytes.
+const DEFAULT_LAG: u64 = 1 << 20;
+
+/// What a takeover keeps, and what it does not.
+#[derive(Debug, Default)]
+pub struct TakeoverSummary {
+    pub carried: Vec<String>,
+    pub not_carried: Vec<String>,
+    /// Further lines for the file of the cluster.
+    pub lines: String,
+}
+
+impl fmt::Display for TakeoverSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (title, lines) in
+            [("carried over", &self.carried), ("not carried over", &self.not_carried)]
+        {
+            if !lines.is_empty() {
+                writeln!(f, "{title}:\n  {}\n", lines.join("\n  "))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Completes the options. Changes nothing in the cluster.
+pub fn describe(
+    config: &Path,
+    options: &mut ClusterOptions,
+) -> Result<TakeoverSummary, CommandFailure> {
+    let config = &std::path::absolute(config).unwrap_or_else(|_| config.to_owned());
+    let local = local_config(config)?;
+    let found = PatroniCluster { local, shared: shared_config(config)?, members: members(config)? };
+    let mut summary = found
+        .translate(options)
+        .map_err(|why| refused("cannot_adopt", format!("no file was written: {why}")))?;
+    if preflight::check_data(options, "", &["patroni"])? {
+        summary.not_carried.push(
+            "the running server: it is restarted once, as `pgtandem-keeper check` explains"
+                .to_owned(),
+        );
+    }
+    summary.lines = format!(
+        "\n# Each host is taken over from the Patroni with this file.\n{}{}",
+        line("patroni", Some(config)),
+        summary.lines
+    );
+    Ok(summary)
+}
+
+struct PatroniCluster {
+    /// The file of this host.
+    local: Value,
+    shared: Value,
+    members: Vec<PatroniMember>,
+}
+
+impl PatroniCluster {
+    fn translate(&self, options: &mut ClusterOptions) -> Result<TakeoverSummary, String> {
+        self.check()?;
+        let mut summary = TakeoverSummary::default();
+        self.add_members(options, &mut summary)?;
+        self.add_places(options, &mut summary)?;
+        self.add_sync_mode(options, &mut summary);
+        self.add_parameters(options, &mut summary);
+        self.add_archive(&mut summary);
+        summary.carried.push(
+            "access rules, certificates and permanent physical slots, as they are".to_owned(),
+        );
+        self.add_logical_slots(&mut summary);
+        summary.not_carried.push(
+            "ttl and the other timers: node-timeout, 3s by default, decides when a node has failed"
+                .to_owned(),
+        );
+        for (key, advice) in [
+            ("/postgresql/callbacks", "callbacks: see docs/guides/hooks.md"),
+            ("/watchdog/device", "the watchdog: see docs/guides/watchdog.md"),
+            (
+                "/postgresql/create_replica_methods",
+                "create_replica_methods: standbys are cloned by pg_basebackup",
+            ),
+            (
+                "/restapi/certfile",
+                "the certificate of the REST interface: HAProxy must check without TLS, or with `verify none`",
+            ),
+        ] {
+            summary.not_carried.extend(self.value(key).map(|_| advice.to_owned()));
+        }
+        Ok(summary)
+    }
+
+    /// The file of the host overrides the shared configuration.
+    fn value(&self, pointer: &str) -> Option<&Value> {
+        [&self.local, &self.shared]
+            .into_iter()
+            .find_map(|it| it.pointer(pointer).filter(|it| !it.is_null()))
+    }
+
+    fn text(&self, pointer: &str) -> Option<String> {
+        self.value(pointer).map(plain)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        for (key, what) in [
+            ("/standby_cluster/host", "a standby cluster"),
+            ("/standby_cluster/restore_command", "a standby cluster"),
+            ("/citus", "Citus"),
+        ] {
+            if self.value(key).is_some() {
+                return Err(format!("pgtandem cannot take over {what} in place"));
+            }
+        }
+        if !self.members.iter().any(PatroniMember::is_leader) {
+            return Err("`patronictl list` shows no leader".to_owned());
+        }
+        match self.members.iter().find(|it| !it.is_running()) {
+            Some(it) => Err(format!(
+                "{} is '{}' in `patronictl list`: repair or remove it",
+                it.member, it.state
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn add_members(
+        &self,
+        options: &mut ClusterOptions,
+        summary: &mut TakeoverSummary,
+    ) -> Result<(), String> {
+        let port = self.members.first().and_then(|it| it.address().1);
+        if self.members.iter().any(|it| it.address().1 != port) {
+            return Err(
+                "the members have different ports: adopt them one by one (docs/start/adopt.md)"
+                    .to_owned(),
+            );
+        }
+        options.port = port;
+        let given = std::mem::take(&mut options.nodes);
+        for member in &self.members {
+            let ListedHost { name, host } =
+                values::listed_host(&format!("{}={}", member.node(), member.address().0))?;
+            options.hosts.push(ListedHost { name, host });
+            options.former_slots.push(slot_name(&member.member));
+            for (tag, value) in
+                member.tags.iter().filter(|it| ![json!(false), Value::Null].contains(it.1))
+            {
+                let (name, value) = (member.node(), plain(value));
+                let Some(setting) = setting_of(tag, &value) else {
+                    summary.not_carried.push(format!("the tag {tag} of {name}"));
+                    continue;
+                };
+                summary.carried.push(format!("{tag} of {name}, as {setting}"));
+                options.nodes.push(values::node_value(&format!("{name}.{setting}"))?);
+            }
+        }
+        options.nodes.extend(given);
+        // A permanent slot may have the name of a member.
+        options
+            .former_slots
+            .retain(|name| self.value(&format!("/slots/{name}/database")).is_none());
+        let hosts: Vec<_> = options.hosts.iter().map(ToString::to_string).collect();
+        summary.carried.insert(0, format!("the members {}", hosts.join(", ")));
+        Ok(())
+    }
+
+    fn add_places(
+        &self,
+        options: &mut ClusterOptions,
+        summary: &mut TakeoverSummary,
+    ) -> Result<(), String> {
+        let path = |key| {
+            self.text(key)
+                .filter(|it| !it.is_empty())
+                .map(|it| values::path(&it).map_err(|why| format!("{key}: {why}")))
+        };
+        let pgdata =
+            path("/postgresql/data_dir").ok_or("the file has no postgresql.data_dir")??;
+        options.waldir =
+            options.waldir.take().or_else(|| std::fs::read_link(pgdata.join("pg_wal")).ok());
+        options.bin_dir = options.bin_dir.take().or(path("/postgresql/bin_dir").transpose()?);
+        let superuser = self.text("/postgresql/authentication/superuser/username");
+        options.superuser = options.superuser.take().or(superuser.filter(|it| it != "postgres"));
+        let rest_port =
+            self.text("/restapi/listen").and_then(|it| it.rsplit_once(':')?.1.parse().ok());
+        options.rest_port = options.rest_port.or(rest_port.filter(|it| *it != 8008));
+        summary.carried.push(format!("the data in {}", pgdata.display()));
+        summary
+            .carried
+            .push(format!("the health checks of load balancers, on port {}", options.ports().1));
+        (options.pgdata, options.adopt) = (Some(pgdata), true);
+        Ok(())
+    }
+
+    fn add_sync_mode(&self, options: &mut ClusterOptions, summary: &mut TakeoverSummary) {
+        let is_on = |key| {
+            self.text(key).is_some_and(|it| !["false", "off", "no", "0"].contains(&it.as_str()))
+        };
+        if !is_on("/synchronous_mode") {
+            return self.add_loss_limit(options, summary);
+        }
+        let count =
+            self.text("/synchronous_node_count").and_then(|it| it.parse().ok()).unwrap_or(1_u32);
+        if is_on("/synchronous_mode_strict") || count > 1 {
+            options.settings.retain(|it| it.0 != FormationKey::NumberSyncStandbys);
+            options.settings.push((FormationKey::NumberSyncStandbys, count.to_string()));
+        }
+        summary
+            .carried
+            .push(format!("synchronous commits, which wait for {count} of the standbys"));
+        if !is_on("/synchronous_mode_strict") && self.members.len() > 2 {
+            summary.not_carried.push("commits without a standby: they wait if too few are left, unless number-sync-standbys is 0".to_owned());
+        }
+    }
+
+    fn add_loss_limit(&self, options: &mut ClusterOptions, summary: &mut TakeoverSummary) {
+        let modes = [FormationKey::NumberSyncStandbys, FormationKey::MaxDataLoss];
+        if options.settings.iter().any(|it| modes.contains(&it.0)) {
+            return summary
+                .not_carried
+                .push("asynchronous commits: your own setting applies".to_owned());
+        }
+        let lag = self.text("/maximum_lag_on_failover").and_then(|it| it.parse().ok());
+        let limit = ByteSize(lag.unwrap_or(DEFAULT_LAG).max(1));
+        options.settings.push((FormationKey::MaxDataLoss, limit.to_string()));
+        summary.carried.push(format!(
+            "asynchronous commits with automatic failover, as max-data-loss={limit}; without that setting, a failover loses no commit. With it, {UNFENCED_PRIMARY}"
+        ));
+    }
+
+    fn add_parameters(&self, options: &mut ClusterOptions, summary: &mut TakeoverSummary) {
+        let of = |config: &Value| {
+            config
+                .pointer("/postgresql/parameters")
+                .and_then(Value::as_object)
+                .cloned()
+                .unwrap_or_default()
+        };
+        let (local, mut carried) = (of(&self.local), Vec::new());
+        for (name, value) in of(&self.shared).iter().filter(|it| !it.1.is_null()) {
+            if local.contains_key(name)
+                || LEFT.contains(&name.as_str())
+                || options.parameters.iter().any(|it| it.0 == *name)
+            {
+                continue;
+            }
+            let value = plain(value);
+            match (values::parameter(&values::parameter_text(name, &value)), least(name)) {
+                (Ok(_), Some((least, why))) if value.parse().is_ok_and(|it: u16| it < least) => {
+                    summary.not_carried.push(format!(
+                        "{name} = {value} stays in postgresql.conf: raise it to {least}, {why}"
+                    ));
+                }
+                (Ok(parameter), _) => {
+                    carried.push(name.clone());
+                    options.parameters.push(parameter);
+                }
+                (Err(why), _) => summary.not_carried.push(why),
+            }
+        }
+        if !carried.is_empty() {
+            summary.carried.push(format!("for `pgtandem config show`: {}", carried.join(", ")));
+        }
+        summary
+            .carried
+            .push("all other parameters, in the postgresql.conf of each host".to_owned());
+    }
+
+    fn add_logical_slots(&self, summary: &mut TakeoverSummary) {
+        let slots = self.value("/slots").and_then(Value::as_object).into_iter().flatten();
+        for (name, _) in slots.filter(|it| it.1.get("database").is_some()) {
+            summary.not_carried.push(format!(
+                "the copies of the logical slot {name}: it stays on the primary, and follows a failover only with the option failover of PostgreSQL 17"
+            ));
+        }
+    }
+
+    fn add_archive(&self, summary: &mut TakeoverSummary) {
+        let Some(command) = self.text("/postgresql/parameters/archive_command") else { return };
+        summary.carried.push("archive_command, as it is".to_owned());
+        let words: Vec<_> =
+            command.split([' ', '=']).map(|it| it.trim_matches(['"', '\''])).collect();
+        let after = |option| words.iter().skip_while(|it| **it != option).nth(1);
+        let Some(stanza) = after("--stanza").filter(|_| command.contains("pgbackrest")) else {
+            return;
+        };
+        summary.carried.push(format!(
+            "the stanza {stanza} with its backups; the file says how to hand it over later"
+        ));
+        summary.lines += "\n# To let the keepers archive and take backups: uncomment, apply on each host, and run `pgtandem restart --all`.\n";
+        summary.lines += &format!("#{}", line("pgbackrest-stanza", Some(stanza)));
+        summary.lines.extend(
+            after("--config").map(|path| format!("#{}", line("pgbackrest-config", Some(path)))),
+        );
+    }
+}
+
+/// The value of `nodes` for a tag that is set.
+fn setting_of(tag: &str, value: &str) -> Option<String> {
+    Some(match tag {
+        "nofailover" => "candidate-priority=0".to_owned(),
+        "nosync" => "replication-quorum=false".to_owned(),
+        "noloadbalance" => "serve-reads=false".to_owned(),
+        "replicatefrom" => format!("replicate-from={}", node_name(value)),
+        // Both defaults, 1 and 50, have to mean the same.
+        "failover_priority" => match value.parse::<i64>().ok()? {
+            ..=0 => "candidate-priority=0".to_owned(),
+            priority => format!("candidate-priority={}", priority.min(51) + 49),
+        },
+        _ => return None,
+    })
+}
+
+/// As in `pg_replication_slots`, for a name of letters, digits, dots and dashes.
+fn slot_name(member: &str) -> String {
+    member.to_lowercase().replace(['-', '.'], "_")
+}
+
+fn plain(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::yaml;
+    use super::*;
+
+    fn cluster(shared: &str, members: Value) -> PatroniCluster {
+        let local = "restapi: {listen: '0.0.0.0:8009'}\npostgresql: {data_dir: /srv/none/, parameters: {work_mem: 1MB}}";
+        let members = serde_json::from_value(members).unwrap();
+        PatroniCluster { local: yaml(local).unwrap(), shared: yaml(shared).unwrap(), members }
+    }
+
+    fn member(name: &str, role: &str, tags: Value) -> Value {
+        let mut row = json!({ "Member": name, "Host": format!("{name}.example.org:5433"), "Role": role, "State": "running" });
+        row["Tags"] = tags;
+        row
+    }
+
+    #[test]
+    fn tags_modes_and_parameters_are_translated() {
+        let shared = "synchronous_mode: true\nsynchronous_mode_strict: on\nslots: {cdc: {database: shop}}\npostgresql:\n  parameters:\n    work_mem: 2MB\n    \
+            jit: false\n    log_line_prefix: '%m '\n    hot_standby: 'on'\n    max_wal_senders: 5\n    archive_command: pgbackrest --stanza=shop archive-push %p";
+        let members = json!([
+            member("pg-1", "Leader", json!({ "failover_priority": 2, "nosync": false })),
+            member("pg-2", "Sync Standby", json!({ "noloadbalance": true, "rack": "a" })),
+            member(
+                "pg-3",
+                "Replica",
+                json!({ "nofailover": true, "nosync": true, "replicatefrom": "pg-2" })
+            ),
+        ]);
+        let mut options = ClusterOptions::default();
+        let summary = cluster(shared, members).translate(&mut options).unwrap();
+        let nodes: Vec<_> = options.nodes.iter().map(ToString::to_string).collect();
+        let wanted = "pg-1.candidate-priority=51 pg-2.serve-reads=false pg-3.candidate-priority=0 \
+            pg-3.replication-quorum=false pg-3.replicate-from=pg-2";
+        assert_eq!(nodes.join(" "), wanted);
+        let parameters = [("jit", "false"), ("log_line_prefix", "%m ")];
+        assert_eq!(options.parameters, parameters.map(|it| (it.0.to_owned(), it.1.to_owned())));
+        assert_eq!(options.settings, [(FormationKey::NumberSyncStandbys, "1".to_owned())]);
+        assert_eq!(
+            (options.ports(), options.former_slots.join(" ")),
+            ((5433, 8009), "pg_1 pg_2 pg_3".to_owned())
+        );
+        assert!(summary.lines.contains("#pgbackrest-stanza = \"shop\""), "{summary:?}");
+        let left = summary.not_carried.concat();
+        assert!(
+            ["rack", "slot cdc", "hot_standby", "max_wal_senders"]
+                .iter()
+                .all(|it| left.contains(it)),
+            "{left}"
+        );
+    }
+
+    #[test]
+    fn an_asynchronous_cluster_keeps_its_limit() {
+        for (shared, limit) in [("ttl: 30", "1MB"), ("maximum_lag_on_failover: 33554432", "32MB")] {
+            let mut options = ClusterOptions::default();
+            let members = json!([member("a", "Leader", json!({}))]);
+            cluster(shared, members).translate(&mut options).unwrap();
+            assert_eq!(options.settings, [(FormationKey::MaxDataLoss, limit.to_owned())]);
+        }
+    }
+
+    #[test]
+    fn a_cluster_that_is_not_whole_is_refused() {
+        let (leader, replica) =
+            (member("a", "Leader", json!({})), member("b", "Replica", json!({})));
+        let mut stopped = replica.clone();
+        stopped["State"] = json!("stopped");
+        for (shared, members, why) in [
+            ("ttl: 30", json!([replica]), "no leader"),
+            ("ttl: 30", json!([leader, stopped]), "b is 'stopped'"),
+            ("standby_cluster: {host: x}", json!([leader]), "a standby cluster"),
+        ] {
+            let refusal =
+                cluster(shared, members).translate(&mut ClusterOptions::default()).unwrap_err();
+            assert!(refusal.contains(why), "{refusal}");
+        }
+    }
+}

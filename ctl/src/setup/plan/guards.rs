@@ -1,0 +1,142 @@
+//! The refusals of `setup apply` that depend on the running cluster. All precede its first change.
+
+use super::Awaited;
+use super::apply::{ApplyPlanner, ApplyStep};
+use super::facts::{ClusterFacts, DeclarationAnswer, HostStage, NoCluster, UnitState};
+use crate::failure::CommandFailure;
+use crate::setup::cluster_file::ClusterOptions;
+use crate::setup::refused;
+use shared::api::{ApiError, ErrorReason, HealthLevel};
+
+const NEW_TOKENS: &str =
+    "run `pgtandem setup secrets FILE` on a host with a working monitor, and copy the result";
+
+pub(super) fn rejection(error: &ApiError) -> CommandFailure {
+    let has_own_reason =
+        error.is(ErrorReason::OlderDeclaration) || error.is(ErrorReason::NameInUse);
+    refused(
+        if has_own_reason { &error.reason } else { "not_changed" },
+        format!("no value was changed: {error}"),
+    )
+}
+
+impl ApplyPlanner<'_> {
+    pub(super) fn guard(&mut self) {
+        if self.facts.cluster.as_ref().is_ok_and(|cluster| cluster.has_stale_tokens) {
+            self.agenda.notes.push(format!(
+                "warning: the tokens of the file are no longer valid, so it cannot replace a machine: {NEW_TOKENS}"
+            ));
+        }
+        if self.taken.contains(&ApplyStep::WriteFiles) {
+            return;
+        }
+        match &self.facts.cluster {
+            Ok(cluster) => self.guard_cluster(cluster),
+            Err(none) => self.guard_absence(none),
+        }
+    }
+
+    fn guard_cluster(&mut self, cluster: &ClusterFacts) {
+        let options = &self.file.options;
+        if let Err(refusal) =
+            check_names(options, cluster).and_then(|()| check_routes(options, cluster))
+        {
+            self.agenda.refuse(refusal);
+        }
+        if cluster.has_stale_tokens && self.facts.has_new_service() {
+            self.refuse_tokens("a token of the file is no longer valid");
+        }
+        match &cluster.answer {
+            DeclarationAnswer::Refused(error) => self.agenda.refuse(rejection(error)),
+            DeclarationAnswer::Later(cause) => self.await_verdict(cause),
+            DeclarationAnswer::Forbidden if self.file.secrets.admin_token.is_some() => {
+                self.agenda.linger(Awaited::Monitors);
+                self.refuse_tokens("the monitors reject the admin-token of the file");
+            }
+            DeclarationAnswer::Unsupported { changes_values: true } => self.agenda.refuse(refused(
+                "not_changed",
+                "nothing was changed, since a monitor runs an earlier release: upgrade all monitors before you change the file",
+            )),
+            DeclarationAnswer::Accepted(_) | DeclarationAnswer::Forbidden | DeclarationAnswer::Unsupported { .. } => {}
+        }
+    }
+
+    /// A cluster that cannot be reached or verified is not one that has yet to form.
+    fn guard_absence(&mut self, none: &NoCluster) {
+        if !self.facts.has_new_service() {
+            self.await_verdict(&none.cause);
+        } else if none.is_rejected && self.file.secrets.admin_token.is_some() {
+            self.agenda.linger(Awaited::Monitors);
+            self.refuse_tokens("the monitors reject the admin-token of the file");
+        } else if let Some(host) = &none.unverified {
+            self.agenda.linger(Awaited::Monitor(host.clone()));
+            self.refuse_tokens(&format!(
+                "the monitor on {host} does not answer with the CA of the file's tokens"
+            ));
+        } else if none.has_later_tokens {
+            let cause =
+                format!("the tokens of the file are those of a running cluster: {}", none.cause);
+            self.agenda.wait(Awaited::Monitors, &cause);
+        }
+    }
+
+    /// Only the monitors recognise an older copy. A host whose services are down may need the file for its repair.
+    fn await_verdict(&mut self, cause: &str) {
+        let facts = self.facts;
+        let works = facts.services.iter().all(|service| service.state == UnitState::Active);
+        if facts.changes_files && works && facts.stage == HostStage::Member {
+            self.agenda.wait(
+                Awaited::Monitors,
+                &format!("{cause}; --replace changes this host without their check"),
+            );
+        }
+    }
+
+    fn refuse_tokens(&mut self, why: &str) {
+        self.agenda.refuse(refused(
+            "bad_token",
+            format!("nothing was changed, since {why}: {NEW_TOKENS}"),
+        ));
+    }
+}
+
+/// Refuses a file that gives a host another name than the cluster has for it, as after a removal from the middle.
+fn check_names(options: &ClusterOptions, cluster: &ClusterFacts) -> Result<(), CommandFailure> {
+    let known = |host: &str| {
+        cluster.nodes.iter().find(|node| node.host == host).map(|node| node.name.as_str())
+    };
+    let members = options.members();
+    if members.iter().all(|(name, host)| known(host).is_none_or(|known| known == name)) {
+        return Ok(());
+    }
+    let hosts: Vec<_> = members
+        .iter()
+        .map(|(_, host)| format!("\"{}={host}\"", known(host).unwrap_or("NAME")))
+        .collect();
+    Err(refused(
+        "exists",
+        format!("the file would rename nodes: write hosts = [{}]", hosts.join(", ")),
+    ))
+}
+
+/// Refuses a file with which the load balancers would lose a node that is in use.
+fn check_routes(options: &ClusterOptions, cluster: &ClusterFacts) -> Result<(), CommandFailure> {
+    let unlisted = cluster.nodes.iter().filter(|node| options.node_on(&node.host).is_none());
+    for node in unlisted.filter(|node| node.health == HealthLevel::Ok) {
+        let name = &node.name;
+        let host = &node.host;
+        if let Some((_, other)) = options.members().iter().find(|(own, _)| own == name.as_str()) {
+            return Err(refused(
+                "exists",
+                format!("{name} works on {host}, and the file has it on {other}: correct hosts"),
+            ));
+        }
+        if cluster.primary.as_ref() == Some(name) {
+            let message = format!(
+                "the file lacks the primary {name} on {host}: add it to hosts, or run `pgtandem switchover` first"
+            );
+            return Err(refused("is_primary", message));
+        }
+    }
+    Ok(())
+}

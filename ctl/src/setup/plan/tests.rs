@@ -1,0 +1,98 @@
+//! The agendas, on modelled hosts. The model checks in each state that no host has two managers, and that the monitors have
+//! their majority.
+
+mod model;
+
+use super::facts::{DeclarationAnswer, HostFacts, HostStage, NoCluster, UnitState};
+use super::{AgendaItem, apply};
+use crate::setup::cluster_file::ClusterFile;
+use model::ModelCluster;
+use shared::api::{ApiError, ErrorReason};
+
+const OF_PATRONI: &str = "adopt = true\npatroni = '/patroni.yml'";
+
+fn file(more: &str) -> ClusterFile {
+    ClusterFile::parse(&format!("hosts = ['a=a', 'b=b', 'c=c']\nadmin-token = 'x'\n{more}"))
+        .unwrap()
+}
+
+fn ends_as_the_file_says(stage: HostStage, more: &str) {
+    for end in ModelCluster::new(stage).ends(&file(more), ModelCluster::apply) {
+        assert!(end.is_declared && end.turn.is_none(), "{end:#?}");
+        for host in &end.hosts {
+            assert!(!host.has_patroni && host.stage != HostStage::Adopting, "{end:#?}");
+            for service in [&host.monitor, &host.keeper] {
+                assert!(
+                    service.state == UnitState::Active
+                        && service.is_enabled
+                        && !service.is_outdated,
+                    "{end:#?}"
+                );
+            }
+        }
+    }
+}
+
+/// The refusal or the wait that precedes each step.
+fn objection(facts: &HostFacts) -> Option<String> {
+    for item in apply::agenda(&file(""), facts, &[]).items {
+        match item {
+            AgendaItem::Refuse(failure) => return Some(failure.to_api_error().reason),
+            AgendaItem::Wait(awaited, _) => return Some(awaited.to_string()),
+            AgendaItem::Do(_) => break,
+            AgendaItem::Linger(..) => {}
+        }
+    }
+    None
+}
+
+#[test]
+fn new_hosts_form_a_cluster() {
+    ends_as_the_file_says(HostStage::Empty, "");
+}
+
+#[test]
+fn monitors_restart_in_turn() {
+    ends_as_the_file_says(HostStage::Member, "");
+}
+
+#[test]
+fn keepers_replace_patroni() {
+    ends_as_the_file_says(HostStage::Adopting, OF_PATRONI);
+}
+
+#[test]
+fn patroni_replaces_the_keepers() {
+    for end in ModelCluster::new(HostStage::Member).ends(&file(OF_PATRONI), ModelCluster::undo) {
+        assert!(end.hosts.iter().all(|host| host.has_patroni));
+    }
+}
+
+#[test]
+fn neither_of_the_last_two_monitors_restarts() {
+    let mut cluster = ModelCluster::new(HostStage::Member);
+    cluster.hosts[2].monitor.state = UnitState::Inactive;
+    cluster.hosts[2].is_done = true;
+    for end in cluster.ends(&file(""), ModelCluster::apply) {
+        assert!(end.is_declared && end.hosts.iter().all(|host| host.monitor.is_outdated));
+    }
+}
+
+#[test]
+fn no_file_changes_before_the_monitors_have_seen_the_declaration() {
+    let mut facts = ModelCluster::new(HostStage::Member).facts(0);
+    assert_eq!(objection(&facts), None);
+    facts.cluster.as_mut().unwrap().answer =
+        DeclarationAnswer::Refused(ApiError::new(ErrorReason::OlderDeclaration, ""));
+    assert_eq!(objection(&facts).unwrap(), "older_declaration");
+    facts.cluster = Err(NoCluster::default());
+    assert_eq!(objection(&facts).unwrap(), "the monitors");
+}
+
+#[test]
+fn a_monitor_with_another_authority_is_not_one_that_is_missing() {
+    let mut facts = ModelCluster::new(HostStage::Empty).facts(0);
+    assert_eq!(objection(&facts), None);
+    facts.cluster.as_mut().unwrap_err().unverified = Some("b".to_owned());
+    assert_eq!(objection(&facts).unwrap(), "bad_token");
+}
