@@ -61,6 +61,10 @@ fn file(world: &SimWorld, text: &str) -> ClusterDeclaration {
 /// Also checks that the dry run predicts the answer.
 #[expect(clippy::panic_in_result_fn, reason = "the error is the answer under test")]
 fn send(world: &mut SimWorld, text: &str, revert: bool) -> Result<ClusterDifference, ApiError> {
+    // Simulated keepers do not report that they support access rules.
+    for evidence in world.monitor.view.change().nodes.values_mut() {
+        evidence.report.as_mut().unwrap().readiness.get_or_insert_default();
+    }
     let [dry, real] = [true, false].map(|dry_run| {
         let request =
             DeclarationRequest { declaration: file(world, text), former: None, revert, dry_run };
@@ -149,6 +153,19 @@ fn an_edited_older_copy_takes_nothing_back_unasked() {
     assert!(refusal.contains("of max-data-loss, the node "), "{refusal}");
     for revert in [true, false] {
         assert_eq!(send(&mut world, older, revert).unwrap().former_nodes.len(), 1);
+    }
+}
+
+#[test]
+fn an_order_or_half_a_change_is_not_taken_back_unasked() {
+    for [first, second, older] in [
+        ["rule=a rule=b", "rule=b rule=a", "rule=a rule=b"],
+        ["", "work_mem=7MB number-sync-standbys=2", "work_mem=7MB"],
+    ] {
+        let mut world = world();
+        send(&mut world, first, false).unwrap();
+        send(&mut world, second, false).unwrap();
+        assert_eq!(send(&mut world, older, false).unwrap_err().reason, "older_declaration");
     }
 }
 

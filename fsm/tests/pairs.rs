@@ -154,7 +154,7 @@ fn each_action_during_each_activity() {
     let (mut answers, world) = (Answers::default(), with_backups());
     let kinds =
         all_actions(&world).into_iter().map(|it| serde_json::json!(it.1)["action"].to_string());
-    assert_eq!(kinds.collect::<BTreeSet<_>>().len(), 36);
+    assert_eq!(kinds.collect::<BTreeSet<_>>().len(), 38);
     for world in [&world, &after("maintenance on"), &after("upgrade")] {
         answers.of_group("group", world);
     }

@@ -75,6 +75,7 @@ impl ApplyOptions {
             let notes =
                 rounds::run(&mut ApplyTask::new(self, &file, &plan, record, &mut done)?).await?;
             done.notes.extend(notes);
+            done.changes.dedup();
         } else if !self.dry_run {
             done.kept = plan.write(self.root(), &mut record)?;
         }

@@ -15,15 +15,17 @@ use shared::api::{
     OperatorAction,
 };
 use shared::ids::FormationId;
+use shared::report::NodeReport;
 use shared::state::NodeState;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// Enough for a lost packet or two.
-pub const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// The first release whose monitors take declarations.
 const FIRST_WITH_DECLARATIONS: [u32; 2] = [0, 5];
 
@@ -77,6 +79,7 @@ impl<'a> LiveCluster<'a> {
                 url: monitor.url,
                 works: monitor.state == MonitorState::Ok,
                 votes: monitor.role != MonitorRole::Learner,
+                leads: monitor.role == MonitorRole::Leader,
             });
         let authorities = authorities(&client).await?;
         let listed = client.tokens(&self.formation).await.ok();
@@ -102,6 +105,13 @@ impl<'a> LiveCluster<'a> {
             has_later_tokens: self.file.secrets.first_tokens() == Some(false),
             ..NoCluster::default()
         };
+        let options = &self.file.options;
+        let has_joined = async |host: &str| {
+            keeper_report(host, options.ports().1).await?.accepted.map(|_| host.to_owned())
+        };
+        let keepers =
+            futures::future::join_all(options.hosts.iter().map(|listed| has_joined(&listed.host)));
+        none.member = keepers.await.into_iter().flatten().next();
         for host in self.file.options.monitor_hosts() {
             let credentials = ClientCredentials::default();
             drop(credentials.trust_token(&self.file.secrets.join_token));
@@ -192,6 +202,25 @@ pub async fn authorities(client: &MonitorClient) -> Result<Vec<Fingerprint>, Com
 
 pub async fn listens(host: &str, port: u16) -> bool {
     matches!(timeout(CONNECT_LIMIT, TcpStream::connect((host, port))).await, Ok(Ok(_)))
+}
+
+pub async fn keeper_report(host: &str, port: u16) -> Option<Box<NodeReport>> {
+    timeout(CONNECT_LIMIT, report_at(host, port)).await.ok().flatten()
+}
+
+/// The keeper's answer at `/node`.
+#[derive(serde::Deserialize)]
+struct NodeDocument {
+    report: Box<NodeReport>,
+}
+
+async fn report_at(host: &str, port: u16) -> Option<Box<NodeReport>> {
+    let mut stream = TcpStream::connect((host, port)).await.ok()?;
+    stream.write_all(b"GET /node HTTP/1.0\r\nHost: keeper\r\n\r\n").await.ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.ok()?;
+    let (_, body) = answer.split_once("\r\n\r\n")?;
+    serde_json::from_str(body).ok().map(|node: NodeDocument| node.report)
 }
 
 fn is_rejection(failure: &CommandFailure) -> bool {

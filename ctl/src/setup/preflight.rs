@@ -46,7 +46,10 @@ pub fn check_options(files: &[HostFile], path: &str) -> Result<(), String> {
     let Some(own) = files.iter().find(|file| file.path == path) else { return Ok(()) };
     let mut options = super::host_files::table(&own.text("", false));
     let mut drafts = Vec::new();
-    for (_, value) in &mut options {
+    for (key, value) in &mut options {
+        check_on_host(key, value.as_str().unwrap_or_default()).map_err(|why| {
+            format!("nothing was changed, since {} cannot use {key} = {value}: {why}", own.program)
+        })?;
         let named = value.as_str().and_then(|path| path.strip_prefix('/'));
         if let Some(other) = files.iter().find(|file| Some(file.path) == named) {
             let other = draft(&other.lasting)?;
@@ -190,6 +193,22 @@ pub fn used_cluster() -> Option<PathBuf> {
     };
     let first: Vec<_> = PACKAGED.into_iter().flat_map(|dir| below(dir.into())).collect();
     first.clone().into_iter().flat_map(below).chain(first).find(is_used)
+}
+
+/// What the programs find out only at their start.
+fn check_on_host(key: &str, value: &str) -> std::io::Result<()> {
+    if key == "run-as" {
+        SystemUser::by_name(value).map_err(std::io::Error::other)?;
+    }
+    if ["tls-cert", "tls-key", "tls-ca"].contains(&key) {
+        fs::File::open(value)?;
+    }
+    if let ("listen" | "rest-listen", Some((address, _))) = (key, value.rsplit_once(':'))
+        && TcpListener::bind(format!("{address}:0"))?.local_addr()?.ip().is_loopback()
+    {
+        return Err(std::io::Error::other("the other hosts cannot reach it"));
+    }
+    Ok(())
 }
 
 fn check_locale(locale: &str) -> Result<(), CommandFailure> {

@@ -35,6 +35,11 @@ pub fn state(unit: &str) -> UnitState {
     }
 }
 
+/// Empty unless a unit has just ended with an error.
+pub fn last_error(unit: &str) -> String {
+    if property(unit, "Result") == "exit-code" { last_words(unit) } else { String::new() }
+}
+
 /// Empty if systemd does not answer.
 pub fn property(unit: &str, name: &str) -> String {
     systemctl(&["show", "--value", "--property", name, unit]).unwrap_or_default()

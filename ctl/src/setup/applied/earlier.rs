@@ -91,3 +91,23 @@ fn add_value(
     }
     Some(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::setup::cluster_file::ClusterFile;
+
+    #[test]
+    fn the_record_of_the_release_declares_what_its_file_does() {
+        let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../tests/released/54a57cda/setup");
+        let wanted = ClusterFile::read(&dir.join("cluster.toml")).unwrap().declaration().unwrap();
+        let mut text = std::fs::read_to_string(dir.join("applied.json")).unwrap();
+        for _ in 0..2 {
+            let record = serde_json::from_str::<AppliedRecord>(&text).unwrap().with_stage();
+            assert_eq!(record.stage, HostStage::Member);
+            assert_eq!(record.earlier.declaration(&wanted).as_ref(), Some(&wanted));
+            text = serde_json::to_string(&record).unwrap();
+        }
+    }
+}

@@ -58,8 +58,7 @@ impl FilePlan {
                 .chain(size_hint(options, node))
                 .collect());
         }
-        let has_lost_data =
-            self.is_cloned && matches!(record.stage, HostStage::Adopting | HostStage::Member);
+        let has_lost_data = self.is_cloned && has_had_data(record);
         // It may be cloning.
         if services::state(KEEPER).runs() && !has_lost_data {
             return Ok(Vec::new());
@@ -148,6 +147,17 @@ impl FilePlan {
         let note =
             "if this is another repository, run `pgtandem accept archive` once all hosts have it";
         (!before.is_empty()).then(|| note.to_owned())
+    }
+}
+
+/// The first hosts of a new cluster get their data after their `apply` has ended. Their mark lasts until a reboot.
+fn has_had_data(record: &AppliedRecord) -> bool {
+    match record.stage {
+        HostStage::Adopting | HostStage::Member => true,
+        HostStage::Empty => {
+            record.services.contains(KEEPER) && services::join_mark(KEEPER).is_none()
+        }
+        HostStage::Untouched | HostStage::Undone => false,
     }
 }
 

@@ -50,7 +50,8 @@ impl SetupTask for ApplyTask<'_> {
         let mut agenda = apply::agenda(self.cluster.file, &facts, taken);
         if !self.given.dry_run {
             self.done.works = facts.cluster.is_ok() && !facts.services.is_empty();
-        } else if matches!(agenda.items.first(), Some(AgendaItem::Do(ApplyStep::WriteFiles))) {
+        } else if matches!(agenda.items.first(), Some(AgendaItem::Do(step)) if *step != ApplyStep::CheckHost)
+        {
             for item in std::mem::take(&mut agenda.items) {
                 match item {
                     AgendaItem::Do(step) => self.done.changes.extend(step.changes()),
@@ -99,6 +100,7 @@ impl<'a> ApplyTask<'a> {
             is_new: files.is_new(unit),
             is_outdated: self.record.outdated.contains(unit) || !is_written && files.outdates(unit),
             mark: services::join_mark(unit),
+            last_error: services::last_error(unit),
         };
         let services = units.iter().copied().map(service).collect();
         let cluster = self.cluster.observe(&files.host, &self.request).await;
@@ -138,12 +140,7 @@ impl<'a> ApplyTask<'a> {
             ApplyStep::EndJoining(unit, mark) => self.end_joining(unit, *mark).await?,
             ApplyStep::Start(unit) => self.start(unit)?,
             ApplyStep::Reload(unit) => self.reload(unit).await?,
-            ApplyStep::Stop(unit) => {
-                services::systemctl(&["disable", "--now", unit])?;
-                // A dropped keeper and a removed monitor exit with an error.
-                drop(services::systemctl(&["reset-failed", unit]));
-                self.record.services.remove(*unit);
-            }
+            ApplyStep::Stop(unit) => self.stop(unit)?,
             ApplyStep::PausePatroni => {
                 takeover::pause(&file.patroni.clone().unwrap_or_default()).await?;
                 output::note(
@@ -188,6 +185,9 @@ impl<'a> ApplyTask<'a> {
                     on: *step == ApplyStep::TakeTurn,
                 })
                 .await?;
+            }
+            ApplyStep::MoveLead(name) => {
+                self.cluster.connect().await?.0.transfer_leader(name).await?;
             }
             ApplyStep::RemoveMonitor(name) => {
                 let (client, _) = self.cluster.connect().await?;
@@ -267,6 +267,14 @@ impl<'a> ApplyTask<'a> {
         services::start(unit)
     }
 
+    fn stop(&mut self, unit: &str) -> Result<(), CommandFailure> {
+        services::systemctl(&["disable", "--now", unit])?;
+        // A dropped keeper and a removed monitor exit with an error.
+        drop(services::systemctl(&["reset-failed", unit]));
+        self.record.services.remove(unit);
+        Ok(())
+    }
+
     /// It ends with the former process, whose state must not count as that of the new one.
     async fn reload(&mut self, unit: &str) -> Result<(), CommandFailure> {
         let process = || services::property(unit, "InvocationID");
@@ -275,9 +283,11 @@ impl<'a> ApplyTask<'a> {
             self.cluster.file.options.data_dir_on(&self.files.host).join("postmaster.pid").exists();
         match unit {
             // PostgreSQL continues.
-            KEEPER if has_server => {
+            KEEPER if has_server && services::property(unit, "MainPID") != "0" => {
                 services::systemctl(&["kill", "--kill-who=main", "--signal=USR2", unit])
             }
+            // systemd is about to start it again.
+            KEEPER if has_server => Ok(String::new()),
             KEEPER | MONITOR => services::systemctl(&["restart", "--no-block", unit]),
             _ => services::systemctl(&["reload-or-restart", unit]),
         }?;

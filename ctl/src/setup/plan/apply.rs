@@ -37,6 +37,8 @@ pub enum ApplyStep {
     },
     TakeTurn,
     ReturnTurn,
+    /// Makes this monitor the leader.
+    MoveLead(NodeName),
     RemoveMonitor(NodeName),
 }
 
@@ -74,6 +76,7 @@ impl ApplyStep {
             | Self::EndJoining(..)
             | Self::DropSlots(_)
             | Self::BecomeMember
+            | Self::MoveLead(_)
             | Self::TakeTurn
             | Self::ReturnTurn => return Vec::new(),
         }]
@@ -182,7 +185,13 @@ impl ApplyPlanner<'_> {
                 .notes
                 .push(format!("the cluster forms once the file is applied on {hosts}"));
         }
-        self.agenda.wait(Awaited::Monitors, &none.cause);
+        let failing = facts.services.iter().find(|service| !service.last_error.is_empty());
+        let mut cause = failing.map_or(&none.cause, |service| &service.last_error).clone();
+        if facts.service(MONITOR).is_some_and(|monitor| monitor.is_outdated) {
+            cause +=
+                "; if its new options repair this one, run `systemctl restart pgtandem-monitor`";
+        }
+        self.agenda.wait(Awaited::Monitors, &cause);
     }
 
     fn change_cluster(&mut self, cluster: &ClusterFacts) {
@@ -193,6 +202,9 @@ impl ApplyPlanner<'_> {
                 }
                 self.agenda.notes.extend(difference.postponed.clone());
                 self.change_monitors(cluster, difference);
+            }
+            DeclarationAnswer::Later(_) if cluster.nodes.is_empty() && self.facts.service(KEEPER).is_none() => {
+                self.agenda.notes.push("the cluster forms once the file is applied on the data hosts".to_owned());
             }
             DeclarationAnswer::Later(cause) => self.agenda.wait(Awaited::Monitors, cause),
             DeclarationAnswer::Refused(error) => self.agenda.refuse(super::guards::rejection(error)),
@@ -211,7 +223,7 @@ impl ApplyPlanner<'_> {
         {
             // The node shows the progress of a keeper.
             if service.unit != KEEPER || !service.is_new {
-                self.agenda.wait(Awaited::Start(service.unit), "");
+                self.agenda.wait(Awaited::Start(service.unit), &service.last_error);
             }
         }
     }
@@ -243,7 +255,7 @@ impl ApplyPlanner<'_> {
                 self.agenda.linger(Awaited::Parameters(node.name.clone()));
                 self.agenda.refuse(refused(
                     "not_changed",
-                    format!("{} rejects the parameters: {why}", node.name),
+                    format!("{} rejects the parameters: {why}; correct the file, and apply it with --revert", node.name),
                 ));
             } else if node.reachable && !node.applied && node.waits.is_empty() {
                 self.agenda.wait(Awaited::Parameters(node.name.clone()), "");

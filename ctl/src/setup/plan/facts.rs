@@ -48,6 +48,8 @@ pub struct ServiceFacts {
     /// It has not read its newest files.
     pub is_outdated: bool,
     pub mark: Option<JoinMark>,
+    /// Its last line in the journal if systemd is about to start it again after an error, else empty.
+    pub last_error: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -93,6 +95,8 @@ pub struct NoCluster {
     pub absent: Vec<String>,
     /// A host whose monitor listens, and cannot be verified with the file's token.
     pub unverified: Option<String>,
+    /// A host whose keeper has joined a cluster.
+    pub member: Option<String>,
     /// The tokens of the file are later ones, which a new cluster would not accept.
     pub has_later_tokens: bool,
 }
@@ -128,6 +132,7 @@ pub struct MonitorFacts {
     pub url: Option<String>,
     pub works: bool,
     pub votes: bool,
+    pub leads: bool,
 }
 
 /// What the monitors answer to a dry run of the file's declaration.

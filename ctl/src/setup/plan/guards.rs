@@ -5,11 +5,11 @@ use super::apply::{ApplyPlanner, ApplyStep};
 use super::facts::{ClusterFacts, DeclarationAnswer, HostStage, NoCluster, UnitState};
 use crate::failure::CommandFailure;
 use crate::setup::cluster_file::ClusterOptions;
+use crate::setup::host_files::{MONITOR, MONITOR_DIR};
 use crate::setup::refused;
 use shared::api::{ApiError, ErrorReason, HealthLevel};
 
-const NEW_TOKENS: &str =
-    "run `pgtandem setup secrets FILE` on a host with a working monitor, and copy the result";
+const NEW_TOKENS: &str = "use the newest copy, or make one with `pgtandem setup secrets FILE` on a host with a working monitor";
 
 pub(super) fn rejection(error: &ApiError) -> CommandFailure {
     let has_own_reason =
@@ -43,10 +43,13 @@ impl ApplyPlanner<'_> {
         {
             self.agenda.refuse(refusal);
         }
+        self.guard_monitors(cluster);
         if cluster.has_stale_tokens && self.facts.has_new_service() {
             self.refuse_tokens("a token of the file is no longer valid");
         }
         match &cluster.answer {
+            // The standby that is missing may be this one, so that is checked again once it works.
+            DeclarationAnswer::Refused(error) if error.is(ErrorReason::TooFewStandbys) && self.facts.has_new_service() => {}
             DeclarationAnswer::Refused(error) => self.agenda.refuse(rejection(error)),
             DeclarationAnswer::Later(cause) => self.await_verdict(cause),
             DeclarationAnswer::Forbidden if self.file.secrets.admin_token.is_some() => {
@@ -63,6 +66,7 @@ impl ApplyPlanner<'_> {
 
     /// A cluster that cannot be reached or verified is not one that has yet to form.
     fn guard_absence(&mut self, none: &NoCluster) {
+        let may_found = self.facts.service(MONITOR).is_some_and(|monitor| monitor.is_new);
         if !self.facts.has_new_service() {
             self.await_verdict(&none.cause);
         } else if none.is_rejected && self.file.secrets.admin_token.is_some() {
@@ -73,23 +77,57 @@ impl ApplyPlanner<'_> {
             self.refuse_tokens(&format!(
                 "the monitor on {host} does not answer with the CA of the file's tokens"
             ));
-        } else if none.has_later_tokens {
+        } else if let (true, Some(host)) = (may_found, &none.member) {
+            self.agenda.linger(Awaited::Monitors);
+            let message = format!(
+                "nothing was changed, since the keeper on {host} has a cluster, and no monitor of the file answers: start them; if all are lost, see docs/guides/cluster-file.md"
+            );
+            self.agenda.refuse(refused("exists", message));
+        } else if may_found && none.has_later_tokens {
             let cause =
                 format!("the tokens of the file are those of a running cluster: {}", none.cause);
             self.agenda.wait(Awaited::Monitors, &cause);
         }
     }
 
-    /// Only the monitors recognise an older copy. A host whose services are down may need the file for its repair.
+    /// Only the monitors recognise an older copy. A host whose services fail may need the file for its repair.
     fn await_verdict(&mut self, cause: &str) {
         let facts = self.facts;
-        let works = facts.services.iter().all(|service| service.state == UnitState::Active);
-        if facts.changes_files && works && facts.stage == HostStage::Member {
-            self.agenda.wait(
-                Awaited::Monitors,
-                &format!("{cause}; --replace changes this host without their check"),
-            );
+        let needs_repair = facts.services.iter().any(|service| {
+            matches!(service.state, UnitState::Failed(_)) || !service.last_error.is_empty()
+        });
+        if !facts.changes_files || needs_repair || facts.stage != HostStage::Member {
+            return;
         }
+        if facts.service(MONITOR).is_some_and(|monitor| !monitor.is_new && !monitor.state.runs()) {
+            self.agenda.once(ApplyStep::Start(MONITOR), self.taken);
+        }
+        self.agenda.wait(
+            Awaited::Monitors,
+            &format!("{cause}; --replace changes this host without their check"),
+        );
+    }
+
+    fn guard_monitors(&mut self, cluster: &ClusterFacts) {
+        let was_removed = cluster.monitor_on(&self.facts.host).is_none()
+            && self
+                .facts
+                .service(MONITOR)
+                .is_some_and(|monitor| !monitor.is_new && !monitor.state.runs());
+        let why = if self
+            .file
+            .options
+            .monitor_hosts()
+            .iter()
+            .all(|host| cluster.monitor_on(host).is_none())
+        {
+            "the file has none of the running monitors: first add the new ones to monitors, three or more in all, and remove the others afterwards".to_owned()
+        } else if was_removed {
+            format!("{MONITOR_DIR} has the data of a monitor that was removed: delete it")
+        } else {
+            return;
+        };
+        self.agenda.refuse(refused("exists", format!("nothing was changed, since {why}")));
     }
 
     fn refuse_tokens(&mut self, why: &str) {

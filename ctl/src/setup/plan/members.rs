@@ -36,6 +36,14 @@ impl ApplyPlanner<'_> {
                 ));
             }
         }
+        // Of fewer than three monitors, only the leader has a vote.
+        if let Some(last) = cluster.monitor_on(host)
+            && staying.len() == 1
+            && !last.leads
+            && !steps.is_empty()
+        {
+            steps.insert(0, ApplyStep::MoveLead(last.name.clone()));
+        }
         let needs_restart = own.is_outdated && own.state.runs();
         if needs_restart && can_spare(cluster, host) {
             steps.push(ApplyStep::Reload(MONITOR));
@@ -59,7 +67,7 @@ impl ApplyPlanner<'_> {
         }
         if has_turn {
             if own.state != UnitState::Active || !cluster.monitor_works_on(host) {
-                self.agenda.wait(Awaited::Monitor(host.clone()), "");
+                self.agenda.wait(Awaited::Monitor(host.clone()), &own.last_error);
             }
             self.agenda.step(ApplyStep::ReturnTurn);
         }

@@ -3,11 +3,12 @@
 
 mod model;
 
+use super::apply::ApplyStep;
 use super::facts::{DeclarationAnswer, HostFacts, HostStage, NoCluster, UnitState};
 use super::{AgendaItem, apply};
 use crate::setup::cluster_file::ClusterFile;
 use model::ModelCluster;
-use shared::api::{ApiError, ErrorReason};
+use shared::api::{ApiError, ClusterDifference, ErrorReason};
 
 const OF_PATRONI: &str = "adopt = true\npatroni = '/patroni.yml'";
 
@@ -95,4 +96,56 @@ fn a_monitor_with_another_authority_is_not_one_that_is_missing() {
     assert_eq!(objection(&facts), None);
     facts.cluster.as_mut().unwrap_err().unverified = Some("b".to_owned());
     assert_eq!(objection(&facts).unwrap(), "bad_token");
+}
+
+#[test]
+fn no_monitor_founds_a_cluster_beside_running_keepers() {
+    let mut facts = ModelCluster::new(HostStage::Empty).facts(0);
+    facts.cluster.as_mut().unwrap_err().member = Some("b".to_owned());
+    assert_eq!(objection(&facts).unwrap(), "exists");
+}
+
+#[test]
+fn a_missing_standby_does_not_prevent_its_replacement() {
+    let mut facts = ModelCluster::new(HostStage::Member).facts(0);
+    facts.cluster.as_mut().unwrap().answer =
+        DeclarationAnswer::Refused(ApiError::new(ErrorReason::TooFewStandbys, ""));
+    assert_eq!(objection(&facts).unwrap(), "not_changed");
+    facts.services[1].is_new = true;
+    assert_eq!(objection(&facts), None);
+}
+
+#[test]
+fn the_last_monitor_leads_before_the_others_go() {
+    let mut facts = ModelCluster::new(HostStage::Member).facts(0);
+    let former_monitors = ["b", "c"].map(str::to_owned).into();
+    facts.cluster.as_mut().unwrap().answer = DeclarationAnswer::Accepted(ClusterDifference {
+        former_monitors,
+        ..ClusterDifference::default()
+    });
+    let items = apply::agenda(&file("monitors = ['a']"), &facts, &[]).items;
+    let first = items.iter().find(|item| {
+        matches!(item, AgendaItem::Do(ApplyStep::MoveLead(_) | ApplyStep::RemoveMonitor(_)))
+    });
+    assert!(matches!(first, Some(AgendaItem::Do(ApplyStep::MoveLead(_)))), "{items:?}");
+}
+
+#[test]
+fn a_stopped_monitor_is_asked_before_the_files_change() {
+    let mut facts = ModelCluster::new(HostStage::Member).facts(0);
+    facts.cluster = Err(NoCluster::default());
+    facts.services[0].state = UnitState::Inactive;
+    let items = apply::agenda(&file(""), &facts, &[]).items;
+    assert!(
+        matches!(items[..], [AgendaItem::Do(ApplyStep::Start(_)), AgendaItem::Wait(..), ..]),
+        "{items:?}"
+    );
+}
+
+#[test]
+fn a_removed_monitor_does_not_return_with_its_data() {
+    let mut facts = ModelCluster::new(HostStage::Member).facts(0);
+    facts.cluster.as_mut().unwrap().monitors.remove(0);
+    facts.services[0].state = UnitState::Inactive;
+    assert_eq!(objection(&facts).unwrap(), "exists");
 }

@@ -1,7 +1,7 @@
 //! Turns the files of a node into those of an ordinary PostgreSQL.
 
 use crate::failure::CommandFailure;
-use crate::setup::cluster_file::ClusterFile;
+use crate::setup::cluster_file::{ClusterFile, OptionTable};
 use crate::setup::host_files::{self, KEEPER};
 use crate::setup::{leftovers, patroni, unusable};
 use postgres::config::{self, ManagedConfig, quote};
@@ -18,9 +18,14 @@ pub fn managed(dir: &DataDir) -> Result<Option<ManagedConfig>, CommandFailure> {
 }
 
 /// Moves the managed parameters and access rules into the ordinary files.
-pub fn release(file: &ClusterFile, dir: &DataDir) -> Result<(), CommandFailure> {
+pub fn release(file: &ClusterFile, host: &str, dir: &DataDir) -> Result<(), CommandFailure> {
     let Some(managed) = managed(dir)? else { return Ok(()) };
-    let has_archive = host_files::stanza(file).0.is_some()
+    let own_push = file
+        .options
+        .table_on(OptionTable::Keeper, host)
+        .get("archive-push")
+        .map(|values| values.concat());
+    let has_archive = (host_files::stanza(file).0.is_some() || own_push.is_some())
         && managed.setting("archive_command").is_some_and(|it| it.contains(KEEPER));
     let plain = |(name, value): (&str, &str)| {
         let value = match name {
@@ -30,7 +35,9 @@ pub fn release(file: &ClusterFile, dir: &DataDir) -> Result<(), CommandFailure> 
                 return None;
             }
             "archive_mode" if has_archive => "on".to_owned(),
-            "archive_command" if has_archive => archive_command(file, dir),
+            "archive_command" if has_archive => {
+                own_push.clone().unwrap_or_else(|| archive_command(file, dir))
+            }
             _ => value.to_owned(),
         };
         Some(format!("{name} = {}\n", quote(&value)))
@@ -61,4 +68,24 @@ fn archive_command(file: &ClusterFile, dir: &DataDir) -> String {
         stanza.unwrap_or("main"),
         dir.path().display()
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_operators_own_command_archives_without_the_keeper() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(temp.path());
+        for name in ["postgresql.conf", "pg_hba.conf", config::START_FILE] {
+            std::fs::write(dir.join(name), "").unwrap();
+        }
+        std::fs::write(dir.join(config::FILE), "archive_command = 'pgtandem-keeper wal-push'")
+            .unwrap();
+        release(&ClusterFile::parse("keeper.archive-push = 'push %p'").unwrap(), "a", &dir)
+            .unwrap();
+        let written = std::fs::read_to_string(dir.join("postgresql.conf")).unwrap();
+        assert!(written.contains("archive_command = 'push %p'"), "{written}");
+    }
 }

@@ -4,7 +4,7 @@ use super::files;
 use crate::config::state_dir;
 use crate::failure::CommandFailure;
 use crate::setup::applied::content;
-use crate::setup::cluster::CONNECT_LIMIT;
+use crate::setup::cluster::keeper_report;
 use crate::setup::host_files::KEEPER;
 use crate::setup::plan::facts::UnitState;
 use crate::setup::{refused, services, unusable};
@@ -16,9 +16,6 @@ use serde::Deserialize;
 use shared::report::NodeReport;
 use shared::spec::SyncSpec;
 use std::path::{Path, PathBuf};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 /// The server of this host, and the last report of its keeper.
 pub struct SettlingServer<'a> {
@@ -29,12 +26,6 @@ pub struct SettlingServer<'a> {
 #[derive(Deserialize)]
 struct StateFile {
     persisted: Option<PersistedState>,
-}
-
-/// The keeper's answer at `/node`.
-#[derive(Deserialize)]
-struct NodeDocument {
-    report: Box<NodeReport>,
 }
 
 pub fn state_file(dir: &DataDir) -> PathBuf {
@@ -55,7 +46,7 @@ impl<'a> SettlingServer<'a> {
 
     /// Returns an obstacle if the keeper runs and does not answer.
     pub async fn read_report(&mut self, host: &str, port: u16) -> Option<String> {
-        self.report = timeout(CONNECT_LIMIT, report_at(host, port)).await.ok().flatten();
+        self.report = keeper_report(host, port).await;
         let is_silent = self.report.is_none() && services::state(KEEPER) == UnitState::Active;
         is_silent.then(|| format!("it does not answer at port {port}"))
     }
@@ -102,15 +93,6 @@ fn persisted(path: &Path) -> Result<Option<PersistedState>, CommandFailure> {
     let file: StateFile = serde_json::from_str(&text)
         .map_err(|error| unusable(format!("cannot use {}: {error}", path.display())))?;
     Ok(file.persisted)
-}
-
-async fn report_at(host: &str, port: u16) -> Option<Box<NodeReport>> {
-    let mut stream = TcpStream::connect((host, port)).await.ok()?;
-    stream.write_all(b"GET /node HTTP/1.0\r\nHost: keeper\r\n\r\n").await.ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.ok()?;
-    let (_, body) = answer.split_once("\r\n\r\n")?;
-    serde_json::from_str(body).ok().map(|node: NodeDocument| node.report)
 }
 
 #[cfg(test)]

@@ -180,7 +180,7 @@ fn end_keeper(
             record.write(Path::new("/"))?;
             return Err(refusal);
         }
-        files::release(file, dir)?;
+        files::release(file, &record.host, dir)?;
         for path in [settling::state_file(dir), dir.join("pgtandem.claim")] {
             durable::remove(&path).map_err(|error| unusable(in_full(&error)))?;
         }

@@ -1,5 +1,5 @@
-//! The declarations that were applied. A file has no version, so an older copy is recognised by its content: it is more
-//! similar to an earlier declaration than to the present one, whatever else was edited in it.
+//! The declarations that were applied. A file has no version, so an older copy is recognised by its content: it is at least
+//! as similar to an earlier declaration as to the present one, whatever else was edited in it.
 
 use serde::{Deserialize, Serialize};
 use shared::api::ClusterDeclaration;
@@ -38,15 +38,16 @@ impl DeclarationRecord {
         let wanted = entries(wanted);
         let mut earlier = entries(&self.present);
         let from_present = differing(&earlier, &wanted);
-        let mut from_nearest = from_present.clone();
+        let mut taken_back = BTreeSet::new();
         for change in &self.replaced {
             earlier.extend(change.clone());
             let from_earlier = differing(&earlier, &wanted);
-            if from_earlier.len() < from_nearest.len() {
-                from_nearest = from_earlier;
+            if from_earlier.len() <= from_present.len() {
+                taken_back
+                    .extend(from_present.keys().filter(|key| !from_earlier.contains_key(*key)));
             }
         }
-        from_present.into_keys().filter(|key| !from_nearest.contains_key(key)).collect()
+        taken_back.into_iter().cloned().collect()
     }
 
     pub(crate) fn replace(&mut self, wanted: &ClusterDeclaration) {
@@ -90,8 +91,11 @@ fn entries(declaration: &ClusterDeclaration) -> DeclaredEntries {
     for host in &declaration.monitors {
         add(format!("the monitor on {host}"), Some(""));
     }
+    // The order of the rules counts too.
+    let mut previous = "";
     for rule in &declaration.access_rules {
-        add(format!("the rule '{rule}'"), Some(""));
+        add(format!("the rule '{rule}'"), Some(previous));
+        previous = rule;
     }
     for (key, hash) in &declaration.host_options {
         add(format!("the option {key}"), Some(hash));

@@ -54,7 +54,7 @@ impl ModelCluster {
             is_enabled: runs,
             is_new: !runs,
             is_outdated: true,
-            mark: None,
+            ..ServiceFacts::default()
         };
         let has_patroni = stage == HostStage::Adopting;
         let host = ModelHost {
@@ -182,6 +182,7 @@ impl ModelCluster {
             url: Some(monitor_url(name)),
             works: host.monitor.state == UnitState::Active,
             votes: true,
+            leads: name == "c",
         });
         ClusterFacts {
             primary: self.hosts[0].keeper.state.runs().then(|| "a".parse().unwrap()),
