@@ -14,6 +14,9 @@ use shared::api::ValueChange;
 use shared::ids::NodeName;
 use std::collections::BTreeSet;
 
+const STALE_TOKENS: &str =
+    "the tokens of the file are no longer valid: run `pgtandem setup secrets FILE`";
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ApplyStep {
     /// Runs the checks of PostgreSQL, pgBackRest and the two programs. It changes nothing.
@@ -239,7 +242,8 @@ impl ApplyPlanner<'_> {
             self.file.options.members().into_iter().filter(|(_, host)| hosts.contains(host))
         {
             let Some(node) = cluster.node(&name) else {
-                self.agenda.wait(Awaited::Keeper(host.to_owned()), "");
+                let cause = if cluster.has_stale_tokens { STALE_TOKENS } else { "" };
+                self.agenda.wait(Awaited::Keeper(host.to_owned()), cause);
                 continue;
             };
             if let Some(progress) = &node.progress {
