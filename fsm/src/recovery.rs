@@ -6,6 +6,50 @@
 //! Numbers continue above all that the keepers have accepted.
 //!
 //! The keepers' state is merged in `recovery/state`; `rules` decides when a record is rebuilt.
+//!
+//! Let e be the newest epoch that a keeper has accepted. The members are the nodes that the newest assignment or the
+//! record names. The system identifiers must be equal, the lineages must agree, and at most one node may be named as
+//! the primary of e. The result must be a valid record.
+//!
+//! Case 1. *All members have reported, and P is the primary of e:* its newest assignment says so, it has verified its
+//! promotion, is not sealed, and has its data. P continues as the primary. P has every acknowledged commit: those
+//! before e since its election, those of e since it wrote them. No member has accepted a later epoch.
+//!
+//! - If P reports the spec of its newest assignment as in force, the record has only that spec. Its barrier has been
+//!   passed, and P has accepted no later one. The lost monitor would have confirmed it (rule 9, step 4).
+//! - If not, the record gets an asynchronous spec for *every* member, as if each might have acknowledged alone, so that
+//!   an election needs all members. After these it gets the terms of P's newest assignment under a new generation. P
+//!   applies them by rule 9. The barrier puts all that P has on its standbys, so the confirmation may drop the other
+//!   specs.
+//!
+//! Case 2. *All members have reported, and there is no such P*, for instance since the monitor was lost during an
+//! election. The monitor begins an election under a ticket above all others, with an asynchronous spec for every
+//! member. All must be sealed, and the highest position wins (rule 5). A node in maintenance has to leave it for this
+//! election. It may be the only one that has some commit, if the monitor that put it there had lost its record before.
+//!
+//! Case 3. *Members are missing*, P reports a spec with `required` of at least 1 as in force, and `required` of its
+//! standbys stream and have as their newest assignment to follow P in e. The record becomes that of case 1 with the
+//! spec in force. No node can have been elected after e: that needed the seal of P, or of more standbys than are left.
+//! A sealed node stays sealed until it is assigned to follow in a later epoch. The monitor first waits for the missing
+//! members for `node-timeout`. They stay in the record as the others describe them. When the keeper of such a member
+//! reports:
+//!
+//! - if it has accepted no later epoch, only the ticket is raised above its own;
+//! - if it has, the record goes back into quarantine until the member has sent its state;
+//! - if its lineage is a different one, it gets no assignments.
+//!
+//! Case 4. Otherwise the quarantine continues. An operator can declare a member lost (`drop node --force`), with all
+//! that only it has; an event records this. After a rescue that needs `--fenced`, since the member may go on under the
+//! former monitors.
+//!
+//! Tickets, generations, node ids, operations and timelines continue above the highest that were reported, tickets and
+//! operations by 10,000 more. An answer of the lost monitor that is still in a socket is then lower than all later
+//! ones. A keeper sends its state only after it has accepted all answers that it has received, and it drops the calls
+//! that were under way. Otherwise it could accept a spec afterwards that the record lacks.
+//!
+//! The monitor answers "dropped" only to a node whose id and secret are those of a dropped node. Outside quarantine it
+//! rejects other unknown nodes, and their keepers continue with their last assignment. So an empty monitor never begins
+//! a new cluster under an existing identity.
 
 mod histories;
 mod nodes;

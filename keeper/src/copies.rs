@@ -1,5 +1,12 @@
 //! Copies and rewinds run in the background and report progress. The old data directory is kept until a new copy is
 //! complete, if both fit. `make` creates a copy, `check` verifies it before it replaces the old data.
+//!
+//! *What a copy brings.* After a copy, PostgreSQL calls the archive gate for all segments again, since pg_basebackup
+//! marks segments as archived that may not be stored. The copy also gets the older files that still wait on its
+//! primary: history files, and segments of the primary's history up to the copy's redo position. The keeper reads them
+//! from the primary's `pg_wal` before it puts the copy in place. So each member has all files that are not stored yet.
+//! A file that was read to its end is complete, since PostgreSQL removes only archived files and does not reuse names.
+//! These files are no part of the proof of rule 10. If one is stored in the meantime, the gate releases it.
 
 pub mod aside;
 pub mod begin;

@@ -9,6 +9,9 @@
 //! of its upstream before the startup process determines that it cannot follow. So a timeline after the control
 //! file's one belongs to the server only if there is also WAL of it. (A promotion creates the first segment before
 //! the history file. That of a walreceiver counts once it reaches the fork.)
+//!
+//! With an `archive_command` of the operator, the new primary fills its placeholders before it reports the promotion,
+//! and marks them to be archived, since a restore would stop at the gap.
 
 pub mod short_segment;
 pub mod skipped;

@@ -315,6 +315,8 @@ mod tests {
         assert!(all.accepted > 10_000 && all.refused > 1000, "{all:?}");
     }
 
+    /// C32 (P2): A's machine is copied. The copy reports with A's secret and gets A's lease. Both take writes.
+    /// Prevented by rule 20.
     #[test]
     fn without_the_rule_a_copy_gets_a_lease_as_well() {
         assert!((0..100).any(|seed| walk(seed, Mutation::TakesTwins).is_err()));

@@ -1,5 +1,12 @@
 //! The counterexamples of `docs/internals/safety.md` that random walks rarely reach, step by step. With the rule no
 //! promise is broken, and without it one is. No primary is ever fenced here, since P1 and P2 must not depend on that.
+//!
+//! In all counterexamples, A is the first primary, in epoch 1, under `ANY 1 (B,C)` unless said otherwise. B and C are
+//! standbys, #n is WAL record n, and R is the set of witnesses. "Loss" means that an operator has accepted loss.
+//!
+//! C12 needs no rule, since P2 is worded for it: B flushes #0, replies, and is sealed. C is promoted. A was paused,
+//! wakes up, reads the reply from its socket and sends `COMMIT` to its client. #0 is on C and nothing is lost, but two
+//! nodes have acknowledged commits.
 
 use fsm::group::GroupPhase;
 use shared::api::OperatorAction;

@@ -1,5 +1,12 @@
 //! C39, C40, C43 and C44 of `docs/internals/safety.md`: machines are set back together with the monitor's record, and
 //! acknowledge commits. Then the others return.
+//!
+//! C39 (P1): C becomes the primary of epoch 2. A, B and the monitors are set back to epoch 1, and acknowledge #1 there.
+//! C returns, the record is rebuilt with its epoch, and A and B are rewound. Prevented by rule 14: two histories.
+//!
+//! C40 (P1): A acknowledges #1 with C. A, B and the monitors are set back, and write other records. C returns with its
+//! admission and confirms them by its position, or gets a new copy. Prevented by rule 19: a new admission, and a
+//! contradicted log is kept.
 
 use crate::takeovers::{formed, serves, turns_until};
 use fsm::group::GroupRecord;
@@ -130,7 +137,10 @@ fn a_contradicted_log_is_no_witness() {
     assert!(has_it(b) && !has_it(c));
 }
 
-/// C43. Without the acknowledged position, it looks like any former primary.
+/// C43 (P1): A acknowledges #1. B, C and the monitors are set back, and elect B. A returns, and is rewound like any
+/// former primary. Prevented by rule 19: keepers store the acknowledged position.
+///
+/// Without the acknowledged position, it looks like any former primary.
 #[test]
 fn a_primary_that_restored_standbys_have_replaced_is_not_rewound() {
     for remembers in [false, true] {

@@ -18,7 +18,8 @@ fn no_fault_and_no_action_loses_a_commit_or_prevents_the_takeover() {
     assert!(early >= seeds.count() / 5, "only {early} takeovers beside faults");
 }
 
-/// C63.
+/// C63 (P1): The outside primary is restarted with a rule that rejects the nodes, serves, and is stopped. Their logs
+/// end with a shutdown checkpoint. Prevented by rule 31: down ever since.
 #[test]
 fn a_shutdown_checkpoint_proves_nothing_after_a_restart() {
     use ProductionState::{Down, Rejecting, Stopping};

@@ -85,6 +85,8 @@ fn a_primary_that_obeys_the_old_monitor_is_not_replaced_by_the_new_one() {
     assert_eq!(world.ledger.counts().1, 1, "{:#?}", world.trace());
 }
 
+/// C33 (P1, P2): The monitor is copied to M2, and B and C are attached to M2. M1 is started again, and A restarts and
+/// reports to M1. M2 elects B. M1 grants A a lease, and elects again when A fails. Prevented by rule 20.
 #[test]
 fn two_monitors_that_ignore_each_other_lose_commits() {
     let world = restarts_the_primary(Mutation::IgnoresOtherMonitors);

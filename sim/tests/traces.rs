@@ -106,6 +106,12 @@ fn released_by(seed: u64, mutation: Mutation) -> Option<BrokenPromise> {
     without(world, &[a, b])
 }
 
+/// C8 (P1): The barrier position is taken while the walsenders of B and C still run under the old spec. #1 is written
+/// after it, and C acknowledges it under the old spec. R={B} elects B. Prevented by rule 9: for a member of both specs
+/// `sync_priority` is 1 before and after. With the blocking spec in between, each change is visible: first 0, then 1.
+///
+/// C7 needs a change from `ANY 2 (B, C)` to `ANY 1 (C)` in one step. The monitor makes this change only if B is dropped
+/// by force while it still streams. All other changes go through `ANY 1 (B, C)`, which must be covered as well.
 #[test]
 fn commits_are_blocked_while_the_spec_changes() {
     assert_eq!(released_under_neither(Mutation::None), None);

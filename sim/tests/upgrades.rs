@@ -51,6 +51,9 @@ fn loses_a_commit_without(mutation: Mutation, script: impl Fn(Mutation) -> SimWo
 }
 
 /// One standby is slow. Meanwhile the others serve with the old version, and then take the catalogs from before.
+///
+/// C50 (P1): while C assembles its data, A is elected again and acknowledges a commit. Then all take the catalogs from
+/// before that commit. Prevented by rule 26.
 #[test]
 fn no_node_is_elected_during_an_upgrade() {
     loses_a_commit_without(Mutation::ElectsInUpgrade, |mutation| {
@@ -70,6 +73,9 @@ fn no_node_is_elected_during_an_upgrade() {
 }
 
 /// A standby has missed the last commit and the upgrade. It returns when the kept node has failed.
+///
+/// C52 (P1): C has missed the last commit before the upgrade. The kept node fails during a rollback, and C is elected.
+/// Prevented by rule 26.
 #[test]
 fn a_rollback_needs_the_whole_old_log() {
     loses_a_commit_without(Mutation::RollsBackShort, |mutation| {

@@ -197,7 +197,11 @@ fn a_restore_elects_no_node_that_has_gone_into_maintenance() {
     WalkPlan { mix: OPERATIONS, ..short(3) }.run(30_751).unwrap();
 }
 
-/// C56, and a source on an accepted timeline.
+/// C56 (P1): A fetches from B, past the start of a later epoch. By A's earlier position, the monitor makes C of that
+/// epoch its source. A appends C's WAL to B's. Prevented by rule 5: the keeper fetches only from a history that
+/// continues its log.
+///
+/// Also with a source on an accepted timeline.
 #[test]
 fn a_candidate_fetches_only_what_continues_its_log_and_leaves_it_a_position() {
     for seed in [66_310, 43_749, 79_314] {

@@ -102,7 +102,10 @@ fn no_node_is_promoted_within_its_promise() {
     }
 }
 
-/// C77, also after a restart of the keepers that have promised. Without promises, that restart prevents no failover.
+/// C77 (loss): All nodes lose the monitor, and A commits by promises for hours. B seems to lack nothing of the last
+/// reported position. Prevented by rule 30: the age of the last promise.
+///
+/// Also after a restart of the keepers that have promised. Without promises, that restart prevents no failover.
 #[test]
 fn what_was_written_by_promises_is_within_no_limit() {
     for lacks_monitor in [true, false] {

@@ -4,6 +4,11 @@
 //! The log of such a node is never a witness (rule 4), and its position cannot be compared with those of the other
 //! nodes. The node can only be elected with accepted data loss, under the conditions of rule 12. The decision gives
 //! each of its unknown timelines an epoch, so the next elections, proofs of rule 10 and rewinds need no special case.
+//!
+//! Another node may have been promoted by hand at the same place, with the same number and identical history files
+//! (C6). So a log that *ends* on an accepted timeline, or left it for one of no epoch, has a position only on the
+//! accepted node. On other nodes it proves nothing and is replaced by a copy. A log that continues on the timeline of a
+//! later epoch followed the group, since that number was reserved once.
 
 use super::choice::{ElectionChoice, ElectionWait, choose_with_loss};
 use super::record::{ElectionKind, ElectionState, GroupRecord};

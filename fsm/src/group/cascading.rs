@@ -4,6 +4,25 @@
 //! that move a node are in `rules/cascading`. A node that streams from a standby is in no sync set, so no commit
 //! waits for it. Every epoch begins with all nodes at the primary.
 //!
+//! The upstream may be a standby W.
+//!
+//! - The follower's log must be a prefix of the history of the assigned epoch, as always. W has to confirm that it is
+//!   in recovery, has the group's system identifier, and streams the epoch's timeline through the slot of its own
+//!   current admission. Then W's log is a prefix of the same history.
+//! - The follower creates its slot on W *and then checks again* that W still is such a standby. Only then is it
+//!   admitted. W could be promoted in between.
+//! - Every change of the upstream is a new admission under a higher ticket, so no slot name exists on two upstreams.
+//! - Copies and rewinds never come from W. A node that cannot stream from W waits until the monitor assigns it to the
+//!   primary (C15).
+//! - W admits the members that its assignment lists, like a primary. If W is elected, these admissions are older than
+//!   the decision and end before any standby can acknowledge for W (rule 9, step 1). Otherwise a follower could stay
+//!   connected with WAL of the old primary that W never had, and its position would count for commits that it lacks
+//!   (C20).
+//! - A node that streams from a standby is in no spec of the epoch. It moves to the standby only after a spec without
+//!   it has been confirmed, and is added to a spec only after it was assigned to the primary again. Each new epoch
+//!   begins with all nodes assigned to the primary. So rules 5 and 9 need no exception: such a node can be a witness,
+//!   but never acknowledges commits.
+//!
 //! [`CascadeState`]: shared::goal::CascadeState
 
 use super::eligibility::NodeJob;

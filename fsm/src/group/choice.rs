@@ -1,4 +1,13 @@
 //! The results of an election, and the conditions for one without a proof (rule 12).
+//!
+//! With loss accepted, the monitor waits for a live node that may have more WAL: while it replays, and else for at most
+//! `drain-timeout`. While one that is delayed or in maintenance has more, the request is refused and an open election
+//! waits. If no log proves anything (rules 11 and 19), it elects the best one by its numbers. The operator has to state
+//! that the old primary is fenced (`--fenced`) if standbys on which it could still count are not sealed, if it was
+//! granted a lease without end (it was alone), or if it has an asynchronous spec and its PostgreSQL has answered after
+//! the lease. A monitor that restarts forgets that, so with `max-data-loss` or after a promise it also needs `--fenced`
+//! until that primary has reported. A refused connection replaces none of this, since a firewall refuses connections
+//! too.
 
 use super::snapshot::GroupSnapshot;
 use super::view::{NodeEvidence, ProbeResult};

@@ -2,6 +2,23 @@
 //!
 //! What must hold: WAL is given up only if the old primary cannot send it, and only after that primary has stopped
 //! writing. An unknown amount is never within the limit.
+//!
+//! - **The old primary cannot send its WAL.** It is dead or silent; or it is sealed, and has no usable data or a fetch
+//!   from it has failed.
+//! - **It has stopped writing.** It is sealed; or its PostgreSQL does not answer, and the conditions of rule 12 for
+//!   accepted loss hold. A keeper whose disk has failed stores no seal. Both conditions hold if a fresh report after
+//!   its lease shows no server. A disk that hangs allows no such report, so that failover needs an operator.
+//! - **The candidate lacks no more than the limit** of the furthest position that the old primary has reported. A
+//!   monitor without such a report, or with one from more than three node timeouts before its take-over, or more than
+//!   about one before the last promise (rule 33), elects no node. Nor does one that has seen the old primary run
+//!   without its keeper for longer than `node-timeout`, so P8 does not hold for a dead keeper. Followers probe a silent
+//!   primary too, so that a new leader has seen the same.
+//! - **That position is fresh.** If PostgreSQL does not answer, the keeper reads it from `pg_wal`. A report is stale if
+//!   it repeats an observation from more than two report intervals ago, or lacks the position of a running primary. At
+//!   a stale report, the monitor forgets a position that is older than two intervals.
+//!
+//! The position is not stored. A monitor that returns from a power cut cannot tell a primary that lost power too from
+//! one that was detached, and has written since.
 
 use super::choice::{ElectionChoice, ElectionWait, choose_with_loss};
 use super::eligibility::has_data;

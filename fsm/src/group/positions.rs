@@ -3,6 +3,14 @@
 //! (docs/internals/safety.md, rule 11).
 //!
 //! The monitor stores these positions, so that they survive its restart.
+//!
+//! A known position is that of a node's complete records, replayed or not, or what it had when it was sealed, by its
+//! own reports and the primary's. The primary of an epoch had everything that any node has of that epoch. It is
+//! therefore compared with all nodes, also when it is a former primary. That does not apply to a node that was elected
+//! but never promoted, nor to the members that a rebuilt record only names as possible primaries (rule 14). A recorded
+//! primary that lacks something is sealed, and rule `primary-set-back` starts an election. A promotion needs at least
+//! the position with which the node was elected. What an election gave up, with a recorded event, is no longer
+//! required.
 
 use super::record::{GroupPhase, GroupRecord};
 use super::view::{GroupView, MissingLog};

@@ -1,6 +1,14 @@
 //! The order in which an election considers the candidates. The election and its explanation use the same order.
 //!
 //! Which nodes can be promoted is in `eligibility`, and whether the first candidate has every commit in `election`.
+//!
+//! The order is: the node that the operator named; a node that is not being dropped; in a planned change, a node other
+//! than the old primary; a node without checksum failures; one with free disk space; one that meets the conditions of a
+//! failover, and has been found at its name since its keeper started; one whose replay takes at most `max-replay-time`,
+//! or else the shortest; one in `primary-zone`; the higher `candidate_priority` (0: only if an operator names it); more
+//! copies of the primary's slots; the shorter replay, in whole seconds; the higher position; the shorter round trip to
+//! the old primary; chance. A node that was being dropped stays in the group if it is elected. The election waits for a
+//! witness in crash recovery only if the candidate needs its WAL.
 
 use super::eligibility::{NodeJob, disk_full};
 use super::record::{ElectionState, GroupPhase};

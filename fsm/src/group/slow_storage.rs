@@ -1,5 +1,13 @@
 //! Slow storage is a fault of a node only if the others are much faster. Every remedy needs flushes itself, so on
 //! shared storage it would turn a slow service into none.
+//!
+//! A change of the primary or of the spec takes about 20 flushes in a row. So a node whose flush has not ended within
+//! `node-timeout` has failed only when it has waited 20 times as long as most other nodes do, and these are enough to
+//! commit without it. The disks of PostgreSQL's logs and its logger count too, since each process that logs waits for
+//! them. A standby may hold up commits for 20 flushes of the primary. An error of a disk is a failure in any case. The
+//! primary keeps its clients until another node takes over. A planned change to a node whose flush hangs is refused. If
+//! the other nodes are only slow, `failover` waits for the clean stop like a switchover, and commits continue until
+//! then.
 
 use super::record::{GroupRecord, NodeRecord};
 use super::snapshot::GroupSnapshot;

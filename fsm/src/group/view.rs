@@ -1,5 +1,8 @@
 //! What the monitor observes of the nodes. It is lost when the process ends, so no durable decision may depend on its
 //! being kept. `intake` updates it.
+//!
+//! A new leader keeps what it has observed as a follower (rule 17), unless it has had no report of the primary for
+//! `node-timeout`. Answers from before its take-over do not show another monitor (rule 20).
 
 use super::record::OtherMonitor;
 use super::timings::FailoverProgress;

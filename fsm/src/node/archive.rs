@@ -4,6 +4,26 @@
 //! Everything in the archive must belong to the group's history and to the log of every later primary, and a standby
 //! must keep its own copy of a file until the file is stored. So only the confirmed primary stores files, under a
 //! valid lease, and only WAL that the sync set in force has.
+//!
+//! *What may be stored.*
+//!
+//! - A segment whose end is in the history of the epoch and has been flushed by `required` members of the spec in
+//!   force. One of these takes part in every later election (rule 5), so every later primary has the segment: A1. A
+//!   push that was allowed and ends after the lease, or after another promotion, therefore does no harm.
+//! - Several such segments at the same time. One counts as stored only when PostgreSQL has requested it, and so in
+//!   order.
+//! - Under an asynchronous spec the right to serve is enough, since no other node is elected without that primary,
+//!   except with accepted loss. While the spec is being changed, nothing is stored.
+//! - History files and `.partial` files of the lineage. Nothing of a timeline that the history does not go through, and
+//!   nothing after the LSN where the history left a timeline.
+//! - Never an empty placeholder of rule 8. Instead, right after its promotion, the primary stores a history file under
+//!   that number, with the timelines before it from its own history. PostgreSQL looks for the newest timeline by
+//!   counting up, and would stop at a gap. A standby that has fetched only some of these files would wait for a
+//!   timeline without WAL. So its keeper turns them into placeholders before a start, and restarts a standby that has
+//!   such files and does not stream.
+//!
+//! *What may be fetched.* Files of confirmed timelines of the lineage, up to the LSN where the history leaves each.
+//! Nothing for a sealed node, since its position is what it has (rule 4). A rewind may read what it lacks.
 
 use super::view::PersistedState;
 use serde::{Deserialize, Serialize};

@@ -3,6 +3,11 @@
 //! A hook starts when the assignment arrives, in parallel with the steps that come first. Only the step that changes
 //! the role waits for it; the lease, the guard and the reports never do. How a hook is run, and its time limit, is in
 //! `keeper/src/hooks/`.
+//!
+//! A `pre_promote` hook may refuse before the promotion has begun. The election is then abandoned like any other: the
+//! ticket is raised first, the start spec stays in the record, the timeline number is never reused, and the candidate
+//! is sealed again as a witness. If the hook agrees before the new ticket arrives, the promotion is a late one
+//! (rule 6).
 
 use super::view::{LocalView, PersistedState, StopCheckpoint};
 use shared::backoff::RetryDelays;

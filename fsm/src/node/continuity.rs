@@ -4,6 +4,16 @@
 //!
 //! Two signs show this: the server that `postmaster.pid` names, and the contents of `pg_control` after the server has
 //! stopped. PostgreSQL writes both whenever it runs.
+//!
+//! The log of a primary stays proved if it still has its *landmark*, a stored hash of some WAL: what follows is its
+//! own. The keeper moves the landmark to each new segment, and the slots of the other members keep that segment.
+//!
+//! The first node of a group defines its contents, and a group of one node has nothing to compare with. A promoted
+//! primary whose log is pending does not serve while there are other members. One of them is elected. The log of a
+//! standby is pending if its PostgreSQL has exited while no keeper ran, and has removed its lock file.
+//!
+//! As long as the log of a standby is not proved, its `pg_hba.conf` admits no other node, so no node fetches WAL from
+//! it. A server that is started by hand while its keeper is stopped still has the earlier rules.
 
 use serde::{Deserialize, Serialize};
 use shared::lsn::Lsn;

@@ -1,5 +1,16 @@
 //! Whether the data of a node may be discarded (docs/internals/safety.md, rule 28). The plan asks this before each
 //! rewind and copy. The report carries the answer to the monitor, which asks before it replaces or forgets a node.
+//!
+//! Cases of rule 19:
+//!
+//! - A proved log whose end differs from the primary's, or lies beyond it, is *contradicted*: it came from an earlier
+//!   life of that primary, and may have the only copy of acknowledged commits. It has no position, and is kept until an
+//!   operator orders a copy. This does not apply to a log that was restored from an archive.
+//! - Each answer says up to where `required` members of the spec in force have confirmed complete records. A keeper
+//!   stores how much of that its log has, at most every 2 s and without waiting for the disk. By P1 every later epoch
+//!   contains that position. If one does not, and no loss was accepted up to that epoch, that log is kept too.
+//! - A refuted log is replaced by a copy, and so is one that cannot be compared since the primary no longer has its
+//!   end. Neither applies to a log that the node has joined with (rule 28).
 
 use super::view::{LocalData, LocalView, LogProof, PersistedState, PostmasterState};
 use shared::goal::NodeGoal;

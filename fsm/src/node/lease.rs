@@ -1,5 +1,19 @@
 //! Whether a primary can continue to serve (rule 12): it holds a lease that the monitor granted, or its standbys'
 //! replies prove that it cannot have been replaced. All times are from this process's own clock.
+//!
+//! A reply counts from the keeper's observation before the one that showed it. A row in `pg_stat_replication` alone
+//! proves nothing, since it outlives the connection. There is no such proof while the spec is being changed, nor from a
+//! standby that has confirmed no waiting WAL for two report intervals.
+//!
+//! *New sessions.* `/primary` answers 200 only if the primary holds a lease from the monitor, or at least as many
+//! standbys stream as commits wait for (`is_backed`), seen within the last half second. Standbys that have left may
+//! have been sealed, and another node promoted, while their last replies still count as proof. Until that proof ends
+//! PostgreSQL keeps running, but can acknowledge no commit.
+//!
+//! *A keeper that was paused* (SIGSTOP, CPU starvation, a suspended machine) while its lease ended has missed all
+//! renewals. Under a synchronous spec it waits another quarter of a lease for the monitor or the standbys before it
+//! stops PostgreSQL. If another node was elected meanwhile, the standbys are sealed, so nothing can be acknowledged in
+//! that time.
 
 use super::view::PersistedState;
 use crate::Millis;

@@ -1,5 +1,12 @@
 //! The time without a stream from an outside primary: whether that can have written anything (rule 31), and for how long
 //! the copy has stood still.
+//!
+//! A node has seen the outside primary stop if:
+//!
+//! - its log ends with a shutdown checkpoint, and not before the end that the stream last announced;
+//! - this keeper process has seen the stream, and each login since has found no running primary at any of the hosts. A
+//!   timeout or a rejection does not count, nor does a gap of more than 5 s between two logins;
+//! - the last login began after the request, and found no server that is still stopping or starting.
 
 use crate::Millis;
 use shared::ids::Ticket;

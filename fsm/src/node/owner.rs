@@ -1,5 +1,10 @@
 //! Which group may write to an archive (docs/internals/safety.md, "The archive"). A copy of a cluster has its system
 //! identifier, and often its configuration, so neither shows that.
+//!
+//! The monitor gives its group a random name, which keepers store outside the data directory. Before a keeper process
+//! stores anything, it has read that the archive names this group or none, and it reads that again every five minutes
+//! and before each backup (C46). A site has the right by its turn instead. This guards against a mistake, and is no
+//! lock: two new groups that start at the same moment both write until the next reading.
 
 use super::archive::is_undeclared;
 use super::view::PersistedState;

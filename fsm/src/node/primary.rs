@@ -1,4 +1,15 @@
 //! The steps of a primary: a new cluster, promotion (rules 7 and 8), start (rule 13) and the sync spec (rule 9).
+//!
+//! The first checkpoint after a promotion is requested at once, since pg_rewind reads the timeline of its source from
+//! the control file. A keeper that has just started promotes only after an answer of the monitor, since its stored
+//! assignment may be from a snapshot.
+//!
+//! A candidate that was promoted by hand is restarted as a sealed standby, and reports that it cannot serve. Otherwise
+//! its log would contain a timeline of no epoch. Neither it nor its copies would ever have a position again (rule 4).
+//!
+//! A promotion that is interrupted after PostgreSQL has taken the reserved number cannot be repeated, since PostgreSQL
+//! would take another number. The node reports that it cannot run, and a new election reserves a new number. The start
+//! of the abandoned timeline is taken from the history of a later primary that went through it.
 
 use super::seal::sealed_standby;
 use super::standby::is_known;

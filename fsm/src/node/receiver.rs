@@ -4,6 +4,17 @@
 //!
 //! What must hold: it runs only beside a standby without an upstream, for a log that was admitted. While it runs, the log
 //! has no end. Each plan that is not about it begins by ending it.
+//!
+//! PostgreSQL's receiver takes over once the replay is within 16 MB of the end. The standbys do that one after the
+//! other, so commits do not wait. If commits need this very standby, they wait for one login and at most one segment.
+//!
+//! A standby with more than 32 MB to replay gets a new receiver if the last one ends early, or if it has no stream and
+//! commits wait for it. That takes the same steps: no upstream, the end of the log, the admission.
+//!
+//! A restart of PostgreSQL ends the receiver. So a replay that stands still beside it is restarted only after 20 s.
+//!
+//! A delayed standby, and one that streams from a standby, get no such receiver, since no commit waits for them. The
+//! setting `keeper-receiver` turns it off for all nodes.
 
 use super::seal::StallLimits;
 use super::step::{AwaitedEvent, NextAction, NodePlan, PlanStep};

@@ -2,6 +2,17 @@
 //! nothing on it shows that. A standby that is ahead of it would release every commit without having it.
 //!
 //! What must hold: it starts only after an answer that confirms the end of its log. No time replaces that answer.
+//!
+//! The confirmation is one of these:
+//!
+//! - the monitor's answer to that report. A monitor that has just started, or was paused, first waits for a report of
+//!   each member of the sync set, for at most `node-timeout`;
+//! - while no monitor answers: each other member, as a running standby, has said where its log ends, and none is ahead.
+//!   One whose keeper is in an earlier epoch has nothing of this one. After `pgtandem-keeper detach`, the standbys that
+//!   cover the spec are enough, and an asynchronous spec needs none.
+//!
+//! A primary that does not wait for an answer does not report the end of its log, since it may write more before the
+//! report arrives.
 
 use super::view::{LocalView, PersistedState, PostmasterState};
 use super::word::KeeperAttachment;

@@ -2,6 +2,20 @@
 //! once. It has to replay up to there before it can be promoted or follow another node.
 //!
 //! What must hold: a replay that advances is never interrupted, since a start begins again at the last restart point.
+//!
+//! A sealed standby replays as fast as it can, since it must reach the end of its log before it is promoted or streams
+//! again. Its configuration has no delay of replay, and cancels queries that conflict with it. A startup process that
+//! waits for a query does not read that configuration, and its walreceiver continues to acknowledge. So if replay
+//! stands still for 0.1 s, the keeper resumes a pause, and terminates the walreceiver and all sessions with an open
+//! transaction. These are spared for a second while SQL shows no wait for any of them. Only if the process then neither
+//! computes nor waits for the disk for 1.5 s is PostgreSQL restarted. That leaves a process that was stopped, a delay
+//! set by `ALTER SYSTEM`, and a pause on a server that accepts no login.
+//!
+//! No write waits for a node with `candidate-priority` 0 and without `replication-quorum`. Its queries are left to
+//! PostgreSQL, unless they hold up its replay for half a `node-timeout` within an election.
+//!
+//! A consistent standby admits no session while a transaction with over 64 subtransactions from before its start is
+//! open. Its replay counts as complete when it reads the last file of its log and has done nothing for half a second.
 
 use super::step::{AwaitedEvent, NextAction, NodePlan, PlanStep};
 use super::view::{LocalData, LocalView, LogEnd, ManagedFile, PostmasterState, ReplayStall};

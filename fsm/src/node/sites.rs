@@ -1,5 +1,16 @@
 //! How a keeper declares the turn of its site in the archive, and whether a primary can serve in it
 //! (docs/internals/safety.md, rule 22). The two sites need no connection: each reads what the other one has declared.
+//!
+//! - *A turn outlasts its end.* Each declaration names the last term in which its site has served. So a site that has
+//!   missed a whole turn of the other one still finds that it was replaced, and its old turn no longer counts as open.
+//! - *A missing file proves nothing.* Each beat repeats the declarations that its site knows, and each reading includes
+//!   the beat of the other site. A reading counts only if it finds a beat or the newest known declaration, and a site
+//!   writes its first beat only into such an archive. With the other site's beat, one readable repository is enough.
+//! - *A turn that begins without the archive* has no lease and stores nothing until it is declared. It is not declared
+//!   while the other site is active and its beat changes.
+//! - *The timelines differ.* Of the numbers that rule 8 reserves, the first site uses 3, 7, 11 and so on, and the
+//!   second one 5, 9, 13 and so on. So a site that is cut off can go on promoting nodes. A takeover without a handover
+//!   leaves out 8 more numbers, since the lost site may have archived only some history files of its last elections.
 
 use super::lease::TurnRight;
 use crate::{Millis, with_drift};

@@ -1,4 +1,13 @@
 //! The steps of a standby: sealed, fetching WAL, or following. Its PostgreSQL is never writable.
+//!
+//! If a rewind is interrupted or fails, a copy follows. So it does if a node needs a new proof, and its own WAL ends
+//! before it is consistent.
+//!
+//! A copy made by `pg_basebackup` from the primary is a prefix of the primary's log. A copy from a backup, or by a
+//! command, may be older and on a timeline that the group has left. It needs the proof like any other log, from its
+//! established end. The same holds for WAL from an archive. A node takes that only while it has no upstream: the keeper
+//! first discards the earlier proof, and `restore_command` is off again before the end is established for the next
+//! proof. Wrong contents in an archive can therefore cost a rewind or a copy, but no commit.
 
 use super::discard::position_ahead;
 use super::receiver;

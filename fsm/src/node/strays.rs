@@ -1,5 +1,21 @@
 //! Recognises a timeline that a promotion outside pgtandem has begun. Its number may be one that the group uses too
 //! (docs/internals/safety.md, rule 8), and then no file tells the two apart.
+//!
+//! *Consecutive numbers.* `pg_receivewal` cannot fetch an empty history file. So no number is left out while a node
+//! reports a physical slot of another program, or a stream without a slot, unless the group is a site or has a keeper
+//! of 0.2.0 or older. The lineage marks that epoch, since a promotion by hand may take the same number at the same
+//! place. The keepers tell the two apart:
+//!
+//! - A log is pending (rule 19) if it is on that timeline, or on one of no epoch, without `standby.signal`, and the
+//!   node was not elected for it. So is a log that got there from an upstream or a witness of an earlier epoch.
+//! - A log that got there from an archive or a backup has no position until its next admission.
+//! - An elected node whose log has gone on to that timeline since the election is not promoted.
+//!
+//! A timeline by hand whose number an epoch has taken cannot be accepted.
+//!
+//! The first promotion by hand cannot take a reserved timeline number if one was left out (rule 8), a second one on the
+//! same node can. Therefore a log that has gone through a timeline of no epoch belongs to no epoch from there on,
+//! whatever its number.
 
 use super::view::{LocalData, LocalView, LogProof, PersistedState};
 use shared::goal::NodeGoal;

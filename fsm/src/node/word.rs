@@ -2,6 +2,32 @@
 //!
 //! What must hold: a primary acknowledges a commit without a standby only while each member is bound by its promise. A
 //! missing word allows nothing.
+//!
+//! **A promise** says that the node is not promoted for a lease, plus a tenth. Its own keeper enforces that. A keeper
+//! that has just started assumes one, if its election has accepted a loss. It promises only to a primary at a member's
+//! present address. Reports have the age of the last promise, since no monitor learns what the primary writes by it
+//! (rule 30). With `max-data-loss`, a keeper that has a monitor promises only for three quarters of a lease from the
+//! first question, so that a primary which alone is cut off is still replaced. If the monitor cannot bound the loss of
+//! that failover, its answer says so, and the keeper promises in full. The primary may have been stopped for some
+//! seconds by then. Before a full promise, the keeper stores a mark for its next process.
+//!
+//! In any mode, an operator's failover needs `--fenced` after promises that outlast `node-timeout`, since no monitor
+//! would see the primary's keeper die. Any promise counts if the primary has not reported since the monitor started.
+//! Without `max-data-loss`, the mark follows the first promise. It stays until the primary reports again. Only the
+//! standbys have this evidence, so it is lost if all of them lose their keeper's state.
+//!
+//! **A standby that was down when its keeper started** first runs without an upstream, and serves reads. It follows its
+//! stored assignment when all members have given their word, or after `detach`. A member in a later epoch prevents
+//! both.
+//!
+//! **An asynchronous primary that its keeper has stopped** gets the blocking value, so that a promotion by hand
+//! acknowledges no commit; for `detach`, its assigned spec counts. It runs as a standby without an upstream, until it
+//! has a lease again. That needs a group without `max-data-loss` and without a second site, where only an operator can
+//! have replaced it.
+//!
+//! **`detach --fenced`** replaces the missing words and the confirmation of rule 11 by the operator's statement. The
+//! spec stays, and a standby that is ahead still prevents the start. The statement ends with the first proof by
+//! streaming.
 
 mod own;
 

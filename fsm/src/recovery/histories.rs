@@ -1,5 +1,12 @@
 //! Machines that were set back together with their monitors continue an epoch that has ended (C39). Both histories may
 //! have acknowledged commits then, so an operator chooses one.
+//!
+//! An election without accepted loss seals the old primary or one of any `required` of its standbys. So if a keeper has
+//! accepted an epoch, while the primary of an earlier epoch is not sealed and `required` of its standbys still follow it,
+//! machines were set back, and both sides may have acknowledged commits (C39). Unless the record has an epoch after
+//! that earlier one, the quarantine continues until an operator drops one side. All its nodes are dropped: their logs
+//! may part before the fork that the timelines show, and a rewind would not notice. While keepers contradict each other
+//! in any other way, an operator can drop each of them.
 
 use super::state::{MissingEvidence, RecoveredState, ReportingKeeper};
 use crate::group::GroupSnapshot;

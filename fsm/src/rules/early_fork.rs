@@ -1,6 +1,14 @@
 //! A promotion whose timeline begins before the position that won its election (rule 7).
 //!
 //! What must hold: its start never enters the lineage without an accepted loss, so no node follows it or is rewound to it.
+//!
+//! If the fork is earlier:
+//!
+//! - The keeper stops PostgreSQL. A log with that timeline has no position, also after a crash.
+//! - Rule `promotion-rejected` begins another election. It drops the start spec if the keeper has not verified the
+//!   promotion, since no commit was acknowledged under it.
+//! - PostgreSQL removes the later segments at a promotion. So the election waits for another node with that WAL, or for
+//!   an accepted loss.
 
 use super::primary_change::elect_another;
 use super::{RuleChange, RuleContext};

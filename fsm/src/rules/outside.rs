@@ -1,4 +1,7 @@
 //! A group follows a primary that pgtandem does not manage, and takes over from it (docs/internals/safety.md, rule 31).
+//!
+//! Each node streams from that primary, and the first election fetches no WAL, since the copies lack pgtandem's roles.
+//! The nodes with the whole log can prove the election, as after a handover (rule 23).
 
 use super::sites::spec_of_replayed;
 use super::{RuleChange, RuleContext};

@@ -1,5 +1,13 @@
 //! A restore sets the group back (docs/internals/safety.md, "Restores"). Its copy is on a timeline of its own, which an
 //! election accepts like that of a promotion by hand.
+//!
+//! The keeper promotes a copy beside its data, onto a number that no epoch has; a new epoch meanwhile ends the restore.
+//! Then an election begins, the primary drains, and the node exchanges its data while it is sealed. The election waits
+//! for that as long as the node lives. No other log changes before the decision, so without that node an ordinary
+//! election follows, and loses nothing. The beats name the timeline, and nodes of the other site give up later WAL only
+//! if all of theirs came from this site.
+//!
+//! For `--in-place`, a standby marks its data as lost before the copy is made, and is no witness meanwhile (rule 11).
 
 use super::{RuleChange, RuleContext};
 use crate::group::GroupSnapshot;

@@ -1,5 +1,20 @@
 //! Two sites take turns as the active one (docs/internals/safety.md, rules 22 and 23): what keepers read in the
 //! archive, and the steps of a change.
+//!
+//! After a handover both sites are standby clusters, so either can begin the next turn. The specs of the old turn are
+//! dropped: the archive has every commit, and each node that has replayed its end can prove the election (rule 5).
+//!
+//! The nodes of the old site have a log that is a prefix of the new timeline, so they follow it without a copy. After a
+//! turn that was taken over without a handover, each node first establishes the end of its log and compares it with the
+//! first timeline of the other site. A node with more WAL waits until an operator gives that up. The others stream from
+//! the leader only after it has passed this comparison. A node whose WAL came over a link (`site link`) is compared at
+//! each start, since the other site's primary may have failed before it archived that WAL.
+//!
+//! For an automatic takeover (rule 24), the leader must have read the archive successfully all the time, since an
+//! archive that is down for both sites looks like a lost site. So silence counts up to the last answer, and begins
+//! again after an error or a lease without an answer. A site that has written only its first beat is not replaced. An
+//! empty or incomplete file counts as the last whole beat, and does not count for a lease. A keeper without archive
+//! options renews no such lease.
 
 use super::primary_change::draining_primary;
 use super::{RuleChange, RuleContext};

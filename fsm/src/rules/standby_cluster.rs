@@ -1,4 +1,9 @@
 //! Which node of a standby cluster reads the archive for the others.
+//!
+//! A standby cluster follows a timeline only after a beat or a declaration of the other site has named it (C47). A site
+//! may be lost before that beat. So a takeover with accepted loss also follows a later timeline that continues all WAL
+//! which the last beat reports as archived. Once this site has served, the timelines that earlier turns named no longer
+//! count. A backup counts only if the lineage continues its end.
 
 use super::{RuleChange, RuleContext};
 use crate::group::eligibility::NodeJob;

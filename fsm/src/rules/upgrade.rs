@@ -1,5 +1,25 @@
 //! The stages of a major upgrade (docs/internals/safety.md, rule 26). Until the decision, each failure leads back to
 //! the old version.
+//!
+//! The primary is drained, and F is its shutdown checkpoint, so all commits are before F. `pg_upgrade` links its
+//! relation files into a new directory. Its servers have no TCP port and no background workers, and the keeper checks
+//! that no linked file has changed. All other new files are the *package*, whose hash is in the record.
+//!
+//! - **A standby is ready only if its files are complete at F**: its log is proved and ends where the primary's did,
+//!   and its control file says `shut down in recovery` with the checkpoint F. It links its own relation files to the
+//!   package.
+//! - **No node is elected between the drain and the decision.** Giving up raises the ticket, since `pg_upgrade` adds to
+//!   the old log.
+//! - **One decision changes the version.** It waits for the primary and enough standbys, so that writes can resume also
+//!   if the primary fails. It raises the ticket, replaces the system identifier, and begins an epoch without a parent,
+//!   on a reserved timeline (rule 8). No old log is a prefix of that epoch, and each ready node satisfies all old specs
+//!   by it (rule 5). An ordinary election follows.
+//!
+//! A record that is rebuilt (rule 14) has the new version if a keeper has accepted the decision, and otherwise the old
+//! one.
+//!
+//! C53 (P2): A site keeps a node after an upgrade, and the other site takes over. A rollback elects that node, and both
+//! sites acknowledge commits. Prevented by rule 26.
 
 use super::{RuleChange, RuleContext};
 use crate::group::GroupSnapshot;

@@ -1,5 +1,20 @@
 //! The agent's part of a primary's lease (docs/internals/safety.md, rules 12 and 13): it claims one, adds the replies
 //! of the standbys, and passes the status of the server to the guard.
+//!
+//! A primary also claims a lease if PostgreSQL ends by itself while it has the right to serve. The standbys can prove
+//! it only after its start and crash recovery, in which it accepts no session, so the claimed lease counts from their
+//! end.
+//!
+//! With `max-data-loss`, an election relies on the end of the granted lease. So a keeper that reaches no monitor at its
+//! start claims none. It suspends a running primary if the answer to its join takes more than an eighth of a lease, and
+//! stops it if neither a monitor nor all other keepers answer within a lease, or the node was replaced. After the
+//! answer of a monitor, it claims one. Until its first report, the monitor then accepts no loss by itself.
+//!
+//! A keeper that has just started first waits for an answer or an error, for at most a quarter of a lease. So a primary
+//! that was replaced does not start as one while a monitor can be reached.
+//!
+//! Only the answer to a report that was sent after the claim counts as a grant. With an older one, a primary that is
+//! cut off could claim again and again. `/primary` answers 503 while the primary has only a claimed lease.
 
 use super::KeeperAgent;
 use crate::archive::ArchiveClient;

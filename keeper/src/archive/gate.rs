@@ -3,6 +3,21 @@
 //!
 //! What must hold: only `fsm::node::archive` permits a call, and only while a client of the gate waits for it. A file
 //! counts as stored only if the engine or another keeper has reported it.
+//!
+//! *What a standby does.* It stores nothing. Under `archive_mode = always` PostgreSQL calls the gate for each segment
+//! that it has received, and keeps the segment until the answer is 0. The gate answers 0 once the segment is *known to
+//! be stored*: the primary's keeper reports the last stored segment, and the monitor passes that on. PostgreSQL
+//! archives in order, so all earlier segments are stored, too. The gate also answers 0 for files that are not part of
+//! the history. All others are kept: A2. After a promotion the same `.ready` files make the new primary store what its
+//! predecessor did not. PostgreSQL makes none for a segment that was not received to its last byte, though its records
+//! may end long before (docs/internals/postgres-facts.md, section 12). The keeper adds it before the promotion.
+//!
+//! *What a standby cluster does.* The same: a segment that came over the link of two sites may never reach the archive
+//! from the active one. The leader knows of stored segments from what it fetches, and from the beats of the other site.
+//!
+//! *While the server stops*, the gate answers with a code at which PostgreSQL ends its archiver. Nothing waits, and the
+//! `.ready` file stays. If the keeper of a serving primary ends and no node takes over, it stores these files
+//! afterwards: under an asynchronous spec, or for a site.
 
 use super::condition::{ArchiveCondition, ArchiveMemory, MemoryFile, newest};
 use super::protocol::{

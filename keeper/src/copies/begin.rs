@@ -1,4 +1,17 @@
 //! Prepares a clone, a restore or a rewind, and starts it.
+//!
+//! A copy may lack commits that the node had acknowledged before it lost its data. So after the keeper has stopped its
+//! own PostgreSQL, and before the copy begins, it reads from the confirmed primary of the assigned epoch e up to where
+//! that primary's log is on disk: F. It persists (e, F) as the node's minimum position. While the log is shorter, the
+//! node reports no position: it is neither witness nor candidate. This is enough:
+//!
+//! - what the node acknowledged in e came from this primary's disk, so it is not beyond F;
+//! - what it acknowledged in earlier epochs, and what counted, has been on this primary since its election (P1), so it
+//!   is below F;
+//! - a position of a later epoch is rightly higher than (e, F), since the log of that epoch began with all earlier
+//!   acknowledged commits.
+//!
+//! If this primary fails before the node has caught up, other nodes have to cover its specs.
 
 use super::aside::{self, ReplacementPermit};
 use super::disk_space::{

@@ -3,6 +3,20 @@
 //! It is a separate task that never waits for the disk, for PostgreSQL or for the monitor, so it works whatever the
 //! agent is doing. It uses an immediate shutdown, does not wait for sessions, and kills processes that do not end.
 //! A synchronous primary is first only suspended, and continues if the monitor renews its lease soon.
+//!
+//! The stop begins a twentieth of a lease early, so that it is complete when the lease ends. The keeper signals the
+//! sessions too, since the postmaster may hang. A primary that drains while its `pre_demote` hook runs keeps its lease
+//! and its proof, under the spec in force, until it has stopped or the monitor has given it up. No other node is
+//! elected before that.
+//!
+//! After `node-timeout`, or as soon as the node is to be sealed, suspended processes get an immediate shutdown before
+//! they run again. If the keeper ends meanwhile and no new one resumes them within 15 s, a small child process does the
+//! same. To suspend an overloaded primary under any spec needs a postmaster in a session of its own (`setsid`). The
+//! kernel would let another one continue if its keeper died.
+//!
+//! *A session that waits for a hanging disk* ends by no signal. The keeper closes its connection, so that the client
+//! looks for the new primary. That needs the right to trace the process, which most containers lack. HAProxy closes it
+//! in any case.
 
 use crate::clock;
 use crate::link::state::LinkState;

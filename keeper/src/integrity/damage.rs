@@ -6,6 +6,10 @@
 //! files in it, and the replayed changes are lost when the disk is back. So a standby runs only if there is no
 //! directory in that place, and a primary is not started at all. The monitor decides the consequences for commits and
 //! elections.
+//!
+//! A primary that lacks files is no source for a copy or a rewind. Files that only this node has are not overwritten,
+//! unless an operator orders a new copy. The keeper flushes the directory of a tablespace before it remembers it. One
+//! that it has not seen may be empty if it is newer than the last checkpoint, since recovery creates it again.
 
 mod tablespaces;
 

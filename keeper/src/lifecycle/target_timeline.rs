@@ -1,5 +1,11 @@
 //! A candidate may have the history file of a lost primary, and none of its WAL (docs/internals/safety.md, rule 8). Only a
 //! restart without that file makes PostgreSQL give up that timeline.
+//!
+//! A standby gets the history file of a new primary before its WAL, and PostgreSQL then keeps that timeline as its
+//! target. If the group does not continue it, the standby could not stream, and its promotion would name a wrong
+//! parent. So the keeper restarts it without that file: before a fetch or a promotion, or when it does not stream. That
+//! repeats its replay since the last restart point. A first segment that ends before the fork is no WAL of that
+//! timeline. It would hide the rest of its parent's segment, so it counts for no position, and each start removes it.
 
 use crate::disk::disk;
 use crate::error::StepError;

@@ -1,5 +1,9 @@
 //! Rule 10: the admission slot of this node on its upstream. Writes may wait for it, so independent queries are sent
 //! together.
+//!
+//! Base backups and fetches never run under a member name, since two walsenders with one name would count twice. If the
+//! slot of a valid admission was dropped by hand, the standby creates it again: all WAL since its proof came from that
+//! upstream.
 
 use super::compare::{UpstreamLog, check_end_of_log};
 use super::confirm::{confirm, confirm_standby, connect};

@@ -1,5 +1,16 @@
 //! The proof by contents (docs/internals/safety.md, rule 19): compares the local log, which another server may have
 //! written to, with the log of the running primary.
+//!
+//! - A log is proved if it was copied from the primary. It is also proved if every byte of WAL that both nodes still
+//!   have, from the node's last redo point to its end, is the same on the primary of the epoch, which must have at
+//!   least the last 64 KB. Each commit record contains its time, so equal bytes were written by one server. WAL after a
+//!   fork cannot be compared, so such a log has no position until it was rewound.
+//! - At each admission (rule 10) the last 64 KB of the log are compared with the upstream's. The upstream may have been
+//!   set back unnoticed, and have written other records since. A standby does not follow a running primary whose log
+//!   ends before its own. If the upstream no longer has the end of the log, nothing is proved and the node cannot
+//!   connect; replication slots therefore keep the last byte that each node has.
+//! - Only the primary can refute a log. If the end of a log differs from that of a standby, the standby may be the
+//!   wrong one, so the node returns to the primary and is compared there.
 
 use super::confirm::confirm_upstream;
 use crate::clock;

@@ -1,6 +1,14 @@
 //! Rule 29: the keeper's own WAL receiver. [`fsm::node::receiver`] decides when it begins and ends.
 //!
 //! What must hold: it confirms only WAL that is on disk. After [`KeeperReceiver::end`] it neither writes nor confirms.
+//!
+//! **Readable is not durable.** Linux reports a failed write once, and then treats the pages as written. So after a
+//! failed flush the keeper writes those bytes again. A new receiver first stores the last segment again, unless a fork
+//! copies it. So does the start of a crashed standby. PostgreSQL's receiver takes over only after a flush has
+//! succeeded.
+//!
+//! C70 (P1): The flush of #1 fails on C. The next receiver can read #1, and confirms #2. B and C lose power, and the
+//! log of C ends before #1. Prevented by rule 29: readable is not durable.
 
 mod handover;
 

@@ -1,5 +1,31 @@
 //! Rule 9: changes the sync spec so that every acknowledged commit satisfies the old spec or the new one. The signs
 //! are described in `docs/internals/postgres-facts.md`, sections 1, 2 and 5.
+//!
+//! A keeper that restarts first waits for the signs of what the file says. It terminates a walsender that does not show
+//! them. The steps:
+//!
+//! - **Block.** Drop the slots of older admissions and terminate their walsenders (rule 10). Set
+//!   `synchronous_standby_names` to `ANY 1 ("<a name of 64 or more bytes>")`, durably (temporary file, fsync, rename,
+//!   fsync of the directory), and reload. Wait until a *new* connection shows the value, no walsender of a member shows
+//!   `sync_priority <> 0` or a NULL `flush_lsn`, and a probe commit is seen waiting in `SyncRep`. From here on no
+//!   commit can be acknowledged.
+//! - **Set.** Write the new value, durably, and reload. Wait until a new connection shows it and every walsender that
+//!   it names shows a priority other than 0. For an asynchronous spec, wait until a probe commit *returns by itself,
+//!   without the warning of a cancelled wait*.
+//! - **Barrier.** Write one small WAL record under `synchronous_commit = local`. (Without it the standbys send no reply
+//!   until `wal_receiver_status_interval`, and commits wait as long.) Wait until `required` streaming members of the
+//!   new spec have flushed past the LSN after that record. An asynchronous spec needs no barrier.
+//!
+//! *A value from elsewhere.* The keeper starts PostgreSQL with a `config_file` that includes the managed file last.
+//! That leaves `ALTER SYSTEM`, and a `postgresql.conf` without the include line on a server that another program has
+//! started. So the keeper compares the value in force at each query. If it has another source, the keeper restores the
+//! files, begins again at step 1, and reports it until the next barrier. The monitor appends an asynchronous spec, and
+//! the newest one again behind it. Until that is confirmed, only this primary covers the record.
+//!
+//! *An adopted primary* that has a synchronous standby begins with an asynchronous spec, since its standbys have no
+//! keepers yet. Its keeper then writes the old names and those of the members in place of an empty value, with the old
+//! number. That is stricter than the record, so no election relies on it. The monitor appends the next spec only when
+//! so many members are fit. In step 1, the walsenders under old names have to show the sign too.
 
 use super::slots::end_old_admissions;
 use crate::error::StepError;

@@ -4,6 +4,10 @@
 //! What must hold: an end counts as final only if it was read after the log had ceased to grow. That is so if no
 //! process of the server is left that could write, if the keeper has started a standby without upstream since, or after the mark of
 //! [`postgres::replay_mark`].
+//!
+//! A walreceiver that is idle at the end of a timeline may outlast the mark. The keeper terminates it, since it would
+//! later continue on its old connection. A postmaster that only frees its memory after the shutdown checkpoint counts
+//! as stopped.
 
 use super::LocalServer;
 use crate::clock;

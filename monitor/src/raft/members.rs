@@ -1,4 +1,7 @@
 //! Which monitors there are, and which of them vote: one, three or five. An even number tolerates no further loss.
+//!
+//! A new monitor joins as a learner. Its predecessor loses its name and its URL, but counts as a voter until the new
+//! one can vote.
 
 use super::RaftMonitor;
 use super::state::ReplicaState;

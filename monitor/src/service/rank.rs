@@ -1,5 +1,13 @@
 //! Monitors that were set back or replaced answer no keeper of a group once one has told them of later monitors
 //! (docs/internals/safety.md, rule 20).
+//!
+//! Each answer has a *rank*: when the record was last rescued or adopted, then the index of the last change of the
+//! monitors. A keeper stores the highest, sends it with each call, and ignores answers of a lower one. `attach` resets
+//! it. A leader that gets a higher rank from a member answers no keeper of that group. A rescued monitor also keeps the
+//! identities of the former members, and tells them to end when they call it.
+//!
+//! C42 (P2): one monitor is rescued, and A and B are given up. The other two monitors return with A and B, and A
+//! acknowledges commits. Prevented by rule 20: ranks, and `--fenced`.
 
 use super::MonitorService;
 use crate::group::GroupHandle;

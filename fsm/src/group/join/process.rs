@@ -4,6 +4,10 @@
 //! A lease is granted only to the process that the record names. Another process replaces it only if the former one
 //! has ended or cannot hold a lease any more. The search for the former process needs the network and is done by the
 //! monitor.
+//!
+//! Each process has a random id, and a number that is increased durably at each start. While the disk of the former
+//! process does not answer, the other one only has to wait, since it may have that disk. The keeper of a single node
+//! ends when its disk is gone, and any keeper ends once the monitor has accepted another process.
 
 use super::refused;
 use crate::group::record::{GroupRecord, NodeRecord};

@@ -1,5 +1,8 @@
 //! Which leases a primary may hold, according to the record. A monitor that has just started has no other information
 //! about the leases that the previous process granted (docs/internals/safety.md, rule 17).
+//!
+//! It assumes the longest lease that was in use before the last change of that setting, plus a tenth, from its
+//! take-over. It also assumes a lease without end, unless another node has joined and the primary has reported since.
 
 use super::GroupRecord;
 use shared::ids::Epoch;

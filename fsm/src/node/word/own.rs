@@ -1,4 +1,6 @@
 //! The word of this keeper, and the promise that it has given.
+//!
+//! A keeper needs its own word, from its registered address. A copy of its machine does not get that.
 
 use super::{KeeperWord, MonitorContact};
 use crate::node::view::{ConfiguredUpstream, LocalView, PersistedState, PostmasterState};

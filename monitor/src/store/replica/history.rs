@@ -1,5 +1,9 @@
 //! What a monitor has applied, in short. Raft assumes that no disk goes back. A majority that is restored from snapshots
 //! commits other entries at the same indexes, even under the same terms (docs/internals/safety.md, rule 18).
+//!
+//! Each monitor keeps the first and the last index of the newest 64 terms that it has applied, with a hash of each
+//! term's first entries. Monitors compare these before they exchange votes or entries. If they contradict each other,
+//! neither takes a message of the other.
 
 use super::{EntryBatch, EntryId};
 use serde::{Deserialize, Serialize};

@@ -148,7 +148,10 @@ async fn the_node_is_lost_before_its_copy_is_elected() -> Result<()> {
     cluster.verdict(workload).await.map(drop)
 }
 
-/// C46. The second group reaches the archive of the first one through another configuration file.
+/// C46 (A1): a restored copy gets a monitor of its own, and the archive options of its source. It stores its timeline
+/// and a backup. The next restore has the copy's rows. Prevented by the archive's owner.
+///
+/// The second group reaches the archive of the first one through another configuration file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_group_does_not_write_to_the_archive_of_its_source() -> Result<()> {
     let repository = BackupRepository::new()?;

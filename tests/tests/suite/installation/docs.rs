@@ -155,8 +155,7 @@ fn the_command_reference_is_that_of_the_programs() -> Result<()> {
 #[test]
 fn links_lead_somewhere() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let others =
-        ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "sim/MUTATIONS.md"];
+    let others = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md"];
     let mut documents: Vec<_> = others.iter().map(|name| root.join(name)).collect();
     files(&root.join("docs"), &mut documents)?;
     let mut broken = Vec::new();

@@ -78,7 +78,8 @@ async fn the_other_site_follows_a_restore() -> Result<()> {
     sites.checks(osaka, &workload).await?.accepting_loss().of(workload).await.map(drop)
 }
 
-/// C47.
+/// C47 (P1): a copy without a keeper stores its timeline. The standby site follows it, and later takes over without the
+/// commits since the fork. Prevented by the archive: declared timelines.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_timeline_of_a_copy_is_not_followed() -> Result<()> {
     episode(1, &[SiteFault::TimelineAppears, SiteFault::Switchover]).await.map(drop)
