@@ -1,6 +1,24 @@
 //! How the processes of a primary load a changed `synchronous_standby_names` one after the other, and which commits
 //! each of them releases meanwhile (docs/internals/postgres-facts.md, sections 1 to 3, 6 and 11). Without the option
 //! `lags`, a change is effective at once.
+//!
+//! Observed on real servers (section 11), in the notation of `postgres/tests/facts/main.rs`:
+//!
+//! A process that is held while it waits does no harm: it reads the newest file when it resumes. A process that is held
+//! *inside* its read, for example by a slow disk, applies old content late. To reproduce this, delay `openat` with
+//! strace.
+//!
+//! - **Checkpointer, `ANY 1 (B)` to empty to BLOCK to `ANY 1 (B)`.** The checkpointer is held while it reads the empty
+//!   value. A new session shows the empty value, so the change to asynchronous seems complete. In the next change BLOCK
+//!   is shown, all priorities are 0, and the probe waits, since the flag is still the one from before the empty value.
+//!   (ii) and the barrier pass. Then the checkpointer applies the empty value, and *a commit after the barrier is
+//!   acknowledged without a warning although B is held* (C18). Therefore a change to asynchronous ends with a probe
+//!   that returns by itself.
+//! - **Walsender, BLOCK to `ANY 1 (C)`, and the keeper restarts before (ii) is complete and begins at (i).** The
+//!   walsender of C is held while it reads `ANY 1 (C)`. It shows 0, so (i) seems complete. Later it takes priority 1
+//!   for a moment. With two members this gives no false acknowledgement. With a third member that already uses a newer
+//!   `ANY 2` it could (reasoned, not observed). Therefore the file is not written again before the signs of its present
+//!   content.
 
 use crate::machine::{SettingLag, SimMachine, SyncSetting};
 use crate::world::{Mutation, SimWorld};

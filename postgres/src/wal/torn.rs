@@ -3,6 +3,10 @@
 //! (docs/internals/postgres-facts.md, section 18).
 //!
 //! What must hold: the files of the old timeline do not change, since an archive may have them.
+//!
+//! The primary answers `requested starting point ... is ahead of the WAL flush position`, and
+//! `pg_last_wal_receive_lsn()` shows the requested position although nothing arrives. The standby follows if it starts
+//! with the history and the first segment of the new timeline, which needs only the bytes before the fork.
 
 use super::LogExtent;
 use crate::datadir::DataDir;

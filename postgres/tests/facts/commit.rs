@@ -1,4 +1,4 @@
-//! The observed commit, called W in docs/internals/postgres-facts.md.
+//! The observed commit, called W in these tests.
 
 use crate::harness::{LIMIT, eventually};
 use crate::node::{FactNode, with_tables};

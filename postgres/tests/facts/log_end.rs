@@ -1,4 +1,12 @@
 //! Rule 4: the end of a log in its files is the position that replay reaches.
+//!
+//! # Section 9
+//!
+//! - **The files show the same end without replay**: that of the last record with a valid link and checksum. This holds
+//!   after records of several segments, a switch of the segment, recycled segments, a new timeline, a torn page, and an
+//!   incomplete record that a later start has overwritten. *Source*: each segment is flushed before the next one
+//!   begins, so only the last one can be torn.
+//! - A damaged record ends the replay, although later segments are complete.
 
 use crate::harness::{end_of_files, eventually};
 use crate::node::FactNode;

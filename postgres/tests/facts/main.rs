@@ -6,6 +6,10 @@
 //! a rule closes a hole, the test also reproduces the hole, so that it detects when it observes the wrong thing. "Does
 //! not return" is observed for [`stage::LOOK`]; everything else is awaited. A missing version is an error. Not here:
 //! facts that need a process stopped while it reads a file (section 11), and measurements (section 5).
+//!
+//! In these files A is the primary, B and C are standbys, and W is the observed commit. (i), (ii) and (iii) are steps 1
+//! to 3 of rule 9, and BLOCK is the value of `synchronous_standby_names` in (i). A *held* process is stopped with
+//! SIGSTOP. *Source* marks what was read in the source of PostgreSQL, and not observed.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,5 +1,16 @@
 //! The files after `pg_upgrade --link` (section 17): which are linked, when those of a standby can replace them, and
 //! when the old cluster is still usable.
+//!
+//! Observed with `pg_upgrade --link` from 15 to 18.6. F is the shutdown checkpoint of the old primary.
+//!
+//! - **Names.** Database OIDs stay, and so do the file names of user relations and of `pg_largeobject` with its index.
+//!   Exactly these files have two links afterwards. Sequences and the init forks of unlogged relations are not linked.
+//! - **A standby's files.** A standby that has replayed F and stops cleanly has `shut down in recovery` and checkpoint
+//!   F in its control file. Its relation files give the correct rows under the primary's new catalogs. The files of a
+//!   standby that crashed after replaying F give **old rows**, although sizes and checksums are correct. Its control
+//!   file says `in archive recovery`, with an earlier checkpoint.
+//! - **The old cluster.** pg_upgrade adds WAL after F. The old cluster starts if `pg_control.old` is renamed back. Its
+//!   rows are correct until the new cluster has served. Afterwards it still starts, with **wrong rows**.
 
 use crate::harness::eventually;
 use crate::major_upgrade_stage::{

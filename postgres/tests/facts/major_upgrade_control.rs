@@ -1,4 +1,16 @@
 //! What `pg_upgrade` checks, and what it leaves in the control file (section 17).
+//!
+//! - **Timeline.** The result is on timeline 1, unless `pg_resetwal -l` has set a timeline T in the new cluster
+//!   *before* pg_upgrade. It starts as a standby and can be promoted. `pg_resetwal` *after* pg_upgrade leaves
+//!   `wal_level = minimal`, and the result does not start as a standby.
+//! - **History file.** pg_upgrade writes none for T. Without it, pg_basebackup of a primary on T fails. After a
+//!   promotion pg_basebackup works, but a standby on T cannot follow. A file with only a comment is enough for both.
+//! - **Copies.** The last checkpoint of the result has `full_page_writes = off`. So pg_basebackup fails on a standby
+//!   that was started from it and has replayed nothing.
+//! - **Checks.** `pg_upgrade --check` passes a view on a removed catalog column; the real run fails on it. If the old
+//!   cluster has no checksums, initdb of 18 needs `--no-data-checksums`.
+//! - **Settings.** A `max_locks_per_transaction` that was raised for pg_upgrade stays in both control files. The result
+//!   does not start as a standby with a lower value.
 
 use crate::harness::{SUPERUSER, eventually};
 use crate::major_upgrade_stage::{

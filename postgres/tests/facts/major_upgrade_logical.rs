@@ -1,4 +1,9 @@
 //! Subscriptions and logical slots in a major upgrade (section 17).
+//!
+//! - **Subscriptions.** A subscription of 15 **applies rows** while pg_upgrade runs the old server.
+//!   `max_worker_processes = 0` with `max_logical_replication_workers = 0` prevents that.
+//! - **Logical slots.** Those of 15 are lost without an error. A slot of 17 stays, and decodes after the result was
+//!   started as a standby and promoted. If that slot has unread changes, pg_upgrade fails.
 
 use crate::harness::source;
 use crate::major_upgrade_stage::{

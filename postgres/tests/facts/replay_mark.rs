@@ -1,5 +1,13 @@
 //! Rule 3: the mark of `restore_command` shows that a standby acknowledges nothing more, before its replay has ended
 //! and without SQL.
+//!
+//! # Section 10
+//!
+//! - **`restore_command` proves a seal without SQL, and before the end of replay.** The startup process runs it before
+//!   each segment that it reads from `pg_wal`, and only while no walreceiver streams. It does not run while a query
+//!   holds up replay, and a reload does not shorten that wait.
+//! - **An exclusive lock on `pg_class` or `pg_authid` is replayed**, and blocks all logins on the standby. Their titles
+//!   end with `waiting`. A promotion by the file `promote` needs no login, and ends the lock.
 
 use crate::commit::SentCommit;
 use crate::harness::{end_of_files, eventually};

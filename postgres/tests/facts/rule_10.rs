@@ -1,5 +1,36 @@
 //! Rule 10, connecting: a diverged standby can acknowledge commits (C5 of docs/internals/safety.md), and PostgreSQL
 //! rejects a standby whose slot does not exist.
+//!
+//! # Section 8
+//!
+//! **C5, a diverged standby.** With A down, commits on C wait. With A started as a diverged standby of C, INSERTs on C
+//! are acknowledged, and A has none of them. A slot that exists does not prevent this, nor does
+//! `recovery_target_timeline = current`.
+//!
+//! PostgreSQL refuses A only if its log ends in a later WAL segment than the fork:
+//! `requested starting point 0/2000000 on timeline 1 is not in this server's history`. The walreceiver requests WAL
+//! from the start of a segment, so a fork in the same segment passes. Commits of C past the end of A's log are not
+//! acknowledged.
+//!
+//! **A missing slot refuses a standby.** If `primary_slot_name` names a slot that does not exist:
+//! `ERROR: replication slot "s_a_7" does not exist`. The row remains in `startup` with a NULL `flush_lsn`, and no
+//! commit is acknowledged.
+//!
+//! # Section 14
+//!
+//! A is the primary, W its standby, and D streams from W through a slot on W. `pg_create_physical_replication_slot` and
+//! `pg_replication_slot_advance` work during recovery.
+//!
+//! - W reports to a role with `pg_read_all_stats`: `pg_is_in_recovery()`, and in `pg_stat_wal_receiver` the `status`
+//!   `streaming`, the `slot_name`, and the timeline that it receives, `received_tli`. After its promotion there is no
+//!   row.
+//! - When W is promoted, **the walsender of D remains the same process**. D follows to the new timeline by itself, and
+//!   counts under `ANY 1 (D)` (C20). After the walsender is terminated and the slot dropped, D cannot connect again.
+//! - *Source*: a walreceiver requests WAL from the start of its segment, not from its own position. So W accepts a D
+//!   that is ahead of it in the same segment, and the first reply of D reports a flush position that W never had.
+//!   PostgreSQL refuses D only if a whole segment lies between them
+//!   (`requested starting point ... is ahead of the WAL flush position`). The walreceiver then retries. It does not
+//!   mean that W lacks WAL.
 
 use crate::commit::SentCommit;
 use crate::stage::{FactStage, any, holds, meanwhile};

@@ -1,4 +1,14 @@
 //! Rule 29: another program receives WAL for a standby, into its `pg_wal`.
+//!
+//! # Section 19
+//!
+//! - Its replies release commits. If it reports no replay position, commits under `remote_apply` continue to wait.
+//! - A standby without an upstream replays those files, also on a new timeline, and needs no restart.
+//! - It looks for a promotion before it looks for a newer timeline. One that is promoted in the last segment of the old
+//!   timeline leaves out the new one.
+//! - Without its own receiver, a standby removes old segments and recycles none. So it never renames a file over one
+//!   that the program writes.
+//! - While the program holds the slot, the standby's own receiver fails with `is active for PID`, and tries again.
 
 use crate::commit::SentCommit;
 use crate::harness::{LIMIT, end_of_files, eventually};

@@ -1,4 +1,27 @@
 //! Rule 3, the seal by reload: what its signs prove, and when they are missing (C19 of docs/internals/safety.md).
+//!
+//! # Section 10
+//!
+//! After a reload with an empty `primary_conninfo`, the walreceiver ends within milliseconds. The startup process shows
+//! `WalReceiverExit`, then `RecoveryRetrieveRetryInterval`. The received position does not change afterwards.
+//!
+//! - **With replay paused or delayed, a recovery conflict, or a held startup process, the walreceiver still streams one
+//!   second after the reload, and a new commit on A is acknowledged through B.** Only the startup process ends a
+//!   walreceiver, and only when it looks for the next record. A restart with the same files ends it (C19).
+//! - `pg_terminate_backend` does not end a walreceiver: it returns false, with
+//!   `PID is not a PostgreSQL backend process`. SIGTERM does, but that is no proof: a startup process that has not yet
+//!   read the file can request a new one.
+//! - A walreceiver that has reached the end of a timeline survives a reload while the startup process reads the
+//!   archive. The next stream then uses its old connection, whatever `primary_conninfo` says.
+//! - A held walreceiver remains visible, with status `stopping`, and ends after SIGCONT.
+//! - An empty `pg_stat_wal_receiver` is no proof, since it hides the row until the walreceiver has connected.
+//!   `pg_stat_activity.backend_type` shows the process, but it too can be read just before a start.
+//! - With an unreachable upstream and `primary_conninfo` still set, `RecoveryRetrieveRetryInterval` without a
+//!   walreceiver is the normal state. So the wait event counts only after a new session has shown the empty setting.
+//!   Then it is a proof (*source*): the startup process enters this wait only after it has ended the walreceiver, and
+//!   handles a pending reload right after the wait, before it can request another one.
+//! - A reply that is already on its way still counts after the walreceiver has ended. The commit is then on B (C12,
+//!   allowed). *Source*: at its end the walreceiver flushes but sends nothing, and only then clears its row.
 
 use crate::commit::SentCommit;
 use crate::harness::eventually;

@@ -1,4 +1,19 @@
 //! Rule 4, positions: when the end of local WAL is known after a restart.
+//!
+//! # Section 9
+//!
+//! After a restart with an empty `primary_conninfo`, `pg_last_wal_receive_lsn()` is NULL, and the replayed position is
+//! too low at first. It is the end of the log once the startup process waits in `RecoveryRetrieveRetryInterval`. That
+//! wait event does not appear before the end.
+//!
+//! - If a walreceiver has run since the start, the startup process passes this wait once before it reads the rest from
+//!   `pg_wal` (*source*). So the position is the greater of received and replayed, never the replayed one alone.
+//! - Not usable: the process title, which is the same before and after; and minRecoveryPoint in `pg_control`, which is
+//!   correct only after a clean stop with everything replayed.
+//! - A crashed primary that is started as a sealed standby shows the same sign, and the position that it had flushed
+//!   before the crash.
+//! - After a restart the position can be a few bytes lower than before, since a partly received record does not count.
+//!   No commit is lost by that.
 
 use crate::harness::RETRY_WAIT;
 use crate::node::FactNode;

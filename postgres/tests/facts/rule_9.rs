@@ -1,4 +1,52 @@
 //! Rule 9, changing the spec: what its signs show while processes of the primary are suspended.
+//!
+//! # Section 1
+//!
+//! A held walsender shows its old `sync_priority` (1 or 0) until it resumes, and the new one right after SIGCONT. The
+//! others show the new value at once. So `sync_priority` shows whether a walsender has applied a change. It is shown as
+//! 0 while `flush_lsn` is NULL. `sync_state` is no sign, since it combines that priority with the setting of the
+//! session that reads it. In state `startup` or `catchup` a walsender releases no commit.
+//!
+//! Look on a new connection: a session inside a long statement still shows its old setting. `pg_stat_replication` shows
+//! these columns only to members of `pg_read_all_stats`.
+//!
+//! # Section 2
+//!
+//! The checkpointer maintains a shared flag that says whether commits wait at all. Only this flag counts, not the
+//! setting of the session that commits.
+//!
+//! - **From an empty value to BLOCK with the checkpointer held:** a new session shows BLOCK and all priorities are 0,
+//!   but commits return at once. A running checkpoint has the same effect, until the checkpointer handles the reload.
+//! - After SIGCONT, the next probe waits in `SyncRep`. So a waiting probe is a valid sign.
+//! - **From BLOCK to an empty value with the checkpointer held:** waiting commits continue to wait. They return without
+//!   a warning after SIGCONT.
+//!
+//! The smallest commit that waits is `SELECT pg_logical_emit_message(true, 'prefix', '')`: 96 to 120 bytes of WAL and
+//! one transaction id, and it touches no table. Clients of logical decoding that request messages see it. These do not
+//! wait: this message under `local`; a non-transactional message; `pg_current_xact_id()`; an insert into a temporary or
+//! unlogged table; `pg_create_restore_point`; `ALTER SYSTEM`; a rollback.
+//!
+//! # Section 5
+//!
+//! Without the WAL record of step (iii), the pause lasts up to `wal_receiver_status_interval`. While all commits wait,
+//! no session writes WAL, and the standbys have already replied. A walsender releases commits only when a reply
+//! arrives, not at a reload. One small WAL record makes all standbys reply at once. The barrier alone does not show the
+//! problem, since it is passed while the commits still wait.
+//!
+//! # Section 6
+//!
+//! - A walsender that streams but has received no reply yet has a NULL `flush_lsn`. It shows priority 0 even if it has
+//!   not reloaded and its old value names the standby. So a row with a NULL `flush_lsn` is no sign. When it resumes, it
+//!   reloads before it reads replies.
+//! - A walsender that connects during (i) and receives its first reply under the new value has the priority of the new
+//!   value.
+//! - After (i) is complete, a new walsender never shows a priority other than 0. *Source*: it handles a pending SIGHUP
+//!   before `START_REPLICATION`.
+//! - **A base backup or `pg_receivewal` under a member name** keeps a NULL `flush_lsn`, and so delays (i) until it
+//!   ends. Keepers run them under another name.
+//! - **The name in BLOCK.** A standby that uses an ordinary reserved name, in any letter case, releases commits.
+//!   PostgreSQL cuts `application_name` at 63 bytes, but not the names in `synchronous_standby_names`. So no standby
+//!   can match a longer name: one that is configured with exactly this name has priority 0.
 
 use crate::commit::SentCommit;
 use crate::harness::{eventually, source};

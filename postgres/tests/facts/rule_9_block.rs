@@ -1,5 +1,16 @@
 //! Rule 9: if the file contains the blocking spec, a primary acknowledges nothing from the first moment after a start
 //! or a promotion.
+//!
+//! # Section 4
+//!
+//! - **Promotion.** If clients write to B during its promotion, every first commit waits. The flag of the checkpointer
+//!   is set since the start of the standby. An attached C has priority 0, and `ANY 1 (C)` then releases the commits.
+//! - **Restart of a primary.** After a fast and an immediate stop, every commit waits from the first moment on. Minor
+//!   versions before 15.13, 16.9 and 17.5 can acknowledge a commit right after the start (*source*, by the date of the
+//!   fix). pgtandem refuses them.
+//! - **Cascading.** A walsender of a standby shows priority 0 under any value, and applies the value at the moment of
+//!   the promotion. With `ANY 1 (C)` in the standby's file, C counts at once. With BLOCK its priority remains 0. So
+//!   every standby must have BLOCK in its file.
 
 use crate::harness::{LIMIT, eventually};
 use crate::node::FactNode;

@@ -1,4 +1,22 @@
 //! A fast shutdown that would wait for the archiver, and the state after the archiver was ended (section 12).
+//!
+//! # Section 12
+//!
+//! With `archive_command = 'sleep 1000'` and no standby, the control file says `shut down` right after a fast stop.
+//! Only the archiver remains below the postmaster, for as long as the command runs (18: also the checkpointer and I/O
+//! workers). A standby that archives is held up in the same way.
+//!
+//! - **SIGTERM to the process group of the archiver** ends the command. The archiver logs
+//!   `FATAL: archive command was terminated by signal 15`, and the server stops normally. The next start needs no
+//!   recovery. The segments keep their `.ready` files and are archived then.
+//! - **SIGQUIT to the postmaster** does the same, but 18 loses all statistics, since its checkpointer writes them last.
+//! - *Source*: with `archive_mode = on` a standby archives nothing, marks what it has streamed as archived
+//!   (`XLogArchiveForceDone` in walreceiver.c), and may remove segments that have a `.ready` file
+//!   (`XLogArchiveCheckDone`). So the archive lacks what an old primary has not archived when it becomes a standby.
+//! - *With `archive_mode = always`*, a standby marks a segment when it has received it to its last byte. After
+//!   `pg_switch_wal()` the records end earlier. A standby whose stream breaks in the empty rest replays all of them,
+//!   streams on from the next segment, and has no status file for this one. PostgreSQL adds the `.ready` file only when
+//!   a checkpoint wants to remove the segment. If that standby is promoted, the archive lacks the segment until then.
 
 use crate::harness::LIMIT;
 use crate::node::FactNode;
