@@ -3,6 +3,8 @@
 //! What must hold: a former leader cannot undo a change. Each write carries the ticket, which every new leader raises,
 //! and the version of the slice that was read. A higher ticket may be that of the cluster that this one was restored
 //! from, so such a slice is written only if a majority has confirmed this leader after the read.
+//!
+//! A selector would need a write to the label of each pod, and a former leader could undo some of those writes.
 
 mod api;
 

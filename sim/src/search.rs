@@ -5,6 +5,43 @@
 //! only events without a fault remain, so the number of states is finite. Steps of a keeper that no other process can
 //! observe are combined with the next observable one ([`state`]). Time advances only by a separate action, in which
 //! every timer expires.
+//!
+//! # What each state is checked for
+//!
+//! - **P1, P2:** a ledger records which commits were acknowledged, and with which log each epoch was promoted. Each new
+//!   entry is compared with the earlier ones.
+//! - **P4:** each decision of the monitor gives a valid record. Numbers never decrease, a spec is removed only after a
+//!   confirmation, and events are numbered without a gap and name their rule.
+//! - **Pauses:** while automation is paused, a group with a working primary starts no election unless an operator
+//!   requests one.
+//! - **Restarts and new copies:** one that is reported as done was carried out by the keeper.
+//! - **P3:** from this state, all faults end, automation resumes, and every process runs in each round. Within 80
+//!   rounds the group must have one primary from which all other nodes stream, acknowledge a write, and finish every
+//!   operation that an operator requested. States that are known to converge are not tried again.
+//!
+//! Only in *guarded* searches do keepers stop a primary whose lease has ended. P1 and P2 must not depend on leases
+//! while commits are synchronous (rule 12), so the others are the harder case.
+//!
+//! # Simplifications, and why they are sound
+//!
+//! - **Local steps of a keeper** (writing its own file, starting PostgreSQL, an immediate stop) are combined with the
+//!   next step that another process can see. Their order relative to other processes makes no difference. A crash
+//!   between two of them leaves the same files as a crash before the first or after the last. `fsm/tests/plan.rs`
+//!   checks that the keeper's plan reaches its goal from each of these places.
+//! - **Sealing is one step.** What a walreceiver still acknowledges between the reload and the mark of the seal could
+//!   also have been acknowledged before the reload. The exception is a standby whose replay is held up (`held`): there,
+//!   sealing takes several steps.
+//! - **A report arrives in the step that made it, or never** (the monitor is down or cut off). The monitor's
+//!   information is then as old as the last step of that keeper, however long ago that was. Reports cannot overtake
+//!   each other: they use one connection and end with it.
+//! - **An answer is the monitor's current answer to the last report** (long polling), or it arrives later (`late`).
+//! - **Time stands still, except in a tick.** This covers every order of events that matters to P1. Cases that depend
+//!   on the lengths of timers, such as the last moment of a lease, are left to the random walks.
+//! - **WAL records that no client waits for** (checkpoints, barriers) are sent with the next commit.
+//! - **Numbers that are only compared for equality** (revisions, events, operations) are reset, so that two ways to the
+//!   same state give one state.
+//! - **States are compared by a 64-bit hash.** With 10 million states, the chance that two different states are taken
+//!   for one is about 3 in a million.
 
 pub mod action;
 pub mod budget;

@@ -3,6 +3,11 @@
 //!
 //! A run is a series of episodes. Each has its own cluster, a number of disturbances, and a verdict. The cluster recovers
 //! after each disturbance, but not between the faults of one.
+//!
+//! One disturbance in three is a single fault or a pair. The others are sequences: some strains, the loss of the
+//! primary, and further faults that are aimed at the election, the promotion, the first commits, or the return of the
+//! old primary. A stage need not come, since an election may wait for a node. Only where P8 applies does a single fault
+//! last until writes continue.
 
 mod audit;
 mod busy;

@@ -2,6 +2,25 @@
 //!
 //! No process survives its test, however the test ends. Clusters of concurrent tests are independent. Every wait has
 //! a time limit, and its error says what was last seen.
+//!
+//! # Writing a test
+//!
+//! - A test that changes a primary or a site starts a `workload()` and ends with its `verdict`. The workload has
+//!   writers that hurry around each fault, and a job that changes a table of a megabyte.
+//! - Starting a cluster takes as long as most scenarios. Add a scenario as a `phase` of a test that has a suitable one.
+//! - `TestCluster::builder()` and `start` have twice the default `node-timeout`, since three tests share two cores. A
+//!   test that waits for a timer to pass uses `timed()`, and one with a narrow margin runs alone
+//!   (`.config/nextest.toml`).
+//! - Each fault leaves a mark (`tests/src/harness/marks.rs`), and `settled()` needs a later report of each running
+//!   node.
+//! - A standby that streams may not have replayed a row yet (`catches_up_with`), and sessions outlive their postmaster
+//!   (`crash_postgres`).
+//! - Watch a state that must last only until its first timer has passed. `sim/tests/patience.rs` watches it for
+//!   minutes.
+//! - Assert the order of events. Durations belong to benchmarks.
+//!
+//! Keepers and monitors get an `initdb` that copies a template (`tests/src/bin/quick_initdb.rs`), unless a test gives
+//! them `--bin-dir`.
 
 pub mod access;
 pub mod binaries;

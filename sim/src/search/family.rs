@@ -1,5 +1,8 @@
 //! The searches of `make check-deep`: each kind of event alone and most of them in pairs, as far as the searches can
 //! be completed. Also the two searches that are part of every test run.
+//!
+//! Combinations that are left out do not complete in 16 GB, except those with `orders` and `pauses`. P3 is left out
+//! where it would take minutes for each search. The random walks include all kinds, in every number and order.
 
 use super::budget::NAMES;
 use super::{BoundedSearch, ConvergingStates, FaultBudget, InvalidBudget};

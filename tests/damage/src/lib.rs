@@ -5,6 +5,13 @@
 //! the samples, so it is tested first from then on.
 //!
 //! `PROPTEST_CASES` sets the number of damaged files for each test, see `make fuzz`.
+//!
+//! To test a new parser, put real files into `tests/corpus/KIND/`, and call `check_text` or `check_json`. For short
+//! texts such as sizes, use `near` in `proptest!`. The name of the test contains `damaged`, so that `make fuzz` finds
+//! it.
+//!
+//! Commit a failed input with the correction. A line in `proptest-regressions/` is valid only as long as the samples
+//! stay the same, so add its text to an ordinary test too.
 
 #![expect(
     clippy::indexing_slicing,

@@ -2,6 +2,8 @@
 //!
 //! Both clusters get the same application and the same passing fault at the same time. Outside the exceptions of the
 //! manual, pgtandem's clients may wait two `node-timeout` longer than the others.
+//!
+//! An act also fails if the primary changes needlessly, or if an application without a fault loses a session.
 
 mod application;
 mod plain;

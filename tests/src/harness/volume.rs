@@ -7,6 +7,9 @@
 //! mounts when it is powered on; a host that was on before mounts the volume itself ([`TestVolume::show`]). Such
 //! additional mounts do not keep the volume alive: the kernel drops all mounts on a directory that is removed, so the
 //! volume ends with its directory.
+//!
+//! A missing sync mostly shows only between two volumes, and more often on xfs. It needs `power_off`: the page cache
+//! survives SIGKILL. Faults of the drive below the file system need `VolumeOptions::faulty` and `/dev/fuse`.
 
 mod drive;
 mod node;

@@ -1,5 +1,7 @@
 //! Each time within the shown spans is restored with the rows of that time, from each repository, whatever has happened
 //! to the cluster before. `make restorable` draws further histories.
+//!
+//! After each event the spans must reach the present again, and only expiry or a loss may move their start.
 
 #![expect(clippy::print_stdout, reason = "the history explains a failure")]
 
