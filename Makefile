@@ -186,9 +186,8 @@ first-hour: setup tools ## Run the tutorial on a real cluster and write docs/sta
 site-session: setup tools ## Change the active site on real clusters and write docs/reference/site-session.md
 	target/debug/site_session
 
-reference: ## Write docs/reference/commands.md and the schemas of openapi.json from the code
+reference: ## Write the schemas of openapi.json from the code
 	PGTANDEM_WRITE_OPENAPI=1 $(CARGO) test $(TESTED) --lib openapi::
-	$(CARGO) run --locked -p tools --bin reference
 
 # Branch coverage needs an unstable flag. The searches are skipped: they are slow and cover no further code.
 coverage: ## Measure the test coverage of the decision code (needs cargo-llvm-cov and llvm-tools)

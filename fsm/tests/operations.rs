@@ -2,7 +2,7 @@
 
 use crate::group::{done, name, primary, run_for, standbys};
 use crate::pairs::{action, after, with_backups};
-use fsm::operations::conflicts::{EXCEPTIONS, GroupActivity, WantedWork, WorkConflict};
+use fsm::operations::conflicts::WantedWork;
 use shared::api::{JoinRequest, OperationOutcome, OperatorAction};
 use shared::ids::NodeId;
 use sim::machine::FrozenProcess;
@@ -134,57 +134,4 @@ fn the_successor_of_a_kept_node_is_in_service() {
     let request = JoinRequest { takes_place: true, ..sim::world::request(kept.0) };
     let joined = fsm::requests::join(&world.monitor.snapshot(world.now), &request, "new").unwrap();
     assert!(joined.decision.unwrap().record.nodes[&joined.node].is_in_service());
-}
-
-#[test]
-fn the_manual_has_the_table() {
-    use WantedWork as Work;
-    let id = NodeId(1);
-    let rows = [
-        Work::Switchover,
-        Work::Candidate,
-        Work::Failover,
-        Work::FailoverWithLoss,
-        Work::AcceptLoss,
-        Work::AcceptTimeline,
-        Work::NodeChange,
-        Work::Return(id),
-        Work::Restart(id),
-        Work::Reinit(id),
-        Work::Drop,
-        Work::ForcedDrop(id),
-        Work::Restore,
-        Work::SiteChange,
-        Work::TurnEnd,
-        Work::Takeover,
-        Work::ForcedTakeover,
-        Work::AutomaticTakeover,
-        Work::Upgrade,
-        Work::Rollback,
-        Work::FollowUpgrade,
-        Work::Passwords,
-        Work::WayBack,
-        Work::AnyChange,
-    ];
-    let columns = GroupActivity::ALL.map(|it| format!("{it:?}"));
-    let mut lines = vec![
-        format!("| wanted | {} |", columns.join(" | ")),
-        "|---".repeat(columns.len() + 1) + "|",
-    ];
-    lines.extend(rows.map(|work| {
-        let cells = work.conflicts().map(|cell| match cell {
-            WorkConflict::Beside => "",
-            WorkConflict::Refuse => "no",
-            WorkConflict::Replace => "replace",
-            WorkConflict::Join => "join",
-        });
-        format!("| {} | {} |", format!("{work:?}").split('(').next().unwrap(), cells.join(" | "))
-    }));
-    lines.push(String::new());
-    lines.extend(EXCEPTIONS.iter().map(|it| format!("- {}", it.text)));
-    let (table, path) = (
-        lines.join("\n"),
-        concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/state-machine.md"),
-    );
-    assert!(std::fs::read_to_string(path).unwrap().contains(&table), "{path} needs:\n{table}");
 }

@@ -16,4 +16,3 @@ pub mod first_hour;
 pub mod fleet;
 pub mod harness;
 pub mod network;
-pub mod reference;

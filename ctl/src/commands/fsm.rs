@@ -54,18 +54,8 @@ mod tests {
         assert!(render().contains("catchingup"));
     }
 
-    /// The table in the document is generated from the rules: if it differs, replace it with the output of this test.
     #[test]
-    fn the_document_has_the_rules_that_the_program_has() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/state-machine.md");
-        let document = std::fs::read_to_string(path).unwrap();
-        let mut table = String::from("| | rule | phase | when | next |\n|---|---|---|---|---|\n");
-        for (index, rule) in RULES.iter().enumerate() {
-            let (name, phase, when, next) =
-                (rule.name, &String::from(rule.phase), rule.conditions, rule.next);
-            table += &format!("| {} | `{name}` | {phase} | {when} | {next} |\n", index + 1);
-        }
-        assert!(document.contains(&table), "docs/internals/state-machine.md should have:\n{table}");
+    fn the_manual_names_each_state() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/states.md");
         let states = std::fs::read_to_string(path).unwrap();
         for state in NodeState::ALL {

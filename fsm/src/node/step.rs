@@ -435,5 +435,5 @@ pub const STEP_TABLE: &[StepRow] = &[
         "promoted, running",
         "block commits, set sync spec, wait for the barrier, checkpoint",
     ),
-    row("primary", "lease expired", "stop immediately (the guard), then wait for the monitor"),
+    row("primary", "lease expired", "suspend or stop (the guard), then wait for a new lease"),
 ];

@@ -114,7 +114,7 @@ pub enum WorkConflict {
 /// A case in which a cell of the table does not apply.
 #[derive(Clone, Copy, Debug)]
 pub struct ConflictException {
-    /// The case, for the manual.
+    /// The case, in words.
     pub text: &'static str,
     outcome: fn(&GroupSnapshot<'_>, WantedWork, GroupActivity) -> Option<WorkConflict>,
 }

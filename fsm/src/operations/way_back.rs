@@ -2,6 +2,9 @@
 //!
 //! What must hold: from its beginning on, no role and no sync set changes, since a server without a keeper would not
 //! follow. It is stored as a pause, so a monitor of any release begins no election.
+//!
+//! The primary continues under another manager, which may make its commits asynchronous, so no seal would stop it. Only
+//! `resume --force` ends that pause, and not while the primary's PostgreSQL answers without its keeper.
 
 use super::conflicts::WantedWork;
 use super::context::{RequestContext, RequestReply};

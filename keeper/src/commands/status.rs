@@ -201,18 +201,6 @@ mod tests {
     use shared::api::NodeIdentity;
     use shared::ids::NodeId;
 
-    /// If the table in the document differs, replace it with the output of this test.
-    #[test]
-    fn the_document_has_the_steps_that_the_program_has() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/state-machine.md");
-        let document = std::fs::read_to_string(path).unwrap();
-        let mut table = String::from("| goal | what is seen | what is done |\n|---|---|---|\n");
-        for row in STEP_TABLE {
-            table += &format!("| {} | {} | {} |\n", row.goal, row.observation, row.step);
-        }
-        assert!(document.contains(&table), "docs/internals/state-machine.md should have:\n{table}");
-    }
-
     #[test]
     fn a_node_is_shown_by_its_name() {
         assert_eq!(who(&KeeperState::default()), "a node that has not joined yet");

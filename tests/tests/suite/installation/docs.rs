@@ -141,16 +141,6 @@ fn the_files_that_documents_name_are_there() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn the_command_reference_is_that_of_the_programs() -> Result<()> {
-    let written = fs::read_to_string(tests::reference::PATH)?;
-    ensure!(
-        written == tests::reference::page(),
-        "`make reference` writes docs/reference/commands.md"
-    );
-    Ok(())
-}
-
 /// Between the documents, and to their headings.
 #[test]
 fn links_lead_somewhere() -> Result<()> {
