@@ -2,9 +2,13 @@
 
 use super::CellResult;
 use super::cell::PROMISE;
+use std::time::Duration;
 
 /// Where it is.
 pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/faults.md");
+
+/// A shorter outage alone gets no row.
+const NOTICED: Duration = Duration::from_secs(1);
 
 const HEAD: &str = "# Lasting faults
 
@@ -26,6 +30,9 @@ commits 20 times a second, keeps its session like a pool, and has no time limit 
 Each fault stays for at least 9 s. A cell fails if a commit is lost, writes are not back after 9 s, the primary changes
 more than twice or needlessly, or the monitors store no decision. It also fails if the cluster does not recover after a
 fault that can be undone.
+
+The table leaves out cells that passed with an outage below 1 s and no change of the primary, unless the cause was not named.
+These are most faults of a standby or a monitor. `tests/src/faults/table.rs` has all cells.
 ";
 
 /// The whole page.
@@ -36,8 +43,15 @@ pub fn render(results: &[CellResult]) -> String {
         "{HEAD}\n## Results\n\n{} cells, of which {failed} failed. Debug builds, two clusters at a time, on one machine with {cores} cores.\n\n\
          | name | fault | at | HAProxy | all hosts | changes | cause |\n|---|---|---|--:|--:|--:|---|\n{}",
         results.len(),
-        results.iter().map(line).collect::<String>()
+        results.iter().filter(|result| has_row(result)).map(line).collect::<String>()
     )
+}
+
+fn has_row(result: &CellResult) -> bool {
+    result.failure.is_some()
+        || result.changes > 0
+        || !result.is_explained()
+        || result.outages.iter().any(|outage| *outage >= NOTICED)
 }
 
 fn line(result: &CellResult) -> String {

@@ -22,7 +22,7 @@ fn main() -> Result<()> {
     let second = second.join().map_err(|_| anyhow!("a panic"))?;
     let results: Vec<_> =
         first?.into_iter().chain(second?).map(faults::CellResult::held_to_promise).collect();
-    ensure!(!results.is_empty(), "no cell has such a name: see docs/reference/faults.md");
+    ensure!(!results.is_empty(), "no cell has such a name: see tests/src/faults/table.rs");
     if only.is_empty() {
         std::fs::write(page::PATH, page::render(&results))?;
     }
