@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test can-test nextest test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites compare faults first-hour reference coverage lint doc fmt bench-failover bench-load bench-commits bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day whole-file all-hosts from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
+.PHONY: help setup build tools release demo test can-test nextest test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites compare faults first-hour reference docs-site coverage lint doc fmt bench-failover bench-load bench-commits bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day whole-file all-hosts from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z_-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -304,8 +304,13 @@ rpm: $(addprefix $(BUILT)/,$(PROGRAMS)) target/third-party.txt ## Build RPM pack
 	  --define 'checkout $(CURDIR)' --define 'built $(CURDIR)/$(BUILT)' \
 	  --define "program_version $$($(BUILT)/pgtandem --version | cut -d ' ' -f 2 | tr - '~')" deploy/pgtandem.spec
 
+docs-site: ## Build the manual as a site with sidebar and search, in target/site/html
+	@.ci/setup site
+	$(CARGO) build --locked --profile $(PROFILE) $(addprefix --package ,$(PROGRAMS))
+	deploy/site $(BUILT)
+
 # In two steps, since `deb` and `rpm` would take programs that are out of date.
 dist: release ## Build all files of a release in target/dist, with an index for apt and checksums: SIGN=KEY
 	@.ci/setup dist
-	$(MAKE) --no-print-directory PROFILE=release deb rpm
+	$(MAKE) --no-print-directory PROFILE=release deb rpm docs-site
 	deploy/dist target/release
