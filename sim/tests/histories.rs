@@ -1,4 +1,4 @@
-//! C39, C40, C43 and C44 of `docs/internals/safety.md`: machines are set back together with the monitor's record, and
+//! C39, C40, C43 and C44: machines are set back together with the monitor's record, and
 //! acknowledge commits. Then the others return.
 //!
 //! C39 (P1): C becomes the primary of epoch 2. A, B and the monitors are set back to epoch 1, and acknowledge #1 there.

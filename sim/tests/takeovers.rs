@@ -1,5 +1,5 @@
 //! What a monitor that has just started must not assume: the leases of the previous process, and numbers that its
-//! store has lost (C24, C27, C28, C29 of `docs/internals/safety.md`), step by step. With the rule no promise is broken;
+//! store has lost (C24, C27, C28, C29), step by step. With the rule no promise is broken;
 //! without it, two primaries acknowledge commits. The guards are active here, since these tests are about leases.
 
 use fsm::group::GroupRecord;

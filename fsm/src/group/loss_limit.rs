@@ -3,6 +3,8 @@
 //! What must hold: WAL is given up only if the old primary cannot send it, and only after that primary has stopped
 //! writing. An unknown amount is never within the limit.
 //!
+//! An election without a proof needs all of these:
+//!
 //! - **The old primary cannot send its WAL.** It is dead or silent; or it is sealed, and has no usable data or a fetch
 //!   from it has failed.
 //! - **It has stopped writing.** It is sealed; or its PostgreSQL does not answer, and the conditions of rule 12 for

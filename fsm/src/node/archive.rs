@@ -5,7 +5,7 @@
 //! must keep its own copy of a file until the file is stored. So only the confirmed primary stores files, under a
 //! valid lease, and only WAL that the sync set in force has.
 //!
-//! *What may be stored.*
+//! *What may be stored,* once the keeper has verified the promotion and the monitor has recorded it:
 //!
 //! - A segment whose end is in the history of the epoch and has been flushed by `required` members of the spec in
 //!   force. One of these takes part in every later election (rule 5), so every later primary has the segment: A1. A

@@ -5,8 +5,8 @@
 //!
 //! The confirmation is one of these:
 //!
-//! - the monitor's answer to that report. A monitor that has just started, or was paused, first waits for a report of
-//!   each member of the sync set, for at most `node-timeout`;
+//! - the monitor's answer to a report with the end of its log. A monitor that has just started, or was paused, first
+//!   waits for a report of each member of the sync set, for at most `node-timeout`;
 //! - while no monitor answers: each other member, as a running standby, has said where its log ends, and none is ahead.
 //!   One whose keeper is in an earlier epoch has nothing of this one. After `pgtandem-keeper detach`, the standbys that
 //!   cover the spec are enough, and an asynchronous spec needs none.

@@ -2,13 +2,13 @@
 //!
 //! What must hold: the clone changes or moves them only after the keeper has stored that they are given up.
 //!
-//! They may have the only other copy of a commit. So if they stay whole, the keeper stores what it knew of them, and
-//! gives them up durably before the clone changes one of their files, or when it is complete. Until then, a goal other
-//! than to follow in the same epoch abandons the clone. The node then is as if its PostgreSQL had only been stopped: a
-//! witness and a source. It ranks with the damaged candidates, and is cloned again unless it is elected or rule 28
-//! keeps its data. A complete clone has the WAL up to its end, which is beyond F. So it counts even if its source is
-//! lost before the admission. The keeper stores that it is complete before it moves it into place, and continues with
-//! that after a crash.
+//! The old data may have the only other copy of a commit. So if they stay whole, the keeper stores what it knew of
+//! them, and gives them up durably before the clone changes one of their files, or when it is complete. Until then, a
+//! goal other than to follow in the same epoch abandons the clone. The node then is as if its PostgreSQL had only been
+//! stopped: a witness and a source. It ranks with the damaged candidates, and is cloned again unless it is elected or
+//! rule 28 keeps its data. A complete clone has the WAL up to its end, which is beyond F. So it counts even if its
+//! source is lost before the admission. The keeper stores that it is complete before it moves it into place, and
+//! continues with that after a crash.
 
 use super::error::CopyError;
 use super::{begin_rebuilding, forget_log, logs, save_own_files, staging};

@@ -1,4 +1,4 @@
-//! Rule 10, connecting: a diverged standby can acknowledge commits (C5 of docs/internals/safety.md), and PostgreSQL
+//! Rule 10, connecting: a diverged standby can acknowledge commits (C5), and PostgreSQL
 //! rejects a standby whose slot does not exist.
 //!
 //! # Section 8

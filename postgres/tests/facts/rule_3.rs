@@ -1,4 +1,4 @@
-//! Rule 3, the seal by reload: what its signs prove, and when they are missing (C19 of docs/internals/safety.md).
+//! Rule 3, the seal by reload: what its signs prove, and when they are missing (C19).
 //!
 //! # Section 10
 //!

@@ -1,4 +1,4 @@
-//! Rule 8, identity: two promotions from the same position use the same timeline ID (C6 of docs/internals/safety.md),
+//! Rule 8, identity: two promotions from the same position use the same timeline ID (C6),
 //! unless placeholders occupy all IDs up to a reserved one.
 
 use crate::harness::LIMIT;

@@ -1,4 +1,4 @@
-//! Rule 9: the reason for the blocking step (C7 of docs/internals/safety.md). The spec on A changes from `ANY 2 (B, C)`
+//! Rule 9: the reason for the blocking step (C7). The spec on A changes from `ANY 2 (B, C)`
 //! to `ANY 1 (C)`. B's walsender has not reloaded and still counts; C's has reloaded and needs only one standby. So W
 //! is acknowledged by B alone, although {C} satisfies both specs and lacks it.
 

@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(proof(&world, standby), LogProof::Refuted);
     }
 
-    /// C40 of docs/internals/safety.md.
+    /// C40, which `sim/tests/histories.rs` describes.
     #[test]
     fn a_log_of_another_history_is_kept() {
         let (mut world, primary, standby, _) = stage();

@@ -379,7 +379,8 @@ async fn entries_of_a_newer_schema_are_stored_and_not_applied() {
     }
 }
 
-/// C41 of docs/internals/safety.md. The monitor with the longer log would otherwise replace applied entries.
+/// C41: two of three monitors are set back, and commit entries. The third returns with a longer log, and would
+/// otherwise replace entries that they have applied.
 #[tokio::test(start_paused = true)]
 async fn a_majority_from_snapshots_stays_apart_from_the_monitor_that_went_on() {
     let mut cluster = MemoryCluster::start(1, 3).await;

@@ -2,7 +2,7 @@
 //!
 //! Clients only have the times of their requests and answers. An acknowledgement that was on its way when another
 //! server was promoted is no error: the commit is in the WAL that the other one was promoted with
-//! (docs/internals/safety.md, C12). It is an error if an attempt *began* after an acknowledgement of a later reign, and
+//! (C12). It is an error if an attempt *began* after an acknowledgement of a later reign, and
 //! was acknowledged by an earlier one.
 
 use crate::harness::history::{ServerReign, WorkloadHistory};

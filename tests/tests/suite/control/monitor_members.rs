@@ -188,7 +188,7 @@ async fn an_old_copy_is_rescued() -> Result<()> {
     cluster.verdict(workload).await.map(drop)
 }
 
-/// C29 of docs/internals/safety.md: only the lost leader could have detected the old copy.
+/// C29: only the lost leader could have detected the old copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_that_has_lost_decisions_rebuilds_them() -> Result<()> {
     let cluster = TestCluster::builder().nodes(3).three_monitors().untraced().start().await?;
