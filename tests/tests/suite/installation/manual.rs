@@ -9,7 +9,7 @@ use tests::harness::monitor::ClusterMonitor;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ProcessPlace, TestCluster};
 
-const MONITORS: &str = "guides/monitors.md";
+const MONITORS: &str = "reference/by-hand.md";
 const TOGETHER: &str = "Start three monitors together";
 const SHARED: &str = "A shared database";
 
