@@ -13,7 +13,7 @@ use shared::settings::{FormationKey, NodeKey};
 use shared::size::ByteSize;
 
 /// The risk of `max-data-loss` that its limit does not cover.
-pub const UNFENCED_PRIMARY: &str = "a primary that loses both its keeper and its network can commit beside its successor, unless it has a watchdog: see docs/guides/watchdog.md";
+pub const UNFENCED_PRIMARY: &str = "a primary that loses both its keeper and its network can commit beside its successor, unless it has a watchdog: see docs/start/plan.md#watchdog";
 
 /// Changes a setting of a node or of the formation
 #[derive(Debug, clap::Args)]

@@ -93,7 +93,7 @@ impl PatroniCluster {
         );
         for (key, advice) in [
             ("/postgresql/callbacks", "callbacks: see docs/guides/hooks.md"),
-            ("/watchdog/device", "the watchdog: see docs/guides/watchdog.md"),
+            ("/watchdog/device", "the watchdog: see docs/start/plan.md#watchdog"),
             (
                 "/postgresql/create_replica_methods",
                 "create_replica_methods: standbys are cloned by pg_basebackup",
