@@ -32,6 +32,8 @@ pub(super) struct WalPage {
     pub(super) start: u64,
     bytes: Vec<u8>,
     header: u64,
+    /// On which it was begun.
+    timeline: TimelineId,
     /// How much is left of a record that began on an earlier page.
     pub(super) continued: Option<u32>,
     /// The record that began on an earlier page was given up after a crash.
@@ -41,11 +43,12 @@ pub(super) struct WalPage {
 impl WalPage {
     fn parse(start: u64, bytes: Vec<u8>, header: u64) -> Option<Self> {
         let flags = u16::from_ne_bytes(field(&bytes, 2)?);
+        let timeline = TimelineId(u32::from_ne_bytes(field(&bytes, 4)?));
         let address = u64::from_ne_bytes(field(&bytes, 8)?);
         let left = u32::from_ne_bytes(field(&bytes, 16)?);
         let continued = (flags & CONTINUES != 0).then_some(left);
         let overwrites = flags & OVERWRITES != 0;
-        (address == start).then_some(Self { start, bytes, header, continued, overwrites })
+        (address == start).then_some(Self { start, bytes, header, timeline, continued, overwrites })
     }
 
     /// The first position after the header.
@@ -152,7 +155,10 @@ impl<'a> WalPages<'a> {
         self.open.clear();
         let mut start = first.0 - first.0 % self.segment_size();
         while let Some((timeline, file)) = self.newest_file(start)? {
-            if self.read(&file, start)?.is_none() {
+            // A new timeline recycles the later segments of its parent (`RemoveNonParentXlogFiles`). One that keeps its
+            // number has the right addresses.
+            let reached = self.timelines.last_key_value().map(|(_, timeline)| *timeline);
+            if self.read(&file, start)?.is_none_or(|page| Some(page.timeline) < reached) {
                 break;
             }
             self.timelines.insert(start, timeline);
@@ -249,5 +255,30 @@ impl<'a> WalPages<'a> {
     pub(super) fn path(&self, start: u64) -> io::Result<PathBuf> {
         let timeline = self.timelines.get(&start).ok_or(io::ErrorKind::NotFound)?;
         Ok(self.dir.join(segment::name(*timeline, Lsn(start), self.segment_size)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recycled_segment_of_the_parent_does_not_continue_the_log() {
+        const SIZE: u64 = 1 << 24;
+        let dir = tempfile::tempdir().unwrap();
+        for (number, begun_on) in [(7, 1_u32), (8, 3), (9, 1)] {
+            let mut page = [0; 8192];
+            page[4..8].copy_from_slice(&begun_on.to_ne_bytes());
+            page[8..16].copy_from_slice(&(number * SIZE).to_ne_bytes());
+            page[36..40].copy_from_slice(&8192_u32.to_ne_bytes());
+            std::fs::write(
+                dir.path().join(segment::name(TimelineId(3), Lsn(number * SIZE), SIZE)),
+                page,
+            )
+            .unwrap();
+        }
+        let history = ServerHistory::parse(TimelineId(3), "1 0/701E6B0").unwrap();
+        let mut pages = WalPages::of_segment(dir.path(), &history, 7 * SIZE, SIZE).unwrap();
+        assert_eq!(pages.last_segment(Lsn(7 * SIZE)).unwrap(), Some(Lsn(8 * SIZE)));
     }
 }
