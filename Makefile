@@ -24,7 +24,7 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test can-test nextest test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites compare faults first-hour reference docs-site coverage lint doc fmt bench-failover bench-load bench-commits bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day whole-file all-hosts from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
+.PHONY: help setup build tools release demo test can-test nextest test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites compare faults first-hour reference docs-site coverage lint doc fmt bench-failover bench-load bench-commits bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day whole-file all-hosts test-virtual-ip test-patroni-shapes from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z_-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -68,8 +68,8 @@ test-all: can-test nextest build release ## Run all tests on the release build, 
 	PROGRAMS_DIR=target/release $(MAKE) --no-print-directory all-hosts
 	PGTANDEM_TEST_PROGRAMS=$(CURDIR)/target/release $(MAKE) --no-print-directory test-on POSTGRES=18
 
-all-hosts: second-day whole-file from-patroni
-	SYNCHRONOUS=false .ci/from-patroni
+all-hosts: second-day whole-file from-patroni test-virtual-ip
+	SYNCHRONOUS=false tests/hosts/from-patroni
 
 all-by-nextest:
 	PGTANDEM_TEST_PROGRAMS=$(CURDIR)/target/release $(NEXTEST) --profile all
@@ -79,36 +79,45 @@ all-besides:
 	nice -n 19 $(MAKE) --no-print-directory --jobs 1 clean-machine doc
 
 clean-machine: deb ## Run `make setup` on a new Debian, and a cluster from the packages
-	.ci/clean-machine
+	tests/hosts/clean-machine
 
 first-day: dist ## Type the README on three new hosts with systemd, and check the packages with lintian
 	@.ci/setup first-day
 	lintian --fail-on error,warning target/deb/*.deb
-	.ci/first-day
+	tests/hosts/first-day
 
 second-day: setup build ## Change a cluster by its file on hosts with systemd: add, replace and remove a host
 	@.ci/setup first-day
-	.ci/second-day
+	tests/hosts/second-day
 
 whole-file: setup build ## Make a cluster from its file alone on hosts with systemd, replace its secrets and a machine, and add a site
 	@.ci/setup first-day
-	.ci/whole-file
+	tests/hosts/whole-file
 
 from-patroni: setup build ## Take over a real Patroni on hosts with systemd, and give it back: SYNCHRONOUS=false LAYOUT=debian INTERRUPT=1 HALFWAY=1 ABORT=1 LOST=1
 	@.ci/setup first-day
-	.ci/from-patroni
+	tests/hosts/from-patroni
+
+test-virtual-ip: setup build ## Lose each host beneath an application at the virtual IP, on hosts with systemd
+	@.ci/setup first-day
+	tests/hosts/virtual-ip
+
+test-patroni-shapes: SHAPES = vip-manager keepalived callbacks tutorial
+test-patroni-shapes: setup build ## Take over Patroni as playbooks build it, beneath its application: SHAPES=callbacks
+	@.ci/setup first-day
+	for shape in $(SHAPES); do SHAPE=$$shape tests/hosts/patroni-shapes; done
 
 from-repmgr: setup build ## Adopt Debian's clusters under a real repmgr, and give them back, on hosts with systemd
 	@.ci/setup first-day
-	.ci/from-repmgr
+	tests/hosts/from-repmgr
 
 from-pg_auto_failover: setup build ## Take over a real pg_auto_failover, on hosts with systemd
 	@.ci/setup first-day
-	.ci/from-pg_auto_failover
+	tests/hosts/from-pg_auto_failover
 
 beside-production: setup build ## Follow an outside primary and take over from it, on hosts with systemd
 	@.ci/setup first-day
-	.ci/beside-production
+	tests/hosts/beside-production
 
 test-kubernetes: setup ## Build the image, and run compose.yaml and the chart on a real Kubernetes: STORIES='install roll'
 	@.ci/setup kubernetes
@@ -124,7 +133,7 @@ test-drivers: setup build ## Run pgjdbc, pgx and SQLAlchemy through a failover; 
 	$(NEXTEST) --run-ignored only -E 'test(/^applications::drivers::/)'
 
 soak: MINUTES = 30
-soak: setup build tools check-deep restorable test-drivers test-kubernetes first-day from-repmgr from-pg_auto_failover beside-production ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
+soak: setup build tools check-deep restorable test-drivers test-kubernetes first-day test-patroni-shapes from-repmgr from-pg_auto_failover beside-production ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
 	target/debug/chaos --minutes $(MINUTES)
 	target/debug/chaos --minutes $(MINUTES) --busy
 	PGTANDEM_TEST_NODE_TIMEOUT=1s target/debug/chaos --minutes $(MINUTES)

@@ -139,7 +139,16 @@ impl CommandFile {
         let directory = self.state_dir.clone().or_else(|| self.pgdata.as_deref().map(state_dir))?;
         let stored =
             serde_json::from_slice(&std::fs::read(directory.join("keeper.json")).ok()?).ok()?;
-        Some(StoredNode { state_dir: directory, socket_dir: self.socket_dir.clone(), ..stored })
+        let server = self
+            .pgdata
+            .as_ref()
+            .and_then(|dir| std::fs::read_to_string(dir.join("postmaster.pid")).ok());
+        let in_use = server.and_then(|text| postgres::pidfile::PidFile::parse(&text)?.socket_dir);
+        Some(StoredNode {
+            state_dir: directory,
+            socket_dir: in_use.or_else(|| self.socket_dir.clone()),
+            ..stored
+        })
     }
 
     /// The monitors that the file names.

@@ -5,6 +5,7 @@ pub mod cli;
 mod help;
 mod progress;
 
+mod addresses;
 mod commands;
 mod config;
 mod context;

@@ -22,6 +22,7 @@ mod services;
 mod takeover;
 mod undo;
 mod values;
+mod virtual_ip;
 
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
@@ -48,6 +49,8 @@ enum SetupAction {
     Undo(undo::UndoOptions),
     /// Puts new tokens of the running cluster into the file, as after `pgtandem tls rotate-authority`
     Secrets(secrets::SecretsOptions),
+    /// Runs the scripts of a former Patroni with their arguments; for the hooks that `setup new` writes
+    Callback(patroni::CallbackOptions),
     /// Puts the values of the Helm chart in force; for its Job
     #[command(hide = true)]
     Declare(declare::DeclareOptions),
@@ -57,7 +60,7 @@ enum SetupAction {
 struct NewOptions {
     /// The file; it must not exist
     file: PathBuf,
-    /// Describes the running cluster of Patroni that has this configuration file, for a takeover without a restart
+    /// Describes the running cluster of Patroni that has this configuration file or directory, for a takeover without a restart
     #[arg(long, value_name = "FILE", conflicts_with_all = ["hosts", "adopt", "pgdata", "pgbackrest"])]
     from_patroni: Option<PathBuf>,
     /// Writes the secrets into this second file, with the keys of pgBackRest, so that the first one can be shared
@@ -76,6 +79,7 @@ impl SetupCommand {
         }
         let (document, text) = match self.what {
             SetupAction::New(options) => options.create()?,
+            SetupAction::Callback(options) => return options.run(),
             SetupAction::Apply(options) => {
                 let done = Box::pin(options.apply()).await?;
                 (json!(done), done.describe())
@@ -114,8 +118,11 @@ impl NewOptions {
         let text = format!(
             "{takeover}created {files}, which has the cluster's secrets: copy {them} to each host, and run `pgtandem setup apply {file}` {how}"
         );
-        let (carried, not_carried) = (takeover.carried, takeover.not_carried);
-        Ok((json!({ "file": file, "carried": carried, "not_carried": not_carried }), text))
+        let patroni::TakeoverSummary { carried, not_carried, harmless, .. } = takeover;
+        Ok((
+            json!({ "file": file, "carried": carried, "not_carried": not_carried, "harmless": harmless }),
+            text,
+        ))
     }
 }
 

@@ -36,6 +36,25 @@ impl<'a> GroupHistory<'a> {
             && backup.end.is_none_or(|end| self.passes(end))
     }
 
+    /// The same, or it is from before the timeline on which the group was adopted. Only a restore reads the history file
+    /// of that timeline, and shows whether the archive has the WAL in between.
+    pub fn may_have(&self, backup: &StoredBackup) -> bool {
+        let is_earlier = self
+            .beginning()
+            .zip(backup.end)
+            .is_some_and(|(first, end)| end.timeline < first.timeline && end.lsn <= first.lsn);
+        self.has(backup) || is_earlier && backup.defect != Some(BackupDefect::OtherCluster)
+    }
+
+    /// The first timeline of the group, and where it begins. No epoch can continue an earlier position.
+    pub fn beginning(&self) -> Option<LogEnd> {
+        let timeline = self.lineage.first_timeline_of(self.lineage.epoch_of(self.timeline)?)?;
+        Some(LogEnd {
+            timeline,
+            lsn: self.lineage.entry(self.lineage.epoch_of(timeline)?)?.start?.lsn,
+        })
+    }
+
     /// Whether the backup and all later WAL of the history are in its repository, by the last listing.
     pub fn restores_from(&self, backup: &StoredBackup) -> bool {
         self.has(backup) && backup.defect.is_none() && self.gap_after(backup).is_none()
@@ -117,7 +136,8 @@ pub fn starting_points<'a>(
     history: Option<GroupHistory<'_>>,
     target: &RestoreTarget,
 ) -> Result<Vec<&'a StoredBackup>, String> {
-    let own = catalog.iter().filter(|backup| history.is_none_or(|history| history.has(backup)));
+    let own =
+        catalog.iter().filter(|backup| history.is_none_or(|history| history.may_have(backup)));
     let own = own.filter(|backup| backup.defect != Some(BackupDefect::LostFiles));
     let Some(oldest) = own.clone().next() else {
         return Err("the archive has no backup of this history".to_owned());

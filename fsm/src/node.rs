@@ -27,6 +27,7 @@ mod step;
 mod strays;
 mod upgrade;
 pub mod view;
+pub mod virtual_ip;
 pub mod word;
 
 pub use plan::plan;

@@ -32,6 +32,23 @@ fn forked() -> Lineage {
     Lineage(vec![entry(1, 1, None, 0), entry(2, 3, Some(1), 100)])
 }
 
+#[test]
+fn a_restore_may_begin_before_the_adopted_timeline() {
+    let start = Some(EpochStart { parent: None, lsn: Lsn(100) });
+    let lineage =
+        Lineage(vec![LineageEntry { start, ..LineageEntry::reserved(Epoch(1), TimelineId(2)) }]);
+    let catalog = [50, 150].map(|lsn| StoredBackup {
+        end: Some(LogEnd { timeline: TimelineId(1), lsn: Lsn(lsn) }),
+        ..StoredBackup::default()
+    });
+    let history = GroupHistory::present(&lineage).unwrap();
+    assert_eq!(
+        starting_points(&catalog, Some(history), &RestoreTarget::Latest).unwrap(),
+        [&catalog[0]]
+    );
+    assert!(!history.restores_from(&catalog[0]));
+}
+
 /// Timeline 4 is that of a copy.
 #[test]
 fn only_backups_of_the_history_count() {

@@ -70,5 +70,6 @@ mod state;
 mod task;
 mod trace;
 mod upgrade;
+mod virtual_ip;
 
 pub use link::scripted::ScriptedLink;

@@ -6,6 +6,7 @@ pub(crate) mod config;
 pub(crate) mod create;
 pub mod hook_events;
 pub(crate) mod new_cluster;
+pub(crate) mod reach;
 pub(crate) mod restore;
 pub(crate) mod values;
 
@@ -46,14 +47,14 @@ pub(crate) struct KeeperOptions {
     /// Its port [default: that of the cluster in PGDATA, else 5432].
     #[arg(long, env = "PGTANDEM_PORT")]
     pub(crate) port: Option<PortOption>,
-    /// `listen_addresses` of PostgreSQL [default: `*` if the cluster in PGDATA has that, else the host, and
+    /// `listen_addresses` of PostgreSQL [default: `*` with a virtual IP or if the cluster in PGDATA has that, else the host, and
     /// localhost].
     #[arg(long, env = "PGTANDEM_LISTEN_ADDRESSES")]
     pub(crate) listen_addresses: Option<String>,
     /// The formation [default: default].
     #[arg(long, env = "PGTANDEM_FORMATION")]
     pub(crate) formation: Option<String>,
-    /// 0 to 100; the highest is promoted first; 0: only by an operator [default: 50].
+    /// 0 to 100; of equally fit nodes, the highest is promoted; 0: only by an operator [default: 50].
     #[arg(long, env = "PGTANDEM_CANDIDATE_PRIORITY")]
     pub(crate) candidate_priority: Option<u8>,
     /// Whether commits may wait for this node [default: true].
@@ -93,6 +94,8 @@ pub(crate) struct KeeperOptions {
     /// IPv6 address].
     #[arg(long, env = "PGTANDEM_REST_LISTEN")]
     pub(crate) rest_listen: Option<String>,
+    #[command(flatten)]
+    pub(crate) reach: reach::ReachOptions,
     /// Whether load balancers may send reads to this node while it is a standby [default: true].
     #[arg(long, env = "PGTANDEM_SERVE_READS", value_name = "BOOL", value_parser = BoolishValueParser::new())]
     pub(crate) serve_reads: Option<bool>,
@@ -240,6 +243,7 @@ impl KeeperOptions {
             waldir: own.waldir.or(file.waldir),
             state_dir: own.state_dir.or(file.state_dir),
             rest_listen: own.rest_listen.or(file.rest_listen),
+            reach: own.reach.or(file.reach),
             follow: own.follow.or(file.follow),
             dbname: own.dbname.or(file.dbname),
             application: own.application.or(file.application),
@@ -285,10 +289,8 @@ impl KeeperOptions {
 
     pub(crate) fn validate(&self, protocol: u32) -> Result<KeeperConfig, ApiError> {
         let options = self.merged()?;
-        let bad = |text: String| KeeperFailure::BadValue.error(text);
-        let bad_name = |error: shared::ids::InvalidName| bad(error.to_string());
         let monitor = options.monitor.ok_or_else(|| missing("--monitor"))?;
-        let monitors = parse_monitor_urls(&monitor).map_err(|error| bad(error.to_string()))?;
+        let monitors = parse_monitor_urls(&monitor).map_err(bad_value)?;
         let pgdata = absolute(options.pgdata.ok_or_else(|| missing("--pgdata"))?)?;
         let name = options.name.ok_or_else(|| missing("--name"))?;
         let host = options.host.ok_or_else(|| missing("--host"))?;
@@ -297,7 +299,9 @@ impl KeeperOptions {
         let rest_listen = rest_listen(options.rest_listen.as_deref(), &host)?;
         let port = options.port.and_then(|port| port.0);
         let port = port.or_else(|| address::present_port(&pgdata, &state_dir)).unwrap_or(5432);
-        let listen_addresses = options.listen_addresses.or_else(|| address::everywhere(&pgdata));
+        let reach = options.reach.validate(&host)?;
+        let sockets = reach.first_socket_dir(&pgdata).or(options.socket_dir);
+        let addresses = options.listen_addresses.or_else(|| address::everywhere(&pgdata, &reach));
         let formation = options.formation.unwrap_or_else(|| "default".to_owned());
         let archive = engine::ArchiveOptions {
             stanza: options.pgbackrest_stanza,
@@ -308,8 +312,7 @@ impl KeeperOptions {
         };
         let (origin, archive) = (options.restore.validate(&archive)?, archive.validate()?);
         let hooks = parse_hooks(&options.hook.unwrap_or_default())?;
-        let hook_web = hooks::WebSender::new(&hooks, options.hook_ca_file.as_deref())
-            .map_err(|error| KeeperFailure::BadValue.error(error.to_string()))?;
+        let hook_web = hooks::WebSender::new(&hooks, options.hook_ca_file.as_deref());
         Ok(KeeperConfig {
             create_replica: create::ways(&options.create_replica, archive.as_ref())?,
             create_replica_timeout: create::max_wait(options.create_replica_timeout)?,
@@ -318,12 +321,13 @@ impl KeeperOptions {
             follow: outside_primary(options.follow.as_deref())?,
             protocol,
             monitors,
-            formation: formation.parse().map_err(bad_name)?,
-            name: name.parse().map_err(bad_name)?,
+            formation: formation.parse().map_err(bad_value)?,
+            name: name.parse().map_err(bad_value)?,
             port,
-            listen_addresses: listen_addresses.unwrap_or_else(|| listen(&host)),
+            listen_addresses: addresses.unwrap_or_else(|| listen(&host)),
+            reach,
             host,
-            socket_dir: absolute(options.socket_dir.unwrap_or_else(|| socket_dir(&state_dir)))?,
+            socket_dir: absolute(sockets.unwrap_or_else(|| socket_dir(&state_dir)))?,
             waldir: options.waldir.map(absolute).transpose()?,
             bin_dir: options.bin_dir.map(absolute).transpose()?,
             pgdata,
@@ -349,10 +353,14 @@ impl KeeperOptions {
             run_as: options.run_as,
             watchdog: options.watchdog.map(absolute).transpose()?,
             hooks,
-            hook_web,
+            hook_web: hook_web.map_err(bad_value)?,
             hook_timeout: hook_timeout(options.hook_timeout)?,
         })
     }
+}
+
+fn bad_value(error: impl std::fmt::Display) -> ApiError {
+    KeeperFailure::BadValue.error(format!("{error}"))
 }
 
 /// The error does not repeat the text, which may have a password.

@@ -8,6 +8,7 @@
 
 mod agent;
 mod metrics;
+pub mod own_certificate;
 mod peers;
 mod query;
 mod role;
@@ -33,6 +34,7 @@ use axum::{Extension, Json, Router};
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
 use fsm::node::readers::ReadService;
+use fsm::node::virtual_ip::AddressRole;
 use fsm::node::word::OwnWord;
 use net::server::{
     ClientConnection, ConnectedClient, ConnectionLimits, ServerCertificate, WebServer,
@@ -80,6 +82,11 @@ pub struct RestInterface {
 }
 
 impl RestInterface {
+    /// The virtual IP follows the answers that load balancers get.
+    pub fn address_role(&self) -> AddressRole {
+        self.snapshot().address_role()
+    }
+
     fn snapshot(&self) -> NodeSnapshot {
         let step = latest(&self.step);
         NodeSnapshot {

@@ -217,6 +217,14 @@ impl RestoreJob<'_> {
         }
         let (history, last_commit) = self.replay().await?;
         let (end, seconds) = (history.start(), began.elapsed().as_secs());
+        if let Some(first) = self.history.and_then(|group| group.beginning())
+            && end <= first.lsn
+        {
+            return Err(RestoreError::Other(format!(
+                "the target is before timeline {}, on which this cluster was adopted: restore it into a new cluster (docs/guides/restore.md)",
+                first.timeline
+            )));
+        }
         let text =
             format!("{name} was restored and replayed up to {end} in {seconds} s{last_commit}");
         Ok(RestoredCopy { text, history })

@@ -36,7 +36,7 @@ pub struct CertificateFiles<'a> {
 /// An operator's certificate.
 #[derive(Clone, Debug)]
 pub struct OperatorCertificate {
-    certified: Arc<CertifiedKey>,
+    pub(crate) certified: Arc<CertifiedKey>,
     /// When it ends.
     pub ends_at: SystemTime,
 }

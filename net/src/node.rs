@@ -5,12 +5,13 @@
 
 use crate::authority::{CertificateAuthority, leaf, new_key, short_hash};
 use crate::fingerprint::certificates;
+use crate::monitor::OperatorCertificate;
 use crate::trust::{ServerKind, TrustedAuthorities};
 use crate::{TlsError, provider};
 use rcgen::{CertificateParams, CertificateSigningRequestParams, SanType};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
-use rustls::server::ResolvesServerCert;
+use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 use std::io;
@@ -111,6 +112,32 @@ impl CertificateAuthority {
 /// The configuration of a server with this key and these certificates (PEM).
 pub fn server(private_key: &str, chain: &str) -> Result<Arc<ServerConfig>, TlsError> {
     server_config(Arc::new(SingleCertAndKey::from(certified_key(private_key, chain)?)))
+}
+
+/// The configuration of a server that shows the operator's certificate, unless the client asks for a node by its name.
+pub fn server_with(
+    of_operator: &OperatorCertificate,
+    of_node: Option<Arc<ServerConfig>>,
+) -> Result<Arc<ServerConfig>, TlsError> {
+    server_config(Arc::new(CertificateByName {
+        of_operator: Arc::clone(&of_operator.certified),
+        of_node,
+    }))
+}
+
+#[derive(Debug)]
+struct CertificateByName {
+    of_operator: Arc<CertifiedKey>,
+    of_node: Option<Arc<ServerConfig>>,
+}
+
+impl ResolvesServerCert for CertificateByName {
+    fn resolve(&self, client: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        if client.server_name().is_some_and(is_reserved) {
+            return self.of_node.as_ref()?.cert_resolver.resolve(client);
+        }
+        Some(Arc::clone(&self.of_operator))
+    }
 }
 
 /// Reads a key and its certificates (PEM).

@@ -178,7 +178,7 @@ fn switcher() -> Option<&'static Path> {
 /// `PG*` variables change PostgreSQL's programs. Exceptions are the ones for TLS and for pgBackRest, and
 /// `PG_OOM_ADJUST_*`. `PGTANDEM_*` may contain a token. `NOTIFY_SOCKET` and related variables are for the keeper's
 /// own connection to systemd.
-fn is_foreign(name: &OsString) -> bool {
+pub fn is_foreign(name: &OsString) -> bool {
     let Some(name) = name.to_str() else { return false };
     let harmless = ["PGSSL", "PGBACKREST_", "PG_"].iter().any(|prefix| name.starts_with(prefix));
     let postgres = name.starts_with("PG") && !harmless;

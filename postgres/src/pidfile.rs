@@ -45,7 +45,9 @@ impl PidFile {
         let data_dir = PathBuf::from(lines.next().unwrap_or_default());
         let started_at = lines.next().and_then(|line| line.parse().ok());
         let port = lines.next().and_then(|line| line.parse().ok());
-        let socket_dir = lines.next().filter(|line| !line.is_empty()).map(PathBuf::from);
+        // The server resolves a relative one in its data directory.
+        let socket_dir =
+            lines.next().filter(|line| !line.is_empty()).map(|line| data_dir.join(line));
         // The skipped lines are the first listen address and the shared memory key.
         let status = lines.nth(2).and_then(|line| match line {
             "starting" => Some(PidStatus::Starting),

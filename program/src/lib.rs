@@ -9,6 +9,7 @@ pub mod causes;
 pub mod file;
 pub mod gauges;
 pub mod input;
+pub mod interfaces;
 pub mod logging;
 pub mod manual;
 pub mod names;

@@ -312,6 +312,9 @@ pub struct NodeStatus {
     /// The replication slots of other programs on it; `None` if they are not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other_slots: Option<Vec<String>>,
+    /// A further address of its PostgreSQL while it is the primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub virtual_ip: Option<std::net::Ipv4Addr>,
     /// operator, shutdown or upgrade.
     pub maintenance_cause: Option<MaintenanceCause>,
     /// Why its data wait for an operator.

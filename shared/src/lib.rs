@@ -29,6 +29,7 @@ pub mod spec;
 pub mod state;
 pub mod upgrade;
 pub mod version;
+pub mod virtual_ip;
 
 /// Wall-clock time, for display and for events. Never used to measure a duration.
 pub type Timestamp = chrono::DateTime<chrono::Utc>;

@@ -222,7 +222,7 @@ timers! {
 named! {
     /// A setting of a node, by the name that people use.
     NodeKey {
-        /// 0 to 100; the highest is promoted first; 0: only by an operator
+        /// 0 to 100; of equally fit nodes, the highest is promoted; 0: only by an operator
         CandidatePriority => "candidate-priority",
         /// Whether it may be in the sync set: true or false
         ReplicationQuorum => "replication-quorum",

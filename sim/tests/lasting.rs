@@ -424,3 +424,16 @@ fn a_pause_shows_whether_the_timeout_suits() {
     assert_eq!(found.longest_silence_ms.values().filter(|ms| **ms >= 4000).count(), 1);
     assert!(found.warnings.iter().any(|it| it.contains("set formation node-timeout")), "{found:?}");
 }
+
+#[test]
+fn a_quiet_day_advises_a_shorter_timeout() {
+    for (timeout_ms, hours, is_advised) in
+        [(20_000, 25, true), (20_000, 1, false), (3000, 25, false)]
+    {
+        let (mut world, ..) = behind_balancer(Mutation::None);
+        world.monitor.record.settings.node_timeout_ms = timeout_ms;
+        let now = world.monitor_now() + hours * 3_600_000;
+        let found = fsm::advice::readiness(&world.monitor.snapshot(now), None);
+        assert_eq!(found.warnings.concat().contains("lower node-timeout"), is_advised, "{found:?}");
+    }
+}

@@ -80,8 +80,8 @@ impl AppCommand {
             new.tls(root.as_deref())?,
         );
         let settings = client.settings(formation).await?;
-        let uris = uri.into_strings(&status, &settings)?;
-        if settings.settings.balancer.is_some() && !new.from.is_empty() {
+        let (uris, is_balanced) = uri.into_strings(&status, &settings).await?;
+        if is_balanced && !new.from.is_empty() {
             output::note(
                 "note: the string leads through the load balancer, so --from must include its addresses; `pgtandem uri --direct` avoids it",
             );

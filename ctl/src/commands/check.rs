@@ -1,5 +1,7 @@
 //! `pgtandem check`.
 
+mod arrivals;
+
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
@@ -14,7 +16,8 @@ use tokio::time::{Instant, sleep};
 /// Checks whether a failover would work, and exits with 3 if not
 ///
 /// Each keeper logs in at all other nodes, and checks its configuration, libraries, extensions, collations and archive. The
-/// monitor compares settings, access rules and replication slots with those of the primary. Nothing is changed.
+/// monitor compares settings, access rules and replication slots with those of the primary. This command connects to the
+/// virtual IP and to each address of the load balancer. Nothing is changed.
 #[derive(Debug, clap::Args)]
 pub struct CheckCommand {
     /// Shows the results of the keepers' regular checks, without a new one
@@ -23,6 +26,14 @@ pub struct CheckCommand {
     /// Maximum time to wait for the keepers
     #[arg(long, env = "PGTANDEM_TIMEOUT", value_name = "SECONDS", default_value_t = 60)]
     timeout: u64,
+}
+
+#[derive(serde::Serialize)]
+struct CheckResult<'a> {
+    #[serde(flatten)]
+    found: &'a GroupReadiness,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    addresses: Vec<arrivals::AddressArrival>,
 }
 
 impl CheckCommand {
@@ -38,9 +49,14 @@ impl CheckCommand {
             sleep(PAUSE).await;
             found = client.checks(formation, found.check).await?;
         }
+        let addresses =
+            if self.no_wait { Vec::new() } else { arrivals::check(&client, &mut found).await? };
         if context.json {
-            output::json(&found)?;
+            output::json(&CheckResult { found: &found, addresses })?;
         } else {
+            for arrival in addresses.iter().filter(|arrival| arrival.ok) {
+                output::text(&arrival.text())?;
+            }
             output::text(&render(&found))?;
         }
         Ok(match found {

@@ -6,8 +6,10 @@
 mod hosts;
 mod notation;
 pub mod parameters;
+mod route;
 pub mod tls;
 
+use crate::addresses::ClusterAddresses;
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
@@ -16,6 +18,7 @@ use clap::builder::NonEmptyStringValueParser;
 use hosts::{hosts, hosts_of_other_site};
 use notation::render;
 use parameters::{ClientLibrary, ClientTimeouts};
+use route::ClientRoute;
 use serde_json::json;
 use shared::api::{FormationSettings, GroupStatus};
 use shared::application::ApplicationLogin;
@@ -40,7 +43,7 @@ pub struct UriCommand {
     /// Adds the nodes of the other site, so that clients find the primary after a change of the active site
     #[arg(long)]
     all_sites: bool,
-    /// Names the nodes, even if the formation has a load balancer
+    /// Names the nodes, even if the formation has a virtual IP or a load balancer
     #[arg(long)]
     direct: bool,
 }
@@ -128,7 +131,9 @@ impl UriCommand {
             Some(server) => {
                 self.client.check(&self.login, &self.options)?;
                 let status = monitors.status(&context.formation, None, 0).await?;
-                self.strings(server, &status, &monitors.settings(&context.formation).await?)?
+                let settings = monitors.settings(&context.formation).await?;
+                let route = self.route(server, &status, &settings).await;
+                self.strings(server, route, &status, &settings)?
             }
         };
         if context.json {
@@ -144,20 +149,36 @@ impl UriCommand {
         Ok(CommandExit::Done)
     }
 
-    fn strings(
-        &mut self,
+    async fn route(
+        &self,
         server: UriServer,
         status: &GroupStatus,
         settings: &FormationSettings,
+    ) -> ClientRoute {
+        if server == UriServer::Any || self.direct || self.all_sites {
+            return ClientRoute::default();
+        }
+        let route = route::choose(
+            &ClusterAddresses::of(status, &settings.settings).await,
+            server,
+            self.client,
+        );
+        if let Some(note) = &route.note {
+            output::note(note);
+        }
+        route
+    }
+
+    fn strings(
+        &mut self,
+        server: UriServer,
+        route: ClientRoute,
+        status: &GroupStatus,
+        settings: &FormationSettings,
     ) -> Result<Vec<String>, CommandFailure> {
-        let may_be_held = server != UriServer::Any && !self.direct && !self.all_sites;
-        let balancer = if may_be_held { settings.settings.balancer.as_ref() } else { None };
-        self.options.is_held = balancer.is_some();
-        let mut hosts = match balancer {
-            Some(address) if server == UriServer::Standby => {
-                vec![shared::host::host_port(&address.host, address.port.saturating_add(1))]
-            }
-            Some(address) => vec![address.to_string()],
+        self.options.is_held = route.is_held;
+        let mut hosts = match route.host {
+            Some(host) => vec![host],
             None => hosts(status, server, self.client)?,
         };
         if self.all_sites {
@@ -190,12 +211,15 @@ impl UriCommand {
         }
     }
 
-    pub(super) fn into_strings(
+    /// The strings, and whether they lead through the load balancer.
+    pub(super) async fn into_strings(
         mut self,
         status: &GroupStatus,
         settings: &FormationSettings,
-    ) -> Result<Vec<String>, CommandFailure> {
-        self.strings(UriServer::Primary, status, settings)
+    ) -> Result<(Vec<String>, bool), CommandFailure> {
+        let route = self.route(UriServer::Primary, status, settings).await;
+        let is_balanced = route.is_balanced;
+        Ok((self.strings(UriServer::Primary, route, status, settings)?, is_balanced))
     }
 }
 

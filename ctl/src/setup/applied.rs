@@ -8,7 +8,7 @@ use crate::failure::CommandFailure;
 pub use earlier::EarlierRecord;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -30,6 +30,12 @@ pub struct AppliedRecord {
     pub earlier: EarlierRecord,
     /// The unit of the Patroni that this host was taken over from.
     pub patroni_unit: Option<String>,
+    /// The variables that have configured it, which `patronictl` needs too.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub patroni_variables: BTreeMap<String, String>,
+    /// The unit of the vip-manager that has ended with it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address_unit: Option<String>,
     /// Patroni's `synchronous_mode`, while `setup undo` has turned it off.
     pub synchronous_mode: Option<String>,
 }

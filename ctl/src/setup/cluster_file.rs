@@ -17,6 +17,7 @@ use postgres::outside::OutsidePrimary;
 use program::file;
 use shared::balancer::BalancerAddress;
 use shared::settings::{FormationKey, GroupSettings};
+use shared::virtual_ip::VirtualIp;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -36,6 +37,9 @@ pub struct ClusterOptions {
     /// Runs HAProxy on each host, which applications reach by this name. The next port is for reads [default port: 5000]
     #[arg(long, value_name = "HOST[:PORT]")]
     pub balancer: Option<BalancerAddress>,
+    /// A free IPv4 address that moves with the primary, if all data hosts are in its network
+    #[arg(long, value_name = "ADDRESS[/PREFIX]")]
+    pub virtual_ip: Option<VirtualIp>,
     /// Takes backups with pgBackRest, with this line of its configuration, such as repo1-path=/mnt/backups; may be given
     /// several times
     #[arg(long, value_name = "OPTION=VALUE", value_parser = values::pgbackrest_option, hide_env_values = true)]
@@ -91,6 +95,9 @@ pub struct ClusterOptions {
     /// With --adopt: the replication slots of the standbys, which are dropped once all hosts have a keeper
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub former_slots: Vec<String>,
+    /// Takes Patroni over although the things with these names are in the way
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub waive: Vec<String>,
 }
 
 #[derive(Debug, Default, clap::Args)]
@@ -238,6 +245,12 @@ impl ClusterOptions {
             return Err(
                 "a cluster needs three or more hosts with a monitor, each once: add hosts, or name some without data in monitors, or there the host of a single monitor".to_owned(),
             );
+        }
+        if self
+            .virtual_ip
+            .is_some_and(|ip| self.all_hosts().contains(ip.address.to_string().as_str()))
+        {
+            return Err("virtual-ip is the address of a host: choose a free one".to_owned());
         }
         if has_twice(members.iter().map(|it| &it.0)) {
             return Err("two hosts have the same name: write each as NAME=HOST".to_owned());

@@ -72,6 +72,9 @@ impl HostFile {
         let is_new = |line: &&str| {
             [
                 "hard-stop-after",
+                haproxy::running::SPARE,
+                "    stats socket ",
+                "    description ",
                 "# After a reload",
                 ":stale/",
                 "txn.node",
@@ -261,16 +264,20 @@ fn keeper(cluster: &ClusterFile, host: &str, node: &str) -> HostFile {
         line("superuser", options.superuser.as_ref()),
         of_node("serve-reads"),
         line("follow", options.follow.as_ref()),
+        line("virtual-ip", options.virtual_ip.map(|ip| ip.to_string())),
     ];
     let mut first_start =
         ["candidate-priority", "replication-quorum", "zone"].map(of_node).concat();
     if options.adopt {
         // With the keeper's defaults, the running server would wait for a restart.
         let present = |name| layout::setting(&DataDir::new(options.pgdata_of(node)), name);
-        let is_one = |dirs: &String| dirs.starts_with('/') && !dirs.contains(',');
         first_start +=
             &line("listen-addresses", present("listen_addresses").filter(|it| it != "localhost"));
-        first_start += &line("socket-dir", present("unix_socket_directories").filter(is_one));
+        if let Some(list) = present("unix_socket_directories").filter(|list| !list.is_empty()) {
+            let is_one = list.starts_with('/') && !list.contains(',');
+            first_start +=
+                &line(if is_one { "socket-dir" } else { "socket-directories" }, Some(list));
+        }
     } else {
         let parameters = options.parameters.iter().map(|(name, value)| format!("{name}={value}"));
         let parameters = Some(parameters.collect::<Vec<_>>()).filter(|it| !it.is_empty());

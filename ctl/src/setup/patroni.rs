@@ -1,12 +1,24 @@
 //! Reads a running cluster of Patroni. `patronictl` does all the talking, so its store, TLS and passwords are configured as
 //! they are for the operator.
 
+mod callback;
+mod config;
+mod findings;
+mod keys;
+mod neighbours;
+mod process;
 mod translation;
+mod unit;
 
-pub use translation::describe;
+pub use callback::CallbackOptions;
+pub use config::{local_config, variables};
+pub use findings::check_host;
+pub use neighbours::unit_of_address;
+pub use translation::{TakeoverSummary, describe};
 
 use super::{output_of, unusable};
 use crate::failure::CommandFailure;
+use config::yaml;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::path::Path;
@@ -62,7 +74,7 @@ pub fn patronictl(config: &Path, arguments: &[&str]) -> Result<String, CommandFa
     let limit = if arguments.contains(&"--wait") { ANSWER_LIMIT * 10 } else { ANSWER_LIMIT };
     let (mut command, began) = (Command::new("timeout"), Instant::now());
     command.args(["--foreground", &limit.as_secs().to_string(), "patronictl", "-c"]);
-    output_of(command.arg(config).args(arguments)).map_err(|mut why| {
+    output_of(command.arg(config).args(arguments).envs(variables(config))).map_err(|mut why| {
         if began.elapsed() >= limit {
             why =
                 format!("no answer in {} s; check Patroni's store, such as etcd", limit.as_secs());
@@ -100,21 +112,6 @@ pub fn set(config: &Path, assignment: &str) -> Result<(), CommandFailure> {
     edit().or_else(|_| edit()).or_else(|_| edit()).map(drop)
 }
 
-/// The file of this host.
-pub fn local_config(config: &Path) -> Result<Value, CommandFailure> {
-    let text = program::input::read(config).map_err(|error| error.to_string());
-    let local = text.and_then(|text| yaml(&String::from_utf8_lossy(&text)));
-    local.map_err(|why| unusable(format!("cannot use {}: {why}", config.display())))
-}
-
 fn node_name(member: &str) -> String {
     member.replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "-")
-}
-
-fn yaml(text: &str) -> Result<Value, String> {
-    let mut value: serde_yaml_ng::Value =
-        serde_yaml_ng::from_str(text.trim_start_matches('\u{feff}'))
-            .map_err(|it| it.to_string())?;
-    value.apply_merge().map_err(|it| it.to_string())?;
-    serde_json::to_value(value).map_err(|it| it.to_string())
 }

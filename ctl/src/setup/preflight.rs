@@ -200,7 +200,7 @@ fn check_on_host(key: &str, value: &str) -> std::io::Result<()> {
     if key == "run-as" {
         SystemUser::by_name(value).map_err(std::io::Error::other)?;
     }
-    if ["tls-cert", "tls-key", "tls-ca"].contains(&key) {
+    if ["tls-cert", "tls-key", "tls-ca", "rest-cert", "rest-key"].contains(&key) {
         fs::File::open(value)?;
     }
     if let ("listen" | "rest-listen", Some((address, _))) = (key, value.rsplit_once(':'))

@@ -46,6 +46,37 @@ pub fn replace_unit(
     })
 }
 
+/// Records what the way back needs, and kills vip-manager, which would remove the address on any other signal. The address
+/// need not move while Patroni is paused.
+pub fn end_companions(
+    file: &ClusterFile,
+    record: &mut AppliedRecord,
+) -> Result<(), CommandFailure> {
+    record.patroni_variables = file.patroni.as_deref().map(patroni::variables).unwrap_or_default();
+    let found = file.options.virtual_ip.and_then(patroni::unit_of_address);
+    record.address_unit = found.or(record.address_unit.take());
+    record.write(Path::new("/"))?;
+    let Some(unit) = &record.address_unit else { return Ok(()) };
+    services::exclude_beside(unit, KEEPER)?;
+    services::stop_alone(unit, "SIGKILL", || Ok(()))
+}
+
+/// Gives the virtual IP back. vip-manager would remove it while Patroni has no leader. Returns what the operator should know.
+pub fn restart_companions(
+    file: &ClusterFile,
+    record: &AppliedRecord,
+) -> Result<Option<String>, CommandFailure> {
+    let Some(unit) = &record.address_unit else {
+        return Ok(file.options.virtual_ip.map(|ip| {
+            format!("nothing on this host moves the virtual IP {ip} now, or adds it after a reboot: give the applications another address, or start another manager for it")
+        }));
+    };
+    services::end_exclusion(unit)?;
+    services::end_alone(unit)?;
+    services::start(unit)?;
+    Ok(Some(format!("started {unit}")))
+}
+
 /// A host with data whose Patroni was not found: an earlier run has stopped it, or the operator.
 pub fn check_stopped(
     file: &ClusterFile,

@@ -9,7 +9,7 @@ use super::applied::AppliedRecord;
 use super::cluster::LiveCluster;
 use super::cluster_file::ClusterFile;
 use super::host_files::{self, KEEPER};
-use super::{patroni, refused, rounds, secrets, services, unusable};
+use super::{patroni, refused, rounds, secrets, services, takeover, unusable};
 use crate::config::state_dir;
 use crate::failure::CommandFailure;
 use postgres::datadir::DataDir;
@@ -43,6 +43,7 @@ impl UndoOptions {
         })?;
         let dir = DataDir::new(file.options.pgdata_of(&node));
         if !record.services.contains(KEEPER) && !state_dir(dir.path()).exists() {
+            takeover::restart_companions(&file, &record)?;
             return Ok(vec![format!(
                 "{node} has no keeper yet, so nothing was changed; {LAST_STEP}"
             )]);
@@ -55,7 +56,8 @@ impl UndoOptions {
         let has_released = task.has_released;
         // Also after a failure.
         patroni_sync::turn_on(&file, &mut record)?;
-        let notes = notes?;
+        let mut notes = notes?;
+        notes.extend(takeover::restart_companions(&file, &record)?);
         if !has_released {
             return Ok([vec![format!("{node} is with Patroni already")], notes].concat());
         }

@@ -11,8 +11,11 @@ use std::collections::BTreeSet;
 /// All listed backups; `None` for a group without an archive.
 pub fn list(group: &GroupSnapshot<'_>) -> Option<BackupList> {
     let catalog = group.record.archive.as_ref()?.catalog.iter();
-    let listed =
-        catalog.map(|it| ListedBackup { backup: it.clone(), is_of_history: counts(group, it) });
+    let listed = catalog.map(|it| ListedBackup {
+        backup: it.clone(),
+        is_of_history: GroupHistory::present(&group.record.lineage)
+            .is_some_and(|history| history.may_have(it)),
+    });
     Some(BackupList { backups: listed.collect(), status: status(group)? })
 }
 

@@ -28,6 +28,7 @@ pub fn readiness(group: &GroupSnapshot<'_>, check: Option<u64>) -> GroupReadines
         (Vec::from_iter(group.stream_without_histories()), Vec::new());
     warnings.extend(record.zone_warnings());
     warnings.extend(group.timeout_advice());
+    warnings.extend(group.shorter_timeout_advice());
     warnings.extend(super::backups::warnings(group));
     warnings.extend(super::sites::status(group).into_iter().flat_map(|site| site.warnings));
     for (id, node) in record.nodes.iter().filter(|(_, node)| !node.maintenance) {

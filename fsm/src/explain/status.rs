@@ -150,6 +150,7 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
         other_slots: group
             .readiness(id)
             .and_then(|it| Some(it.slots.as_ref()?.iter().map(|slot| slot.name.clone()).collect())),
+        virtual_ip: report.and_then(|report| report.service.as_ref()?.virtual_ip),
         slot_name: (record.primary != Some(id)).then(|| id.admission_slot(node.admission)),
         kept: group.kept_data(id),
         maintenance_cause: maintenance_cause(group, id),

@@ -9,7 +9,7 @@ use crate::{Millis, Now};
 use serde::{Deserialize, Serialize};
 use shared::ids::NodeId;
 use shared::report::NodeReport;
-use shared::settings::GroupTimers;
+use shared::settings::{GroupSettings, GroupTimers};
 use shared::span::format_ms;
 use std::collections::BTreeMap;
 
@@ -104,6 +104,21 @@ impl GroupSnapshot<'_> {
                 format_ms(ms),
                 format_ms(self.timers.node_timeout_ms),
                 (2 * ms).div_ceil(1000)
+            )
+        })
+    }
+
+    /// A shorter `node-timeout`, after a day without a silence near it. Shorter ones than a late report are not recorded.
+    pub(crate) fn shorter_timeout_advice(&self) -> Option<String> {
+        let longest = self.ids().map(|id| self.longest_silence_ms(id)).max()?;
+        let longest = longest.max(self.timers.fresh_report_ms());
+        let seconds = (2 * longest).max(GroupSettings::default().node_timeout_ms).div_ceil(1000);
+        let has_watched = self.now.mono.since(self.view.watching_since) >= KEPT_HOURS * HOUR_MS;
+        (has_watched && seconds * 1000 <= self.timers.node_timeout_ms / 4 * 3).then(|| {
+            format!(
+                "no node has recovered from a silence of more than {} in the last day: for a quicker failover, lower node-timeout from {} to {seconds}s",
+                format_ms(longest),
+                format_ms(self.timers.node_timeout_ms)
             )
         })
     }

@@ -112,43 +112,27 @@ pub enum WorkConflict {
 }
 
 /// A case in which a cell of the table does not apply.
-#[derive(Clone, Copy, Debug)]
-pub struct ConflictException {
-    /// The case, in words.
-    pub text: &'static str,
-    outcome: fn(&GroupSnapshot<'_>, WantedWork, GroupActivity) -> Option<WorkConflict>,
-}
+type ConflictException = fn(&GroupSnapshot<'_>, WantedWork, GroupActivity) -> Option<WorkConflict>;
 
 /// The first that applies counts.
-pub const EXCEPTIONS: &[ConflictException] = &[
-    ConflictException {
-        text: "No loss is accepted while an upgrade converts the data.",
-        outcome: in_conversion,
-    },
-    ConflictException {
-        text: "A node that restores in place accepts no restart or reinit.",
-        outcome: on_overwritten_node,
-    },
-    ConflictException {
-        text: "`maintenance off` replaces `maintenance on` of its node, `reinit` an operation that waits for its node to follow, and `drop node --force` each operation on its node.",
-        outcome: on_same_node,
-    },
-    ConflictException {
-        text: "`failover` replaces a restart, a reinit, and a change of the primary that waits for a clean stop.",
-        outcome: before_failover,
-    },
-    ConflictException {
-        text: "A rollback replaces the upgrade that it takes back. A standby cluster that is getting a new version accepts another key and its passwords.",
-        outcome: of_same_upgrade,
-    },
-    ConflictException {
-        text: "In a group that has no primary by design, `drop node` replaces work on a node.",
-        outcome: without_primary,
-    },
-    ConflictException {
-        text: "If the group cannot get a primary, its operation gives way, and its election does not hold back the work that could end it.",
-        outcome: in_stuck_group,
-    },
+const EXCEPTIONS: &[ConflictException] = &[
+    // No loss is accepted while an upgrade converts the data.
+    in_conversion,
+    // A node that restores in place accepts no restart or reinit.
+    on_overwritten_node,
+    // `maintenance off` replaces `maintenance on` of its node, `reinit` an operation that waits for its node to follow,
+    // and `drop node --force` each operation on its node.
+    on_same_node,
+    // `failover` replaces a restart, a reinit, and a change of the primary that waits for a clean stop.
+    before_failover,
+    // A rollback replaces the upgrade that it takes back. A standby cluster that is getting a new version accepts
+    // another key and its passwords.
+    of_same_upgrade,
+    // In a group that has no primary by design, `drop node` replaces work on a node.
+    without_primary,
+    // If the group cannot get a primary, its operation gives way, and its election does not hold back the work that
+    // could end it.
+    in_stuck_group,
 ];
 
 impl GroupActivity {
@@ -263,7 +247,7 @@ pub(super) fn conflicts(
 ) -> impl Iterator<Item = (GroupActivity, WorkConflict)> {
     let row = GroupActivity::ALL.into_iter().zip(wanted.conflicts());
     row.filter(|(activity, _)| activity.is_under_way(group.record)).map(move |(activity, cell)| {
-        let exception = EXCEPTIONS.iter().find_map(|it| (it.outcome)(group, wanted, activity));
+        let exception = EXCEPTIONS.iter().find_map(|exception| exception(group, wanted, activity));
         (activity, exception.unwrap_or(cell))
     })
 }

@@ -168,7 +168,7 @@ impl RequestContext<'_> {
         Ok(self.done(next, note))
     }
 
-    /// The record with these settings. A changed schedule begins anew.
+    /// The record with these settings. A changed schedule counts from now.
     pub(super) fn with_settings(&self, settings: GroupSettings) -> GroupRecord {
         let mut next = GroupRecord { settings, ..self.group.record.clone() };
         if let Some(archive) = &mut next.archive {

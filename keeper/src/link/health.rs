@@ -67,6 +67,10 @@ pub struct HealthFindings {
     pub moved: Option<i32>,
     /// Why the keeper could not store an assignment.
     pub state_fault: Option<FailedCondition>,
+    /// The virtual IP, unless PostgreSQL runs without listening there.
+    pub virtual_ip: Option<std::net::Ipv4Addr>,
+    /// Why applications would not reach this node at it.
+    pub address_fault: Option<FailedCondition>,
 }
 
 impl HealthFindings {
@@ -77,11 +81,13 @@ impl HealthFindings {
         (service.flush_ms, service.ports) = (self.flush_ms, self.ports);
         service.is_overloaded = self.is_overloaded;
         service.round_trips = self.round_trips;
+        service.virtual_ip = self.virtual_ip;
         report.failed = report.failed.take().or(self.failure);
         report.silent_ms = self.silent_since.map_or(0, |at| now.since(at));
         report.drain_stalled_ms = self.drained_at.map(|at| now.since(at));
         if let Some(readiness) = &mut report.readiness {
             readiness.failed.extend(self.state_fault);
+            readiness.failed.extend(self.address_fault);
         }
     }
 }

@@ -6,6 +6,7 @@
 //! and other hosts could not connect. In this case it listens on all addresses.
 
 use super::config::KeeperConfig;
+use super::reach::ReachOptions;
 use crate::disk::disk;
 use crate::options;
 use crate::state::{self, AnnouncedNode, KeeperState};
@@ -31,8 +32,11 @@ pub(crate) fn present_port(pgdata: &Path, state_dir: &Path) -> Option<u16> {
 }
 
 /// The value of `listen_addresses` if the cluster's own configuration listens on all addresses: clients may use any
-/// address of the host.
-pub(crate) fn everywhere(pgdata: &Path) -> Option<String> {
+/// address of the host. A virtual IP needs that too, since PostgreSQL starts without it.
+pub(crate) fn everywhere(pgdata: &Path, reach: &ReachOptions) -> Option<String> {
+    if reach.virtual_ip.is_some() {
+        return Some(ALL.to_owned());
+    }
     let own = layout::setting(&DataDir::new(pgdata), "listen_addresses")?;
     own.split(',').any(|address| ["*", "0.0.0.0"].contains(&address.trim())).then(|| ALL.to_owned())
 }
@@ -161,11 +165,14 @@ mod tests {
     fn a_cluster_keeps_its_port() {
         let dir = tempfile::tempdir().unwrap();
         let (pgdata, state) = (dir.path().join("data"), dir.path().join("state"));
-        assert_eq!((present_port(&pgdata, &state), everywhere(&pgdata)), (None, None));
+        assert_eq!(
+            (present_port(&pgdata, &state), everywhere(&pgdata, &ReachOptions::default())),
+            (None, None)
+        );
         fs::create_dir(&pgdata).unwrap();
         fs::write(pgdata.join("postgresql.conf"), "port = 5433\nlisten_addresses = '*'\n").unwrap();
         assert_eq!(present_port(&pgdata, &state), Some(5433));
-        assert_eq!(everywhere(&pgdata).as_deref(), Some("*"));
+        assert_eq!(everywhere(&pgdata, &ReachOptions::default()).as_deref(), Some("*"));
     }
 
     #[test]

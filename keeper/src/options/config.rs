@@ -33,6 +33,7 @@ pub struct KeeperConfig {
     /// The directory of PostgreSQL's programs.
     pub bin_dir: Option<PathBuf>,
     pub rest_listen: SocketAddr,
+    pub reach: super::reach::ReachOptions,
     /// From 0 to 100.
     pub candidate_priority: u8,
     /// Whether the node may be in the sync set.

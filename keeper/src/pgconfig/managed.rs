@@ -96,6 +96,9 @@ pub fn render(
     for (name, value) in instance.listen_settings() {
         config.set(name, value);
     }
+    if let Some(list) = &local.config().reach.socket_directories {
+        config.set("unix_socket_directories", list.clone());
+    }
     for (name, value) in FIXED {
         config.set(*name, *value);
     }

@@ -12,6 +12,7 @@ use crate::state::attachment::MonitorAttachment;
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
 use fsm::node::readers::ReadService;
+use fsm::node::virtual_ip::AddressRole;
 use fsm::node::word::OwnWord;
 use shared::goal::{Assignment, NodeGoal};
 use shared::ids::{Epoch, NodeId};
@@ -168,6 +169,21 @@ impl NodeSnapshot {
         let is_recent =
             self.lease_end.is_none_or(|end| self.now.since(end) < self.timers().lease_ms);
         self.is_writable && self.has_server && !self.hangs && is_wanted && is_recent
+    }
+
+    pub(super) fn address_role(&self) -> AddressRole {
+        let primary = self.assignment().and_then(|assigned| assigned.goal.primary());
+        let is_standby =
+            self.fresh().is_some_and(|report| report.postgres.in_recovery == Some(true));
+        if self.is_primary() {
+            AddressRole::Primary
+        } else if self.keeps_writers() {
+            AddressRole::LatePrimary
+        } else if is_standby || primary.is_some_and(|id| id != self.id) {
+            AddressRole::Other
+        } else {
+            AddressRole::Unknown
+        }
     }
 
     pub(super) fn keeps_readers(&self) -> bool {

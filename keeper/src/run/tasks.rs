@@ -24,6 +24,7 @@ use crate::rest::{self, RestInterface};
 use crate::server::LocalServer;
 use crate::state::attachment::{self, MonitorAttachment};
 use crate::state::{KeeperState, StateDirectory};
+use crate::virtual_ip::HeldAddress;
 use crate::{clock, destroy, identity};
 use client::MonitorClient;
 use fsm::node::balancer::BalancerChecks;
@@ -91,6 +92,8 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
         watchdog.attach(lease.clone(), WatchedServer { postmaster, stop_advanced });
     }
     watch_surroundings(&reporting, &local, &server, &channels, &tasks.health);
+    let interface = rest_interface(&local, &server, &channels, &lease);
+    let _address = HeldAddress::start(local.config(), &interface, &tasks.health)?;
     let health = HealthWatch {
         instance: server.instance().clone(),
         has_one_disk: disk(|| are_on_one_disk(&local.config().pgdata, &local.config().state_dir)),
@@ -106,8 +109,7 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let (postmaster, passwords) = (server.watch_postmaster(), local.watch_passwords());
     let application = ApplicationTask { postmaster, passwords, report: tasks.application };
     tokio::spawn(application.run(channels.link.clone()));
-    let interface = rest_interface(&local, &server, &channels, &lease);
-    let _rest = serve_rest(joined.listener, interface, &certificates)?;
+    let _rest = serve_rest(joined.listener, interface, &certificates, &local)?;
     let login = (client.clone(), identity.clone());
     tokio::spawn(certificates.run_renewal_loop(login, channels.link.clone()));
     let link = MonitorLink {
@@ -225,11 +227,17 @@ fn serve_rest(
     listener: TcpListener,
     interface: RestInterface,
     certificates: &CertificateHolder,
+    local: &LocalMember,
 ) -> Result<OwnThread, ApiError> {
     let thread = own_thread("rest")?;
     let moved = thread.create(|| TcpListener::from_std(listener.into_std()?));
     let listener = moved.map_err(|error| KeeperFailure::Internal.error(error.to_string()))?;
-    thread.spawn(rest::serve(listener, interface, certificates.server()));
+    let certificate = rest::own_certificate::beside(
+        certificates.server(),
+        &local.config().reach,
+        local.notices(),
+    );
+    thread.spawn(rest::serve(listener, interface, certificate));
     Ok(thread)
 }
 

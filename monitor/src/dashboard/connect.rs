@@ -20,10 +20,14 @@ pub(super) fn strings(status: &GroupStatus, balancer: Option<&BalancerAddress>) 
             "postgres://USER@{hosts}/DATABASE?target_session_attrs={role}&connect_timeout={seconds}{tls}"
         )
     };
-    let writes = balancer.map_or_else(
-        || uri(&nodes, "read-write", 2),
-        |it| uri(&it.to_string(), "read-write", HOLD_SECONDS),
-    );
+    let writes = match balancer {
+        None => uri(&nodes, "read-write", 2),
+        // One of its addresses may be dead.
+        Some(named) if program::names::is_name(&named.host) => {
+            uri(&named.to_string(), "read-write", 2)
+        }
+        Some(address) => uri(&address.to_string(), "read-write", HOLD_SECONDS),
+    };
     html! {
         section #connect {
             h2 { "Connect" }

@@ -26,7 +26,7 @@ pub struct JoinRequest {
     pub port: u16,
     /// `host:port` of its keeper's REST interface.
     pub rest: String,
-    /// 0 to 100; the highest is promoted first; 0: only by an operator.
+    /// 0 to 100; of equally fit nodes, the highest is promoted; 0: only by an operator.
     #[cfg_attr(test, schemars(range(max = 100)))]
     pub candidate_priority: u8,
     /// Whether it may be in the sync set.

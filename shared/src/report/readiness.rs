@@ -35,6 +35,8 @@ named! {
         Balancer => "balancer",
         /// No other program manages its PostgreSQL, now or after a reboot.
         Manager => "manager",
+        /// Its keeper can take the virtual IP.
+        VirtualIp => "virtual-ip",
     }
 }
 

@@ -32,6 +32,9 @@ pub struct ServiceReport {
     /// To each other member that has answered.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub round_trips: Vec<RoundTrip>,
+    /// The address that its keeper takes for the primary, unless PostgreSQL runs without listening there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub virtual_ip: Option<std::net::Ipv4Addr>,
 }
 
 /// How long a packet takes from the reporting node to a member and back.

@@ -45,7 +45,7 @@ pub enum ClientLibrary {
 /// After how long a client gives up a host that does not answer.
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct ClientTimeouts {
-    /// Time limit for connecting to one host, in seconds; 0: none [default: 2, or 30 for a load balancer]
+    /// Time limit for connecting to one host, in seconds; 0: none [default: 2, or 30 for a load balancer with one address]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u16).range(..=3600))]
     connect_timeout: Option<u16>,
     /// Seconds without an acknowledgement after which a connection is closed (`tcp_user_timeout` and keepalives); 0:
@@ -71,6 +71,11 @@ impl ClientLibrary {
     /// Whether one connection string can contain all nodes.
     pub(super) fn takes_several_hosts(self) -> bool {
         ![Self::Sqlx, Self::NodePostgres].contains(&self)
+    }
+
+    /// Whether each address of a name gets its own `connect_timeout`, in all versions.
+    pub(super) fn tries_each_address(self) -> bool {
+        [Self::Libpq, Self::TokioPostgres, Self::Sqlalchemy].contains(&self)
     }
 
     /// Whether it accepts an IPv6 address with a zone.

@@ -272,7 +272,16 @@ fn own_host(
     let is_own =
         |host: &str| given.map_or_else(|| UdpSocket::bind((host, 0)).is_ok(), |it| it == host);
     let hosts = Vec::from_iter(options.all_hosts());
-    match hosts.iter().filter(|host| is_own(host)).collect::<Vec<_>>()[..] {
+    let mut bound: Vec<_> = hosts.iter().filter(|host| is_own(host)).collect();
+    // With ip_nonlocal_bind, as beside keepalived, each address can be bound.
+    if bound.len() > 1 {
+        bound.retain(|host| {
+            UdpSocket::bind((**host, 0))
+                .and_then(|socket| socket.connect(socket.local_addr()?))
+                .is_ok()
+        });
+    }
+    match bound[..] {
         [own] => Ok((*own).to_owned()),
         [] if !record.host.is_empty() && is_own(&record.host) => Ok(record.host.clone()),
         _ => Err(CommandFailure::bad_value(format!(

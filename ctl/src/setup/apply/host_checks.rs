@@ -9,7 +9,9 @@ use crate::setup::cluster::LiveCluster;
 use crate::setup::cluster_file::{ClusterFile, ClusterOptions};
 use crate::setup::host_files::{self, KEEPER, MONITOR};
 use crate::setup::plan::facts::{FormerManager, HostStage};
-use crate::setup::{auto_failover, platform, preflight, refused, services, takeover, unusable};
+use crate::setup::{
+    auto_failover, patroni, platform, preflight, refused, services, takeover, unusable, virtual_ip,
+};
 use postgres::datadir::DataDir;
 use postgres::sizing::HostSize;
 use shared::api::GroupStatus;
@@ -25,6 +27,11 @@ impl FilePlan {
     ) -> Result<Vec<String>, CommandFailure> {
         let (file, options) = (cluster.file, &cluster.file.options);
         preflight::check_programs(&self.files)?;
+        if let (Some(config), Some(FormerManager::Patroni(..))) =
+            (&file.patroni, &self.former_manager)
+        {
+            patroni::check_host(config, options, &self.host)?;
+        }
         if self.services().contains(&"haproxy") {
             platform::check_haproxy(Path::new(platform::SELINUX))?;
         }
@@ -41,6 +48,22 @@ impl FilePlan {
             }
         }
         let Some(node) = &self.node else { return Ok(Vec::new()) };
+        let mut notes = Vec::new();
+        if let Some(before) = self.replaced(host_files::KEEPER_FILE) {
+            notes.extend(virtual_ip::check(options, &self.host, before).await?);
+        }
+        notes.extend(self.check_node(given, cluster, record, node).await?);
+        Ok(notes)
+    }
+
+    async fn check_node(
+        &self,
+        given: &ApplyOptions,
+        cluster: &LiveCluster<'_>,
+        record: &AppliedRecord,
+        node: &str,
+    ) -> Result<Vec<String>, CommandFailure> {
+        let (file, options) = (cluster.file, &cluster.file.options);
         if self.outdates(KEEPER) || self.is_new(KEEPER) {
             preflight::check_stanza(file, node, &self.host)?;
         }

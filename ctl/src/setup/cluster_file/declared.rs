@@ -8,7 +8,7 @@ use shared::settings::{FormationKey, NodeKey};
 use std::collections::BTreeMap;
 
 impl ClusterOptions {
-    /// The settings that follow from the backups and the balancer, unless the file has them itself.
+    /// The settings that follow from the backups and the addresses, unless the file has them itself.
     pub fn implied_settings(&self) -> Vec<(FormationKey, String)> {
         let mut all = Vec::new();
         // The operator's own stanza has its own schedules.
@@ -21,6 +21,9 @@ impl ClusterOptions {
             }
         }
         all.extend(self.balancer.iter().map(|it| (FormationKey::Balancer, it.to_string())));
+        all.extend(
+            self.virtual_ip.map(|ip| (FormationKey::CertificateNames, ip.address.to_string())),
+        );
         all.retain(|(key, _)| self.settings.iter().all(|it| it.0 != *key));
         all
     }
@@ -83,6 +86,7 @@ impl ClusterFile {
             ("pgbackrest-config", self.pgbackrest_config.as_ref().and_then(|path| path.to_str())),
             ("pgbackrest-stanza", self.pgbackrest_stanza.as_deref()),
             ("follow", options.follow.as_deref()),
+            ("virtual-ip", options.virtual_ip.map(|ip| ip.to_string()).as_deref()),
         ] {
             if let Some(value) = value {
                 add(key.to_owned(), value);
@@ -90,6 +94,17 @@ impl ClusterFile {
         }
         let hashes =
             hashes.into_iter().map(|(key, hash)| (key, format!("{:.16x}", hash.finalize())));
-        Ok(ClusterDeclaration { host_options: hashes.collect(), ..options.declaration()? })
+        let mut all =
+            ClusterDeclaration { host_options: hashes.collect(), ..options.declaration()? };
+        if let (Some(names), Some(ip)) =
+            (all.settings.get_mut(&FormationKey::CertificateNames), options.virtual_ip)
+        {
+            let address = ip.address.to_string();
+            let others = names
+                .split(',')
+                .filter(|name| !["", "none", "default", &address].contains(&name.trim()));
+            *names = others.chain([address.as_str()]).collect::<Vec<_>>().join(",");
+        }
+        Ok(all)
     }
 }

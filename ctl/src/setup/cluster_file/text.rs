@@ -1,6 +1,6 @@
 //! Writes the files of a new cluster.
 
-use super::{ClusterOptions, PGDATA};
+use super::{ClusterOptions, OptionTable, PGDATA};
 use crate::failure::CommandFailure;
 use crate::setup::host_files::line;
 use crate::setup::{preflight, refused, unusable};
@@ -41,8 +41,15 @@ impl ClusterOptions {
         .concat();
         let pgbackrest: Vec<_> =
             self.pgbackrest.iter().filter_map(|option| option.split_once('=')).collect();
+        // Variables often have keys.
+        let variables = self.entries(OptionTable::Environment);
+        let variables = if variables.is_empty() {
+            String::new()
+        } else {
+            format!("\n{}", table("environment", &variables, ""))
+        };
         let Some(secrets_path) = secrets_path else {
-            return write(path, &self.text(more, &secrets, &pgbackrest), 0o600);
+            return write(path, &(self.text(more, &secrets, &pgbackrest) + &variables), 0o600);
         };
         let (hidden, open): (Vec<_>, Vec<_>) = pgbackrest
             .into_iter()
@@ -52,7 +59,7 @@ impl ClusterOptions {
             whole.strip_prefix(std::path::absolute(path)?.with_file_name("")).unwrap_or(&whole);
         let reference = format!("# Keep this one out of git.\n{}", line("secrets", Some(name)));
         let keys = table("pgbackrest", &hidden, r#"repo1-cipher-pass = "...""#);
-        write(secrets_path, &format!("{secrets}\n{keys}"), 0o600)?;
+        write(secrets_path, &format!("{secrets}\n{keys}{variables}"), 0o600)?;
         write(path, &self.text(more, &reference, &open), 0o644)
             .inspect_err(|_| drop(std::fs::remove_file(secrets_path)))
     }
@@ -75,6 +82,13 @@ impl ClusterOptions {
                 self.balancer.as_ref().map(ToString::to_string),
                 "db.example.org:5000"
             ),
+            virtual_ip =
+                or_example("virtual-ip", self.virtual_ip.map(|ip| ip.to_string()), "10.0.0.100"),
+            keeper = table(
+                "keeper",
+                &self.entries(OptionTable::Keeper),
+                r#"watchdog = "/dev/watchdog""#
+            ),
             directories = [
                 or_example("pgdata", self.pgdata.as_ref(), PGDATA),
                 or_example("waldir", self.waldir.as_ref(), "/mnt/wal/tandem"),
@@ -93,13 +107,22 @@ impl ClusterOptions {
                 list(&self.access_rules),
                 ["hostssl all all 10.0.0.0/24 scram-sha-256"]
             ),
-            more = more,
+            more = more.to_owned() + &line("waive", list(&self.waive)),
             secrets = secrets,
             settings = table("settings", &settings, r#"node-timeout = "5s""#),
             parameters = table("parameters", &parameters, "max_connections = 300"),
             nodes = self.node_tables(),
             pgbackrest = table("pgbackrest", pgbackrest, r#"repo1-path = "/mnt/backups""#),
         )
+    }
+
+    fn entries(&self, table: OptionTable) -> Vec<(&str, &str)> {
+        let options = self.programs.iter().filter(|option| option.table == table);
+        options
+            .flat_map(|option| {
+                option.values.iter().map(|value| (option.key.as_str(), value.as_str()))
+            })
+            .collect()
     }
 
     fn node_tables(&self) -> String {

@@ -1,5 +1,8 @@
 //! Describes a cluster of Patroni in the options of pgtandem.
 
+use super::config::{is_off, plain};
+use super::findings::TakeoverFindings;
+use super::process::ServiceProcess;
 use super::{PatroniMember, local_config, members, node_name, shared_config};
 use crate::commands::set::UNFENCED_PRIMARY;
 use crate::failure::CommandFailure;
@@ -14,9 +17,17 @@ use shared::size::ByteSize;
 use std::fmt;
 use std::path::Path;
 
-/// These stay in `postgresql.conf`: the archive is handed over later, and PostgreSQL 13 has renamed the last one.
-const LEFT: [&str; 4] = ["archive_mode", "archive_command", "archive_library", "wal_keep_segments"];
+/// These stay in `postgresql.conf`: the archive is handed over later, the keeper has an option for the sockets, and PostgreSQL 13
+/// has renamed the last one.
+const LEFT: [&str; 5] = [
+    "unix_socket_directories",
+    "archive_mode",
+    "archive_command",
+    "archive_library",
+    "wal_keep_segments",
+];
 
+const DEFAULT_TTL_S: u64 = 30;
 /// Patroni's default of `maximum_lag_on_failover`, in bytes.
 const DEFAULT_LAG: u64 = 1 << 20;
 
@@ -25,6 +36,8 @@ const DEFAULT_LAG: u64 = 1 << 20;
 pub struct TakeoverSummary {
     pub carried: Vec<String>,
     pub not_carried: Vec<String>,
+    /// The keys that concern only Patroni.
+    pub harmless: Vec<String>,
     /// Further lines for the file of the cluster.
     pub lines: String,
 }
@@ -38,6 +51,9 @@ impl fmt::Display for TakeoverSummary {
                 writeln!(f, "{title}:\n  {}\n", lines.join("\n  "))?;
             }
         }
+        if !self.harmless.is_empty() {
+            writeln!(f, "harmless:\n  {}\n", self.harmless.join(", "))?;
+        }
         Ok(())
     }
 }
@@ -48,11 +64,26 @@ pub fn describe(
     options: &mut ClusterOptions,
 ) -> Result<TakeoverSummary, CommandFailure> {
     let config = &std::path::absolute(config).unwrap_or_else(|_| config.to_owned());
-    let local = local_config(config)?;
+    let mut local = local_config(config)?;
+    if let (Some(process), Some(dir)) =
+        (ServiceProcess::of_patroni(config), local.pointer_mut("/postgresql/data_dir"))
+    {
+        *dir =
+            json!(process.directory.join(plain(dir)).components().collect::<std::path::PathBuf>());
+    }
     let found = PatroniCluster { local, shared: shared_config(config)?, members: members(config)? };
     let mut summary = found
         .translate(options)
         .map_err(|why| refused("cannot_adopt", format!("no file was written: {why}")))?;
+    let findings = TakeoverFindings::of(config)?;
+    findings.carry(options, &mut summary);
+    if let Some(names) = findings.report(options, "") {
+        let message = format!(
+            "no file was written: mend what is in the way, or accept it with --waive {}",
+            names.join(",")
+        );
+        return Err(refused("in_the_way", message));
+    }
     if preflight::check_data(options, "", &["patroni"])? {
         summary.not_carried.push(
             "the running server: it is restarted once, as `pgtandem-keeper check` explains"
@@ -86,25 +117,7 @@ impl PatroniCluster {
         summary.carried.push(
             "access rules, certificates and permanent physical slots, as they are".to_owned(),
         );
-        self.add_logical_slots(&mut summary);
-        summary.not_carried.push(
-            "ttl and the other timers: node-timeout, 3s by default, decides when a node has failed"
-                .to_owned(),
-        );
-        for (key, advice) in [
-            ("/postgresql/callbacks", "callbacks: see docs/guides/hooks.md"),
-            ("/watchdog/device", "the watchdog: see docs/start/plan.md#watchdog"),
-            (
-                "/postgresql/create_replica_methods",
-                "create_replica_methods: standbys are cloned by pg_basebackup",
-            ),
-            (
-                "/restapi/certfile",
-                "the certificate of the REST interface: HAProxy must check without TLS, or with `verify none`",
-            ),
-        ] {
-            summary.not_carried.extend(self.value(key).map(|_| advice.to_owned()));
-        }
+        self.add_timeout(options, &mut summary);
         Ok(summary)
     }
 
@@ -211,9 +224,7 @@ impl PatroniCluster {
     }
 
     fn add_sync_mode(&self, options: &mut ClusterOptions, summary: &mut TakeoverSummary) {
-        let is_on = |key| {
-            self.text(key).is_some_and(|it| !["false", "off", "no", "0"].contains(&it.as_str()))
-        };
+        let is_on = |key| self.text(key).is_some_and(|it| !is_off(&it));
         if !is_on("/synchronous_mode") {
             return self.add_loss_limit(options, summary);
         }
@@ -284,13 +295,18 @@ impl PatroniCluster {
             .push("all other parameters, in the postgresql.conf of each host".to_owned());
     }
 
-    fn add_logical_slots(&self, summary: &mut TakeoverSummary) {
-        let slots = self.value("/slots").and_then(Value::as_object).into_iter().flatten();
-        for (name, _) in slots.filter(|it| it.1.get("database").is_some()) {
-            summary.not_carried.push(format!(
-                "the copies of the logical slot {name}: it stays on the primary, and follows a failover only with the option failover of PostgreSQL 17"
-            ));
+    /// The cluster has outlasted each silence that was shorter than what a cycle leaves of its `ttl`.
+    fn add_timeout(&self, options: &mut ClusterOptions, summary: &mut TakeoverSummary) {
+        if options.settings.iter().any(|(key, _)| *key == FormationKey::NodeTimeout) {
+            return summary.not_carried.push("ttl: your own node-timeout applies".to_owned());
         }
+        let seconds = |key| self.shared.get(key).and_then(|value| plain(value).parse::<u64>().ok());
+        let ttl = seconds("ttl").unwrap_or(DEFAULT_TTL_S);
+        let timeout = ttl
+            .saturating_sub(seconds("loop_wait").unwrap_or(super::DEFAULT_CYCLE_S))
+            .clamp(10, 600);
+        options.settings.push((FormationKey::NodeTimeout, format!("{timeout}s")));
+        summary.carried.push(format!("ttl {ttl}, as node-timeout={timeout}s; after a day, `pgtandem check` may advise a shorter one"));
     }
 
     fn add_archive(&self, summary: &mut TakeoverSummary) {
@@ -334,10 +350,6 @@ fn slot_name(member: &str) -> String {
     member.to_lowercase().replace(['-', '.'], "_")
 }
 
-fn plain(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::yaml;
@@ -376,7 +388,13 @@ mod tests {
         assert_eq!(nodes.join(" "), wanted);
         let parameters = [("jit", "false"), ("log_line_prefix", "%m ")];
         assert_eq!(options.parameters, parameters.map(|it| (it.0.to_owned(), it.1.to_owned())));
-        assert_eq!(options.settings, [(FormationKey::NumberSyncStandbys, "1".to_owned())]);
+        assert_eq!(
+            options.settings,
+            [
+                (FormationKey::NumberSyncStandbys, "1".to_owned()),
+                (FormationKey::NodeTimeout, "20s".to_owned())
+            ]
+        );
         assert_eq!(
             (options.ports(), options.former_slots.join(" ")),
             ((5433, 8009), "pg_1 pg_2 pg_3".to_owned())
@@ -384,9 +402,7 @@ mod tests {
         assert!(summary.lines.contains("#pgbackrest-stanza = \"shop\""), "{summary:?}");
         let left = summary.not_carried.concat();
         assert!(
-            ["rack", "slot cdc", "hot_standby", "max_wal_senders"]
-                .iter()
-                .all(|it| left.contains(it)),
+            ["rack", "hot_standby", "max_wal_senders"].iter().all(|it| left.contains(it)),
             "{left}"
         );
     }
@@ -397,7 +413,7 @@ mod tests {
             let mut options = ClusterOptions::default();
             let members = json!([member("a", "Leader", json!({}))]);
             cluster(shared, members).translate(&mut options).unwrap();
-            assert_eq!(options.settings, [(FormationKey::MaxDataLoss, limit.to_owned())]);
+            assert_eq!(options.settings[0], (FormationKey::MaxDataLoss, limit.to_owned()));
         }
     }
 

@@ -109,6 +109,9 @@ impl SlotKeeper {
                 SlotKind::Physical if is_before => {
                     "has streamed nothing since the change of the primary, so a restore from its consumer's WAL lacks all later commits: see the log of the consumer, and docs/guides/backups.md"
                 }
+                SlotKind::Physical if !is_primary && !is_copy && slot.restart_lsn.is_some() => {
+                    "retains WAL and is not in use, and all nodes would copy it after a promotion of this one"
+                }
                 _ if !is_copy && slot.is_beyond_max_wal_size() => "retains WAL and is not in use",
                 SlotKind::Logical | SlotKind::Physical | SlotKind::Failover => return None,
             };

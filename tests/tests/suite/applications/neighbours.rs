@@ -150,6 +150,7 @@ async fn a_plain_restore_from_pg_receivewal_has_all_rows() -> Result<()> {
     let standby = cluster.standbys().await?.into_iter().next();
     let standby = standby.context("no standby")?.sql().await?;
     standby.run("select pg_create_physical_replication_slot('own', true)").await?;
+    crate::data::set_back::warns(cluster.monitor(), "slot own retains WAL").await?;
     sql.wait_until("select not active from pg_replication_slots where slot_name = 'wal'").await?;
     sql.run("select pg_drop_replication_slot('wal')").await?;
     let foreign = "select string_agg(slot_name, ',') = 'own' from pg_replication_slots \

@@ -1,0 +1,56 @@
+//! The addresses at which applications reach the primary, as this machine resolves them.
+
+use futures::future::join_all;
+use shared::api::GroupStatus;
+use shared::settings::GroupSettings;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+const LOOKUP_LIMIT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default)]
+pub struct ClusterAddresses {
+    pub virtual_ip: Option<NamedAddress>,
+    pub balancer: Option<NamedAddress>,
+    pub of_nodes: BTreeSet<IpAddr>,
+}
+
+#[derive(Debug)]
+pub struct NamedAddress {
+    pub host: String,
+    pub port: u16,
+    /// Empty if the host cannot be resolved.
+    pub addresses: BTreeSet<IpAddr>,
+}
+
+impl ClusterAddresses {
+    pub async fn of(status: &GroupStatus, settings: &GroupSettings) -> Self {
+        let mut all = Self::default();
+        if let Some(balancer) = &settings.balancer {
+            let nodes = join_all(status.nodes.iter().map(|node| resolve(&node.host)));
+            let (addresses, nodes) = tokio::join!(resolve(&balancer.host), nodes);
+            all.balancer =
+                Some(NamedAddress { host: balancer.host.clone(), port: balancer.port, addresses });
+            all.of_nodes = nodes.into_iter().flatten().collect();
+        }
+        let ports: BTreeSet<_> = status.nodes.iter().map(|node| node.port).collect();
+        if let (Some(ip), Some(&port), 1) = (status.virtual_ip(), ports.first(), ports.len()) {
+            let (mut host, addresses) = (ip.to_string(), BTreeSet::from([ip.into()]));
+            // Some drivers verify only names.
+            for name in settings.shared_names().filter(|name| program::names::is_name(name)) {
+                if resolve(name).await == addresses {
+                    host.clone_from(name);
+                    break;
+                }
+            }
+            all.virtual_ip = Some(NamedAddress { host, port, addresses });
+        }
+        all
+    }
+}
+
+pub async fn resolve(host: &str) -> BTreeSet<IpAddr> {
+    let found = tokio::time::timeout(LOOKUP_LIMIT, program::names::lookup(host, 0)).await;
+    found.iter().flatten().flatten().map(SocketAddr::ip).collect()
+}

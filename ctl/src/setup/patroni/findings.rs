@@ -1,0 +1,251 @@
+//! Sorts all that belongs to the Patroni of this host: it is carried over, harmless, or in the way.
+//!
+//! What must hold: what is unknown is in the way. `setup new` sees one host, so each host repeats this before its first
+//! change, and compares the result with the file.
+
+use super::config::{local_config, merge};
+use super::process::ServiceProcess;
+use super::translation::TakeoverSummary;
+use super::{keys, neighbours, patronictl, shared_config, unit};
+use crate::failure::CommandFailure;
+use crate::output;
+use crate::setup::cluster_file::{ClusterOptions, OptionTable, ProgramOption};
+use crate::setup::host_files::{KEEPER, line};
+use crate::setup::{output_of, refused, services};
+use postgres::owner::SystemUser;
+use shared::virtual_ip::VirtualIp;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// By the names with which the operator waives them.
+#[derive(Debug, Default)]
+pub struct TakeoverFindings(pub BTreeMap<String, TakeoverVerdict>);
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum TakeoverVerdict {
+    /// The file needs these entries for it.
+    Carried(Vec<NeededEntry>),
+    Harmless,
+    /// It does no harm, but the operator will notice this.
+    Ends(&'static str),
+    /// With the harm and the remedy.
+    InTheWay(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NeededEntry {
+    VirtualIp(VirtualIp),
+    Keeper(&'static str, String),
+    Variable(String, String),
+}
+
+/// Refuses the takeover of this host while something is in its way.
+pub fn check_host(
+    config: &Path,
+    options: &ClusterOptions,
+    host: &str,
+) -> Result<(), CommandFailure> {
+    // An interrupted run has passed this check, and has ended Patroni.
+    if ServiceProcess::of_patroni(config).is_none() {
+        return Ok(());
+    }
+    let Some(names) = TakeoverFindings::of(config)?.report(options, host) else { return Ok(()) };
+    let entry = line("waive", Some([options.waive.clone(), names].concat()));
+    Err(refused(
+        "in_the_way",
+        format!(
+            "nothing was changed: mend what is in the way, or accept it with `{}` at the top of the file",
+            entry.trim()
+        ),
+    ))
+}
+
+impl TakeoverFindings {
+    pub fn of(config: &Path) -> Result<Self, CommandFailure> {
+        let (mut all, mut effective) = (Self::default(), shared_config(config)?);
+        merge(&mut effective, local_config(config)?);
+        let (mut user, mut directory) = (String::new(), "/".into());
+        if let Some(process) = ServiceProcess::of_patroni(config) {
+            let of_keeper = services::systemctl(&["cat", KEEPER]).unwrap_or_default();
+            unit::sort_lines(&mut all, &services::systemctl(&["cat", &process.unit])?, &of_keeper);
+            unit::sort_variables(
+                &mut all,
+                &process.variables,
+                &services::systemctl(&["show-environment"])?,
+            );
+            neighbours::sort_dependents(&mut all, &process.unit);
+            (user, directory) = (services::property(&process.unit, "User"), process.directory);
+        } else {
+            all.in_the_way("unit", "no unit of systemd runs Patroni with this configuration here, so its environment is unknown: run this as root on a member, and name what its command line names");
+        }
+        let user = if user.is_empty() { postgres::owner::DEFAULT_USER.to_owned() } else { user };
+        let version = patronictl(config, &["version"])?;
+        let major =
+            version.rsplit(' ').next().and_then(|number| number.split('.').next()?.parse().ok());
+        let device = keys::watchdog_device(&effective);
+        let has_watchdog = SystemUser::by_name(&user).is_ok_and(|user| {
+            output_of(user.command("test").args(["-w", &device]).as_std_mut()).is_ok()
+        });
+        keys::sort(
+            &mut all,
+            &effective,
+            &keys::PatroniHost { user, directory, major: major.unwrap_or(u32::MAX), has_watchdog },
+        );
+        neighbours::sort(&mut all, &effective);
+        Ok(all)
+    }
+
+    pub fn add(&mut self, name: &str, verdict: TakeoverVerdict) {
+        if !matches!(self.0.get(name), Some(TakeoverVerdict::InTheWay(_))) {
+            self.0.insert(name.to_owned(), verdict);
+        }
+    }
+
+    pub fn in_the_way(&mut self, name: &str, text: impl Into<String>) {
+        self.add(name, TakeoverVerdict::InTheWay(text.into()));
+    }
+
+    /// Adds what is carried over to the options of a new file, unless it is waived.
+    pub fn carry(&self, options: &mut ClusterOptions, summary: &mut TakeoverSummary) {
+        for (name, verdict) in &self.0 {
+            match verdict {
+                TakeoverVerdict::Harmless => summary.harmless.push(name.clone()),
+                TakeoverVerdict::Ends(text) => summary.not_carried.push(format!("{name}: {text}")),
+                TakeoverVerdict::Carried(entries) if !options.waive.contains(name) => {
+                    let mut places: Vec<_> =
+                        entries.iter().map(|entry| entry.add_to(options)).collect();
+                    places.dedup();
+                    summary.carried.push(format!("{name}, as {}", places.join(" and ")));
+                }
+                TakeoverVerdict::Carried(_) | TakeoverVerdict::InTheWay(_) => {
+                    summary.not_carried.push(format!("{name}, which is waived"));
+                }
+            }
+        }
+    }
+
+    /// Prints what is in the way, and returns its names.
+    pub fn report(&self, options: &ClusterOptions, host: &str) -> Option<Vec<String>> {
+        let obstacles = self.obstacles(options, host);
+        if obstacles.is_empty() {
+            return None;
+        }
+        output::note("in the way:");
+        for (name, text) in &obstacles {
+            output::note(&format!("  {name}: {text}"));
+        }
+        Some(obstacles.into_keys().collect())
+    }
+
+    pub fn obstacles(&self, options: &ClusterOptions, host: &str) -> BTreeMap<String, String> {
+        let harm = |verdict: &TakeoverVerdict| match verdict {
+            TakeoverVerdict::Harmless | TakeoverVerdict::Ends(_) => None,
+            TakeoverVerdict::InTheWay(text) => Some(text.clone()),
+            TakeoverVerdict::Carried(entries) => {
+                let missing: Vec<_> =
+                    entries.iter().filter_map(|entry| entry.remedy(options, host)).collect();
+                (!missing.is_empty()).then(|| {
+                    format!(
+                        "the file does not carry it over for this host: add {}",
+                        missing.join(", and ")
+                    )
+                })
+            }
+        };
+        let open = self.0.iter().filter(|(name, _)| !options.waive.contains(name));
+        open.filter_map(|(name, verdict)| Some((name.clone(), harm(verdict)?))).collect()
+    }
+}
+
+impl NeededEntry {
+    /// Returns its place in the file.
+    fn add_to(&self, options: &mut ClusterOptions) -> String {
+        let (table, key, value) = match self {
+            Self::VirtualIp(ip) => {
+                return format!("virtual-ip {}", options.virtual_ip.get_or_insert(*ip));
+            }
+            Self::Keeper(key, value) => (OptionTable::Keeper, *key, value),
+            Self::Variable(name, value) => (OptionTable::Environment, name.as_str(), value),
+        };
+        options.programs.push(ProgramOption {
+            table,
+            host: None,
+            key: key.to_owned(),
+            values: vec![value.clone()],
+        });
+        format!("{key} in [{}]", table.name())
+    }
+
+    /// `None` if the file has it. The value of a variable may be a secret.
+    fn remedy(&self, options: &ClusterOptions, host: &str) -> Option<String> {
+        let lacks = |table, key: &str, value| {
+            options.table_on(table, host).get(key).is_none_or(|all| !all.contains(value))
+        };
+        let node = options.node_on(host).unwrap_or_default();
+        match self {
+            Self::VirtualIp(ip) => {
+                (options.virtual_ip != Some(*ip)).then(|| format!("virtual-ip = \"{ip}\""))
+            }
+            Self::Keeper(key, value) => lacks(OptionTable::Keeper, key, value)
+                .then(|| format!("`{}` to [keeper.{node}]", line(key, Some(value)).trim())),
+            Self::Variable(name, value) if name == "PATH" => {
+                lacks(OptionTable::Environment, name, value).then(|| {
+                    format!("`{}` to [environment.{node}]", line(name, Some(value)).trim())
+                })
+            }
+            Self::Variable(name, value) => lacks(OptionTable::Environment, name, value)
+                .then(|| format!("its value to [environment.{node}]")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::setup::cluster_file::ClusterFile;
+
+    #[test]
+    fn the_written_file_suits_only_a_host_with_the_same_findings() {
+        let with_key = |key: &str| {
+            let mut all = TakeoverFindings::default();
+            all.add(
+                "key",
+                TakeoverVerdict::Carried(vec![NeededEntry::Variable(
+                    "KEY".to_owned(),
+                    key.to_owned(),
+                )]),
+            );
+            all.add(
+                "address",
+                TakeoverVerdict::Carried(vec![NeededEntry::VirtualIp(
+                    "10.0.0.9/24".parse().unwrap(),
+                )]),
+            );
+            all.add(
+                "hooks",
+                TakeoverVerdict::Carried(
+                    ["a='x y'", "b=c"]
+                        .map(|hook| NeededEntry::Keeper("hook", hook.to_owned()))
+                        .into(),
+                ),
+            );
+            all.in_the_way("waived", "harm");
+            all
+        };
+        let mut options =
+            ClusterFile::parse("hosts = ['a', 'b', 'c']\nwaive = ['waived']").unwrap().options;
+        with_key("secret").carry(&mut options, &mut TakeoverSummary::default());
+        let dir = tempfile::tempdir().unwrap();
+        let [path, secrets] = ["cluster", "hidden"].map(|name| dir.path().join(name));
+        options.create(&path, Some(&secrets), "").unwrap();
+        assert!(!std::fs::read_to_string(&path).unwrap().contains("KEY"));
+
+        let options = ClusterFile::read(&path).unwrap().options;
+        assert_eq!(with_key("secret").obstacles(&options, "b"), BTreeMap::new());
+        let other = with_key("other").obstacles(&options, "b");
+        assert!(
+            other.len() == 1 && other["key"].ends_with("its value to [environment.node2]"),
+            "{other:?}"
+        );
+    }
+}

@@ -1,0 +1,237 @@
+//! Finds what depends on Patroni or on its store, on this host. Other hosts cannot be seen from here.
+
+use super::config::{plain, text, yaml};
+use super::findings::{NeededEntry, TakeoverFindings, TakeoverVerdict};
+use super::process::{self, ServiceProcess};
+use crate::setup::{output_of, services};
+use program::interfaces;
+use serde_json::Value;
+use shared::virtual_ip::VirtualIp;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const VIP_MANAGER: &str = "vip-manager";
+const STORES: [(&str, &str); 4] =
+    [("etcd", "2379"), ("etcd3", "2379"), ("consul", "8500"), ("zookeeper", "2181")];
+/// These may be between two connections.
+const READERS: [&str; 2] = ["confd", "consul-template"];
+/// Where jobs and checks are configured.
+const JOBS: &str = "/etc/crontab /etc/cron.d /etc/cron.hourly /etc/cron.daily /etc/cron.weekly /etc/cron.monthly \
+    /var/spool/cron /var/spool/cron/crontabs /etc/keepalived /etc/keepalived/conf.d /etc/haproxy/haproxy.cfg /etc/systemd/system";
+const LONGEST_SCRIPT: u64 = 1 << 18;
+const REMEDY: &str =
+    "let it use /primary or /replica of the REST interface, which the keeper answers too";
+
+pub fn sort(all: &mut TakeoverFindings, config: &Value) {
+    let scope = text(config, "scope").unwrap_or_default();
+    for pid in process::ids_of(VIP_MANAGER) {
+        match ServiceProcess::read(pid, VIP_MANAGER) {
+            Some(process) => VipManager::of(process).sort(all, &scope),
+            None => all.in_the_way(VIP_MANAGER, "it would remove its address: make it the main process of a unit of systemd, so that it can be replaced"),
+        }
+    }
+    let running =
+        READERS.into_iter().filter(|name| !process::ids_of(name).is_empty()).map(str::to_owned);
+    for name in running.chain(clients_of_store(config)) {
+        all.in_the_way(&name, format!("it reads Patroni's store, whose leader and members would vanish: stop and disable it, or {REMEDY}"));
+    }
+    let callbacks = ["callbacks", "pre_promote", "before_stop"]
+        .map(|key| text(config, &format!("postgresql.{key}")).unwrap_or_default());
+    for path in JOBS.split_whitespace().flat_map(files_in).chain(scripts_in(&callbacks.join(" "))) {
+        for path in [path.clone()].into_iter().chain(scripts_in(&content(&path))) {
+            if content(&path).lines().any(needs_patroni) {
+                all.in_the_way(
+                    &path.display().to_string(),
+                    format!("it queries Patroni or its store, and would find no leader: {REMEDY}"),
+                );
+            }
+        }
+    }
+}
+
+/// systemd stops these together with Patroni, or starts them only with it.
+pub fn sort_dependents(all: &mut TakeoverFindings, unit: &str) {
+    let others = ["RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf"]
+        .map(|name| services::property(unit, name));
+    for other in others.iter().flat_map(|list| list.split_whitespace()) {
+        all.in_the_way(
+            other,
+            format!("systemd would stop it with {unit}: remove that dependency from its unit"),
+        );
+    }
+}
+
+/// The unit of the vip-manager that has this address.
+pub fn unit_of_address(ip: VirtualIp) -> Option<String> {
+    let all = process::ids_of(VIP_MANAGER)
+        .into_iter()
+        .filter_map(|pid| ServiceProcess::read(pid, VIP_MANAGER));
+    let found = all
+        .map(VipManager::of)
+        .find(|manager| manager.option(&["ip"]) == Some(ip.address.to_string()));
+    found.map(|manager| manager.process.unit)
+}
+
+struct VipManager {
+    process: ServiceProcess,
+    file: Value,
+}
+
+impl VipManager {
+    fn of(process: ServiceProcess) -> Self {
+        let mut manager = Self { process, file: Value::Null };
+        if let Some(path) = manager.option(&["config"]) {
+            manager.file =
+                yaml(&content(&manager.process.directory.join(path))).unwrap_or_default();
+        }
+        manager
+    }
+
+    /// By its present name, or by an earlier one. Arguments override variables, and these the file.
+    fn option(&self, names: &[&str]) -> Option<String> {
+        names.iter().find_map(|name| {
+            let words = self.process.arguments.iter().flat_map(|word| word.splitn(2, '='));
+            let argument = words
+                .skip_while(|word| !word.starts_with('-') || word.trim_start_matches('-') != *name)
+                .nth(1);
+            let variable = self
+                .process
+                .variables
+                .get(&format!("VIP_{}", name.to_uppercase().replace('-', "_")));
+            [argument.map(str::to_owned), variable.cloned(), text(&self.file, name)]
+                .into_iter()
+                .flatten()
+                .find(|value| !value.is_empty())
+        })
+    }
+
+    fn sort(&self, all: &mut TakeoverFindings, scope: &str) {
+        let key = self.option(&["trigger-key", "key"]).unwrap_or_default();
+        // The keeper answers the same paths.
+        let uses_rest = self.option(&["dcs-type"]).as_deref() == Some("patroni");
+        if uses_rest || key.ends_with("/leader") && !key.contains(&format!("/{scope}/")) {
+            return all.add(&self.process.unit, TakeoverVerdict::Harmless);
+        }
+        let is_basic =
+            self.option(&["manager-type", "hostingtype"]).is_none_or(|kind| kind == "basic");
+        let is_usual = is_basic && key.ends_with("/leader") && !all.0.contains_key(VIP_MANAGER);
+        match self.entries() {
+            Some(entries) if is_usual => all.add(VIP_MANAGER, TakeoverVerdict::Carried(entries)),
+            Some(_) | None => all.in_the_way(&self.process.unit, "its address would vanish, and virtual-ip replaces only one plain IPv4 address of the leader with a netmask: give it dcs-type patroni, or move the address by a hook"),
+        }
+    }
+
+    fn entries(&self) -> Option<Vec<NeededEntry>> {
+        let ip: VirtualIp =
+            format!("{}/{}", self.option(&["ip"])?, self.option(&["netmask", "mask"])?)
+                .parse()
+                .ok()?;
+        let device = self.option(&["interface", "iface"])?;
+        let usual =
+            interfaces::addresses().and_then(|all| interfaces::device_for(&all, ip.address, None));
+        let device = (usual.as_ref() != Ok(&device))
+            .then_some(NeededEntry::Keeper("virtual-ip-device", device));
+        Some([NeededEntry::VirtualIp(ip)].into_iter().chain(device).collect())
+    }
+}
+
+/// The other programs with a connection to a port of the store.
+fn clients_of_store(config: &Value) -> Vec<String> {
+    let mut ports = Vec::new();
+    for (store, usual) in STORES.iter().filter_map(|(key, port)| Some((config.get(key)?, port))) {
+        let places = ["host", "hosts", "url"]
+            .map(|key| store.get(key).map(plain).unwrap_or_default())
+            .join(" ");
+        let given = places
+            .split(':')
+            .skip(1)
+            .filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next());
+        ports.extend(given.chain([*usual]).map(|port| format!(":{port}")));
+    }
+    let known =
+        ["patroni", "patronictl", "etcd", "consul", VIP_MANAGER].map(process::ids_of).concat();
+    let client = |line: &str| {
+        let (peer, users) = (line.split_whitespace().nth(3)?, line.split_once("((\"")?.1);
+        let (name, rest) = users.split_once("\",pid=")?;
+        let pid = rest.split(',').next()?.parse().ok()?;
+        (ports.iter().any(|port| peer.ends_with(port))
+            && !known.contains(&pid)
+            && name != "patronictl")
+            .then(|| name.to_owned())
+    };
+    let listed = output_of(Command::new("ss").args(["-Htnp", "state", "established"]));
+    listed.unwrap_or_default().lines().filter_map(client).collect()
+}
+
+fn needs_patroni(line: &str) -> bool {
+    let has = |words: &[&str]| words.iter().any(|word| line.contains(word));
+    has(&["patronictl"])
+        || has(&["etcdctl", "consul kv", ":2379"]) && has(&["/leader"])
+        || has(&["pgrep", "pidof", "killall", "is-active"]) && has(&["patroni"])
+}
+
+fn files_in(place: &str) -> Vec<PathBuf> {
+    fs::read_dir(place).map_or_else(
+        |_| vec![place.into()],
+        |entries| entries.flatten().map(|entry| entry.path()).collect(),
+    )
+}
+
+fn scripts_in(text: &str) -> Vec<PathBuf> {
+    let paths = text.split(|c: char| c.is_whitespace() || "\"'=;&|()".contains(c)).map(Path::new);
+    let is_script = |path: &&Path| {
+        let is_of_patroni =
+            path.file_name().is_some_and(|name| name == "patroni" || name == "patronictl");
+        path.is_absolute()
+            && !is_of_patroni
+            && (path.extension().is_some_and(|end| end == "sh")
+                || small_file(path).starts_with("#!"))
+    };
+    paths.filter(is_script).map(Path::to_owned).collect()
+}
+
+/// Without its comments.
+fn content(path: &Path) -> String {
+    small_file(path)
+        .split_inclusive('\n')
+        .filter(|line| !line.trim_start().starts_with('#'))
+        .collect()
+}
+
+fn small_file(path: &Path) -> String {
+    if !fs::metadata(path)
+        .is_ok_and(|meta| meta.is_file() && (1..=LONGEST_SCRIPT).contains(&meta.len()))
+    {
+        return String::new();
+    }
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_plain_address_of_this_cluster_is_taken_over() {
+        let verdict = |arguments: &str| {
+            let process = ServiceProcess {
+                arguments: arguments.split(' ').map(str::to_owned).collect(),
+                variables: [("VIP_MASK".to_owned(), "24".to_owned())].into(),
+                ..ServiceProcess::default()
+            };
+            let file = yaml("{ip: 192.0.2.1, interface: lan7, trigger-key: /service/shop/leader}")
+                .unwrap();
+            let mut all = TakeoverFindings::default();
+            VipManager { process, file }.sort(&mut all, "shop");
+            all.0.pop_first().unwrap().1
+        };
+        let entries = vec![
+            NeededEntry::VirtualIp("192.0.2.9/24".parse().unwrap()),
+            NeededEntry::Keeper("virtual-ip-device", "lan7".to_owned()),
+        ];
+        assert_eq!(verdict("--netmask= --ip 192.0.2.9"), TakeoverVerdict::Carried(entries));
+        assert_eq!(verdict("--trigger-key=/service/other/leader"), TakeoverVerdict::Harmless);
+        assert!(matches!(verdict("--manager-type=hetzner"), TakeoverVerdict::InTheWay(_)));
+    }
+}

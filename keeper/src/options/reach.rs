@@ -1,0 +1,77 @@
+//! Further ways by which clients reach this node.
+
+use crate::failure::KeeperFailure;
+use net::monitor::CertificateFiles;
+use shared::api::ApiError;
+use shared::virtual_ip::VirtualIp;
+use std::path::{Path, PathBuf};
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct ReachOptions {
+    /// An IPv4 address that this host takes while its node is the primary; needs root, `ip` and `arping`.
+    #[arg(long, env = "PGTANDEM_VIRTUAL_IP", value_name = "ADDRESS[/PREFIX]")]
+    pub virtual_ip: Option<VirtualIp>,
+    /// Its network interface [default: the one in its network].
+    #[arg(long, env = "PGTANDEM_VIRTUAL_IP_DEVICE", value_name = "NAME")]
+    pub virtual_ip_device: Option<String>,
+    /// In place of --socket-dir, a list as in `unix_socket_directories`. The keeper uses the first.
+    #[arg(long, env = "PGTANDEM_SOCKET_DIRECTORIES", value_name = "DIR[,DIR]")]
+    pub socket_directories: Option<String>,
+    /// Your own certificate (PEM) for the REST interface, read again each minute [default: that of the node].
+    #[arg(long, env = "PGTANDEM_REST_CERT", value_name = "FILE")]
+    rest_cert: Option<PathBuf>,
+    /// Its private key [default: in the file of the certificate].
+    #[arg(long, env = "PGTANDEM_REST_KEY", value_name = "FILE")]
+    rest_key: Option<PathBuf>,
+}
+
+impl ReachOptions {
+    pub(super) fn or(self, file: Self) -> Self {
+        Self {
+            virtual_ip: self.virtual_ip.or(file.virtual_ip),
+            virtual_ip_device: self.virtual_ip_device.or(file.virtual_ip_device),
+            socket_directories: self.socket_directories.or(file.socket_directories),
+            rest_cert: self.rest_cert.or(file.rest_cert),
+            rest_key: self.rest_key.or(file.rest_key),
+        }
+    }
+
+    pub(super) fn validate(self, host: &str) -> Result<Self, ApiError> {
+        if self.virtual_ip.is_some_and(|ip| ip.address.to_string() == host) {
+            return Err(KeeperFailure::BadValue
+                .error("--virtual-ip is the address of this host: choose a free one"));
+        }
+        if self.rest_key.is_some() && self.rest_cert.is_none() {
+            return Err(super::missing("--rest-cert"));
+        }
+        if self
+            .socket_directories
+            .as_ref()
+            .is_some_and(|list| list.trim().is_empty() || list.starts_with(['@', ',']))
+        {
+            return Err(
+                KeeperFailure::BadValue.error("--socket-directories must begin with a directory")
+            );
+        }
+        Ok(self)
+    }
+
+    /// PostgreSQL resolves a relative one in its data directory.
+    pub(super) fn first_socket_dir(&self, pgdata: &Path) -> Option<PathBuf> {
+        let list = self.socket_directories.as_ref()?.trim();
+        let first = match list.strip_prefix('"') {
+            Some(quoted) => quoted.split('"').next()?,
+            None => list.split(',').next()?.trim(),
+        };
+        Some(pgdata.join(first))
+    }
+
+    pub fn rest_certificate(&self) -> Option<CertificateFiles<'_>> {
+        let certificate = self.rest_cert.as_deref()?;
+        Some(CertificateFiles {
+            certificate,
+            key: self.rest_key.as_deref().unwrap_or(certificate),
+            authority: None,
+        })
+    }
+}

@@ -1,0 +1,107 @@
+//! The IPv4 addresses of this host, by the programs `ip` and `arping`. All functions block.
+
+use std::net::Ipv4Addr;
+use std::process::{Command, Output, Stdio};
+
+/// An address of an interface.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InterfaceAddress {
+    /// The name of the interface.
+    pub device: String,
+    /// The address.
+    pub address: Ipv4Addr,
+    /// The length of its prefix.
+    pub prefix: u32,
+}
+
+/// In the order of the kernel, which has the main address of an interface first.
+pub fn addresses() -> Result<Vec<InterfaceAddress>, String> {
+    Ok(parse(&ip(&["-o", "-4", "address", "show"])?))
+}
+
+/// The interface for a virtual address: the given one, or that of its network.
+pub fn device_for(
+    all: &[InterfaceAddress],
+    address: Ipv4Addr,
+    given: Option<&str>,
+) -> Result<String, String> {
+    if let Some(device) = given {
+        return ip(&["link", "show", "dev", device]).map(|_| device.to_owned());
+    }
+    let is_near = |own: &&InterfaceAddress| {
+        own.address != address
+            && (own.address.to_bits() ^ address.to_bits()).leading_zeros() >= own.prefix
+    };
+    let found = all.iter().find(is_near).map(|own| own.device.clone());
+    found.ok_or_else(|| "no interface has another address in its network: correct it, or give the keeper virtual-ip-device".to_owned())
+}
+
+/// Runs `ip`, and returns its output.
+pub fn ip(arguments: &[&str]) -> Result<String, String> {
+    let output = run("ip", "iproute2", arguments)?;
+    if !output.status.success() {
+        return Err(format!(
+            "`ip {}` failed: {}",
+            arguments.join(" "),
+            String::from_utf8_lossy(&output.stderr).trim()
+        ));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Another program of this name has other options.
+pub fn check_arping() -> Result<(), String> {
+    if String::from_utf8_lossy(&arping(&["-V"])?.stdout).contains("iputils") {
+        return Ok(());
+    }
+    Err("arping is not that of iputils: install iputils-arping".to_owned())
+}
+
+/// Lets the neighbours send to this host. It may take a second.
+pub fn announce(address: Ipv4Addr, device: &str) -> Result<(), String> {
+    arping(&["-qUc1", "-I", device, &address.to_string()]).map(drop)
+}
+
+/// The hardware address of another machine that has this address. It takes a second if there is none.
+pub fn other_holder(address: Ipv4Addr, device: &str) -> Option<String> {
+    let said = arping(&["-Dc1", "-w1", "-I", device, &address.to_string()]).ok()?.stdout;
+    Some(String::from_utf8_lossy(&said).split_once('[')?.1.split_once(']')?.0.to_owned())
+}
+
+fn arping(arguments: &[&str]) -> Result<Output, String> {
+    run("arping", "iputils-arping", arguments)
+}
+
+fn run(program: &str, package: &str, arguments: &[&str]) -> Result<Output, String> {
+    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
+    output.map_err(|error| format!("cannot run {program} ({}): install {package}", error.kind()))
+}
+
+fn parse(text: &str) -> Vec<InterfaceAddress> {
+    let entry = |line: &str| {
+        let mut words = line.split_whitespace();
+        let device = words.nth(1)?.to_owned();
+        let (address, prefix) = words.nth(1)?.split_once('/')?;
+        Some(InterfaceAddress {
+            device,
+            address: address.parse().ok()?,
+            prefix: prefix.parse().ok()?,
+        })
+    };
+    text.lines().filter_map(entry).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_only_address_of_an_interface_is_no_virtual_one() {
+        let all = parse(
+            "2: eth0    inet 10.0.0.11/24 scope global eth0\n3: eth1    inet 10.0.1.11/24 brd 10.0.1.255",
+        );
+        let device = |address: &str| device_for(&all, address.parse().unwrap(), None).ok();
+        assert_eq!(device("10.0.1.100").as_deref(), Some("eth1"));
+        assert_eq!([device("10.0.2.100"), device("10.0.1.11")], [None, None]);
+    }
+}
