@@ -300,7 +300,7 @@ impl KeeperOptions {
         let port = options.port.and_then(|port| port.0);
         let port = port.or_else(|| address::present_port(&pgdata, &state_dir)).unwrap_or(5432);
         let reach = options.reach.validate(&host)?;
-        let sockets = reach.first_socket_dir(&pgdata).or(options.socket_dir);
+        let sockets = reach.socket_dirs(&pgdata).into_iter().next().or(options.socket_dir);
         let addresses = options.listen_addresses.or_else(|| address::everywhere(&pgdata, &reach));
         let formation = options.formation.unwrap_or_else(|| "default".to_owned());
         let archive = engine::ArchiveOptions {

@@ -91,9 +91,10 @@ impl AddressHolder {
 
     fn bring_about(&self, wanted: Option<bool>) -> Result<(), String> {
         let (address, all) = (self.ip.address, interfaces::addresses()?);
-        let device = interfaces::device_for(&all, address, self.device.as_deref())?;
+        let device = interfaces::device_for(&all, address, self.device.as_deref());
         match (wanted, all.iter().find(|own| own.address == address)) {
             (Some(true), None) => {
+                let device = device.clone()?;
                 interfaces::ip(&["address", "replace", &self.ip.to_string(), "dev", &device])?;
                 tracing::info!("added the virtual IP {address} to {device}");
             }
@@ -109,6 +110,7 @@ impl AddressHolder {
             }
             _ => {}
         }
+        let device = device?;
         if wanted == Some(true) {
             tokio::task::spawn_blocking(move || interfaces::announce(address, &device));
         }

@@ -431,7 +431,7 @@ fn a_quiet_day_advises_a_shorter_timeout() {
         [(20_000, 25, true), (20_000, 1, false), (3000, 25, false)]
     {
         let (mut world, ..) = behind_balancer(Mutation::None);
-        world.monitor.record.settings.node_timeout_ms = timeout_ms;
+        world.monitor.record_mut().settings.node_timeout_ms = timeout_ms;
         let now = world.monitor_now() + hours * 3_600_000;
         let found = fsm::advice::readiness(&world.monitor.snapshot(now), None);
         assert_eq!(found.warnings.concat().contains("lower node-timeout"), is_advised, "{found:?}");

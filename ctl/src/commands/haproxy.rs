@@ -5,7 +5,6 @@
 
 mod config;
 mod plan;
-pub mod running;
 
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
@@ -144,7 +143,7 @@ pub fn of_new_nodes(
         reload_grace_ms: None,
     };
     let servers = servers.collect::<Result<_, InvalidName>>()?;
-    Ok(running::render(HaproxyPlan::of("default".parse()?, servers, timers, choices)))
+    Ok(config::render(&HaproxyPlan::of("default".parse()?, servers, timers, choices)))
 }
 
 fn document(plan: &HaproxyPlan, text: &str) -> Value {

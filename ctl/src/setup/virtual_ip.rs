@@ -31,6 +31,12 @@ pub async fn check(
         })?;
     }
     let Some(former) = former else {
+        let listened = postgres::layout::setting(&options.data_dir_on(host), "listen_addresses");
+        let is_limited = listened
+            .is_some_and(|list| !list.split(',').any(|one| ["*", "0.0.0.0"].contains(&one.trim())));
+        if options.adopt && is_limited {
+            return Ok(Some("warning: PostgreSQL may not listen at the virtual IP: unless that is for a pooler, add `listen-addresses = \"*\"` to [keeper], and run `pgtandem restart --all`".to_owned()));
+        }
         let note = "`pgtandem check` says whether PostgreSQL needs a restart for the virtual IP";
         return Ok(is_member.then(|| note.to_owned()));
     };
@@ -56,13 +62,21 @@ async fn check_new(options: &ClusterOptions, host: &str, ip: VirtualIp) -> Resul
     let all = interfaces::addresses()?;
     let device = interfaces::device_for(&all, ip.address, given.as_deref())?;
     interfaces::check_arping()?;
+    let dir = options.data_dir_on(host);
+    let is_primary = dir.major().is_some() && !dir.is_standby();
+    if !is_primary && all.iter().any(|own| own.address == ip.address) {
+        return Err("it has it already, and is not the primary; choose a free one".to_owned());
+    }
     // In another network than that of the members, a data host cannot be told from a stranger.
     let own = addresses::resolve(host).await;
     if !all.iter().any(|near| near.device == device && own.contains(&near.address.into())) {
         return Ok(());
     }
     let Some(holder) = interfaces::other_holder(ip.address, &device) else { return Ok(()) };
-    // An existing cluster may have the address already.
+    if is_primary {
+        return Err(format!("the machine {holder} has it; choose a free one"));
+    }
+    // The primary may have taken it. Each other data host refuses by itself.
     for (_, other) in options.members() {
         for address in addresses::resolve(other).await {
             if let std::net::IpAddr::V4(address) = address

@@ -56,6 +56,9 @@ pub async fn start(
     let instance = server.instance().clone();
     disk(|| -> Result<(), StepError> {
         postgres::durable::create_dir(&instance.socket_dir, 0o755, &instance.owner)?;
+        for dir in local.config().reach.socket_dirs(instance.data_dir.path()) {
+            postgres::durable::create_dir(&dir, 0o755, &instance.owner)?;
+        }
         config::ensure_included(&instance.data_dir, &instance.owner)?;
         config::write_start_file(&instance.data_dir, &instance.owner)?;
         auto_conf::forget(&instance.data_dir, &instance.owner, auto_conf::is_of_replication)?;

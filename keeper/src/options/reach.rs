@@ -57,13 +57,17 @@ impl ReachOptions {
     }
 
     /// PostgreSQL resolves a relative one in its data directory.
-    pub(super) fn first_socket_dir(&self, pgdata: &Path) -> Option<PathBuf> {
-        let list = self.socket_directories.as_ref()?.trim();
-        let first = match list.strip_prefix('"') {
-            Some(quoted) => quoted.split('"').next()?,
-            None => list.split(',').next()?.trim(),
-        };
-        Some(pgdata.join(first))
+    pub fn socket_dirs(&self, pgdata: &Path) -> Vec<PathBuf> {
+        let mut is_quoted = false;
+        let entries = self.socket_directories.as_deref().unwrap_or_default().split(|c| {
+            is_quoted ^= c == '"';
+            c == ',' && !is_quoted
+        });
+        let names = entries.map(|entry| entry.trim().trim_matches('"'));
+        names
+            .filter(|name| !name.is_empty() && !name.starts_with('@'))
+            .map(|name| pgdata.join(name))
+            .collect()
     }
 
     pub fn rest_certificate(&self) -> Option<CertificateFiles<'_>> {

@@ -130,11 +130,7 @@ fn checks(plan: &HaproxyPlan, backend: &str, question: &str, agent_ms: u64) -> S
     let line = |HaproxyServer { name, keeper, .. }: &HaproxyServer| {
         format!(
             "    server {name} {keeper} check agent-check agent-addr {host} agent-port {port} agent-send \"{agent} HTTP/1.0\\r\\nHost: {name}\\r\\n\\r\\n\"{}\n",
-            if name.as_str().starts_with(super::running::SPARE) {
-                " disabled"
-            } else {
-                lookup(keeper)
-            }
+            lookup(keeper)
         )
     };
     format!(

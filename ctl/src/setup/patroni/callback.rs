@@ -73,7 +73,9 @@ impl CallbackOptions {
         if let Some(script) = &self.script {
             return match self.call(script, &[])? {
                 Some(0) => Ok(CommandExit::Done),
-                _ => Err(refused("script_failed", format!("{} has failed", program_of(script)))),
+                _ => {
+                    Err(refused("script_failed", "the script from Patroni has failed or timed out"))
+                }
             };
         }
         let variable = |name| {

@@ -31,6 +31,8 @@ const HARMLESS: &str = "namespace bootstrap log loglevel logformat ctl etcd etcd
 const METHODS: [&str; 2] = ["create_replica_methods", "create_replica_method"];
 /// Patroni sets no limit for its scripts.
 const SCRIPT_SECONDS: &str = "120";
+/// A promotion continues without a hook that times out, and `pre_promote` may be the only fence.
+const FAILING_IN_TIME: &str = "timeout --foreground -s KILL 110";
 
 pub struct PatroniHost {
     pub user: String,
@@ -149,7 +151,9 @@ fn sort_scripts(all: &mut TakeoverFindings, config: &Value, host: &PatroniHost) 
         hooks.push(("callbacks", options.hook("on_role_change")));
     }
     for (key, event) in [("pre_promote", "pre_promote"), ("before_stop", "pre_demote")] {
-        hooks.extend(script(key).map(|command| (key, options.with_only(command).hook(event))));
+        hooks.extend(script(key).map(|command| {
+            (key, options.with_only(format!("{FAILING_IN_TIME} {command}")).hook(event))
+        }));
     }
     let mut limit = Some(NeededEntry::Keeper("hook-timeout", SCRIPT_SECONDS.to_owned()));
     for (key, hook) in hooks {

@@ -41,7 +41,7 @@ pub fn sort_lines(all: &mut TakeoverFindings, of_patroni: &str, of_keeper: &str)
                     .any(|name| unit.starts_with(name))
             }),
             // PostgreSQL 15 has no such files.
-            "RuntimeDirectory" => value.ends_with("pg_stat_tmp") || value == "patroni",
+            "RuntimeDirectory" => value.ends_with("pg_stat_tmp"),
             "ExecStartPre" => value.contains("chown") && value.contains("/dev/watchdog"),
             _ => HARMLESS_KEYS.split_whitespace().any(|known| known == key),
         };
@@ -68,11 +68,12 @@ pub fn sort_variables(
         let usual = common.get(variable.as_str()).copied().unwrap_or_default();
         let mut value = value.clone();
         if variable == "PATH" {
-            // The keeper is root, so the directories of the system come first.
-            let further = value.split(':').filter(|dir| {
-                dir.starts_with('/')
-                    && !usual.split(':').chain(["/bin", "/sbin"]).any(|known| known == *dir)
-            });
+            let is_usual =
+                |dir: &str| usual.split(':').chain(["/bin", "/sbin"]).any(|known| known == dir);
+            if value.split(':').skip_while(|dir| is_usual(dir)).any(is_usual) {
+                all.in_the_way("environment.PATH", "its own directories come before those of the system, and the keeper runs as root: give full paths in archive_command and in scripts, or add it to [environment] yourself");
+            }
+            let further = value.split(':').filter(|dir| dir.starts_with('/') && !is_usual(dir));
             value = [usual].into_iter().chain(further).collect::<Vec<_>>().join(":");
         }
         let is_harmless = HARMLESS_PREFIXES.iter().any(|start| variable.starts_with(start))
@@ -133,7 +134,7 @@ mod tests {
         let given = [
             ("HOME", "/"),
             ("LANG", "C"),
-            ("PATH", "/opt/bin:/usr/bin"),
+            ("PATH", "/usr/bin:/bin:/opt/bin"),
             ("PATRONI_NAME", "a"),
             ("PGHOST", "a"),
             ("PGBACKREST_STANZA", "a"),
