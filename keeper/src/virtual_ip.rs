@@ -73,7 +73,9 @@ impl AddressHolder {
     /// Runs until the keeper ends. It blocks, and so needs a thread of its own.
     async fn run(self, mut node: RestInterface, health: watch::Sender<HealthFindings>) {
         let mut claim = AddressClaim::new(clock::now());
-        let (mut before, mut pause, mut due) = (None, PAUSES.0, Instant::now());
+        let mut before = None;
+        let mut pause = PAUSES.0;
+        let mut due = Instant::now();
         loop {
             let timers = node.link_state.borrow().timers();
             let wanted = claim.wants(node.address_role(), &timers, clock::now());
@@ -90,7 +92,8 @@ impl AddressHolder {
     }
 
     fn bring_about(&self, wanted: Option<bool>) -> Result<(), String> {
-        let (address, all) = (self.ip.address, interfaces::addresses()?);
+        let address = self.ip.address;
+        let all = interfaces::addresses()?;
         let device = interfaces::device_for(&all, address, self.device.as_deref());
         match (wanted, all.iter().find(|own| own.address == address)) {
             (Some(true), None) => {

@@ -21,7 +21,8 @@ pub fn beside(
     if options.rest_certificate().is_none() {
         return of_node;
     }
-    let (options, notices) = (options.clone(), notices.clone());
+    let options = options.clone();
+    let notices = notices.clone();
     let read = move || load(&options, &notices);
     let both = |own: Option<&OperatorCertificate>, of_node: &ServerCertificate| {
         let of_node = of_node.borrow().clone();

@@ -69,7 +69,8 @@ pub(super) async fn check(
                 .push(format!("{} has no address here, so it was not checked", named.host));
         }
         let authority = if primary.certified { Some(client.authority().await?) } else { None };
-        let (status, authority) = (&status, authority.as_deref());
+        let status = &status;
+        let authority = authority.as_deref();
         let tries = named.addresses.iter().map(|ip| async move {
             let address = SocketAddr::new(*ip, named.port);
             let (node, error) = match node_at(address, status, authority).await {

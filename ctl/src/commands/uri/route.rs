@@ -30,7 +30,9 @@ pub(super) fn choose(
         };
     }
     let Some(balancer) = &all.balancer else { return ClientRoute::default() };
-    let (name, driver, found) = (&balancer.host, client.name(), &balancer.addresses);
+    let name = &balancer.host;
+    let driver = client.name();
+    let found = &balancer.addresses;
     let has_several = [IpAddr::is_ipv4, IpAddr::is_ipv6]
         .iter()
         .any(|family| found.iter().filter(|ip| family(ip)).count() > 1);

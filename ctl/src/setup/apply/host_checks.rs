@@ -25,7 +25,8 @@ impl FilePlan {
         cluster: &LiveCluster<'_>,
         record: &AppliedRecord,
     ) -> Result<Vec<String>, CommandFailure> {
-        let (file, options) = (cluster.file, &cluster.file.options);
+        let file = cluster.file;
+        let options = &cluster.file.options;
         preflight::check_programs(&self.files)?;
         if let (Some(config), Some(FormerManager::Patroni(..))) =
             (&file.patroni, &self.former_manager)
@@ -63,7 +64,8 @@ impl FilePlan {
         record: &AppliedRecord,
         node: &str,
     ) -> Result<Vec<String>, CommandFailure> {
-        let (file, options) = (cluster.file, &cluster.file.options);
+        let file = cluster.file;
+        let options = &cluster.file.options;
         if self.outdates(KEEPER) || self.is_new(KEEPER) {
             preflight::check_stanza(file, node, &self.host)?;
         }

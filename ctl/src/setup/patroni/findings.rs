@@ -62,9 +62,11 @@ pub fn check_host(
 
 impl TakeoverFindings {
     pub fn of(config: &Path) -> Result<Self, CommandFailure> {
-        let (mut all, mut effective) = (Self::default(), shared_config(config)?);
+        let mut all = Self::default();
+        let mut effective = shared_config(config)?;
         merge(&mut effective, local_config(config)?);
-        let (mut user, mut directory) = (String::new(), "/".into());
+        let mut user = String::new();
+        let mut directory = "/".into();
         if let Some(process) = ServiceProcess::of_patroni(config) {
             let of_keeper = services::systemctl(&["cat", KEEPER]).unwrap_or_default();
             unit::sort_lines(&mut all, &services::systemctl(&["cat", &process.unit])?, &of_keeper);

@@ -152,7 +152,8 @@ fn clients_of_store(config: &Value) -> Vec<String> {
     let known =
         ["patroni", "patronictl", "etcd", "consul", VIP_MANAGER].map(process::ids_of).concat();
     let client = |line: &str| {
-        let (peer, users) = (line.split_whitespace().nth(3)?, line.split_once("((\"")?.1);
+        let peer = line.split_whitespace().nth(3)?;
+        let users = line.split_once("((\"")?.1;
         let (name, rest) = users.split_once("\",pid=")?;
         let pid = rest.split(',').next()?.parse().ok()?;
         (ports.iter().any(|port| peer.ends_with(port))
