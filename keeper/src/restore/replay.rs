@@ -58,10 +58,14 @@ impl RestoreJob<'_> {
             .allow_tablespaces(self.copy.purpose == CopyPurpose::NewGroup)
             .map_err(RestoreError::of)?;
         let (server, mut last_commit) = self.promoted_server().await?;
-        let invalid = self.invalid_databases().await;
-        if let Some(sql) = &self.sql {
-            superuser::run(copy, roles::KEEPER, "postgres", sql).await.map_err(RestoreError::of)?;
+        if let Some(sql) = &self.sql
+            && let Err(error) = superuser::run(copy, roles::KEEPER, "postgres", sql).await
+        {
+            // Data from before the adoption lack that role. initdb names its superuser after the owner.
+            let as_owner = superuser::run(copy, &copy.owner.name, "postgres", sql).await;
+            as_owner.map_err(|_| RestoreError::of(error))?;
         }
+        let invalid = self.invalid_databases().await;
         server.0.stop(&[(ServerSignal::FastStop, LONGEST_STOP)]).await.map_err(RestoreError::of)?;
         let control = copy.control_data().await.map_err(RestoreError::of)?;
         let written = timelines::own_history(&copy.data_dir, &control).map_err(RestoreError::of)?;
