@@ -65,6 +65,12 @@ const ROWS: &[CommandRow] = &[
     row("pgtandem setup apply", Elsewhere("first_day"), "", ("/nonexistent", 2)),
     row("pgtandem setup undo", Elsewhere("tests/hosts/second-day"), "", ("/nonexistent", 2)),
     row("pgtandem setup secrets", Elsewhere("tests/hosts/whole-file"), "", ("/nonexistent", 2)),
+    row(
+        "pgtandem setup callback",
+        Elsewhere("tests/hosts/patroni-shapes"),
+        "",
+        ("--user postgres", 1),
+    ),
     row("pgtandem setup declare", Elsewhere("cluster_file"), "", ("--setting nothing=1", 1)),
     row("pgtandem sync", Looks, "", ("--formation nowhere", 1)),
     row("pgtandem timelines", Looks, "", ("--formation nowhere", 1)),
