@@ -41,6 +41,7 @@ pub fn unlike(program: &Command, command: &str, in_file: impl Fn(&str) -> bool) 
             "'json'",
             "'0/1'",
             "'a=1'",
+            "'10.0.0.1'",
             "'2026-01-31 12:00Z'",
             "1",
             "true",
