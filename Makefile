@@ -226,6 +226,7 @@ bench-failover: setup ## Measure how long writes wait at a failover: ROUNDS=20 O
 bench-load: ROUNDS = 5
 bench-load: setup ## Measure outages of a large, busy database: SIZE=empty,tenth,full,large ONLY=switchover ROUNDS=5 MANAGER=pgtandem,patroni
 	@.ci/setup patroni
+	@.ci/setup drivers
 	$(CARGO) build --locked --profile $(PROFILE) --workspace $(addprefix --bin ,$(PROGRAMS) bench_load)
 	$(BUILT)/bench_load --rounds $(ROUNDS) $(addprefix --size ,$(SIZE)) $(addprefix --manager ,$(MANAGER)) $(if $(ONLY),--only "$(ONLY)")
 
