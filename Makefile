@@ -24,24 +24,14 @@ NEXTEST = .ci/in-memory $(CARGO) nextest run $(TESTED)
 # Tests retry many errors. A backtrace for each one takes time and hides the message.
 export RUST_LIB_BACKTRACE ?= 0
 
-.PHONY: help setup build tools release demo test can-test nextest test-all all-by-nextest all-besides clean-machine test-on soak fuzz check-deep chaos chaos-sites compare faults first-hour reference docs-site coverage lint doc fmt bench-failover bench-load bench-commits bench-clients bench-idle bench-scale bench-monitors busy-disks elections bench-sites calm-sites kill-sites site-session install deb rpm dist deny first-day second-day whole-file all-hosts test-virtual-ip test-patroni-shapes from-patroni from-repmgr from-pg_auto_failover beside-production test-drivers test-kubernetes lint-chart bench-balancer bench-upgrade bench-archive restorable
+TARGETS := $(shell grep -oP '^[a-z0-9_-]+(?=:)' Makefile | uniq)
+.PHONY: $(TARGETS)
 
-help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z_-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+# Lists each target that has a text after `##`, under the headings `##@`.
+help:
+	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } /^[a-z0-9_-]+:.*## / { printf "  %-27s %s\n", $$1, $$2 }' Makefile
 
-setup: ## Install PostgreSQL and the build tools if they are missing
-	@.ci/setup
-
-# Together, since the tests turn on further features of libraries: built apart, most would be compiled twice.
-build: ## Build all programs and their tests
-	$(CARGO) build $(TESTED) --bins --tests
-
-# `--examples` selects the same features of libraries as a build with tests does.
-tools:
-	$(CARGO) build --locked --workspace --bins --examples
-
-release: ## Build the three programs for production
-	$(CARGO) build --locked --release $(addprefix --package ,$(PROGRAMS))
+##@ Start here
 
 demo: ## Run a cluster on this machine, kill its primary and measure the outage
 	@.ci/setup demo
@@ -53,6 +43,44 @@ demo: ## Run a cluster on this machine, kill its primary and measure the outage
 test: can-test nextest build ## Run the fast tests, and each promise and feature on real clusters: the gate
 	$(NEXTEST) --profile gate
 
+setup: ## Install PostgreSQL and the build tools if they are missing
+	@.ci/setup
+
+# Together, since the tests turn on further features of libraries: built apart, most would be compiled twice.
+build: ## Build all programs and their tests
+	$(CARGO) build $(TESTED) --bins --tests
+
+lint: ## Check format and Clippy lints
+	$(CARGO) fmt --all --check
+	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+
+fmt: ## Format the source
+	$(CARGO) fmt --all
+
+test-all: can-test nextest build release ## Run all tests on the release build, also of upgrades, packages, hosts with systemd and PostgreSQL 18
+	.ci/released
+	$(MAKE) --no-print-directory --jobs 2 --keep-going all-by-nextest all-besides
+	PROGRAMS_DIR=target/release $(MAKE) --no-print-directory test-hosts
+	PGTANDEM_TEST_PROGRAMS=$(CURDIR)/target/release $(MAKE) --no-print-directory test-on POSTGRES=18
+
+release: ## Build the three programs for production
+	$(CARGO) build --locked --release $(addprefix --package ,$(PROGRAMS))
+
+install: $(addprefix $(BUILT)/,$(PROGRAMS)) ## Install the programs that `make release` built: PREFIX=/usr/local
+	@for program in $^; do PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' deploy/install "$$program"; done
+
+# In two steps, since `deb` and `rpm` would take programs that are out of date.
+dist: release ## Build all files of a release in target/dist, with an index for apt and checksums: SIGN=KEY
+	@.ci/setup dist
+	$(MAKE) --no-print-directory PROFILE=release deb rpm docs-site
+	deploy/dist target/release
+
+# Steps of these targets.
+
+# `--examples` selects the same features of libraries as a build with tests does.
+tools:
+	$(CARGO) build --locked --workspace --bins --examples
+
 # Before the long steps.
 can-test:
 	@[ "$$(id -u)" = 0 ] || { echo 'the cluster tests need root, for network namespaces and loop disks: `cargo test` runs the others' >&2; exit 1; }
@@ -62,62 +90,31 @@ nextest: setup
 	  echo 'compiling cargo-nextest, which takes some minutes'; \
 	  CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off $(CARGO) install --quiet --locked cargo-nextest@0.9.143; }
 
-test-all: can-test nextest build release ## Run all tests on the release build, the upgrades from the releases, the packages, `setup` on hosts with systemd, and the gate on PostgreSQL 18
-	.ci/released
-	$(MAKE) --no-print-directory --jobs 2 --keep-going all-by-nextest all-besides
-	PROGRAMS_DIR=target/release $(MAKE) --no-print-directory all-hosts
-	PGTANDEM_TEST_PROGRAMS=$(CURDIR)/target/release $(MAKE) --no-print-directory test-on POSTGRES=18
-
-all-hosts: second-day whole-file from-patroni test-virtual-ip
-	SYNCHRONOUS=false tests/hosts/from-patroni
-
 all-by-nextest:
 	PGTANDEM_TEST_PROGRAMS=$(CURDIR)/target/release $(NEXTEST) --profile all
 
 # Uses the CPU time that the tests leave while they wait.
 all-besides:
-	nice -n 19 $(MAKE) --no-print-directory --jobs 1 clean-machine doc
+	nice -n 19 $(MAKE) --no-print-directory --jobs 1 test-clean-machine lint-rustdoc
 
-clean-machine: deb ## Run `make setup` on a new Debian, and a cluster from the packages
-	tests/hosts/clean-machine
+# Builds only missing programs, so that `sudo make install` does not need Rust after `make release`.
+$(addprefix $(BUILT)/,$(PROGRAMS)) &:
+	$(CARGO) build --locked --profile $(PROFILE) $(addprefix --package ,$(PROGRAMS))
 
-first-day: dist ## Type the README on three new hosts with systemd, and check the packages with lintian
-	@.ci/setup first-day
-	lintian --fail-on error,warning target/deb/*.deb
-	tests/hosts/first-day
+##@ Further tests
 
-second-day: setup build ## Change a cluster by its file on hosts with systemd: add, replace and remove a host
-	@.ci/setup first-day
-	tests/hosts/second-day
+# The tutorial shows the packaged PostgreSQL.
+test-on: POSTGRES = 17
+test-on: nextest build ## Run the cluster tests of the gate on another PostgreSQL, with the newest pgBackRest: POSTGRES=17
+	@[ -x /opt/pgtandem-test/$(POSTGRES)/bin/postgres ] || \
+	  { echo 'no PostgreSQL $(POSTGRES) in /opt/pgtandem-test: install micromamba, and run make setup' >&2; exit 1; }
+	@.ci/setup pgbackrest
+	PATH=/opt/pgtandem-test/pgbackrest/newest:$$PATH PGTANDEM_TEST_BIN_DIR=/opt/pgtandem-test/$(POSTGRES)/bin \
+	  $(NEXTEST) --profile gate -E 'binary(suite) - test(/::first_hour::/)'
 
-whole-file: setup build ## Make a cluster from its file alone on hosts with systemd, replace its secrets and a machine, and add a site
-	@.ci/setup first-day
-	tests/hosts/whole-file
-
-from-patroni: setup build ## Take over a real Patroni on hosts with systemd, and give it back: SYNCHRONOUS=false LAYOUT=debian INTERRUPT=1 HALFWAY=1 ABORT=1 LOST=1
-	@.ci/setup first-day
-	tests/hosts/from-patroni
-
-test-virtual-ip: setup build ## Lose each host beneath an application at the virtual IP, on hosts with systemd
-	@.ci/setup first-day
-	tests/hosts/virtual-ip
-
-test-patroni-shapes: SHAPES = vip-manager keepalived callbacks tutorial
-test-patroni-shapes: setup build ## Take over Patroni as playbooks build it, beneath its application: SHAPES=callbacks
-	@.ci/setup first-day
-	for shape in $(SHAPES); do SHAPE=$$shape tests/hosts/patroni-shapes; done
-
-from-repmgr: setup build ## Adopt Debian's clusters under a real repmgr, and give them back, on hosts with systemd
-	@.ci/setup first-day
-	tests/hosts/from-repmgr
-
-from-pg_auto_failover: setup build ## Take over a real pg_auto_failover, on hosts with systemd
-	@.ci/setup first-day
-	tests/hosts/from-pg_auto_failover
-
-beside-production: setup build ## Follow an outside primary and take over from it, on hosts with systemd
-	@.ci/setup first-day
-	tests/hosts/beside-production
+test-drivers: nextest build ## Run pgjdbc, pgx and SQLAlchemy through a failover; installs Java and Go
+	@.ci/setup drivers
+	$(NEXTEST) --run-ignored only -E 'test(/^applications::drivers::/)'
 
 test-kubernetes: setup ## Build the image, and run compose.yaml and the chart on a real Kubernetes: STORIES='install roll'
 	@.ci/setup kubernetes
@@ -125,38 +122,17 @@ test-kubernetes: setup ## Build the image, and run compose.yaml and the chart on
 	.ci/released
 	tests/kubernetes/run $(BUILT) $(STORIES)
 
-lint-chart: setup ## Check the chart with helm, and its scripts and those of its test with shellcheck
-	.ci/chart
+test-simulator: soak-walks soak-searches-2-1 soak-searches-3-1 soak-searches-3-2 ## Check the decision code in all reachable states and in random walks: docs/internals/testing.md
 
-test-drivers: setup build ## Run pgjdbc, pgx and SQLAlchemy through a failover; installs Java and Go
-	@.ci/setup drivers
-	$(NEXTEST) --run-ignored only -E 'test(/^applications::drivers::/)'
-
-soak: MINUTES = 30
-soak: setup build tools check-deep restorable test-drivers test-kubernetes first-day test-patroni-shapes from-repmgr from-pg_auto_failover beside-production ## Run for hours: deep searches, random faults, and the gate on disk and on newer PostgreSQL
-	target/debug/chaos --minutes $(MINUTES)
-	target/debug/chaos --minutes $(MINUTES) --busy
-	PGTANDEM_TEST_NODE_TIMEOUT=1s target/debug/chaos --minutes $(MINUTES)
-	target/debug/chaos_sites --minutes $(MINUTES)
-	.ci/in-memory target/debug/compare --minutes $(MINUTES)
-	PGTANDEM_TEST_DIR=/tmp $(NEXTEST) --profile gate -E 'binary(suite)'
-	$(NEXTEST) -E 'binary(facts) + test(/^versions::major_kills::/)'
-	for major in 16 17; do $(MAKE) --no-print-directory test-on POSTGRES=$$major; done
-
-# The tutorial shows the packaged PostgreSQL.
-test-on: POSTGRES = 17
-test-on: setup build ## Run the cluster tests of the gate on another PostgreSQL, with the newest pgBackRest: POSTGRES=17
-	@[ -x /opt/pgtandem-test/$(POSTGRES)/bin/postgres ] || \
-	  { echo 'no PostgreSQL $(POSTGRES) in /opt/pgtandem-test: install micromamba, and run make setup' >&2; exit 1; }
-	@.ci/setup pgbackrest
-	PATH=/opt/pgtandem-test/pgbackrest/newest:$$PATH PGTANDEM_TEST_BIN_DIR=/opt/pgtandem-test/$(POSTGRES)/bin \
-	  $(NEXTEST) --profile gate -E 'binary(suite) - test(/::first_hour::/)'
+test-elections: ELECTIONS = 1000000
+test-elections: ## Elect leaders among three monitors in one process, with random faults: ELECTIONS=1000000 SEED=0
+	ELECTIONS=$(ELECTIONS) $(CARGO) test --locked --release -p pgtandem-monitor --lib -- --nocapture random_faults
 
 # A test that does not end is stopped, and leaves its input in target/damage/.
-fuzz: MINUTES = 10
-fuzz: CASES = 3000
-fuzz: FUZZED = $(CARGO) nextest run $(TESTED) --status-level none --final-status-level fail
-fuzz: setup ## Test all parsers with damaged files and new random numbers, until a failure: MINUTES=10
+test-fuzz: MINUTES = 10
+test-fuzz: CASES = 3000
+test-fuzz: FUZZED = $(CARGO) nextest run $(TESTED) --status-level none --final-status-level fail
+test-fuzz: nextest ## Test all parsers with damaged files and new random numbers, until a failure: MINUTES=10
 	$(CARGO) build $(TESTED) --tests
 	@export PROPTEST_CASES=$(CASES); end=$$((SECONDS + 60 * $(MINUTES))); \
 	for ((round = 1; SECONDS < end; round++)); do \
@@ -164,60 +140,169 @@ fuzz: setup ## Test all parsers with damaged files and new random numbers, until
 	  $(FUZZED) -E '(test(damaged) + test(round_trip)) - package(tests)' || exit; \
 	done
 
-check-deep: ## Check the decision code in all reachable states and in random walks: docs/internals/testing.md
-	$(CARGO) test --locked --release -p sim --test walks -- --ignored --test-threads 1 searches::
-	$(CARGO) build --locked --release -p sim
-	target/release/sim deep
-	target/release/sim walk --seeds 0..$(WALKS)
-
 # BUSY=1 adds a database of SIZE, 1GB by default, and its load.
 CHAOS_OPTIONS = --minutes $(MINUTES) $(addprefix --seed ,$(SEED)) $(if $(BUSY),--busy $(addprefix --size ,$(SIZE)))
 
-chaos: setup tools ## Inject random faults into random clusters, and check for lost commits and second writers: MINUTES=60 SEED=1 BUSY=1
+test-chaos: setup tools ## Inject random faults into random clusters, and check for lost commits and second writers: MINUTES=60 SEED=1 BUSY=1
 	target/debug/chaos $(CHAOS_OPTIONS)
 
-chaos-sites: setup tools ## Inject faults into two sites and their archive: MINUTES=30 SEED=1
+test-chaos-sites: setup tools ## Inject faults into two sites and their archive: MINUTES=30 SEED=1
 	target/debug/chaos_sites $(CHAOS_OPTIONS)
 
-restorable: setup build ## Draw histories of clusters, and restore the times that they show: MINUTES=60 SEED=1
+test-compare: setup tools ## Play rude applications and passing faults on pgtandem and on plain PostgreSQL: MINUTES=60 SEED=1
+	.ci/in-memory target/debug/compare --minutes $(MINUTES) $(addprefix --seed ,$(SEED))
+
+test-restores: setup build ## Draw histories of clusters, and restore the times that they show: MINUTES=60 SEED=1
 	@.ci/setup pgbackrest
 	MINUTES=$(MINUTES) SEED=$(SEED) .ci/in-memory $(CARGO) test $(TESTED) --test suite -- --ignored --nocapture random_histories::many
 
-compare: setup tools ## Play rude applications and passing faults on pgtandem and on plain PostgreSQL: MINUTES=60 SEED=1
-	.ci/in-memory target/debug/compare --minutes $(MINUTES) $(addprefix --seed ,$(SEED))
+test-busy-disks: setup ## Check that three monitors keep their leader while pgbench saturates the disk: MINUTES=60
+	$(RELEASE_WITH) --bin bench_monitors
+	target/release/bench_monitors busy --minutes $(MINUTES)
 
-faults: setup tools ## Measure the outage of each lasting fault and write docs/reference/faults.md: ONLY=keeper-dead/primary,port
-	.ci/in-memory target/debug/faults $(addprefix --only ,$(ONLY))
+test-slow-archive: setup tools ## Check that a slow archive with errors causes no change of the active site: MINUTES=60
+	target/debug/bench_sites calm --minutes $(MINUTES)
 
-first-hour: setup tools ## Run the tutorial on a real cluster and write docs/start/tutorial.md
-	target/debug/first_hour
-
-site-session: setup tools ## Change the active site on real clusters and write docs/reference/site-session.md
-	target/debug/site_session
-
-reference: ## Write the schemas of openapi.json from the code
-	PGTANDEM_WRITE_OPENAPI=1 $(CARGO) test $(TESTED) --lib openapi::
+test-site-kills: setup build ## Kill each process at each step of a change of the active site
+	$(CARGO) test $(TESTED) --test suite -- --ignored --nocapture site_kills::
 
 # Branch coverage needs an unstable flag. The searches are skipped: they are slow and cover no further code.
-coverage: ## Measure the test coverage of the decision code (needs cargo-llvm-cov and llvm-tools)
+test-coverage: ## Measure the test coverage of the decision code (needs cargo-llvm-cov and llvm-tools)
 	RUSTC_BOOTSTRAP=1 $(CARGO) llvm-cov nextest --branch --locked -p fsm -p sim --no-fail-fast \
 	  -E 'not test(searches::)' --no-report
 	RUSTC_BOOTSTRAP=1 $(CARGO) llvm-cov report --branch --summary-only \
 	  --ignore-filename-regex '/(sim|shared|tests|\.cargo|rustc)/'
 
-lint: ## Check format and Clippy lints
-	$(CARGO) fmt --all --check
-	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+##@ Tests on new hosts with systemd
 
-deny: ## Check the licenses and the sources of the libraries, by deny.toml
+test-hosts: test-second-day test-whole-file test-from-patroni test-virtual-ip ## Run the stories that are part of `make test-all`
+	SYNCHRONOUS=false tests/hosts/from-patroni
+
+test-first-day: dist ## Type the README on three new hosts with systemd, and check the packages with lintian: DEBIAN=trixie
+	@.ci/setup first-day
+	lintian --fail-on error,warning target/deb/*.deb
+	tests/hosts/first-day
+
+test-second-day: setup build ## Change a cluster by its file: add, replace and remove a host
+	@.ci/setup first-day
+	tests/hosts/second-day
+
+test-whole-file: setup build ## Make a cluster from its file alone, replace its secrets and a machine, and add a site
+	@.ci/setup first-day
+	tests/hosts/whole-file
+
+test-virtual-ip: setup build ## Lose each host beneath an application at the virtual IP
+	@.ci/setup first-day
+	tests/hosts/virtual-ip
+
+test-from-patroni: setup build ## Take over a real Patroni, and give it back: SYNCHRONOUS=false LAYOUT=debian INTERRUPT=1 HALFWAY=1 ABORT=1 LOST=1
+	@.ci/setup first-day
+	tests/hosts/from-patroni
+
+test-patroni-shapes: SHAPES = vip-manager keepalived callbacks tutorial
+test-patroni-shapes: setup build ## Take over Patroni as playbooks build it, beneath its application: SHAPES=callbacks
+	@.ci/setup first-day
+	for shape in $(SHAPES); do SHAPE=$$shape tests/hosts/patroni-shapes; done
+
+test-from-repmgr: setup build ## Adopt Debian's clusters under a real repmgr, and give them back
+	@.ci/setup first-day
+	tests/hosts/from-repmgr
+
+test-from-pg_auto_failover: setup build ## Take over a real pg_auto_failover
+	@.ci/setup first-day
+	tests/hosts/from-pg_auto_failover
+
+test-beside-production: setup build ## Follow an outside primary and take over from it
+	@.ci/setup first-day
+	tests/hosts/beside-production
+
+test-clean-machine: deb ## Run `make setup` on a new Debian, and a cluster from the packages
+	tests/hosts/clean-machine
+
+test-new-checkout: ## Run `make demo` and `make test` on a new Debian: DEBIAN=trixie
+	@.ci/setup first-day
+	tests/hosts/new-checkout
+
+##@ The soak, in parts of about an hour or less
+
+# Each target below is a part. .github/workflows/soak.yml runs them side by side.
+SOAK_PARTS := $(filter soak-%,$(TARGETS))
+soak-%: MINUTES = 30
+
+soak: ## Run all parts, also after a failure, and name those that failed
+	@failed=; for part in $(SOAK_PARTS); do \
+	  echo "=== $$part (after $$SECONDS s)"; $(MAKE) --no-print-directory $$part || failed+=" $$part"; \
+	done; [ -z "$$failed" ] || { echo "soak: failed:$$failed" >&2; exit 1; }
+
+list-soak:
+	@echo $(SOAK_PARTS)
+
+SIM = $(CARGO) run --locked --release -p sim --
+
+soak-walks: ## The simulator's random walks, and the searches with known numbers of states
+	$(CARGO) test --locked --release -p sim --test walks -- --ignored --test-threads 1 searches::
+	$(SIM) walk --seeds 0..$(WALKS)
+
+soak-searches-2-1: ## Its searches with two nodes
+	$(SIM) deep --only '| 2 | 1 |'
+
+soak-searches-3-1: ## Its searches with three nodes, if commits wait for one standby
+	$(SIM) deep --only '| 3 | 1 |'
+
+soak-searches-3-2: ## Its searches with three nodes, if commits wait for both standbys
+	$(SIM) deep --only '| 3 | 2 |'
+
+soak-chaos: test-chaos ## Random faults, also with a node-timeout of 1s
+	PGTANDEM_TEST_NODE_TIMEOUT=1s target/debug/chaos $(CHAOS_OPTIONS)
+
+soak-busy: test-compare ## Rude applications, and random faults on a busy database
+	target/debug/chaos --minutes $(MINUTES) --busy
+
+soak-archive: test-restores test-chaos-sites ## Restores of random histories, and random faults of two sites
+
+soak-disk: test-drivers ## Drivers, and the cluster tests of the gate on disk
+	PGTANDEM_TEST_DIR=/tmp $(NEXTEST) --profile gate -E 'binary(suite)'
+
+soak-facts: nextest build ## The behavior of each PostgreSQL, and kills during a major upgrade
+	$(NEXTEST) -E 'binary(facts) + test(/^versions::major_kills::/)'
+
+soak-versions: ## The cluster tests of the gate on PostgreSQL 16 and 17
+	for major in 16 17; do $(MAKE) --no-print-directory test-on POSTGRES=$$major; done
+
+soak-kubernetes: test-kubernetes ## The chart, also with pods that get one second to stop, and with each monitor's volume lost
+	GRACE=1 EMPTIED_MONITORS="$$(echo db-monitor-{0,1,2})" tests/kubernetes/run $(BUILT) install all-pods empty-volumes
+
+soak-packages: test-first-day test-clean-machine ## The packages, and the README's cluster, also on Debian 13 with PostgreSQL 17
+	DEBIAN=trixie tests/hosts/first-day
+
+soak-debian-13: ## `make demo` and `make test` on a new Debian 13
+	$(MAKE) --no-print-directory test-new-checkout DEBIAN=trixie
+
+soak-hosts: test-hosts ## The stories of `make test-all`
+
+soak-takeovers: test-patroni-shapes test-from-repmgr test-from-pg_auto_failover test-beside-production ## The other takeovers
+
+soak-patroni: setup build ## Patroni with Debian's layout, with an interrupted takeover, and with a lost primary
+	@.ci/setup first-day
+	for variant in LAYOUT=debian INTERRUPT=1 LOST=1; do env $$variant tests/hosts/from-patroni; done
+
+soak-patroni-halfway: setup build ## Takeovers of Patroni that stop halfway, in both of its modes
+	@.ci/setup first-day
+	for variant in {HALFWAY,ABORT}'=1 SYNCHRONOUS='{true,false}; do env $$variant tests/hosts/from-patroni; done
+
+##@ Further lints
+
+lint-chart: setup ## Check the chart with helm, and the shell scripts with shellcheck
+	.ci/chart
+
+lint-libraries: ## Check the licenses and the sources of the libraries, by deny.toml
 	.ci/deny
 
-doc: ## Check the documentation of the source
+lint-rustdoc: ## Check the documentation of the source
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --workspace --no-deps --document-private-items
 	$(CARGO) test $(TESTED) --doc
 
-fmt: ## Format the source
-	$(CARGO) fmt --all
+##@ Benchmarks
 
 bench-failover: setup ## Measure how long writes wait at a failover: ROUNDS=20 ONLY='cut off'
 	$(RELEASE_WITH) --bin bench_failover
@@ -264,30 +349,30 @@ bench-monitors: setup ## Measure three monitors, and the loss of their leader: R
 	$(RELEASE_WITH) --bin bench_monitors
 	target/release/bench_monitors --rounds $(ROUNDS) $(ONLY)
 
-busy-disks: setup ## Check that three monitors keep their leader while pgbench saturates the disk: MINUTES=60
-	$(RELEASE_WITH) --bin bench_monitors
-	target/release/bench_monitors busy --minutes $(MINUTES)
-
-elections: ELECTIONS = 1000000
-elections: ## Elect leaders among three monitors in one process, with random faults: ELECTIONS=1000000 SEED=0
-	ELECTIONS=$(ELECTIONS) $(CARGO) test --locked --release -p pgtandem-monitor --lib -- --nocapture random_faults
-
 bench-sites: setup ## Measure changes of the active site, planned and after its loss: ROUNDS=20 ONLY=handover
 	$(RELEASE_WITH) --bin bench_sites
 	target/release/bench_sites --rounds $(ROUNDS) $(if $(ONLY),--only '$(ONLY)')
 
-calm-sites: setup tools ## Check that a slow archive with errors causes no change of the active site: MINUTES=60
-	target/debug/bench_sites calm --minutes $(MINUTES)
+##@ The manual
 
-kill-sites: setup build ## Kill each process at each step of a change of the active site
-	$(CARGO) test $(TESTED) --test suite -- --ignored --nocapture site_kills::
-
-# Builds only missing programs, so that `sudo make install` does not need Rust after `make release`.
-$(addprefix $(BUILT)/,$(PROGRAMS)) &:
+docs-site: ## Build the manual as a site with sidebar and search, in target/site/html
+	@.ci/setup site
 	$(CARGO) build --locked --profile $(PROFILE) $(addprefix --package ,$(PROGRAMS))
+	deploy/site $(BUILT)
 
-install: $(addprefix $(BUILT)/,$(PROGRAMS)) ## Install the programs that `make release` built: PREFIX=/usr/local
-	@for program in $^; do PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' deploy/install "$$program"; done
+docs-tutorial: setup tools ## Run the tutorial on a real cluster and write docs/start/tutorial.md
+	target/debug/first_hour
+
+docs-faults: setup tools ## Measure the outage of each lasting fault and write docs/reference/faults.md: ONLY=keeper-dead/primary,port
+	.ci/in-memory target/debug/faults $(addprefix --only ,$(ONLY))
+
+docs-site-session: setup tools ## Change the active site on real clusters and write docs/reference/site-session.md
+	target/debug/site_session
+
+docs-openapi: ## Write the schemas of openapi.json from the code
+	PGTANDEM_WRITE_OPENAPI=1 $(CARGO) test $(TESTED) --lib openapi::
+
+##@ Packages
 
 target/third-party.txt: Cargo.lock deploy/third-party
 	mkdir -p target
@@ -314,13 +399,30 @@ rpm: $(addprefix $(BUILT)/,$(PROGRAMS)) target/third-party.txt ## Build RPM pack
 	  --define 'checkout $(CURDIR)' --define 'built $(CURDIR)/$(BUILT)' \
 	  --define "program_version $$($(BUILT)/pgtandem --version | cut -d ' ' -f 2 | tr - '~')" deploy/pgtandem.spec
 
-docs-site: ## Build the manual as a site with sidebar and search, in target/site/html
-	@.ci/setup site
-	$(CARGO) build --locked --profile $(PROFILE) $(addprefix --package ,$(PROGRAMS))
-	deploy/site $(BUILT)
-
-# In two steps, since `deb` and `rpm` would take programs that are out of date.
-dist: release ## Build all files of a release in target/dist, with an index for apt and checksums: SIGN=KEY
-	@.ci/setup dist
-	$(MAKE) --no-print-directory PROFILE=release deb rpm docs-site
-	deploy/dist target/release
+# Former names.
+all-hosts: test-hosts
+beside-production: test-beside-production
+busy-disks: test-busy-disks
+calm-sites: test-slow-archive
+chaos: test-chaos
+chaos-sites: test-chaos-sites
+check-deep: test-simulator
+clean-machine: test-clean-machine
+compare: test-compare
+coverage: test-coverage
+deny: lint-libraries
+doc: lint-rustdoc
+elections: test-elections
+faults: docs-faults
+first-day: test-first-day
+first-hour: docs-tutorial
+from-patroni: test-from-patroni
+from-pg_auto_failover: test-from-pg_auto_failover
+from-repmgr: test-from-repmgr
+fuzz: test-fuzz
+kill-sites: test-site-kills
+reference: docs-openapi
+restorable: test-restores
+second-day: test-second-day
+site-session: docs-site-session
+whole-file: test-whole-file
