@@ -5,6 +5,7 @@
 
 mod config;
 mod plan;
+pub mod running;
 
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
@@ -143,7 +144,7 @@ pub fn of_new_nodes(
         reload_grace_ms: None,
     };
     let servers = servers.collect::<Result<_, InvalidName>>()?;
-    Ok(config::render(&HaproxyPlan::of("default".parse()?, servers, timers, choices)))
+    Ok(running::render(HaproxyPlan::of("default".parse()?, servers, timers, choices)))
 }
 
 fn document(plan: &HaproxyPlan, text: &str) -> Value {

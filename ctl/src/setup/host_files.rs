@@ -72,6 +72,9 @@ impl HostFile {
         let is_new = |line: &&str| {
             [
                 "hard-stop-after",
+                haproxy::running::SPARE,
+                "    stats socket ",
+                "    description ",
                 "# After a reload",
                 ":stale/",
                 "txn.node",

@@ -2,7 +2,8 @@
 
 use super::file_changes::FilePlan;
 use super::{AppliedHost, ApplyOptions};
-use crate::commands::monitors;
+use crate::addresses;
+use crate::commands::{haproxy, monitors};
 use crate::failure::CommandFailure;
 use crate::operation::{deadline_after, result_of};
 use crate::output;
@@ -276,8 +277,28 @@ impl<'a> ApplyTask<'a> {
         Ok(())
     }
 
+    /// Whether it has the hosts of the file now, without a reload.
+    async fn update_haproxy(&mut self) -> bool {
+        let Some(file) = self.files.files.iter().find(|file| file.program == HAPROXY) else {
+            return false;
+        };
+        let hosts =
+            self.cluster.file.options.hosts.iter().map(|listed| addresses::resolve(&listed.host));
+        let hosts = futures::future::join_all(hosts).await;
+        // The process may have the operator's own lines.
+        let is_done = self.done.kept.is_empty()
+            && haproxy::running::update(&file.lasting, &hosts, self.cluster.file.options.ports())
+                .is_ok();
+        self.done.notes.extend(is_done.then(|| "HAProxy has kept its sessions".to_owned()));
+        is_done
+    }
+
     /// It ends with the former process, whose state must not count as that of the new one.
     async fn reload(&mut self, unit: &str) -> Result<(), CommandFailure> {
+        if unit == HAPROXY && self.update_haproxy().await {
+            self.record.outdated.remove(unit);
+            return Ok(());
+        }
         let process = || services::property(unit, "InvocationID");
         let before = process();
         let has_server =
