@@ -6,6 +6,9 @@
 use crate::Millis;
 use shared::settings::GroupTimers;
 
+/// For the successor's promotion. A client whose packet finds no host sends it again only after a second.
+const HANDOVER_MS: u64 = 2000;
+
 /// What the keeper observes of its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressRole {
@@ -39,7 +42,7 @@ impl AddressClaim {
                 self.served_at = now;
                 (role == AddressRole::Primary).then_some(true)
             }
-            AddressRole::Other => Some(false),
+            AddressRole::Other => (now.since(self.served_at) >= HANDOVER_MS).then_some(false),
             AddressRole::Unknown => (now.since(self.served_at) >= timers.lease_ms).then_some(false),
         }
     }
@@ -60,7 +63,8 @@ mod tests {
             (9100, AddressRole::Unknown, None),
             (9000 + timers.lease_ms, AddressRole::Unknown, Some(false)),
             (20_000, AddressRole::Primary, Some(true)),
-            (20_001, AddressRole::Other, Some(false)),
+            (20_001, AddressRole::Other, None),
+            (20_000 + HANDOVER_MS, AddressRole::Other, Some(false)),
         ] {
             assert_eq!(claim.wants(role, &timers, Millis(at)), wanted, "{at}");
         }
