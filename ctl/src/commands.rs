@@ -28,6 +28,7 @@ mod prometheus;
 mod promote;
 mod psql;
 mod reinit;
+mod report;
 mod restart;
 mod restore;
 mod resume;
@@ -92,6 +93,7 @@ commands! {
         Check(check::CheckCommand),
         Sync(sync::SyncCommand),
         Timelines(timelines::TimelinesCommand),
+        Report(report::ReportCommand),
     }
     "Operate" {
         Switchover(switchover::SwitchoverCommand) "--to node2 --dry-run" "--to node2",

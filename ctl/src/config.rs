@@ -36,6 +36,14 @@ pub struct CommandFile {
     socket_dir: Option<PathBuf>,
 }
 
+/// The directories of the services on this host.
+#[derive(Debug)]
+pub struct HostPlaces {
+    pub pgdata: Option<PathBuf>,
+    pub state_dir: Option<PathBuf>,
+    pub of_monitor: Option<PathBuf>,
+}
+
 /// What a keeper has stored about its node. Only root and the owner of the cluster can read it.
 #[derive(Debug, Deserialize)]
 pub struct StoredNode {
@@ -90,6 +98,21 @@ impl CommandFile {
         let (pgdata, state_dir) = (path("PGTANDEM_PGDATA"), path("PGTANDEM_STATE_DIR"));
         Self { pgdata, state_dir, socket_dir: path("PGTANDEM_SOCKET_DIR"), ..Self::default() }
             .node()
+    }
+
+    /// From the environment, or from those of these files that can be read.
+    pub fn places(paths: &[PathBuf]) -> HostPlaces {
+        let files: Vec<_> = paths.iter().flat_map(|path| Self::read(path)).collect();
+        let find = |variable, key: fn(&Self) -> Option<PathBuf>| {
+            std::env::var_os(variable).map(PathBuf::from).or_else(|| files.iter().find_map(key))
+        };
+        let pgdata = find("PGTANDEM_PGDATA", |file| file.pgdata.clone());
+        let given = find("PGTANDEM_STATE_DIR", |file| file.state_dir.clone());
+        HostPlaces {
+            state_dir: given.or_else(|| pgdata.as_deref().map(state_dir)),
+            pgdata,
+            of_monitor: find("PGTANDEM_DATA_DIR", |file| file.data_dir.clone()),
+        }
     }
 
     /// The command's own file on this host, if this user may read it.

@@ -8,6 +8,7 @@ use client::{ClientCredentials, ClientError, ClientOptions, MonitorClient, Monit
 use program::logging::LogFormat;
 use shared::api::{ErrorReason, MonitorList, NodeIdentity};
 use shared::ids::FormationId;
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
@@ -24,6 +25,10 @@ pub struct CommandContext {
     pub verbose: bool,
     /// The format of logs.
     pub log_format: LogFormat,
+    /// The file of `--config`.
+    pub given_file: Option<PathBuf>,
+    /// Whether `--monitor` was given.
+    is_named: bool,
     /// The user's login for these monitors.
     login: Option<StoredLogin>,
     /// The socket of the monitor on this host, if no other monitor is given.
@@ -97,6 +102,8 @@ impl CommandContext {
             json: args.json || file.common.json,
             verbose: args.verbose || file.common.verbose,
             log_format: args.log_format.or(file.common.log_format).unwrap_or_default(),
+            given_file: args.config,
+            is_named,
             login: login.cloned(),
             socket,
             node,
@@ -104,6 +111,18 @@ impl CommandContext {
             unusable_logins,
             used: OnceLock::new(),
         })
+    }
+
+    /// The arguments with which another `pgtandem` addresses the same formation.
+    pub fn target_arguments(&self) -> Vec<OsString> {
+        let mut all = vec![format!("--formation={}", self.formation).into()];
+        if self.is_named {
+            all.extend(self.monitors.iter().map(|url| format!("--monitor={url}").into()));
+        }
+        if let Some(file) = &self.given_file {
+            all.extend(["--config".into(), file.into()]);
+        }
+        all
     }
 
     /// A client of the monitor.

@@ -9,7 +9,7 @@ mod auto_failover;
 mod cluster;
 mod cluster_file;
 mod declare;
-mod host_files;
+pub mod host_files;
 mod leftovers;
 mod patroni;
 mod plan;

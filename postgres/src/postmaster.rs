@@ -6,7 +6,7 @@
 //! server. Not here: whether the server should run.
 
 mod cause;
-mod collected;
+pub mod collected;
 mod phrases;
 mod stop;
 mod suspend;

@@ -10,11 +10,17 @@ type PlainLine = fn(&str) -> Option<String>;
 const FORMATS: [(&str, PlainLine); 3] =
     [("jsonlog ", from_json), ("csvlog ", from_csv), ("stderr ", |line| Some(line.to_owned()))];
 
+/// The files that this content of `current_logfiles` names, the best first, and how their lines become plain ones.
+pub fn files(current: &str) -> impl Iterator<Item = (&str, PlainLine)> {
+    FORMATS.into_iter().filter_map(|(format, plain)| {
+        Some((current.lines().find_map(|line| line.strip_prefix(format))?, plain))
+    })
+}
+
 /// The end of the present file, if there is a collector. Blocks on the disk.
 pub(super) fn tail(dir: &DataDir) -> Option<String> {
     let current = fs::read_to_string(dir.join("current_logfiles")).ok()?;
-    FORMATS.into_iter().find_map(|(format, plain)| {
-        let name = current.lines().find_map(|line| line.strip_prefix(format))?;
+    files(&current).find_map(|(name, plain)| {
         let text = read_tail(&dir.join(name), 0).ok()?;
         Some(text.lines().filter_map(plain).collect::<Vec<_>>().join("\n"))
     })

@@ -5,4 +5,5 @@ pub mod dashboard;
 pub mod metrics;
 pub mod predictions;
 pub mod readiness;
+mod report;
 pub mod watch;

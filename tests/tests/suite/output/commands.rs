@@ -72,6 +72,7 @@ const ROWS: &[CommandRow] = &[
         ("--user postgres", 1),
     ),
     row("pgtandem setup declare", Elsewhere("cluster_file"), "", ("--setting nothing=1", 1)),
+    row("pgtandem report", Elsewhere("report"), "", ("/dev/null/none", 1)),
     row("pgtandem sync", Looks, "", ("--formation nowhere", 1)),
     row("pgtandem timelines", Looks, "", ("--formation nowhere", 1)),
     row("pgtandem settings", Looks, "", ("--monitor http://127.0.0.1:1", 4)),

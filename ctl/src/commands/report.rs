@@ -1,0 +1,107 @@
+//! `pgtandem report`. `sources` reads the parts, and `redaction` and `server_log` remove what is private.
+
+mod redaction;
+mod server_log;
+mod sources;
+
+use crate::context::CommandContext;
+use crate::exit::CommandExit;
+use crate::failure::CommandFailure;
+use crate::output;
+use redaction::ReportSecrets;
+use serde_json::json;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{fs, io};
+use tempfile::NamedTempFile;
+
+/// The limit of each part. Of a longer one the end stays.
+const PART_BYTES: usize = 512 << 10;
+
+/// Writes one archive for a bug report, also while the monitors are down
+///
+/// It has versions, status, explanation, checks, events and settings, and the files and recent logs of this host. Run it as
+/// root on each host concerned. Passwords, keys, tokens and statements are left out; names and addresses stay. It waits
+/// at most 8 s for answers, and has at most 512 kB of each part and 20 MB in all.
+#[derive(Debug, clap::Args)]
+pub struct ReportCommand {
+    /// A new file [default: pgtandem-report-TIME.tar.gz]
+    file: Option<PathBuf>,
+}
+
+impl ReportCommand {
+    pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
+        let name = chrono::Utc::now().format("pgtandem-report-%Y%m%dT%H%M%SZ").to_string();
+        let path = self.file.unwrap_or_else(|| format!("{name}.tar.gz").into());
+        let unwritable = |error: io::Error| {
+            CommandFailure::bad_value(format!(
+                "cannot create {}: {}; name another file",
+                path.display(),
+                error.kind()
+            ))
+        };
+        let file =
+            NamedTempFile::new_in(path.parent().unwrap_or(Path::new("."))).map_err(unwritable)?;
+        let mut secrets = ReportSecrets::default();
+        let mut parts = Vec::new();
+        let mut missing = Vec::new();
+        for (name, format, text) in sources::read(context).await {
+            match text.and_then(|text| secrets.remove(format, &text)) {
+                Ok(text) => parts.push((name, text)),
+                Err(why) => missing.push((name, redaction::of_text(&why))),
+            }
+        }
+        let causes: Vec<_> = missing.iter().map(|(name, why)| format!("{name}: {why}\n")).collect();
+        parts.push(("missing.txt".to_owned(), causes.concat()));
+        for (_, text) in &mut parts {
+            *text = secrets.remove_copies(text);
+        }
+        write(&file, &name, &parts).map_err(|error| {
+            CommandFailure::new(
+                CommandExit::Internal,
+                "output",
+                format!("cannot write {}: {error}", path.display()),
+            )
+        })?;
+        file.persist_noclobber(&path).map_err(|failure| unwritable(failure.error))?;
+        let missing: Vec<_> = missing.into_iter().map(|(name, _)| name).collect();
+        if context.json {
+            output::json(&json!({ "file": path.to_string_lossy(), "missing": missing }))?;
+        } else {
+            output::text(&format!(
+                "wrote {}; it has names and addresses, so read it before you publish it",
+                path.display()
+            ))?;
+            if !missing.is_empty() {
+                output::note(&format!(
+                    "note: it lacks {}; missing.txt has the causes",
+                    missing.join(", ")
+                ));
+            }
+        }
+        Ok(CommandExit::Done)
+    }
+}
+
+fn write(file: &NamedTempFile, directory: &str, parts: &[(String, String)]) -> io::Result<()> {
+    let scratch = tempfile::tempdir_in(file.path().with_file_name(""))?;
+    let dir = scratch.path().join(directory);
+    fs::DirBuilder::new().mode(0o700).create(&dir)?;
+    for (name, text) in parts {
+        fs::write(
+            dir.join(name),
+            text.as_bytes().split_at(text.len().saturating_sub(PART_BYTES)).1,
+        )?;
+    }
+    let mut tar = Command::new("tar");
+    tar.args(["-czf", "-", directory]).current_dir(scratch.path()).stdout(file.reopen()?);
+    let output =
+        tar.output().map_err(|error| io::Error::other(format!("cannot run tar: {error}")))?;
+    if !output.status.success() {
+        return Err(io::Error::other(
+            String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; "),
+        ));
+    }
+    Ok(())
+}

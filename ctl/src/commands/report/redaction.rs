@@ -1,0 +1,236 @@
+//! Removes secrets from the parts of a report: by their names, by their forms, and then wherever they are repeated. Pure.
+
+use super::server_log;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+pub(super) const MARK: &str = "[removed]";
+/// The words in the name of a secret, or of a command or an address that may contain one.
+const PRIVATE_WORDS: [&str; 8] =
+    ["pass", "pwd", "secret", "token", "key", "conninfo", "_command", "credential"];
+const PRIVATE_OPTIONS: [&str; 10] = [
+    "hook",
+    "follow",
+    "database-url",
+    "create-replica",
+    "archive-push",
+    "archive-get",
+    "archive-backup",
+    "restore-get",
+    "restore-backup",
+    "first-parameter",
+];
+/// The beginnings of our own names with a dot. Others are parameters of an extension or an application.
+const OWN_FIELDS: [&str; 7] =
+    ["formation", "group", "node", "event", "monitor", "operation", "pgtandem"];
+/// What follows these in a line is private.
+const QUOTATIONS: [&str; 5] = ["STATEMENT:", "DETAIL:", "CONTEXT:", "SCRAM-SHA-256$", "Bearer "];
+/// A shorter value would also be found in other words.
+const SHORTEST_COPY: usize = 8;
+/// In hexadecimal digits. The name of a WAL segment has 24.
+const SHORTEST_KEY: usize = 32;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum PartFormat {
+    Text,
+    Json,
+    Toml,
+    /// Lines with comments, as PostgreSQL and pgBackRest have them.
+    Settings,
+    /// An environment. Only its names stay.
+    Variables,
+    Journal,
+    ServerLog,
+}
+
+/// The values that were removed so far.
+#[derive(Debug, Default)]
+pub(super) struct ReportSecrets(BTreeSet<String>);
+
+impl ReportSecrets {
+    /// A part that cannot be parsed is left out. The parser's message could quote it.
+    pub(super) fn remove(&mut self, format: PartFormat, text: &str) -> Result<String, String> {
+        let text = text.trim_start_matches('\u{feff}');
+        let lines = |keep: &mut dyn FnMut(&str) -> Option<String>| {
+            Ok(text.lines().filter_map(keep).map(|line| of_text(&line) + "\n").collect())
+        };
+        let parsed: Option<Value> = match format {
+            PartFormat::Json => serde_json::from_str(text).ok(),
+            PartFormat::Toml => toml::from_str(text).ok(),
+            PartFormat::Text => return Ok(of_text(text)),
+            PartFormat::Settings => return lines(&mut |line| self.setting(line, is_private)),
+            PartFormat::Variables => {
+                return lines(&mut |line| {
+                    self.setting(line, |_| true).filter(|kept| kept.ends_with(MARK))
+                });
+            }
+            PartFormat::Journal => return lines(&mut of_journal),
+            PartFormat::ServerLog => return lines(&mut server_log::public_part),
+        };
+        let mut value = parsed.ok_or("it has a syntax error, or is too large")?;
+        self.walk(&mut value, false);
+        Ok(format!("{value:#}\n"))
+    }
+
+    pub(super) fn remove_copies(&self, text: &str) -> String {
+        // A value comes before its own beginning.
+        self.0.iter().rev().fold(text.to_owned(), |text, secret| text.replace(secret, MARK))
+    }
+
+    fn setting(&mut self, line: &str, hides: fn(&str) -> bool) -> Option<String> {
+        let (name, value) = line.trim().split_once(['=', ' ', '\t']).unwrap_or((line, ""));
+        if !name.starts_with('#') && hides(name) && !value.is_empty() {
+            self.remember(value.trim_matches(['=', ' ', '\'', '"']));
+            return Some(format!("{name} = {MARK}"));
+        }
+        let kept = line.split('#').next()?.trim();
+        (!kept.is_empty()).then(|| kept.to_owned())
+    }
+
+    fn walk(&mut self, value: &mut Value, hides: bool) {
+        match value {
+            Value::Object(fields) => {
+                // An event repeats the values of its reason.
+                let is_cut = fields
+                    .get("reason")
+                    .and_then(Value::as_str)
+                    .is_some_and(|text| of_text(text) != text);
+                fields.retain(|name, _| {
+                    !is_cut || !["from", "to", "evidence"].contains(&name.as_str())
+                });
+                for (name, field) in fields {
+                    self.walk(field, hides || is_private(name));
+                }
+            }
+            Value::Array(items) => items.iter_mut().for_each(|item| self.walk(item, hides)),
+            Value::String(text) if hides => {
+                self.remember(&std::mem::replace(text, MARK.to_owned()));
+            }
+            Value::String(text) => *text = of_text(text),
+            Value::Number(_) if hides => *value = MARK.into(),
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+
+    fn remember(&mut self, value: &str) {
+        if value.len() >= SHORTEST_COPY {
+            self.0.insert(value.to_owned());
+        }
+    }
+}
+
+fn is_private(name: &str) -> bool {
+    let name = name.trim_start_matches('-').to_ascii_lowercase();
+    let is_custom = name.split_once('.').is_some_and(|(owner, rest)| {
+        owner.starts_with(char::is_alphabetic)
+            && !rest.is_empty()
+            && !rest.contains('.')
+            && !OWN_FIELDS.contains(&owner)
+    });
+    let has_word = PRIVATE_WORDS.iter().any(|word| name.contains(word));
+    is_custom
+        || PRIVATE_OPTIONS.contains(&name.as_str())
+        || (has_word && !["password_encryption", "passed"].contains(&name.as_str()))
+}
+
+/// Without forwarded lines of PostgreSQL, and without what hooks have printed.
+fn of_journal(line: &str) -> Option<String> {
+    if line.contains(r#"source="postgres""#) || line.contains(r#""source":"postgres""#) {
+        return None;
+    }
+    Some(match line.split_once("): ") {
+        Some((hook, _)) if line.contains("event.id") => format!("{hook}): {MARK}"),
+        Some(_) | None => line.to_owned(),
+    })
+}
+
+/// Ends a text where something private begins, since the end of a secret cannot be recognized.
+pub(super) fn of_text(text: &str) -> String {
+    let quoted = QUOTATIONS.iter().filter_map(|start| Some(text.find(start)? + start.len()));
+    let login = text.match_indices("://").map(|(at, _)| at + 3).find(|at| {
+        text.split_at(*at).1.split(' ').next().is_some_and(|url| url.contains(['@', '?']))
+    });
+    match quoted.chain(login).chain(text.find("-----BEGIN")).chain(private_word(text)).min() {
+        Some(at) => format!("{}{MARK}", text.split_at(at).0),
+        None => text.to_owned(),
+    }
+}
+
+/// Where a key begins, or the value of a private name.
+fn private_word(text: &str) -> Option<usize> {
+    let mut start = 0;
+    for word in
+        text.as_bytes().split(|byte| !byte.is_ascii_alphanumeric() && !b"_-.".contains(byte))
+    {
+        let end = start + word.len();
+        if word.len() >= SHORTEST_KEY
+            && word
+                .split(|byte| !byte.is_ascii_hexdigit())
+                .any(|digits| digits.len() >= SHORTEST_KEY)
+        {
+            return Some(start);
+        }
+        let rest = text.get(end..).unwrap_or_default().trim_start_matches(['"', '\\', ' ']);
+        let has_value = rest.starts_with(['=', '\''])
+            || word.starts_with(b"--")
+            || (rest.starts_with("of ") && rest.contains(" is now '"));
+        if has_value && text.get(start..end).is_some_and(is_private) {
+            return Some(end);
+        }
+        start = end + 1;
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use PartFormat::{Journal, Json, Settings, Toml, Variables};
+
+    #[test]
+    fn secrets_go_and_the_rest_stays() {
+        for (format, text) in [
+            (
+                Toml,
+                "name = 'stays'\nhook = [\n'on_start=https://example.org/planted',\n] # planted",
+            ),
+            (
+                Toml,
+                "database-url = 'host=planted'\nhba = ['stays ldap ldapbindpasswd=\"a planted\"']",
+            ),
+            (Settings, "[stays]\nrepo1-cipher-pass=planted\nrepo1-s3-key=planted\n#old=planted"),
+            (Settings, "stays = 1 # planted\napp.salt 'planted'\narchive_command = 'put planted'"),
+            (Variables, "stays=\"planted\nplanted\""),
+            (
+                Json,
+                r#"{"stays": "-----BEGIN PRIVATE KEY-----\nplanted", "passwords": {"keeper": "planted"}}"#,
+            ),
+            (
+                Json,
+                r#"{"stays": 1, "reason": "app.salt of node1 is now 'planted'", "to": "planted"}"#,
+            ),
+            (Journal, "stays postgres://a:planted@b\nINFO planted source=\"postgres\""),
+            (
+                Journal,
+                "on_start (stays): planted event.id=1\nü PGPASSWORD=planted\nrun --token planted",
+            ),
+            (Journal, "node.id=1 stays pgt1.0123456789abcdef0123456789abcdef.1.planted"),
+        ] {
+            let kept = ReportSecrets::default().remove(format, text).unwrap();
+            assert!(kept.contains("stays") && !kept.contains("planted"), "{kept}");
+        }
+        let mut secrets = ReportSecrets::default();
+        secrets.remove(Variables, "A=\"long and planted\"").unwrap();
+        assert_eq!(secrets.remove_copies("rejected long and planted"), "rejected [removed]");
+        assert!(!secrets.remove(Toml, "planted").unwrap_err().contains("planted"));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn damaged_parts_are_read_or_left_out(text in damage::near(&["ü key=ö://a@ü\n[1] LOG:  redo starts"])) {
+            for format in [Journal, Settings, PartFormat::ServerLog] {
+                ReportSecrets::default().remove(format, &text).unwrap();
+            }
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The archive for a bug report.
+
+use anyhow::{Result, ensure};
+use std::fs;
+use std::process::Command;
+use tests::harness::TestCluster;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn has_no_secret_and_no_data_with_and_without_the_monitor() -> Result<()> {
+    let cluster = TestCluster::start(1).await?;
+    let node = cluster.primary().await?;
+    for command in [
+        "config set log_statement=all app.salt=planted1 ssl_passphrase_command=planted2",
+        "config set app.salt=planted3",
+    ] {
+        let answer = cluster.pgtandem(&command.split(' ').collect::<Vec<_>>()).await?;
+        ensure!(answer.code == 0, "{answer:?}");
+    }
+    let sql = node.sql().await?;
+    sql.run("create role a password 'planted5'; create table cards (number text unique)").await?;
+    ensure!(sql.run("insert into cards values ('planted6'),\n('planted6')").await.is_err());
+    let stored = |name| fs::read_to_string(node.state_dir().join(name));
+    ensure!(stored("postgres.log")?.contains("planted6"));
+    let state: serde_json::Value = serde_json::from_str(&stored("keeper.json")?)?;
+    let mut secrets = cluster.monitor().access().secrets();
+    let own = [
+        &state["identity"]["secret"],
+        &state["passwords"]["replicator"],
+        &state["passwords"]["keeper"],
+    ];
+    secrets.extend(own.map(|secret| secret.as_str().unwrap().to_owned()));
+    secrets.extend(["planted", "PRIVATE KEY"].map(str::to_owned));
+    let file = node.dir().join("keeper.toml").display().to_string();
+    let places = format!(
+        "pgdata = '{}'\nstate-dir = '{}'\nrest-listen = '{}'\n",
+        node.pgdata().display(),
+        node.state_dir().display(),
+        node.rest_address()
+    );
+    fs::write(
+        &file,
+        places
+            + "join-token = 'planted7'\napp-password = 'planted8'\nhook = ['on_start=https://example.org/planted9']",
+    )?;
+    for has_monitor in [true, false] {
+        if !has_monitor {
+            cluster.monitor().stop().await?;
+        }
+        let archive = format!("{file}.{has_monitor}.tar.gz");
+        let arguments = ["report", "--config", &file, &archive];
+        let answer = cluster.pgtandem(&arguments).await?;
+        ensure!(
+            answer.code == 0 && answer.stdout.contains("events.json") != has_monitor,
+            "{answer:?}"
+        );
+        let text =
+            String::from_utf8(Command::new("tar").args(["-xOf", &archive]).output()?.stdout)?;
+        for line in text.lines() {
+            ensure!(!secrets.iter().any(|secret| line.contains(secret)), "{line}");
+        }
+        for wanted in [
+            "database system is ready",
+            "log_statement = ",
+            "app.salt",
+            "join-token",
+            "lineage",
+            "pgtandem-keeper ",
+        ] {
+            ensure!(text.contains(wanted), "no {wanted}: {answer:?}");
+        }
+        ensure!(cluster.pgtandem(&arguments).await?.code == 1, "the file was replaced");
+    }
+    cluster.pass()
+}
