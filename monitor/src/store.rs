@@ -244,7 +244,8 @@ async fn prepare_session(sql: &mut PgConnection) -> Result<(), sqlx::Error> {
         SET statement_timeout = '5s'; SET lock_timeout = '4s'; \
         SET idle_in_transaction_session_timeout = '10s'; SET synchronous_commit = on; \
         SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 5; \
-        SET tcp_keepalives_count = 3; SET tcp_user_timeout = '25s'";
+        SET tcp_keepalives_count = 3; SET tcp_user_timeout = '25s'; \
+        SELECT set_config('transaction_timeout', '0', false) WHERE current_setting('transaction_timeout', true) <> '0'";
     sqlx::Executor::execute(sql, settings).await.map(drop)
 }
 

@@ -58,6 +58,15 @@ pub fn command(instance: &ServerInstance, program: PostgresProgram) -> Command {
     command
 }
 
+/// The `PGOPTIONS` that override what the server, its roles and its databases have set for applications.
+pub fn unlimited(instance: &ServerInstance) -> String {
+    let newer =
+        if instance.data_dir.major() >= Some(17) { " -c transaction_timeout=0" } else { "" };
+    format!(
+        "-c default_transaction_read_only=off -c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 -c idle_in_transaction_session_timeout=0{newer}"
+    )
+}
+
 /// Runs a command to its end with `input` as its standard input. It is killed if it takes longer than `limit`, or if
 /// the future is dropped.
 pub async fn run(

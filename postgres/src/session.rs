@@ -263,6 +263,19 @@ impl SessionTarget {
     }
 }
 
+/// Servers before 17 would reject `transaction_timeout` among the [`OPTIONS`].
+async fn begin<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+    (client, connection): (Client, Connection<Socket, T>),
+    notices: Arc<Mutex<Vec<ServerNotice>>>,
+) -> Result<Client, tokio_postgres::Error> {
+    let has_limit = connection.parameter("server_version") >= Some("17");
+    tokio::spawn(receive(connection, notices));
+    if has_limit {
+        client.batch_execute("SET transaction_timeout = 0").await?;
+    }
+    Ok(client)
+}
+
 /// Sets the host and its known addresses. Without any, the library looks it up and reports the error.
 async fn with_host<'a>(config: &'a mut Config, host: &str) -> &'a mut Config {
     if names::is_name(host) {
@@ -351,16 +364,11 @@ impl PostgresSession {
         let verified = target.verified.clone();
         let work = async {
             let config = target.config(password, limit).await;
-            let client = if let Some(verified) = verified.clone() {
-                let (client, connection) = config.connect(verified).await?;
-                tokio::spawn(receive(connection, kept));
-                client
+            if let Some(verified) = verified.clone() {
+                begin(config.connect(verified).await?, kept).await
             } else {
-                let (client, connection) = config.connect(NoTls).await?;
-                tokio::spawn(receive(connection, kept));
-                client
-            };
-            Ok(client)
+                begin(config.connect(NoTls).await?, kept).await
+            }
         };
         let client = match tokio::time::timeout(limit, work).await {
             Err(_) => return Err(SessionError::Timeout { to, action: "connect", limit }),

@@ -298,7 +298,8 @@ impl ServerConfiguration {
         local.notices().warn(SUBJECT, text);
     }
 
-    /// A standby exits if it has to synchronize slots and runs without `wal_level = logical`.
+    /// Before 19, a standby exits if it has to synchronize slots and runs without `wal_level = logical`. From 19 on, the
+    /// first logical slot turns decoding on.
     fn can_sync_slots(
         &self,
         server: &LocalServer,
@@ -308,9 +309,10 @@ impl ServerConfiguration {
         const NAME: &str = "wal_level";
         let own = &self.files.own;
         let level = own.above.get(NAME).or(values.get(NAME)).or(own.beneath.get(NAME));
-        level.is_some_and(|level| level.eq_ignore_ascii_case("logical"))
+        let major = server.instance().data_dir.major();
+        (major >= Some(19) || level.is_some_and(|level| level.eq_ignore_ascii_case("logical")))
             && self.features().map_or(present.syncs_slots, |features| features.decodes)
-            && server.instance().data_dir.major() >= Some(17)
+            && major >= Some(17)
     }
 
     fn required_here(

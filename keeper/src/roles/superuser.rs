@@ -54,7 +54,7 @@ pub(crate) async fn run(
     command.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-d", database]);
     command.arg("-h").arg(&instance.socket_dir).arg("-p").arg(instance.port.to_string());
     command.arg("-U").arg(name).arg("--no-password");
-    command.env("PGOPTIONS", "-c default_transaction_read_only=off -c statement_timeout=0");
+    command.env("PGOPTIONS", postgres::run::unlimited(instance));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.kill_on_drop(true).spawn()?;
     if let Some(mut stdin) = child.stdin.take() {

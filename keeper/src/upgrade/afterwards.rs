@@ -53,7 +53,7 @@ impl JobContext {
     async fn collect_statistics(&self, major: u32) -> Result<(), StepError> {
         let mut command = postgres::run::command(&self.instance, PostgresProgram::Vacuumdb);
         command.env("PGPASSFILE", self.passfile().await?).current_dir(&self.dirs.work);
-        command.env("PGOPTIONS", "-c statement_timeout=0 -c default_transaction_read_only=off");
+        command.env("PGOPTIONS", postgres::run::unlimited(&self.instance));
         command.args(["--all", "--analyze-in-stages", "--no-password", "-U", KEEPER]);
         command
             .arg("-h")

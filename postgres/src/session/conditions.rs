@@ -216,7 +216,8 @@ const RULES: &str = "\
        AND NOT user_name <@ '{pgtandem_keeper,pgtandem_monitor,pgtandem_replicator}'";
 
 const FEATURES: &str = "\
-    SELECT current_setting('wal_level') = 'logical', current_setting('archive_mode') <> 'off', \
+    SELECT coalesce(current_setting('effective_wal_level', true), current_setting('wal_level')) = 'logical', \
+           current_setting('archive_mode') <> 'off', \
            current_setting('shared_preload_libraries'), \
            current_setting('max_logical_replication_workers')::int, \
            coalesce((SELECT setting ~* '^(on|t|y|1)' FROM pg_file_settings \

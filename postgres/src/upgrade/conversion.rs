@@ -36,9 +36,6 @@ const ISOLATED: &[&str] = &[
     "lc_messages=C",
 ];
 
-/// For `PGOPTIONS`, which overrides the settings of roles and databases.
-pub(super) const UNLIMITED: &str = "-c default_transaction_read_only=off -c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 -c idle_in_transaction_session_timeout=0 -c lc_messages=C";
-
 /// An old cluster, and the new one that is made from it.
 #[derive(Clone, Debug)]
 pub struct ClusterConversion {
@@ -163,7 +160,7 @@ impl ClusterConversion {
             "--jobs",
             &jobs.to_string(),
         ]);
-        command.env("PGOPTIONS", UNLIMITED);
+        command.env("PGOPTIONS", run::unlimited(&self.old) + " -c lc_messages=C");
         command.arg("--username").arg(&self.superuser).arg("--socketdir").arg(&self.dirs.work);
         for (name, instance) in [("old", &self.old), ("new", &self.new)] {
             command.arg(format!("--{name}-bindir")).arg(instance.programs.dir());

@@ -1,7 +1,7 @@
 //! The rehearsal: pg_upgrade converts a cluster that has the node's schema and configuration, and no rows. That finds
 //! what `pg_upgrade --check` does not, such as a view on a catalog column that was removed.
 
-use super::conversion::{ClusterConversion, OWN_SERVER, UNLIMITED};
+use super::conversion::{ClusterConversion, OWN_SERVER};
 use super::{ShowStep, UpgradeDirs, UpgradeError, version_dir};
 use crate::control::ControlData;
 use crate::instance::{INITDB_LIMIT, ServerInstance};
@@ -121,16 +121,9 @@ impl ClusterConversion {
         let server = scratch.start_old().await?;
         // The dump also creates the first superuser, so not all of its statements succeed.
         let mut psql = run::command(&scratch.old, PostgresProgram::Psql);
-        psql.current_dir(&self.dirs.work).env("PGOPTIONS", UNLIMITED).args([
-            "-X",
-            "-q",
-            "-o",
-            "/dev/null",
-            "-d",
-            "template1",
-            "-U",
-            &self.superuser,
-        ]);
+        psql.current_dir(&self.dirs.work)
+            .env("PGOPTIONS", run::unlimited(&scratch.old) + " -c lc_messages=C")
+            .args(["-X", "-q", "-o", "/dev/null", "-d", "template1", "-U", &self.superuser]);
         psql.arg("-h")
             .arg(&self.dirs.work)
             .args(["-p", &self.old.port.to_string(), "-f"])
@@ -164,8 +157,10 @@ impl ClusterConversion {
             let mut command = run::command(node, PostgresProgram::PgDumpall);
             command.current_dir(&self.dirs.work).env("PGPASSFILE", &source.passfile);
             // A cancelled dump must not keep its locks while it waits for another one.
-            command
-                .env("PGOPTIONS", format!("{UNLIMITED} -c client_connection_check_interval=500"));
+            command.env(
+                "PGOPTIONS",
+                run::unlimited(node) + " -c lc_messages=C -c client_connection_check_interval=500",
+            );
             command.args([
                 "--schema-only",
                 "--no-tablespaces",

@@ -246,7 +246,7 @@ async fn leaders_of(seed: u64) -> usize {
     cluster.verdict().await
 }
 
-/// `make elections` runs more of them. A panic in a task of the engine would only restart it, so it ends the test.
+/// `make test-elections` runs more of them. A panic in a task of the engine would only restart it, so it ends the test.
 #[test]
 fn random_faults() {
     let report = std::panic::take_hook();

@@ -9,7 +9,7 @@ use tests::harness::node::NodeOptions;
 use tests::harness::process::{TestDaemon, signal};
 use tests::harness::scratch::as_postgres;
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{ClusterNode, TestCluster};
+use tests::harness::{ClusterNode, TestCluster, binaries};
 
 /// The directory in which `make setup` installs this version.
 const PROGRAMS: &str = "/opt/pgtandem-test/18/bin";
@@ -19,6 +19,10 @@ const CHANGES: &str = "select count(*) from pg_logical_slot_get_binary_changes('
                        null, 'proto_version', '1', 'publication_names', 'p')";
 
 async fn decoding_pair() -> Result<TestCluster> {
+    if binaries::bin_dir().is_some_and(|dir| dir.ends_with("19/bin")) {
+        // It decodes under `wal_level = replica`.
+        return TestCluster::start(2).await;
+    }
     ensure!(Path::new(PROGRAMS).exists(), "{PROGRAMS} is missing: `make setup` installs it");
     let options = NodeOptions { bin_dir: Some(PROGRAMS.into()), ..NodeOptions::default() };
     let cluster = TestCluster::builder().node(options.clone()).node(options).start().await?;

@@ -2,12 +2,13 @@
 
 use crate::faults::busy::becomes_primary;
 use anyhow::{Context as _, Result, ensure};
+use postgres::session::{PostgresSession, SessionTarget};
 use rustix::process::Signal;
 use std::time::Duration;
-use tests::harness::TestCluster;
 use tests::harness::process::signal;
 use tests::harness::sql::SqlSession;
 use tests::harness::wait::{DEADLINE, eventually};
+use tests::harness::{NodeOptions, TestCluster};
 
 /// A standby that starts during this transaction admits no session.
 const SAVEPOINTS: &str = "begin; create table imported (id int); do $$ begin for id in 1..100 loop \
@@ -149,5 +150,17 @@ async fn a_late_replay_ends_no_report_that_it_does_not_wait_for() -> Result<()> 
     signal(startup, Signal::CONT)?;
     becomes_primary(&cluster, standby).await?;
     report.run("commit").await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn their_limit_for_transactions_ends_none_of_our_sessions() -> Result<()> {
+    let options =
+        NodeOptions { bin_dir: Some("/opt/pgtandem-test/18/bin".into()), ..NodeOptions::default() };
+    let cluster = TestCluster::builder().node(options).start().await?;
+    let node = cluster.primary().await?;
+    node.sql().await?.run("alter database postgres set transaction_timeout = '2s'").await?;
+    let target = SessionTarget::tcp("127.0.0.1", node.port(), "postgres", "postgres");
+    PostgresSession::connect(&target, DEADLINE).await?.execute("select pg_sleep(3)").await?;
     cluster.pass()
 }
