@@ -10,28 +10,28 @@ import (
 	"github.com/jackc/pgx/v4"
 )
 
-func insert(id int) (port int, err error) {
-	limit, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-	defer cancel()
-	connection, err := pgx.Connect(limit, os.Args[1])
+// Inserts in one session until it fails.
+func insert(id *int) error {
+	connection, err := pgx.Connect(context.Background(), os.Args[1])
 	if err != nil {
-		return 0, err
+		return err
 	}
-	defer connection.Close(limit)
-	_, err = connection.Exec(limit, "create table if not exists numbers (id int, port int default inet_server_port())")
-	if err == nil {
-		err = connection.QueryRow(limit, "insert into numbers values ($1) returning port", id).Scan(&port)
+	defer connection.Close(context.Background())
+	_, err = connection.Exec(context.Background(), "create table if not exists numbers (id int, port int default inet_server_port())")
+	for port := 0; err == nil; *id++ {
+		limit, cancel := context.WithTimeout(context.Background(), 4*time.Second)
+		err = connection.QueryRow(limit, "insert into numbers values ($1) returning port", *id).Scan(&port)
+		cancel()
+		if err == nil {
+			fmt.Println(*id, port)
+			time.Sleep(100 * time.Millisecond)
+		}
 	}
-	return port, err
+	return err
 }
 
 func main() {
-	for id := 1; ; id++ {
-		if port, err := insert(id); err == nil {
-			fmt.Println(id, port)
-		} else {
-			fmt.Fprintln(os.Stderr, err)
-		}
-		time.Sleep(100 * time.Millisecond)
+	for id := 1; ; time.Sleep(100 * time.Millisecond) {
+		fmt.Fprintln(os.Stderr, insert(&id))
 	}
 }

@@ -1,4 +1,4 @@
-//! Faults of every kind while clients write from all sides: `make chaos MINUTES=60 SEED=1`. The seed determines the
+//! Faults of every kind while clients write from all sides: `make test-chaos MINUTES=60 SEED=1`. The seed determines the
 //! cluster, the faults, their order and their moments; the effects differ from run to run.
 //!
 //! A run is a series of episodes. Each has its own cluster, a number of disturbances, and a verdict. The cluster recovers

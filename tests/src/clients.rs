@@ -7,6 +7,7 @@
 //! A client writes each number once: after an error it continues with the next one.
 
 pub mod account;
+pub mod drivers;
 mod program;
 
 use crate::harness::certificates::{KeyedCertificate, text};
@@ -19,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The table has no key, so that duplicate rows are detected. The server's port distinguishes the primaries.
-const TABLE: &str = "create table if not exists client_rows (\
+pub const TABLE: &str = "create table if not exists client_rows (\
     client text not null, id bigint not null, port int not null default inet_server_port())";
 
 /// A client program or library.
@@ -71,7 +72,7 @@ impl ClientKind {
     }
 
     /// The command that runs it.
-    fn command(self, mode: &str, uris: &[String]) -> Result<Command> {
+    pub fn command(self, mode: &str, uris: &[String]) -> Result<Command> {
         let mut command = match self {
             Self::Psql => program::script("bash", "psql.sh")?,
             Self::Pgbench => program::script("bash", "pgbench.sh")?,

@@ -1,4 +1,4 @@
-//! Faults that stay, one at a time, on the README's cluster: `make faults`.
+//! Faults that stay, one at a time, on the README's cluster: `make docs-faults`.
 //!
 //! A cell is a row of `table` at one place. It is judged by the application's clients while the fault lasts. Cells share
 //! a cluster until one fails, or leaves a fault that cannot be undone.

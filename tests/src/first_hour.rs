@@ -19,7 +19,7 @@ const BEGINNING: &str = "\
 # Tutorial
 
 Create a cluster, change its primary, and remove a node. The monitor is `10.0.0.10`, the data hosts are `10.0.0.11` to
-`10.0.0.13`. The output is that of a real cluster (`make first-hour`), with fixed times and WAL positions. `N` stands
+`10.0.0.13`. The output is that of a real cluster (`make docs-tutorial`), with fixed times and WAL positions. `N` stands
 for the number of an operation, an event or a generation.
 ";
 

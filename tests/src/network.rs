@@ -34,6 +34,9 @@ const fn address(number: u8) -> Ipv4Addr {
 /// The address of the switch, which the test and its clients use.
 const SWITCH: u8 = 254;
 
+/// An address that no host has as its own.
+pub const VIRTUAL_IP: Ipv4Addr = address(100);
+
 /// A switch with its hosts.
 #[derive(Debug)]
 pub struct TestNetwork {

@@ -4,10 +4,10 @@
 //! files with this name that earlier releases have written (`tests/released/`). An input that fails a test is added to
 //! the samples, so it is tested first from then on.
 //!
-//! `PROPTEST_CASES` sets the number of damaged files for each test, see `make fuzz`.
+//! `PROPTEST_CASES` sets the number of damaged files for each test, see `make test-fuzz`.
 //!
 //! To test a new parser, put real files into `tests/corpus/KIND/`, and call `check_text` or `check_json`. For short
-//! texts such as sizes, use `near` in `proptest!`. The name of the test contains `damaged`, so that `make fuzz` finds
+//! texts such as sizes, use `near` in `proptest!`. The name of the test contains `damaged`, so that `make test-fuzz` finds
 //! it.
 //!
 //! Commit a failed input with the correction. A line in `proptest-regressions/` is valid only as long as the samples

@@ -1,4 +1,4 @@
-//! The busy profile, `make chaos BUSY=1`: a large database, batch writes, long reports that hold
+//! The busy profile, `make test-chaos BUSY=1`: a large database, batch writes, long reports that hold
 //! up the replay of the standbys, and a consumer of WAL.
 
 use crate::harness::ClusterNode;

@@ -1,4 +1,4 @@
-//! Faults of the archive and of whole sites, with clients at both: `make chaos-sites`. Both sites have a lease and take
+//! Faults of the archive and of whole sites, with clients at both: `make test-chaos-sites`. Both sites have a lease and take
 //! over by themselves.
 //!
 //! What must hold: two sites never acknowledge at once, no archived commit is lost, and without a takeover no commit is.

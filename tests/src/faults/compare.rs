@@ -1,4 +1,4 @@
-//! pgtandem beside PostgreSQL left alone: `make compare`.
+//! pgtandem beside PostgreSQL left alone: `make test-compare`.
 //!
 //! Both clusters get the same application and the same passing fault at the same time. Outside the exceptions of the
 //! manual, pgtandem's clients may wait two `node-timeout` longer than the others.

@@ -12,8 +12,8 @@ const NOTICED: Duration = Duration::from_secs(1);
 
 const HEAD: &str = "# Lasting faults
 
-`make faults` writes this page. It causes one fault at a time, and measures while the fault stays.
-`make faults ONLY=keeper-dead/primary,port` runs the cells with these texts in their names, and writes no page.
+`make docs-faults` writes this page. It causes one fault at a time, and measures while the fault stays.
+`make docs-faults ONLY=keeper-dead/primary,port` runs the cells with these texts in their names, and writes no page.
 
 The cluster has three hosts with a keeper and a monitor each, HTTPS, host names and default timers. In the cells with `pair-`,
 two hosts have a keeper, and the third one has the only monitor.

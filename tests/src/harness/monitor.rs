@@ -282,6 +282,11 @@ impl ClusterMonitor {
     /// Powers its host off.
     pub fn power_off(&self) -> Result<()> {
         self.host()?.power_off()?;
+        self.take_in()
+    }
+
+    /// Reaps it after its host was powered off.
+    pub fn take_in(&self) -> Result<()> {
         self.take()?.take_in()
     }
 

@@ -34,6 +34,8 @@ pub struct NodeOptions {
     pub arguments: Vec<String>,
     /// Where it runs.
     pub place: ProcessPlace,
+    /// The port of its PostgreSQL on a host of its own; by default a free one.
+    pub port: Option<u16>,
     /// What is on a separate volume.
     pub storage: NodeStorage,
     /// The first build of its keeper.
@@ -106,7 +108,7 @@ impl ClusterNode {
 
     /// The port of its PostgreSQL.
     pub fn port(&self) -> u16 {
-        self.port.number()
+        self.options.port.unwrap_or(self.port.number())
     }
 
     /// The address of its PostgreSQL.

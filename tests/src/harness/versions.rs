@@ -23,7 +23,9 @@ pub fn programs_of(major: u32) -> PathBuf {
     let conda = PathBuf::from(format!("/opt/pgtandem-test/conda/{major}/bin"));
     match major {
         _ if conda.exists() => conda,
-        15 => "/usr/lib/postgresql/15/bin".into(),
+        15 if PathBuf::from("/usr/lib/postgresql/15/bin").exists() => {
+            "/usr/lib/postgresql/15/bin".into()
+        }
         _ => format!("/opt/pgtandem-test/{major}/bin").into(),
     }
 }

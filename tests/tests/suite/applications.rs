@@ -9,3 +9,4 @@ pub mod neighbours;
 pub mod pgbouncer;
 pub mod registers;
 mod rude;
+mod virtual_ip;

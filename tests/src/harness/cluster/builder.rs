@@ -8,7 +8,7 @@ use crate::harness::node::{ClusterNode, NodeOptions};
 use crate::harness::place::ProcessPlace;
 use crate::harness::sandbox::Sandbox;
 use crate::harness::volume::{NodeStorage, VolumeOptions};
-use crate::network::NetworkHost;
+use crate::network::{NetworkHost, VIRTUAL_IP};
 use anyhow::Result;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -74,6 +74,17 @@ impl ClusterBuilder {
     pub fn on(self, host: &Arc<NetworkHost>) -> Self {
         self.node(NodeOptions {
             place: ProcessPlace::Host(Arc::clone(host)),
+            ..NodeOptions::default()
+        })
+    }
+
+    /// The same with PostgreSQL's usual port, at which the primary serves on [`VIRTUAL_IP`] too.
+    #[must_use]
+    pub fn with_virtual_ip_on(self, host: &Arc<NetworkHost>) -> Self {
+        self.node(NodeOptions {
+            place: ProcessPlace::Host(Arc::clone(host)),
+            port: Some(5432),
+            arguments: vec![format!("--virtual-ip={VIRTUAL_IP}")],
             ..NodeOptions::default()
         })
     }

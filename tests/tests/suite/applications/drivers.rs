@@ -2,33 +2,13 @@
 
 use anyhow::{Result, ensure};
 use std::fs::{self, File};
+use tests::clients::drivers::{self, NEWEST, PROGRAMS};
 use tests::harness::ClusterBuilder;
 use tests::harness::TestCluster;
 use tests::harness::site::{NetworkSite, host_of};
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::network::{PacketMatch, TestNetwork, WireQuality};
 use tokio::process::Command;
-
-/// Where `.ci/setup drivers` unpacks the newest drivers.
-const NEWEST: &str = "/opt/pgtandem-test";
-
-/// The name and the command of each program, for Debian's release of its driver and for the newest. It inserts the numbers from 1 on, and
-/// prints those that were acknowledged with the server's port.
-const PROGRAMS: [(&str, &str); 6] = [
-    ("jdbc", r#"exec java -cp /usr/share/java/postgresql.jar JdbcRows.java "$1""#),
-    ("jdbc_newest", r#"exec java -cp "$NEWEST/pgjdbc/postgresql.jar" JdbcRows.java "$1""#),
-    ("sqlalchemy", r#"exec /usr/bin/python3 sqlalchemy_rows.py "$1""#),
-    (
-        "sqlalchemy_newest",
-        r#"PYTHONPATH="$NEWEST/clients/python" exec /usr/bin/python3 sqlalchemy_rows.py "$1""#,
-    ),
-    ("pgx", r#"GOPATH=/usr/share/gocode go build -o "$0" pgx_rows.go && exec "$0" "$1""#),
-    (
-        "pgx_newest",
-        r#"sed s,pgx/v4,pgx/v5, pgx_rows.go >"$0.go" &&
-           GOPATH="$NEWEST/pgx/share/gocode" "$NEWEST"/pgx/lib/go-*/bin/go build -o "$0" "$0.go" && exec "$0" "$1""#,
-    ),
-];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Java and Go: make test-drivers"]
@@ -40,13 +20,8 @@ async fn write_to_each_primary() -> Result<()> {
         let driver = name.trim_end_matches("_newest");
         let created = cluster.pgtandem(&["app", "create", name, "--client", driver, &root]).await?;
         ensure!(created.code == 0, "{created:?}");
-        let mut program = Command::new("sh");
-        program
-            .args(["-c", script])
-            .arg(dir.join(format!("{name}-program")))
-            .arg(created.text("uri"));
-        program.env("NEWEST", NEWEST).env("GO111MODULE", "off");
-        program.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/clients"));
+        let built = dir.join(format!("{name}-program"));
+        let mut program = Command::from(drivers::command(script, &built, created.text("uri")));
         running.push(program.stdout(File::create(dir.join(name))?).kill_on_drop(true).spawn()?);
     }
     let all_write = async || {

@@ -1,5 +1,5 @@
 //! Each time within the shown spans is restored with the rows of that time, from each repository, whatever has happened
-//! to the cluster before. `make restorable` draws further histories.
+//! to the cluster before. `make test-restores` draws further histories.
 //!
 //! After each event the spans must reach the present again, and only expiry or a loss may move their start.
 
@@ -226,7 +226,7 @@ async fn a_short_one() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes an hour: make restorable"]
+#[ignore = "takes an hour: make test-restores"]
 async fn many() -> Result<()> {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
     let end = Instant::now() + Duration::from_mins(number("MINUTES").unwrap_or(60));

@@ -1,4 +1,4 @@
-//! Short episodes of `make chaos` with fixed clusters and seeds. `make soak` draws random ones, and sequences of faults.
+//! Short episodes of `make test-chaos` with fixed clusters and seeds. `make soak` draws random ones, and sequences of faults.
 
 use anyhow::Result;
 use shared::size::ByteSize;

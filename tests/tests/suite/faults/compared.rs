@@ -1,4 +1,4 @@
-//! The first act of some seeds of `make compare`.
+//! The first act of some seeds of `make test-compare`.
 
 use anyhow::Result;
 use tests::faults::compare::{ComparePlan, play};

@@ -1,4 +1,4 @@
-//! Single cells of `make faults`: the application writes again while the fault stays, and `status` names the cause.
+//! Single cells of `make docs-faults`: the application writes again while the fault stays, and `status` names the cause.
 
 use anyhow::Result;
 use tests::faults::check;

@@ -131,11 +131,17 @@ fn a_promotion_waits_for_the_timeline_that_the_keeper_has_received() -> Result<(
         let startup = commit_without_replay(cluster, hold, "insert into t values (42)").await?;
         let held = cluster.node("node3")?;
         cluster.wait_until("the sync set of node2", |status| status.writable).await?;
-        let sql = held.sql().await?;
         let socket = held.socket_dir().join(format!(".s.PGSQL.{}", held.port()));
         let hidden = held.socket_dir().join("hidden");
         fs::rename(&socket, &hidden)?;
-        sql.run("select pg_terminate_backend(pid) from pg_stat_activity where usename = 'pgtandem_keeper' and pid <> pg_backend_pid()").await?;
+        let end = "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'pgtandem_keeper'";
+        // The keeper ends open transactions while the replay stands still, and may be first.
+        eventually("the end of the keeper's sessions", DEADLINE, async || {
+            Ok(async { held.sql().await?.run(end).await }
+                .await
+                .map_err(|error| format!("{error:#}")))
+        })
+        .await?;
         cluster.node("node2")?.kill_all()?;
         eventually("a promotion, or a restart of the replay", DEADLINE, async || {
             if held.pgdata().join("promote").exists() {

@@ -21,7 +21,8 @@ const TEXTS: [&str; 10] = [
     "shared/src",
 ];
 /// Where else pages of the manual are named.
-const OTHER_SOURCES: [&str; 15] = [
+const OTHER_SOURCES: [&str; 16] = [
+    "tests/hosts",
     ".ci",
     ".config",
     "CHANGELOG.md",

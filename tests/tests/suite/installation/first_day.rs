@@ -1,4 +1,4 @@
-//! From a running cluster to a running application. `make first-day` types the README on hosts with systemd.
+//! From a running cluster to a running application. `make test-first-day` types the README on hosts with systemd.
 
 use anyhow::{Context as _, Result, ensure};
 use std::fs;

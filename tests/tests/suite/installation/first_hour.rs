@@ -12,6 +12,6 @@ async fn the_page_is_what_happens() -> Result<()> {
             .then(|| format!("the page says\n{written}\nand this is what happens:\n{happened}"))
     };
     let first = page.lines().zip(played.lines()).find_map(differs);
-    ensure!(page == played, "`make first-hour` rewrites it: {first:?}");
+    ensure!(page == played, "`make docs-tutorial` rewrites it: {first:?}");
     Ok(())
 }

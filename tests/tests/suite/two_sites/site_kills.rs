@@ -176,7 +176,7 @@ async fn a_process_is_killed_at_each_step() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes several minutes: make kill-sites"]
+#[ignore = "takes several minutes: make test-site-kills"]
 async fn each_process_is_killed_at_each_step() -> Result<()> {
     for first_victim in 0..Victim::ALL.len() {
         changes_with_kills(first_victim).await?;

@@ -10,9 +10,9 @@ use tests::harness::TestCluster;
 use tests::harness::binaries;
 use tests::harness::monitor::ClusterMonitor;
 use tests::harness::process::{command, servers_in};
+use tests::harness::versions::programs_of;
 use tests::harness::wait::{DEADLINE, eventually_every};
 
-const OLD: &str = "/usr/lib/postgresql/15/bin";
 const NEW: &str = "/opt/pgtandem-test/18/bin";
 
 /// What a restart does not change. `$1` is the last event that counts.
@@ -48,7 +48,11 @@ async fn restart_with(monitor: &ClusterMonitor, programs: &str) -> Result<()> {
 
 /// `make test-on` starts a cluster with another version.
 async fn begin_with_old(monitor: &ClusterMonitor) -> Result<()> {
-    if major(monitor, "pgdata")? == "15" { Ok(()) } else { restart_with(monitor, OLD).await }
+    if major(monitor, "pgdata")? == "15" {
+        Ok(())
+    } else {
+        restart_with(monitor, &programs_of(15).to_string_lossy()).await
+    }
 }
 
 async fn was_never_rebuilt(monitor: &ClusterMonitor) -> Result<()> {
@@ -76,7 +80,7 @@ async fn a_single_monitor_moves_to_a_newer_version_and_back() -> Result<()> {
     // `pgdata.old` fits the old programs, but lacks the switchover.
     let last = monitor.newest_event().await?;
     let before = content(monitor, last).await?;
-    restart_with(monitor, OLD).await?;
+    restart_with(monitor, &programs_of(15).to_string_lossy()).await?;
     ensure!(major(monitor, "pgdata")? == "15" && major(monitor, "pgdata.old")? == "18");
     ensure!(content(monitor, last).await? == before);
     cluster.settled().await?;
@@ -119,7 +123,7 @@ async fn an_export_that_is_not_current_needs_an_operator() -> Result<()> {
         ensure!(major(monitor, "pgdata")? == "15");
         Ok(())
     };
-    restart_with(monitor, OLD).await?;
+    restart_with(monitor, &programs_of(15).to_string_lossy()).await?;
     cluster.settled().await?;
     cluster.perform(&["switchover"]).await?;
     let primary = cluster.settled().await?.primary;
@@ -171,7 +175,7 @@ async fn kills_during_the_export_and_the_load_are_harmless() -> Result<()> {
     let before = content(monitor, last).await?;
     monitor.signal(rustix::process::Signal::TERM)?;
     kill_at("tables.export.new").await?;
-    start_with(monitor, OLD)?;
+    start_with(monitor, &programs_of(15).to_string_lossy())?;
     monitor.ready().await?;
     ensure!(monitor.stop().await?.success());
 

@@ -1,5 +1,5 @@
 //! Measures changes of the active site: `make bench-sites ROUNDS=20`. Checks that a slow archive with errors causes none:
-//! `make calm-sites MINUTES=60`.
+//! `make test-slow-archive MINUTES=60`.
 //!
 //! Two sites of three nodes share a pgBackRest repository on this machine. Writers are connected to all nodes. An outage
 //! is the longest time in which no writer got an acknowledgement.

@@ -1,4 +1,4 @@
-//! `make chaos MINUTES=60 SEED=1`: see `tests::chaos`.
+//! `make test-chaos MINUTES=60 SEED=1`: see `tests::chaos`.
 
 use anyhow::Result;
 use clap::Parser as _;

@@ -1,4 +1,4 @@
-//! `make chaos-sites MINUTES=30 SEED=1`: see `tests::chaos::sites`.
+//! `make test-chaos-sites MINUTES=30 SEED=1`: see `tests::chaos::sites`.
 
 use anyhow::{Context as _, Result};
 use clap::Parser as _;

@@ -1,4 +1,4 @@
-//! `make compare MINUTES=60 SEED=1`: see `tests::faults::compare`.
+//! `make test-compare MINUTES=60 SEED=1`: see `tests::faults::compare`.
 
 use anyhow::{Result, ensure};
 use clap::Parser as _;

@@ -1,4 +1,4 @@
-//! `make faults ONLY=keeper-dead`: see `tests::faults`.
+//! `make docs-faults ONLY=keeper-dead`: see `tests::faults`.
 
 use anyhow::{Result, anyhow, ensure};
 use clap::Parser as _;

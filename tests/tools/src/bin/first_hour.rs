@@ -1,4 +1,4 @@
-//! `make first-hour`: runs the commands of a first hour on a real cluster, and writes `docs/start/tutorial.md`.
+//! `make docs-tutorial`: runs the commands of a first hour on a real cluster, and writes `docs/start/tutorial.md`.
 
 use anyhow::Result;
 use tests::first_hour;

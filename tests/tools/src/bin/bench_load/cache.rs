@@ -4,7 +4,7 @@
 //! empty memory, and the application then runs for 75 s.
 
 use crate::bench::LoadBench;
-use crate::contender::Contender;
+use crate::contender::{Contender, HostLayout};
 use crate::limits::{HostLimits, forget_pages};
 use crate::say;
 use crate::size::DatabaseSize;
@@ -57,7 +57,8 @@ impl CacheScenario {
         let network = TestNetwork::new()?;
         network.block_on(async {
             let parameters = [("shared_buffers", self.shared_buffers.to_owned())];
-            let site = Contender::start(&network, column.manager, &parameters).await?;
+            let site =
+                Contender::start(&network, column.manager, HostLayout::Bare, &parameters).await?;
             SIZE.fill(&site).await?;
             let bench = LoadBench::start(&site, SIZE, BackgroundLoad::default()).await?;
             let limits = site.nodes.iter().map(|node| HostLimits::slow_disk(node, self.memory));

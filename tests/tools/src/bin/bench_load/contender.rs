@@ -9,12 +9,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tests::harness::load::CATCH_UP;
+use tests::harness::monitor::ClusterMonitor;
+use tests::harness::process::command;
 use tests::harness::site::{NetworkSite, host_of};
 use tests::harness::verdict::states;
 use tests::harness::wait::eventually_every;
 use tests::harness::{ClusterBuilder, ClusterNode, TestCluster};
 use tests::network::TestNetwork;
 
+pub const BALANCER_PORT: u16 = shared::balancer::DEFAULT_PORT;
 /// Each look starts sessions, which take the processor from the servers.
 const POLL: Duration = Duration::from_millis(200);
 
@@ -23,6 +26,15 @@ const POLL: Duration = Duration::from_millis(200);
 pub enum ClusterManager {
     Pgtandem,
     Patroni,
+    FastPatroni,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HostLayout {
+    /// One monitor on a fourth host, and nothing in front of the nodes.
+    Bare,
+    /// The README's: a monitor and HAProxy on each host, and a virtual IP.
+    Addressed,
 }
 
 enum ManagedSite<'a> {
@@ -32,6 +44,7 @@ enum ManagedSite<'a> {
 
 pub struct Contender<'a> {
     site: ManagedSite<'a>,
+    layout: HostLayout,
     pub nodes: Vec<BenchNode>,
     /// One for each node.
     shares: Vec<HostLimits>,
@@ -42,22 +55,43 @@ impl<'a> Contender<'a> {
     pub async fn start(
         network: &'a TestNetwork,
         manager: ClusterManager,
+        layout: HostLayout,
         parameters: &[(&str, String)],
     ) -> Result<Self> {
-        let (nodes, site) = if manager == ClusterManager::Patroni {
-            let site = PatroniSite::start(network, parameters)?;
-            (site.nodes.clone(), ManagedSite::Patroni(site))
-        } else {
+        let (nodes, site): (Vec<_>, _) = if manager == ClusterManager::Pgtandem {
             let builder = ClusterBuilder::default().untraced();
-            let site = NetworkSite::start(network, builder, 3, ClusterBuilder::on).await?;
+            let site = match layout {
+                HostLayout::Bare => {
+                    NetworkSite::start(network, builder, 3, ClusterBuilder::on).await?
+                }
+                HostLayout::Addressed => {
+                    NetworkSite::beside_keepers(
+                        network,
+                        builder,
+                        ClusterBuilder::with_virtual_ip_on,
+                    )
+                    .await?
+                }
+            };
             configure(site.cluster(), parameters).await?;
             let nodes = site.cluster().nodes().iter().map(bench_node).collect::<Result<_>>()?;
             (nodes, ManagedSite::Pgtandem(Box::new(site)))
+        } else {
+            let site = PatroniSite::start(network, manager, parameters)?;
+            (site.nodes.clone(), ManagedSite::Patroni(site))
         };
         let shares = nodes.iter().map(HostLimits::fair_share).collect::<Result<_>>()?;
-        let contender = Self { site, nodes, shares };
+        let contender = Self { site, layout, nodes, shares };
         contender.whole_within(CATCH_UP).await?;
+        let balancer = match &contender.site {
+            ManagedSite::Pgtandem(site) => {
+                site.cluster().pgtandem_as_text(&["haproxy"]).await?.stdout
+            }
+            ManagedSite::Patroni(site) => site.balancer(),
+        };
         for node in &contender.nodes {
+            std::fs::write(node.pgdata.with_file_name("haproxy.cfg"), &balancer)?;
+            contender.start_addresses(node)?;
             let sql = node.sql().await?;
             for (name, value) in parameters {
                 let live: String = sql.value(&format!("show {name}"), &[]).await?;
@@ -130,7 +164,10 @@ impl<'a> Contender<'a> {
 
     pub fn power_off(&self, node: &BenchNode) -> Result<()> {
         match &self.site {
-            ManagedSite::Pgtandem(site) => member(site, node)?.power_off(),
+            ManagedSite::Pgtandem(site) => {
+                member(site, node)?.power_off()?;
+                site.monitor_beside(member(site, node)?).map_or(Ok(()), ClusterMonitor::take_in)
+            }
             ManagedSite::Patroni(_) => node.host.power_off(),
         }
     }
@@ -140,6 +177,7 @@ impl<'a> Contender<'a> {
         match &self.site {
             ManagedSite::Pgtandem(site) => {
                 member(site, node)?.power_on()?;
+                site.monitor_beside(member(site, node)?).map_or(Ok(()), ClusterMonitor::start)?;
                 member(site, node)?.start_keeper()?;
             }
             ManagedSite::Patroni(site) => {
@@ -149,7 +187,19 @@ impl<'a> Contender<'a> {
             }
         }
         self.nodes.iter().zip(&self.shares).for_each(|(node, share)| share.apply(node));
-        Ok(())
+        self.start_addresses(node)
+    }
+
+    fn start_addresses(&self, node: &BenchNode) -> Result<()> {
+        if self.layout == HostLayout::Bare {
+            return Ok(());
+        }
+        if let ManagedSite::Patroni(site) = &self.site {
+            site.start_vip_manager(node)?;
+        }
+        let mut haproxy = command("/usr/sbin/haproxy".as_ref());
+        haproxy.args(["-db", "-n", "500", "-f"]).arg(node.pgdata.with_file_name("haproxy.cfg"));
+        node.host.start("haproxy", &haproxy, &node.pgdata.with_file_name("haproxy.txt")).map(drop)
     }
 
     /// The manager's view alone may be from before the fault.

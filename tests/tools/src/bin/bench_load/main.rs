@@ -1,10 +1,12 @@
 //! Measures how long writes are interrupted on a large and busy database, beside an empty one: `make bench-load`.
 //!
-//! Each size has one cluster: three nodes and a monitor, each on a simulated host, with HTTPS, and with their data in
+//! The first rows are those of `application`, with Patroni in columns of its own. For the others, each size has one
+//! cluster: three nodes and a monitor, each on a simulated host, with HTTPS, and with their data in
 //! `PGTANDEM_TEST_DIR` or `/tmp`. An outage is the longest time around the fault in which no writer got an
 //! acknowledgement. A cluster that does not recover is replaced by a new one for the remaining scenarios. After all other
-//! scenarios the acknowledged rows are checked. Patroni gets the same load and some of the faults, in columns of its own.
+//! scenarios the acknowledged rows are checked.
 
+mod application;
 mod bench;
 mod cache;
 mod contender;
@@ -12,16 +14,18 @@ mod distance;
 mod limits;
 mod node;
 mod patroni;
+mod probe;
 mod scenario;
 mod size;
 mod table;
 mod throughput;
 
 use anyhow::{Result, ensure};
+use application::ApplicationFault;
 use bench::LoadBench;
 use cache::CacheScenario;
 use clap::Parser as _;
-use contender::{ClusterManager, Contender};
+use contender::{ClusterManager, Contender, HostLayout};
 use distance::DistantScenario;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use scenario::LoadScenario;
@@ -39,7 +43,7 @@ struct BenchOptions {
     #[arg(long, value_delimiter = ',', default_value = "empty,full,large")]
     size: Vec<DatabaseSize>,
     /// The programs to measure, each in columns of its own; Patroni only at the sizes `tenth` and `full`
-    #[arg(long, value_delimiter = ',', default_value = "pgtandem,patroni")]
+    #[arg(long, value_delimiter = ',', default_value = "pgtandem,patroni,fast-patroni")]
     manager: Vec<ClusterManager>,
     /// Only the rows whose names contain one of these texts
     #[arg(long, value_delimiter = ',', default_value = "")]
@@ -56,11 +60,13 @@ impl BenchOptions {
 
     /// The scenarios to run at a size, in their order.
     fn scenarios(&self, column: &ResultColumn) -> VecDeque<LoadScenario> {
-        let is_wanted =
-            |it: &LoadScenario| it.applies_to(column.size, column.manager) && self.wants(it.row());
-        let rounds = |it: LoadScenario| {
-            std::iter::repeat_n(it, it.rounds(self.rounds, column.size, column.manager))
+        let is_wanted = |it: &LoadScenario| {
+            column.manager == ClusterManager::Pgtandem
+                && it.applies_to(column.size)
+                && self.wants(it.row())
         };
+        let rounds =
+            |it: LoadScenario| std::iter::repeat_n(it, it.rounds(self.rounds, column.size));
         LoadScenario::ALL.into_iter().filter(is_wanted).flat_map(rounds).collect()
     }
 }
@@ -93,6 +99,13 @@ fn main() -> Result<()> {
 
 fn measure(options: &BenchOptions, column: &mut ResultColumn) -> Result<()> {
     let (size, is_ours) = (column.size, column.manager == ClusterManager::Pgtandem);
+    let mut faults = ApplicationFault::ALL.to_vec();
+    faults.retain(|it| {
+        options.wants(ResultRow::Seen(*it, "")) && (is_ours || *it != ApplicationFault::Drivers)
+    });
+    if matches!(size, DatabaseSize::Tenth | DatabaseSize::Full) && !faults.is_empty() {
+        application::measure(&faults.repeat(options.rounds), column)?;
+    }
     let mut throughputs = 0;
     if is_ours && size == DatabaseSize::Full && options.wants(ResultRow::Throughput) {
         throughputs = options.rounds;
@@ -101,7 +114,9 @@ fn measure(options: &BenchOptions, column: &mut ResultColumn) -> Result<()> {
     while throughputs > 0 || !left.is_empty() {
         let network = TestNetwork::new()?;
         network.block_on(async {
-            let site = Contender::start(&network, column.manager, &size.parameters()).await?;
+            let site =
+                Contender::start(&network, column.manager, HostLayout::Bare, &size.parameters())
+                    .await?;
             size.fill(&site).await?;
             if let Some(cluster) = site.cluster() {
                 for _ in 0..std::mem::take(&mut throughputs) {
@@ -113,7 +128,9 @@ fn measure(options: &BenchOptions, column: &mut ResultColumn) -> Result<()> {
     }
     for scenario in CacheScenario::ALL {
         // Patroni's standbys are equally cold in all of them.
-        let applies = is_ours || scenario.row == ResultRow::CacheSwitchover;
+        let applies = is_ours
+            || (column.manager == ClusterManager::Patroni
+                && scenario.row == ResultRow::CacheSwitchover);
         if applies && size == DatabaseSize::Full && options.wants(scenario.row) {
             scenario.measure(options.rounds, column)?;
         }

@@ -2,7 +2,6 @@
 //! does not.
 
 use crate::bench::LoadBench;
-use crate::contender::ClusterManager;
 use crate::say;
 use crate::size::DatabaseSize;
 use crate::table::{ResultColumn, ResultRow};
@@ -65,13 +64,7 @@ impl LoadScenario {
         }
     }
 
-    pub fn applies_to(self, size: DatabaseSize, manager: ClusterManager) -> bool {
-        if manager == ClusterManager::Patroni {
-            return matches!(
-                self,
-                Self::Switchover | Self::HostOff { lagging: 0 } | Self::PostmasterKilled
-            );
-        }
+    pub fn applies_to(self, size: DatabaseSize) -> bool {
         match size {
             DatabaseSize::Empty => self.lagging() == 0,
             DatabaseSize::Tenth | DatabaseSize::Full => true,
@@ -83,8 +76,8 @@ impl LoadScenario {
     }
 
     /// How often it runs, if most scenarios have the `usual` number of rounds.
-    pub fn rounds(self, usual: usize, size: DatabaseSize, manager: ClusterManager) -> usize {
-        let is_loaded = size == DatabaseSize::Full && manager == ClusterManager::Pgtandem;
+    pub fn rounds(self, usual: usize, size: DatabaseSize) -> usize {
+        let is_loaded = size == DatabaseSize::Full;
         match self {
             // Its slow rounds are rare.
             Self::Switchover if is_loaded => usual * 4,
@@ -161,7 +154,7 @@ impl LoadScenario {
     }
 
     /// Both times count from the kill.
-    async fn kill(self, bench: &LoadBench<'_>) -> Result<RecoveryTimes> {
+    pub async fn kill(self, bench: &LoadBench<'_>) -> Result<RecoveryTimes> {
         let primary = bench.site.primary().await?;
         let (postmaster, sql) = (primary.postmaster()?, primary.sql().await?);
         let session = primary.host.outside(sql.value("select pg_backend_pid()", &[]).await?)?;
@@ -218,7 +211,7 @@ fn start_pgtandem(cluster: &TestCluster) -> Result<()> {
     cluster.nodes().iter().try_for_each(ClusterNode::start_keeper)
 }
 
-async fn switch_over(bench: &LoadBench<'_>) -> Result<RecoveryTimes> {
+pub async fn switch_over(bench: &LoadBench<'_>) -> Result<RecoveryTimes> {
     let begun = Instant::now();
     if let Err(error) = bench.site.switch_over(bench.size.max_wait()).await {
         say(&format!("{error:#}"))?;
@@ -234,7 +227,7 @@ async fn until_whole(bench: &LoadBench<'_>, fault: Instant) -> Result<RecoveryTi
 }
 
 /// Prints its end too, which leads to the lines in the logs.
-async fn outage_since(bench: &LoadBench<'_>, fault: Instant) -> Result<Option<Duration>> {
+pub async fn outage_since(bench: &LoadBench<'_>, fault: Instant) -> Result<Option<Duration>> {
     if !bench.writes_again().await {
         return Ok(None);
     }

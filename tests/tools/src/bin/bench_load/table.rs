@@ -1,5 +1,6 @@
 //! The results, as one table in Markdown with a column for each size.
 
+use crate::application::ApplicationFault;
 use crate::contender::ClusterManager;
 use crate::say;
 use crate::size::DatabaseSize;
@@ -10,6 +11,8 @@ use std::time::Duration;
 /// In the order of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ResultRow {
+    /// A fault, and where or by what it is seen.
+    Seen(ApplicationFault, &'static str),
     Switchover,
     HostOff,
     WholeAfterHost,
@@ -35,8 +38,9 @@ pub enum ResultRow {
 }
 
 impl ResultRow {
-    pub fn name(self) -> &'static str {
-        match self {
+    pub fn name(self) -> String {
+        let name = match self {
+            Self::Seen(fault, by) => return format!("{}: {by}", fault.name()),
             Self::Switchover => "switchover: no writes for",
             Self::HostOff => "primary's host off",
             Self::WholeAfterHost => "from its power-on until all three nodes are whole",
@@ -64,7 +68,8 @@ impl ResultRow {
             }
             Self::ThinInSegment => "three monitors: switchover at 100 Mbit/s, 14 MB into a segment",
             Self::Throughput => "pgbench's throughput, as a ratio to PostgreSQL alone",
-        }
+        };
+        name.to_owned()
     }
 }
 
@@ -83,6 +88,7 @@ impl ResultColumn {
     fn name(&self) -> String {
         match self.manager {
             ClusterManager::Pgtandem => self.size.name().to_owned(),
+            ClusterManager::FastPatroni => format!("{}, fastest Patroni", self.size.name()),
             ClusterManager::Patroni => format!("{}, Patroni", self.size.name()),
         }
     }
@@ -132,7 +138,7 @@ pub fn render(columns: &[ResultColumn]) -> String {
     text.push_str(&line("---", &|_| "---:".to_owned()));
     let rows: BTreeSet<_> = columns.iter().flat_map(|column| column.values.keys()).collect();
     for row in rows {
-        text.push_str(&line(row.name(), &|column| column.cell(*row)));
+        text.push_str(&line(&row.name(), &|column| column.cell(*row)));
     }
     text
 }

@@ -1,4 +1,4 @@
-//! Measures what several monitors cost, and what the loss of one does: `make bench-monitors`, `make busy-disks`.
+//! Measures what several monitors cost, and what the loss of one does: `make bench-monitors`, `make test-busy-disks`.
 
 mod busy;
 mod capacity;

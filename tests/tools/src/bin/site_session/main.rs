@@ -1,4 +1,4 @@
-//! `make site-session`: plays a change of the active site on real clusters, and writes
+//! `make docs-site-session`: plays a change of the active site on real clusters, and writes
 //! `docs/reference/site-session.md`.
 
 mod session;

@@ -19,7 +19,7 @@ const BEGINNING: &str = "\
 # A session with two sites
 
 The sites `tokyo` and `osaka` have three data hosts each, and share an archive in a bucket. The output is that of real
-clusters (`make site-session`), without progress lines and the durations of waits. [Two sites](../guides/sites.md)
+clusters (`make docs-site-session`), without progress lines and the durations of waits. [Two sites](../guides/sites.md)
 explains the commands. `site status` shows the other site's log as of `Last seen`, so it can seem to be behind.
 ";
 
