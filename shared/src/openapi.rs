@@ -1,4 +1,4 @@
-//! Generates the schemas in the monitor's `openapi.json` from the types. `make reference` writes them.
+//! Generates the schemas in the monitor's `openapi.json` from the types. `make docs-openapi` writes them.
 
 use crate::{api, event, pgsettings, report};
 use schemars::generate::SchemaSettings;
@@ -79,6 +79,6 @@ fn the_description_has_the_schemas_of_the_types() {
     if std::env::var_os("PGTANDEM_WRITE_OPENAPI").is_some() {
         std::fs::write(FILE, wanted).unwrap();
     } else {
-        assert!(present == wanted, "openapi.json is out of date: run `make reference`");
+        assert!(present == wanted, "openapi.json is out of date: run `make docs-openapi`");
     }
 }

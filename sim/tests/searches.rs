@@ -31,13 +31,13 @@ fn stated(member: FamilyMember) -> Vec<usize> {
 }
 
 #[test]
-#[ignore = "takes minutes: make check-deep"]
+#[ignore = "takes minutes: make test-simulator"]
 fn two_nodes_in_every_state() {
     complete(quick().unwrap()[0]);
 }
 
 #[test]
-#[ignore = "takes minutes: make check-deep"]
+#[ignore = "takes minutes: make test-simulator"]
 fn three_nodes_in_every_state() {
     complete(quick().unwrap()[1]);
 }
@@ -64,7 +64,7 @@ fn a_crash_and_a_lost_state_find_back() {
     assert!(found.complete && found.broken.is_empty(), "{:#?}", found.broken);
 }
 
-/// Whether this is a single kind of event, and not one that is left to `make check-deep`.
+/// Whether this is a single kind of event, and not one that is left to `make test-simulator`.
 fn is_small(budget: &FaultBudget) -> bool {
     let bounds = budget.to_string();
     let slow = ["maintenances", "joins", "lost-disks"].iter().any(|kind| bounds.contains(kind));

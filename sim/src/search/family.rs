@@ -1,4 +1,4 @@
-//! The searches of `make check-deep`: each kind of event alone and most of them in pairs, as far as the searches can
+//! The searches of `make test-simulator`: each kind of event alone and most of them in pairs, as far as the searches can
 //! be completed. Also the two searches that are part of every test run.
 //!
 //! Combinations that are left out do not complete in 16 GB, except those with `orders` and `pauses`. P3 is left out
