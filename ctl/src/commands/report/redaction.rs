@@ -55,7 +55,10 @@ impl ReportSecrets {
             Ok(text.lines().filter_map(keep).map(|line| of_text(&line) + "\n").collect())
         };
         let parsed: Option<Value> = match format {
-            PartFormat::Json => serde_json::from_str(text).ok(),
+            // `events` prints one object a line.
+            PartFormat::Json => serde_json::from_str(text)
+                .or_else(|_| text.lines().map(serde_json::from_str::<Value>).collect())
+                .ok(),
             PartFormat::Toml => toml::from_str(text).ok(),
             PartFormat::Text => return Ok(of_text(text)),
             PartFormat::Settings => return lines(&mut |line| self.setting(line, is_private)),
@@ -151,7 +154,7 @@ pub(super) fn of_text(text: &str) -> String {
         text.split_at(*at).1.split(' ').next().is_some_and(|url| url.contains(['@', '?']))
     });
     match quoted.chain(login).chain(text.find("-----BEGIN")).chain(private_word(text)).min() {
-        Some(at) => format!("{}{MARK}", text.split_at(at).0),
+        Some(at) => format!("{} {MARK}", text.split_at(at).0.trim_end()),
         None => text.to_owned(),
     }
 }
@@ -171,7 +174,7 @@ fn private_word(text: &str) -> Option<usize> {
             return Some(start);
         }
         let rest = text.get(end..).unwrap_or_default().trim_start_matches(['"', '\\', ' ']);
-        let has_value = rest.starts_with(['=', '\''])
+        let has_value = rest.starts_with('=')
             || word.starts_with(b"--")
             || (rest.starts_with("of ") && rest.contains(" is now '"));
         if has_value && text.get(start..end).is_some_and(is_private) {
