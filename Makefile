@@ -106,6 +106,7 @@ $(addprefix $(BUILT)/,$(PROGRAMS)) &:
 # The tutorial shows the packaged PostgreSQL.
 test-on: POSTGRES = 17
 test-on: nextest build ## Run the cluster tests of the gate on another PostgreSQL, with the newest pgBackRest: POSTGRES=17
+	@[ $(POSTGRES) != 19 ] || .ci/setup postgresql-19
 	@[ -x /opt/pgtandem-test/$(POSTGRES)/bin/postgres ] || \
 	  { echo 'no PostgreSQL $(POSTGRES) in /opt/pgtandem-test: install micromamba, and run make setup' >&2; exit 1; }
 	@.ci/setup pgbackrest
@@ -115,6 +116,11 @@ test-on: nextest build ## Run the cluster tests of the gate on another PostgreSQ
 test-drivers: nextest build ## Run pgjdbc, pgx and SQLAlchemy through a failover; installs Java and Go
 	@.ci/setup drivers
 	$(NEXTEST) --run-ignored only -E 'test(/^applications::drivers::/)'
+
+test-stores: STORES = azure gcs
+test-stores: can-test setup build ## Back up, restore and change the site on emulators of Azure and Google Cloud Storage: STORES=azure
+	@.ci/setup stores
+	for store in $(STORES); do tests/stores/run $$store; done
 
 test-kubernetes: setup ## Build the image, and run compose.yaml and the chart on a real Kubernetes: STORIES='install roll'
 	@.ci/setup kubernetes
@@ -268,6 +274,11 @@ soak-facts: nextest build ## The behavior of each PostgreSQL, and kills during a
 
 soak-versions: ## The cluster tests of the gate on PostgreSQL 16 and 17
 	for major in 16 17; do $(MAKE) --no-print-directory test-on POSTGRES=$$major; done
+
+soak-postgresql-19: ## The same on PostgreSQL 19, from Debian's sid or experimental
+	$(MAKE) --no-print-directory test-on POSTGRES=19
+
+soak-stores: test-stores ## Azure and Google Cloud Storage
 
 soak-kubernetes: test-kubernetes ## The chart, also with pods that get one second to stop, and with each monitor's volume lost
 	GRACE=1 EMPTIED_MONITORS="$$(echo db-monitor-{0,1,2})" tests/kubernetes/run $(BUILT) install all-pods empty-volumes
