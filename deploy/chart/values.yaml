@@ -75,6 +75,19 @@ backup:
     keysSecret: ""
     # The server's authority as PEM, if it is not a public one.
     ca: ""
+  # Google Cloud Storage, in place of s3.
+  gcs:
+    bucket: ""
+    path: ""
+    # A Secret with the key of a service account as `key.json`.
+    keySecret: ""
+  # Azure Blob Storage, in place of s3.
+  azure:
+    account: ""
+    container: ""
+    path: ""
+    # A Secret with the account's shared key as `key`.
+    keySecret: ""
   # The name of this cluster below the path. Each new cluster needs its own.
   stanza: main
   full: 15 2 * * 0

@@ -167,3 +167,11 @@ template:
 {{- define "pgtandem.arguments" -}}
 [run{{ if eq .Values.zones.source "node" }}, --config, /run/pgtandem/zone.toml{{ end }}]
 {{- end }}
+
+{{/* The store of the backups: s3, gcs, azure, or nothing. With --reuse-values, gcs and azure may be missing. */}}
+{{- define "pgtandem.store" -}}
+{{- $backup := .Values.backup }}
+{{- $named := list (and $backup.s3.bucket "s3") (and ($backup.gcs).bucket "gcs") (and ($backup.azure).container "azure") | compact }}
+{{- if gt (len $named) 1 }}{{ fail "give only one of backup.s3, backup.gcs and backup.azure" }}{{ end }}
+{{- join "" $named }}
+{{- end }}

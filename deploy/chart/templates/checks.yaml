@@ -50,15 +50,27 @@
 {{- if and (not $s3.keysSecret) (ne (empty $s3.accessKey) (empty $s3.secretKey)) }}
 {{- fail "give both backup.s3.accessKey and backup.s3.secretKey, or backup.s3.keysSecret" }}
 {{- end }}
-{{- if and $values.site.name (not $values.backup.s3.bucket) }}
-{{- fail "sites share an archive: set backup.s3" }}
+{{- $type := include "pgtandem.store" . }}
+{{- $store := get .Values.backup $type | default dict }}
+{{- with $values.backup.gcs }}{{ if and (not .bucket) (or .path .keySecret) }}
+{{- fail "backup.gcs.bucket is missing, so there would be no backups" }}
+{{- end }}{{ end }}
+{{- with $values.backup.azure }}{{ if and (not .container) (or .account .path .keySecret) }}
+{{- fail "backup.azure.container is missing, so there would be no backups" }}
+{{- end }}{{ end }}
+{{- $keyType := printf "repo1-%s-key-type" $type }}
+{{- if and (has $type (list "gcs" "azure")) (not $store.keySecret) (not (hasKey ($values.backup.options | default dict) $keyType)) }}
+{{- fail (printf "give backup.%s.keySecret, or %s in backup.options" $type $keyType) }}
 {{- end }}
-{{- if and $values.site.key (not (and $values.site.name $values.backup.s3.path (or $values.app.password $values.app.passwordSecret))) }}
-{{- fail "a standby site needs site.name, and from the other site backup.s3.path and app.password or app.passwordSecret" }}
+{{- if and $values.site.name (not $type) }}
+{{- fail "sites share an archive: set backup.s3, backup.gcs or backup.azure" }}
+{{- end }}
+{{- if and $values.site.key (not (and $values.site.name $store.path (or $values.app.password $values.app.passwordSecret))) }}
+{{- fail "a standby site needs site.name, and from the other site the path of the backups, such as backup.s3.path, and app.password or app.passwordSecret" }}
 {{- end }}
 {{- if and $values.restore.toTime (not $values.restore.stanza) }}
 {{- fail "restore.toTime needs restore.stanza; `pgtandem restore` sets a running cluster back" }}
 {{- end }}
-{{- if and $values.restore.stanza (or (not $values.backup.s3.bucket) (eq $values.restore.stanza $values.backup.stanza)) }}
-{{- fail "restore.stanza needs backup.s3, and another backup.stanza for the new cluster" }}
+{{- if and $values.restore.stanza (or (not $type) (eq $values.restore.stanza $values.backup.stanza)) }}
+{{- fail "restore.stanza needs backup.s3, backup.gcs or backup.azure, and another backup.stanza for the new cluster" }}
 {{- end }}

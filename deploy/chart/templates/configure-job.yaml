@@ -3,7 +3,7 @@
   "node-count" .Values.nodes.count
   "certificate-names" (include "pgtandem.certificateNames" .)
   "cross-zone-sync" (ne .Values.zones.source "none" | toString) }}
-{{- with .Values.backup }}{{ if .s3.bucket }}
+{{- with .Values.backup }}{{ if include "pgtandem.store" $ }}
 {{- $settings = merge $settings (dict "backup-full" .full "backup-incremental" .incremental "backup-retention" .retention "backup-verify" (.verify | default "none")) }}
 {{- end }}{{ end }}
 {{- range $key, $value := .Values.formation }}{{ $_ := set $settings $key $value }}{{ end }}

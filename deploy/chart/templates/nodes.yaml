@@ -1,4 +1,6 @@
 {{- $s3 := .Values.backup.s3 }}
+{{- $type := include "pgtandem.store" . }}
+{{- $store := get .Values.backup $type | default dict }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -14,6 +16,9 @@ spec:
         {{- if and $s3.bucket $s3.ca }}
         - {name: s3, secret: {secretName: {{ .Release.Name }}-s3, items: [{key: ca.crt, path: ca.crt}]}}
         {{- end }}
+        {{- if and (eq $type "gcs") $store.keySecret }}
+        - {name: gcs, secret: {secretName: {{ quote $store.keySecret }}, items: [{key: key.json, path: key.json}]}}
+        {{- end }}
       containers:
         - name: keeper
           {{- include "pgtandem.container" . | nindent 10 }}
@@ -27,6 +32,9 @@ spec:
             {{- include "pgtandem.mounts" . | nindent 12 }}
             {{- if and $s3.bucket $s3.ca }}
             - {name: s3, mountPath: /etc/pgtandem-s3}
+            {{- end }}
+            {{- if and (eq $type "gcs") $store.keySecret }}
+            - {name: gcs, mountPath: /etc/pgtandem-gcs}
             {{- end }}
           env:
             {{- include "pgtandem.env" . | nindent 12 }}
@@ -45,7 +53,7 @@ spec:
             - {name: PGTANDEM_APP_FROM, value: all}
             - name: PGTANDEM_APP_PASSWORD
               valueFrom: {secretKeyRef: {name: {{ .Release.Name }}-app, key: password}}
-            {{- if $s3.bucket }}
+            {{- if $type }}
             - {name: PGTANDEM_PGBACKREST_STANZA, value: {{ .Values.backup.stanza | quote }}}
             {{- with .Values.restore.stanza }}
             - {name: PGTANDEM_RESTORE_STANZA, value: {{ quote . }}}
@@ -54,18 +62,30 @@ spec:
             - {name: PGTANDEM_RESTORE_TO_TIME, value: {{ quote . }}}
             {{- end }}
             {{- $options := dict
-              "repo1-type" "s3"
-              "repo1-s3-bucket" $s3.bucket
-              "repo1-s3-endpoint" (required "backup.s3.endpoint is missing" $s3.endpoint)
-              "repo1-s3-region" (required "backup.s3.region is missing" $s3.region)
-              "repo1-s3-uri-style" $s3.uriStyle
-              "repo1-storage-port" $s3.port
-              "repo1-path" ($s3.path | default (printf "/%s/%s" .Release.Namespace .Release.Name))
+              "repo1-type" $type
+              "repo1-path" ($store.path | default (printf "/%s/%s" .Release.Namespace .Release.Name))
               "repo1-bundle" "y"
               "compress-type" "zst"
               "start-fast" "y"
               "log-level-file" "off" }}
+            {{- if eq $type "s3" }}
+            {{- $options = merge $options (dict
+              "repo1-s3-bucket" $s3.bucket
+              "repo1-s3-endpoint" (required "backup.s3.endpoint is missing" $s3.endpoint)
+              "repo1-s3-region" (required "backup.s3.region is missing" $s3.region)
+              "repo1-s3-uri-style" $s3.uriStyle
+              "repo1-storage-port" $s3.port) }}
             {{- if $s3.ca }}{{ $_ := set $options "repo1-storage-ca-file" "/etc/pgtandem-s3/ca.crt" }}{{ end }}
+            {{- else if eq $type "gcs" }}
+            {{- $_ := set $options "repo1-gcs-bucket" $store.bucket }}
+            {{- if $store.keySecret }}{{ $_ := set $options "repo1-gcs-key" "/etc/pgtandem-gcs/key.json" }}{{ end }}
+            {{- else }}
+            {{- $_ := set $options "repo1-azure-container" $store.container }}
+            {{- $_ := set $options "repo1-azure-account" (required "backup.azure.account is missing" $store.account) }}
+            {{- with $store.keySecret }}
+            - {name: PGBACKREST_REPO1_AZURE_KEY, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: key}}}
+            {{- end }}
+            {{- end }}
             {{- range $option, $value := mergeOverwrite $options .Values.backup.options }}
             {{- if kindIs "bool" $value }}{{ $value = ternary "y" "n" $value }}{{ end }}
             - {name: PGBACKREST_{{ $option | upper | replace "-" "_" }}, value: {{ include "pgtandem.text" $value | quote }}}
