@@ -16,6 +16,9 @@ const CHECKPOINT: usize = 32;
 const REDO: usize = 40;
 /// The offset of `time` in that copy.
 const CHECKPOINT_TIME: usize = 104;
+const CHECKPOINT_TIME_FROM_19: usize = 112;
+/// The offset of `pg_control_version`, which is at least a hundred times the major version that last changed the file.
+const VERSION: usize = 8;
 
 /// The fields that are read directly.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,11 +45,14 @@ impl ControlFile {
             let short = || io::Error::new(io::ErrorKind::UnexpectedEof, "pg_control is too short");
             bytes.map(u64::from_ne_bytes).ok_or_else(short)
         };
+        let version =
+            content.get(VERSION..).and_then(<[u8]>::first_chunk).copied().map(u32::from_ne_bytes);
+        let time = if version >= Some(1900) { CHECKPOINT_TIME_FROM_19 } else { CHECKPOINT_TIME };
         Ok(Self {
             hash: short_hash(&content),
             checkpoint: Lsn(number(CHECKPOINT)?),
             redo: Lsn(number(REDO)?),
-            redo_time: number(CHECKPOINT_TIME)?,
+            redo_time: number(time)?,
             is_shut_down: content.get(STATE..).is_some_and(|rest| rest.starts_with(&SHUT_DOWN)),
         })
     }
