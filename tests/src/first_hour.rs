@@ -21,6 +21,9 @@ const BEGINNING: &str = "\
 Create a cluster, change its primary, and remove a node. The monitor is `10.0.0.10`, the data hosts are `10.0.0.11` to
 `10.0.0.13`. The output is that of a real cluster (`make docs-tutorial`), with fixed times and WAL positions. `N` stands
 for the number of an operation, an event or a generation.
+
+This page configures each program [by hand](../reference/by-hand.md), to show the parts. For a cluster that you keep, let
+[`cluster.toml`](../../README.md#a-real-cluster) write these files. All `pgtandem` commands are the same there.
 ";
 
 /// The text so far.
