@@ -8,7 +8,13 @@ use crate::setup::{refused, unusable};
 use postgres::owner::SystemUser;
 use std::path::{Path, PathBuf};
 
+/// The role that the scripts have got last.
 const LAST_ROLE: &str = "/run/pgtandem-callback.role";
+/// It follows that role while the server is down.
+const STOPPED: &str = " stopped";
+
+/// A command, with its action and the keeper's name of the role.
+type ScriptCall<'a> = (&'a str, &'static str, &'a str);
 
 #[derive(Debug, Default, clap::Args)]
 pub struct CallbackOptions {
@@ -24,13 +30,13 @@ pub struct CallbackOptions {
     /// Calls the role of the primary master, as before Patroni 4
     #[arg(long)]
     pub master: bool,
-    /// The callback after a start in the same role as before, or the first since the boot
+    /// The callback after a start
     #[arg(long, value_name = "COMMAND")]
     pub on_start: Option<String>,
     /// The callback after a stop
     #[arg(long, value_name = "COMMAND")]
     pub on_stop: Option<String>,
-    /// The callback after a promotion, and after the start of a former primary as a standby
+    /// The callback after a promotion, and for a former primary
     #[arg(long, value_name = "COMMAND")]
     pub on_role_change: Option<String>,
     /// The callback after a restart, if there is no --on-start
@@ -93,37 +99,54 @@ impl CallbackOptions {
             return Ok(CommandExit::Done);
         }
         let last = std::fs::read_to_string(LAST_ROLE).unwrap_or_default();
-        if let Some((command, action, shown)) = self.choose(&last, &role)
-            && self.call(command, &[action, shown, &self.scope])? != Some(0)
-        {
-            output::note(&format!("{} {action} {shown} has failed", program_of(command)));
+        let (calls, next) = self.choose(&last, &role);
+        for (command, action, role) in calls {
+            let shown = match role {
+                "primary" if self.master => "master",
+                "primary" => "primary",
+                _ => "replica",
+            };
+            if self.call(command, &[action, shown, &self.scope])? != Some(0) {
+                output::note(&format!("{} {action} {shown} has failed", program_of(command)));
+            }
         }
-        if role != "none" {
-            crate::user_file::replace(Path::new(LAST_ROLE), role.as_bytes(), 0o600)
-                .map_err(|error| unusable(format!("cannot write {LAST_ROLE}: {error}")))?;
-        }
+        crate::user_file::replace(Path::new(LAST_ROLE), next.as_bytes(), 0o600)
+            .map_err(|error| unusable(format!("cannot write {LAST_ROLE}: {error}")))?;
         Ok(CommandExit::Done)
     }
 
-    /// The command, with its action and role. After `on_stop`, some script has to undo what that has done.
-    fn choose(&self, last: &str, role: &str) -> Option<(&str, &'static str, &'static str)> {
-        let (start, change) =
-            (("on_start", &self.on_start), ("on_role_change", &self.on_role_change));
-        let candidates = match (last, role) {
-            (_, "none") => vec![("on_stop", &self.on_stop)],
-            ("", "standby") => vec![start],
-            ("", _) => vec![start, change],
-            _ if last == role => vec![start, ("on_restart", &self.on_restart), change],
-            _ => vec![change],
+    /// The calls for a new role, and the next content of [`LAST_ROLE`].
+    fn choose<'a>(&'a self, last: &'a str, role: &'a str) -> (Vec<ScriptCall<'a>>, String) {
+        let call = |command: &'a Option<String>, action, role| {
+            command.as_deref().map(|command| (command, action, role))
         };
-        let shown = match if role == "none" { last } else { role } {
-            "primary" if self.master => "master",
-            "primary" => "primary",
-            _ => "replica",
+        let change = |role| call(&self.on_role_change, "on_role_change", role);
+        let has_stopped = last.ends_with(STOPPED);
+        let last = last.trim_end_matches(STOPPED);
+        if role == "none" {
+            // A former primary may need hours to become a standby, and must not keep an address meanwhile.
+            let demotes = last == "primary" && self.on_role_change != self.on_stop;
+            let demotion = if demotes { change("standby") } else { None };
+            let next = format!("{}{STOPPED}", if demotion.is_some() { "standby" } else { last });
+            let stop = call(&self.on_stop, "on_stop", last);
+            return (stop.into_iter().chain(demotion).collect(), next);
+        }
+        let mut calls = Vec::new();
+        if has_stopped || last.is_empty() || last == role {
+            let restart =
+                if last == role { call(&self.on_restart, "on_restart", role) } else { None };
+            calls.extend(call(&self.on_start, "on_start", role).or(restart));
+        }
+        // Without a script for the start, this one has to set up the role.
+        let is_due = if last.is_empty() {
+            calls.is_empty() && role == "primary"
+        } else {
+            calls.is_empty() || last != role
         };
-        candidates
-            .into_iter()
-            .find_map(|(action, command)| Some((command.as_deref()?, action, shown)))
+        if is_due {
+            calls.extend(change(role));
+        }
+        (calls, role.to_owned())
     }
 
     /// Returns its exit code. It stays in the process group that the keeper ends.
@@ -149,29 +172,44 @@ fn program_of(command: &str) -> String {
 mod tests {
     use super::*;
 
+    /// The calls at each role, with `;` between the roles. `scripts` are those for a start, a stop and a change.
+    fn calls(scripts: [Option<&str>; 3], roles: &str) -> String {
+        let [on_start, on_stop, on_role_change] = scripts.map(|script| script.map(str::to_owned));
+        let options =
+            CallbackOptions { on_start, on_stop, on_role_change, ..CallbackOptions::default() };
+        let mut last = String::new();
+        let at_role = |role| {
+            let (calls, next) = options.choose(&last, role);
+            let texts: Vec<_> =
+                calls.iter().map(|(_, action, role)| format!("{action} {role}")).collect();
+            last = next;
+            texts.join(", ")
+        };
+        roles.split(' ').map(at_role).collect::<Vec<_>>().join("; ")
+    }
+
     #[test]
     fn a_demotion_is_a_change_of_the_role_although_the_server_has_stopped() {
-        let script = || Some("move".to_owned());
-        let mut options = CallbackOptions {
-            master: true,
-            on_start: script(),
-            on_stop: script(),
-            on_role_change: script(),
-            ..CallbackOptions::default()
-        };
-        for (last, role, action, shown) in [
-            ("", "standby", "on_start", "replica"),
-            ("standby", "primary", "on_role_change", "master"),
-            ("primary", "none", "on_stop", "master"),
-            ("primary", "primary", "on_start", "master"),
-            ("primary", "standby", "on_role_change", "replica"),
-        ] {
-            assert_eq!(options.choose(last, role), Some(("move", action, shown)));
-        }
-        options.on_start = None;
         assert_eq!(
-            options.choose("primary", "primary"),
-            Some(("move", "on_role_change", "master"))
+            calls([Some("move"); 3], "standby primary none primary none standby"),
+            "on_start standby; on_role_change primary; on_stop primary; on_start primary; on_stop primary; \
+             on_start standby, on_role_change standby"
+        );
+    }
+
+    #[test]
+    fn a_primary_that_stays_down_gives_up_its_role() {
+        assert_eq!(
+            calls([None, None, Some("move")], "primary none primary"),
+            "on_role_change primary; on_role_change standby; on_role_change primary"
+        );
+    }
+
+    #[test]
+    fn a_start_follows_each_stop() {
+        assert_eq!(
+            calls([Some("start"), Some("stop"), None], "primary none standby primary"),
+            "on_start primary; on_stop primary; on_start standby; "
         );
     }
 }
