@@ -153,10 +153,17 @@ pub(super) fn of_text(text: &str) -> String {
     let login = text.match_indices("://").map(|(at, _)| at + 3).find(|at| {
         text.split_at(*at).1.split(' ').next().is_some_and(|url| url.contains(['@', '?']))
     });
-    match quoted.chain(login).chain(text.find("-----BEGIN")).chain(private_word(text)).min() {
+    let others = [login, text.find("-----BEGIN"), private_word(text), hook_output(text)];
+    match quoted.chain(others.into_iter().flatten()).min() {
         Some(at) => format!("{} {MARK}", text.split_at(at).0.trim_end()),
         None => text.to_owned(),
     }
+}
+
+/// A warning or a veto ends with what its hook has printed.
+fn hook_output(text: &str) -> Option<usize> {
+    let start = text.find(" hook")?;
+    Some(start + text.get(start..)?.find(": ")? + 1)
 }
 
 /// Where a key begins, or the value of a private name.
@@ -212,6 +219,11 @@ mod tests {
                 Json,
                 r#"{"stays": 1, "reason": "app.salt of node1 is now 'planted'", "to": "planted"}"#,
             ),
+            (
+                Json,
+                r#"["the hook on_start (stays) failed for event 1: 404 for https://a/planted"]"#,
+            ),
+            (Journal, "pre_promote hooks refuse; they are called again (stays: planted)"),
             (Journal, "stays postgres://a:planted@b\nINFO planted source=\"postgres\""),
             (
                 Journal,

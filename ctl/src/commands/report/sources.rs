@@ -48,10 +48,12 @@ pub(super) async fn read(context: &CommandContext) -> Vec<ReportPart> {
     versions.arg(r#"for p in "$0" "$0-keeper" "$0-monitor"; do "$p" --version; done; uname -a; uptime; head -n 1 /etc/os-release"#).arg(&own);
     add("versions.txt", PartFormat::Text, versions);
     for unit in [KEEPER, MONITOR] {
+        // The unit also has what PostgreSQL and hooks send to syslog.
+        let own_lines = format!("-o cat -n 5000 -u {unit} -t {unit} -t systemd");
         add(
             &format!("{unit}.log"),
             PartFormat::Journal,
-            command("journalctl".as_ref(), &format!("-o cat -n 5000 -u {unit}")),
+            command("journalctl".as_ref(), &own_lines),
         );
     }
     let of_host = ["keeper.toml", "monitor.toml"].into_iter().filter_map(file::of_host);
