@@ -51,7 +51,9 @@ fn file(world: &SimWorld, text: &str) -> ClusterDeclaration {
             (None, "without") => all.nodes.retain(|name, _| *name != named(&value)),
             (None, "with") => all.nodes.extend([(value.parse().unwrap(), DeclaredNode::default())]),
             (None, "work_mem") => all.parameters.extend([(key.to_owned(), Some(value))]),
-            (None, "balancer") => all.defaults.extend([(key.parse().unwrap(), value)]),
+            (None, "balancer" | "certificate-names") => {
+                all.defaults.extend([(key.parse().unwrap(), value)]);
+            }
             (None, _) => all.settings.extend([(key.parse().unwrap(), value)]),
         }
     }
@@ -182,6 +184,18 @@ fn values_from_commands_stay_unless_they_are_declared() {
         ["set setting forget-after to 1d"]
     );
     assert_eq!(send(&mut world, "balancer=other", false).unwrap_err().reason, "name_in_use");
+}
+
+#[test]
+fn a_virtual_ip_joins_the_names_from_a_command() {
+    let mut world = world();
+    set_formation(&mut world, "certificate-names", "db");
+    for _ in 0..2 {
+        send(&mut world, "certificate-names=10.0.0.100", false).unwrap();
+        let names: std::collections::BTreeSet<_> =
+            world.monitor.record.settings.shared_names().map(String::as_str).collect();
+        assert_eq!(names, ["10.0.0.100", "db"].into());
+    }
 }
 
 #[test]

@@ -79,6 +79,13 @@ impl<'a> RecordDraft<'a> {
             let may_be_overridden = former == wanted || former.is_none() && before.is_set(*key);
             if self.wanted.settings.contains_key(key) || !may_be_overridden {
                 values::set_setting(&mut settings, *key, wanted.map_or("default", String::as_str))?;
+            } else if let (FormationKey::CertificateNames, Some(needed)) = (key, wanted)
+                && !settings.platform.certificate_names.contains(needed)
+            {
+                // Clients verify the virtual IP too, so names from a command do not override it.
+                let names = settings.platform.certificate_names.iter().chain([needed]);
+                let names = names.map(String::as_str).collect::<Vec<_>>().join(",");
+                values::set_setting(&mut settings, *key, &names)?;
             }
         }
         settings.validate().map_err(values::bad)?;
