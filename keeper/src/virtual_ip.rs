@@ -98,7 +98,12 @@ impl AddressHolder {
         match (wanted, all.iter().find(|own| own.address == address)) {
             (Some(true), None) => {
                 let device = device.clone()?;
-                interfaces::ip(&["address", "replace", &self.ip.to_string(), "dev", &device])?;
+                let ip = self.ip.to_string();
+                let mut command = vec!["address", "replace", &ip, "dev", &device];
+                // A route of its own would make it the source of this host's connections, if the prefixes differ.
+                let has_route = interfaces::device_for(&all, address, None).as_ref() == Ok(&device);
+                command.extend(has_route.then_some("noprefixroute"));
+                interfaces::ip(&command)?;
                 tracing::info!("added the virtual IP {address} to {device}");
             }
             (Some(false), Some(own)) => {

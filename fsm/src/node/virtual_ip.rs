@@ -14,7 +14,7 @@ const HANDOVER_MS: u64 = 2000;
 pub enum AddressRole {
     /// It takes writes.
     Primary,
-    /// It is the primary, and its lease is renewed late.
+    /// It is the primary and has a lease, but its keeper's observations are late.
     LatePrimary,
     /// It is a standby, or another node is the primary.
     Other,

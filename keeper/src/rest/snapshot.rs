@@ -177,7 +177,7 @@ impl NodeSnapshot {
             self.fresh().is_some_and(|report| report.postgres.in_recovery == Some(true));
         if self.is_primary() {
             AddressRole::Primary
-        } else if self.keeps_writers() {
+        } else if self.keeps_writers() && self.lease_end.is_none_or(|end| self.now < end) {
             AddressRole::LatePrimary
         } else if is_standby || primary.is_some_and(|id| id != self.id) {
             AddressRole::Other

@@ -6,6 +6,7 @@ use crate::link::state::LinkState;
 use crate::state::attachment::MonitorAttachment;
 use anyhow::{Context as _, Result, ensure};
 use fsm::group::{GroupRecord, GroupSnapshot, GroupView, join};
+use fsm::node::virtual_ip::AddressRole;
 use fsm::{Millis, Now};
 use shared::api::JoinRequest;
 use shared::goal::{Assignment, NodeGoal, StandbyUpstream};
@@ -523,6 +524,19 @@ async fn readers_stay_on_a_promoted_standby_only_for_a_while() -> Result<()> {
     ensure!(status(&promoted, "/replica?stale").await? == 503);
     let later = with(promoted, |it| it.now = NOW.plus(600_000));
     ensure!(status(&later, "/replica?sessions").await? == 503);
+    Ok(())
+}
+
+#[test]
+fn a_suspended_primary_does_not_prolong_its_claim_to_the_virtual_ip() -> Result<()> {
+    for (lease_end, role) in [(NOW.plus(1), AddressRole::LatePrimary), (NOW, AddressRole::Unknown)]
+    {
+        let mut late = primary()?;
+        late.is_writable = true;
+        late.primary_epoch = None;
+        late.lease_end = Some(lease_end);
+        ensure!(late.address_role() == role);
+    }
     Ok(())
 }
 
