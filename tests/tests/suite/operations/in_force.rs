@@ -171,6 +171,11 @@ async fn a_server_that_ends_each_new_session_is_restarted() -> Result<()> {
     }
     ensure!(node.sql().await.is_err(), "new sessions still work");
     has_event(&cluster, "the keeper restarts PostgreSQL").await?;
+    // That event precedes the stop, so the group still looks settled.
+    eventually("a new session", DEADLINE, async || {
+        Ok(node.sql().await.map(drop).map_err(|error| format!("{error:#}")))
+    })
+    .await?;
     cluster.settled().await?;
     let checks = cluster.checks().expecting("this node cannot serve", "it has no shared memory");
     checks.without_workload().await
