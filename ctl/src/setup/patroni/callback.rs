@@ -101,11 +101,7 @@ impl CallbackOptions {
         let last = std::fs::read_to_string(LAST_ROLE).unwrap_or_default();
         let (calls, next) = self.choose(&last, &role);
         for (command, action, role) in calls {
-            let shown = match role {
-                "primary" if self.master => "master",
-                "primary" => "primary",
-                _ => "replica",
-            };
+            let shown = self.name_of(role);
             if self.call(command, &[action, shown, &self.scope])? != Some(0) {
                 output::note(&format!("{} {action} {shown} has failed", program_of(command)));
             }
@@ -113,6 +109,15 @@ impl CallbackOptions {
         crate::user_file::replace(Path::new(LAST_ROLE), next.as_bytes(), 0o600)
             .map_err(|error| unusable(format!("cannot write {LAST_ROLE}: {error}")))?;
         Ok(CommandExit::Done)
+    }
+
+    /// Patroni's name of a role.
+    fn name_of(&self, role: &str) -> &'static str {
+        match role {
+            "primary" if self.master => "master",
+            "primary" => "primary",
+            _ => "replica",
+        }
     }
 
     /// The calls for a new role, and the next content of [`LAST_ROLE`].
@@ -203,6 +208,13 @@ mod tests {
             calls([None, None, Some("move")], "primary none primary"),
             "on_role_change primary; on_role_change standby; on_role_change primary"
         );
+    }
+
+    #[test]
+    fn scripts_get_the_names_of_their_patroni() {
+        let old = CallbackOptions { master: true, ..CallbackOptions::default() };
+        assert_eq!(["primary", "standby"].map(|role| old.name_of(role)), ["master", "replica"]);
+        assert_eq!(CallbackOptions::default().name_of("primary"), "primary");
     }
 
     #[test]
