@@ -1,18 +1,30 @@
 //! Changes to a node outside pgtandem: its PostgreSQL is started and written to, or the machine is set back to an
 //! older state, with the keeper's state or without.
 
+use crate::log::RecordId;
 use crate::machine::{FrozenProcess, ReturningServer, ServerMemory, SimMachine};
 use crate::world::{Mutation, SimWorld};
 use fsm::node::returning::ReturnEvidence;
 use fsm::node::view::{LogDifference, LogEvent};
 use fsm::node::{PlanStep, SyncProgress};
 use shared::ids::NodeId;
+use std::collections::BTreeMap;
 
 /// A snapshot of a machine's disk.
 #[derive(Clone, Debug)]
 pub struct DiskSnapshot(SimMachine);
 
 impl SimWorld {
+    /// Whether two nodes have written on timelines of the same number, as after two promotions by hand. The keeper
+    /// leaves the choice between them to an operator.
+    pub(crate) fn has_twin_timelines(&self) -> bool {
+        let mut writers = BTreeMap::new();
+        self.machines.values().flat_map(|machine| machine.log.records()).any(|record| {
+            matches!(*record, RecordId::Own { node, timeline, .. }
+                if *writers.entry(timeline).or_insert(node) != node)
+        })
+    }
+
     /// Takes a snapshot of a node's disk.
     pub fn take_snapshot(&mut self, id: NodeId) {
         let Some(machine) = self.machines.get(id).filter(|m| m.has_data() && m.job.is_none())

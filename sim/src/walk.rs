@@ -395,7 +395,7 @@ pub fn converge(world: &mut SimWorld) -> Result<usize, BrokenPromise> {
         if rounds > TIMEOUT {
             world.give_up_the_gone();
             // The elected log may be one that was written to by hand.
-            if world.ledger.has_losses() {
+            if world.ledger.has_losses() || world.has_twin_timelines() {
                 world.discard_other_histories();
             }
         }

@@ -57,7 +57,8 @@ impl SimWorld {
                 .is_some()
         };
         let awaited = self.monitor.record.operation.as_ref().and_then(|it| it.target);
-        let nodes = awaited.into_iter().chain(self.ids());
+        let stays = |id: &NodeId| self.monitor.record.nodes.get(id).is_some_and(|it| !it.dropping);
+        let nodes = awaited.into_iter().chain(self.ids()).filter(stays);
         let found = nodes.filter(differs).find_map(|id| self.name_of(id));
         if let Some(node) = found {
             self.ask(&OperatorAction::Reinit { node });
