@@ -215,7 +215,8 @@ impl CellResult {
     /// Fails an outage beyond P8. Tests share the processors, and so leave that out.
     #[must_use]
     pub fn held_to_promise(self) -> Self {
-        let is_late = self.outages.iter().any(|outage| *outage > PROMISE);
+        let is_late = self.cell.row.is_promised(self.cell.place)
+            && self.outages.iter().any(|outage| *outage > PROMISE);
         let late = is_late.then(|| "writes were not back within three node timeouts".to_owned());
         Self { failure: self.failure.or(late), ..self }
     }

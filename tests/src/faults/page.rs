@@ -29,7 +29,7 @@ commits 20 times a second, keeps its session like a pool, and has no time limit 
 
 Each fault stays for at least 9 s. A cell fails if a commit is lost, writes are not back after 9 s, the primary changes
 more than twice or needlessly, or the monitors store no decision. It also fails if the cluster does not recover after a
-fault that can be undone.
+fault that can be undone. `packet-loss` at `both` is [no part of P8](../internals/safety.md#rule-27-service), and has 30 s.
 
 The table leaves out cells that passed with an outage below 1 s and no change of the primary, unless the cause was not named.
 These are most faults of a standby or a monitor. `tests/src/faults/table.rs` has all cells.

@@ -58,6 +58,11 @@ impl FaultRow {
         NODES.contains(&place) && self.causes != MONITOR
     }
 
+    /// P8 leaves out heavy packet loss at the host of both the primary and the leading monitor (rule 27).
+    pub(super) fn is_promised(&self, place: FaultPlace) -> bool {
+        place != Both || !self.faults.iter().any(|fault| matches!(fault, Lose(..)))
+    }
+
     /// Whether the cluster can be used again.
     pub(super) fn can_end(&self) -> bool {
         !self.faults.iter().any(|fault| matches!(fault, ReadOnly(_) | NewAddress | LogWrites))
