@@ -1,8 +1,8 @@
 """Numbered rows by psycopg 3.
 
-    psycopg_rows.py write URI    until standard input ends: a line for each attempt (docs/reference/drivers.md)
-    psycopg_rows.py anew URI     the same, with a new connection for each row
-    psycopg_rows.py read URI     what it was connected to: primary or standby
+    psycopg_rows.py write URI      until standard input ends: a line for each attempt (docs/reference/drivers.md)
+    psycopg_rows.py reconnect URI  the same, with a new connection for each row
+    psycopg_rows.py read URI       what it was connected to: primary or standby
 """
 
 import select
@@ -79,7 +79,7 @@ def main():
     while goes_on():
         number += 1
         writer.write(number)
-        if mode == "anew" and writer.connection is not None:
+        if mode == "reconnect" and writer.connection is not None:
             writer.give_up()
 
 

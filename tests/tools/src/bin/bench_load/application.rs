@@ -116,9 +116,9 @@ async fn at_both_addresses(site: &Contender<'_>, victim: &BenchNode) -> Result<V
     };
     let probes = [
         ("virtual IP, a session", "write", &moving),
-        ("virtual IP, new connections", "anew", &moving),
+        ("virtual IP, new connections", "reconnect", &moving),
         ("HAProxy, a session", "write", &balancers),
-        ("HAProxy, new connections", "anew", &balancers),
+        ("HAProxy, new connections", "reconnect", &balancers),
     ];
     try_join_all(probes.map(start)).await
 }
