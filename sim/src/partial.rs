@@ -49,6 +49,7 @@ impl SimWorld {
         let runs =
             |it: &SimMachine| it.runs() && it.is_writable() && it.frozen != FrozenProcess::Postgres;
         self.machines.get(id).is_some_and(runs)
+            && !self.is_suspended(id)
             && self.is_open(id, NodePort::Postgres)
             && !self.has(id, PartialFault::TablespaceFull)
     }

@@ -13,13 +13,13 @@ impl SimWorld {
     /// A client writes if the node accepts writes, and waits for its `COMMIT`.
     pub fn write(&mut self, id: NodeId) {
         let commit = self.fresh_commit();
+        if self.fenced.contains_key(&id) || self.is_suspended(id) {
+            return;
+        }
         let Some(machine) = self.machines.get_mut(id).filter(|m| m.runs() && m.is_writable())
         else {
             return;
         };
-        if self.fenced.contains_key(&id) {
-            return;
-        }
         machine.log.push(commit);
         machine.refresh();
         self.acknowledge(id);

@@ -265,21 +265,29 @@ impl SimWorld {
         self.ledger.violation.clone().or_else(|| self.monitor.violation.clone())
     }
 
-    /// Time advances. A primary whose lease has ended is stopped (rule 12). One that the guard would only suspend
-    /// keeps running here: no commit may depend on the suspension.
+    fn is_past_lease(&self, machine: &SimMachine) -> bool {
+        let heard = machine.keeper.as_ref().is_some_and(|keeper| keeper.heard.is_some());
+        self.mutation != Mutation::NoLease
+            && (heard || self.mutation != Mutation::StartsAlone)
+            && machine.is_guarded()
+            && machine.is_fenced(machine.time(self.now))
+    }
+
+    /// Whether the guard holds up the sessions of a primary that could commit alone (rule 12). One whose commits wait
+    /// for a standby keeps running here: none of them may depend on the suspension.
+    pub fn is_suspended(&self, id: NodeId) -> bool {
+        self.machines.get(id).is_some_and(|machine| {
+            self.is_past_lease(machine)
+                && !machine.server.waits()
+                && machine.may_be_suspended(machine.time(self.now))
+        })
+    }
+
+    /// Time advances. A primary whose lease has ended is stopped after its suspension.
     pub fn pass(&mut self, ms: u64) {
         self.now += ms;
-        if self.mutation == Mutation::NoLease {
-            return;
-        }
-        let alone = self.mutation == Mutation::StartsAlone;
         let over = |machine: &SimMachine| {
-            let heard = machine.keeper.as_ref().is_some_and(|keeper| keeper.heard.is_some());
-            let now = machine.time(self.now);
-            machine.is_guarded()
-                && machine.is_fenced(now)
-                && !machine.may_be_suspended(now)
-                && (heard || !alone)
+            self.is_past_lease(machine) && !machine.may_be_suspended(machine.time(self.now))
         };
         let fenced: Vec<_> =
             self.machines.iter().filter(|(_, m)| over(m)).map(|(id, _)| id).collect();

@@ -156,6 +156,26 @@ fn the_old_primary_has_stopped_before_another_one_writes() {
     assert!(matches!(violation(Mutation::NoLease), Some(BrokenPromise::TwoWriters { .. })));
 }
 
+/// C78: A is cut off for longer than its lease, but for less than `node-timeout`. A stop would end its sessions, and
+/// cost a crash recovery.
+#[test]
+fn a_short_cut_only_suspends_the_primary() {
+    let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
+    world.set_cut(primary, MONITOR, true);
+    turns_until(&mut world, |world| !world.takes_writes(primary));
+    let before = world.ledger.counts();
+    world.write(primary);
+    assert_eq!(world.ledger.counts(), before);
+
+    for other in standbys.into_iter().chain([MONITOR]) {
+        world.set_cut(primary, other, false);
+    }
+    turns_until(&mut world, |world| world.takes_writes(primary));
+    world.write(primary);
+    assert_eq!(world.ledger.counts(), (before.0 + 1, before.1));
+    assert!(!world.machines.get(primary).unwrap().was_fenced);
+}
+
 /// C67: the keeper of A renews its lease, and does not observe what A writes.
 #[test]
 fn an_old_position_says_nothing_about_the_loss() {

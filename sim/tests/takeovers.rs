@@ -63,6 +63,7 @@ fn record_of(world: &SimWorld) -> GroupRecord {
 
 pub(crate) fn serves(world: &SimWorld, id: NodeId) -> bool {
     world.machines.get(id).is_some_and(sim::machine::SimMachine::is_writable)
+        && !world.is_suspended(id)
 }
 
 /// A client writes on a node, and its standbys receive the record.

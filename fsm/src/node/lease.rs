@@ -357,9 +357,8 @@ impl PrimaryLease {
     }
 
     /// Until when a primary whose lease has ended may be suspended instead of stopped, so that a short interruption costs
-    /// no crash recovery. Its clients wait meanwhile, also if another node has taken over. `None`: it has to be stopped,
-    /// since it could acknowledge commits alone if another program let it continue. An overloaded one is suspended all
-    /// the same: that gives its keeper the processors, and the monitor waits longer for it.
+    /// no crash recovery. Its clients wait meanwhile, also if another node has taken over. `None`: it has to be stopped.
+    /// For an overloaded one the time counts from the suspension, since its keeper had no processor before.
     pub fn suspend_until(
         &self,
         in_force: Option<&SyncSpec>,
@@ -368,9 +367,8 @@ impl PrimaryLease {
         if self.is_replaced() {
             return None;
         }
-        let needs_standbys = in_force.is_some_and(|spec| !spec.is_asynchronous());
         let end = self.group_until(in_force, timers.lease_ms)?;
-        let until = needs_standbys.then_some(end).max(self.starved_at)?;
+        let until = end.max(self.starved_at.unwrap_or_default());
         earlier(Some(until.plus(timers.node_timeout_ms)), self.turn.fence_at())
     }
 
@@ -423,6 +421,11 @@ impl PrimaryLease {
         times.sort_unstable_by(|a, b| b.cmp(a));
         times.get(spec.required - 1).map_or(Millis(0), |at| at.plus(lease_ms))
     }
+}
+
+/// Whether a suspension can stand in for a stop. One that ends with the keeper can only if commits wait for a standby.
+pub fn is_suspension_safe(in_force: Option<&SyncSpec>, outlasts_keeper: bool) -> bool {
+    outlasts_keeper || in_force.is_some_and(|spec| !spec.is_asynchronous())
 }
 
 #[cfg(test)]
@@ -523,6 +526,24 @@ mod tests {
         assert_eq!(lease.fence_at(None, 2000, woke), Some(Millis(2900)));
         lease.grant(Some(Lease::Unlimited), order(1), Millis(1000));
         assert_eq!(lease.fence_at(Some(&spec(1)), 2000, woke), None);
+    }
+
+    #[test]
+    fn a_primary_is_suspended_under_any_spec_unless_it_could_continue_alone() {
+        let timers = shared::settings::GroupSettings::default().timers();
+        let asynchronous = SyncSpec { required: 0, standbys: [].into(), ..spec(1) };
+        let mut lease = PrimaryLease::default();
+        lease.grant(Some(Lease::For { ms: 2000 }), order(1), Millis(1000));
+        for (in_force, waits) in
+            [(Some(&spec(1)), true), (Some(&asynchronous), false), (None, false)]
+        {
+            let end = Millis(3000).plus(timers.node_timeout_ms);
+            assert_eq!(lease.suspend_until(in_force, &timers), Some(end));
+            assert!(is_suspension_safe(in_force, true));
+            assert_eq!(is_suspension_safe(in_force, false), waits);
+        }
+        lease.saw_later_epoch(Millis(3100));
+        assert_eq!(lease.suspend_until(Some(&asynchronous), &timers), None);
     }
 
     #[test]

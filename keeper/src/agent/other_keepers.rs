@@ -141,7 +141,7 @@ impl KeeperAgent {
 impl MemberQuestions {
     async fn repeat(self, member: GroupMember) {
         let timers = self.own.assignment.timers;
-        // An asynchronous primary is stopped when its lease ends. The monitor renews that while half of it is left.
+        // An asynchronous primary has no proof but these promises. The monitor renews a lease while half of it is left.
         let margin_ms = self.own.address_for_promises().map_or(0, |_| timers.lease_ms * 2 / 5);
         while !self.words.borrow().is_final(member.id) {
             // Before the first answer, a lease is only claimed.

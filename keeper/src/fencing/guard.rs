@@ -2,7 +2,7 @@
 //!
 //! It is a separate task that never waits for the disk, for PostgreSQL or for the monitor, so it works whatever the
 //! agent is doing. It uses an immediate shutdown, does not wait for sessions, and kills processes that do not end.
-//! A synchronous primary is first only suspended, and continues if the monitor renews its lease soon.
+//! The primary is first only suspended, and continues if its lease is renewed soon.
 //!
 //! The stop begins a twentieth of a lease early, so that it is complete when the lease ends. The keeper signals the
 //! sessions too, since the postmaster may hang. A primary that drains while its `pre_demote` hook runs keeps its lease
@@ -11,7 +11,7 @@
 //!
 //! After `node-timeout`, or as soon as the node is to be sealed, suspended processes get an immediate shutdown before
 //! they run again. If the keeper ends meanwhile and no new one resumes them within 15 s, a small child process does the
-//! same. To suspend an overloaded primary under any spec needs a postmaster in a session of its own (`setsid`). The
+//! same. To suspend a primary that may commit alone needs a postmaster in a session of its own (`setsid`). The
 //! kernel would let another one continue if its keeper died.
 //!
 //! *A session that waits for a hanging disk* ends by no signal. The keeper closes its connection, so that the client
@@ -21,7 +21,7 @@
 use crate::clock;
 use crate::link::state::LinkState;
 use fsm::Millis;
-use fsm::node::lease::PrimaryLease;
+use fsm::node::lease::{PrimaryLease, is_suspension_safe};
 use postgres::postmaster::{Postmaster, ServerSignal};
 use shared::goal::NodeGoal;
 use shared::ids::{Epoch, NodeId};
@@ -333,6 +333,10 @@ async fn outlasts(
     link: &watch::Receiver<LinkState>,
     postmaster: &Postmaster,
 ) -> bool {
+    let in_force = lease.status().and_then(|status| status.in_force);
+    if !is_suspension_safe(in_force.as_ref(), postmaster.stays_suspended()) {
+        return false;
+    }
     // The agent may wait for a disk, and not see that the primary is replaced.
     let may_continue = || {
         let is_wanted = link.borrow().answer.as_ref().is_none_or(|answer| {
@@ -343,8 +347,7 @@ async fn outlasts(
         });
         is_wanted && lease.may_stay_suspended()
     };
-    let is_overloaded =
-        crate::overload::is_overloaded(postmaster.pid()) && postmaster.stays_suspended();
+    let is_overloaded = crate::overload::is_overloaded(postmaster.pid());
     let record_overload = || {
         if is_overloaded {
             lease.update(|lease| lease.record_overload(clock::now()));

@@ -126,6 +126,31 @@ async fn a_keeper_that_starts_without_a_monitor_takes_no_new_lease() -> Result<(
     cluster.checks().expecting("the lease has expired", "it fences itself").logs_only()
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_short_stall_of_all_others_costs_no_session() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    cluster.perform(&["set", "formation", "node-timeout", "10s"]).await?;
+    limit_loss(&cluster, "64MB").await?;
+    let (primary, standby) = (cluster.primary().await?, cluster.standbys().await?[0]);
+    let session = primary.sql().await?;
+    let logged = primary.keeper_log()?.len();
+    cluster.monitor().freeze()?;
+    standby.freeze()?;
+    eventually("the end of its lease", DEADLINE, async || {
+        let log = primary.keeper_log()?.split_off(logged);
+        Ok(if log.contains("the lease has expired") { Ok(()) } else { Err(log) })
+    })
+    .await?;
+    let mut commit = std::pin::pin!(session.run("create table same_session ()"));
+    let early = timeout(Duration::from_millis(500), &mut commit).await;
+    ensure!(early.is_err(), "it has answered: {early:?}");
+    standby.thaw()?;
+    cluster.monitor().thaw()?;
+    commit.await?;
+    cluster.settled().await?;
+    cluster.checks().logs_only()
+}
+
 /// Returns when the new keeper has suspended PostgreSQL.
 async fn restart_keeper_beside_frozen_monitor(
     cluster: &TestCluster,
