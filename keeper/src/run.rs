@@ -10,7 +10,7 @@ mod tasks;
 use crate::destroy;
 use crate::disk::disk;
 use crate::failure::KeeperFailure;
-use crate::fencing::unleased::{PrimaryAfterJoin, UnleasedPrimary};
+use crate::fencing::unleased::{PrimaryAfterJoin, UnleasedPrimary, stop_if_left_suspended};
 use crate::fencing::watchdog::HostWatchdog;
 use crate::identity::{self, IdentityServer};
 use crate::limits::LONGEST_STOP;
@@ -92,6 +92,7 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
     identity::begin(&config, &store, &mut state).map_err(|error| state_failure(&error))?;
     // Must come first: after a keeper was killed, its watchdog device continues to count down.
     let watchdog = watchdog(&config, &instance, &state);
+    stop_if_left_suspended(&instance, &state).await;
     let running = check_free(&config, &instance, &state).await?;
     let claimed = claim::take(&config, &instance, &state, running).await?;
     postgres::process::end_tools_on(instance.data_dir.path(), Duration::from_secs(2)).await;

@@ -156,20 +156,22 @@ fn the_old_primary_has_stopped_before_another_one_writes() {
     assert!(matches!(violation(Mutation::NoLease), Some(BrokenPromise::TwoWriters { .. })));
 }
 
-/// C78: A is cut off for longer than its lease, but for less than `node-timeout`. A stop would end its sessions, and
-/// cost a crash recovery.
+/// C78: A commits alone, since B is down. It is cut off for a little longer than its lease. A stop would end its
+/// sessions, and cost a crash recovery.
 #[test]
 fn a_short_cut_only_suspends_the_primary() {
-    let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
+    let (mut world, primary, standbys) = formed(2, GroupSettings::default(), Mutation::None);
+    world.crash_host(standbys[0]);
+    turns_until(&mut world, |world| {
+        world.monitor.record.specs.iter().all(SyncSpec::is_asynchronous)
+    });
     world.set_cut(primary, MONITOR, true);
     turns_until(&mut world, |world| !world.takes_writes(primary));
     let before = world.ledger.counts();
     world.write(primary);
     assert_eq!(world.ledger.counts(), before);
 
-    for other in standbys.into_iter().chain([MONITOR]) {
-        world.set_cut(primary, other, false);
-    }
+    world.set_cut(primary, MONITOR, false);
     turns_until(&mut world, |world| world.takes_writes(primary));
     world.write(primary);
     assert_eq!(world.ledger.counts(), (before.0 + 1, before.1));

@@ -129,8 +129,8 @@ impl WriteConditions<'_> {
     /// Whether the primary can take writes. Before the monitor has answered, a start needs a spec with standbys,
     /// under which no commit is acknowledged without one (rule 13).
     pub fn allow(&self) -> bool {
-        let needs_standbys = self.written_spec.is_some_and(|spec| !spec.is_asynchronous());
-        self.holds_lease && (self.has_answer || self.is_running || needs_standbys)
+        self.holds_lease
+            && (self.has_answer || self.is_running || needs_standbys(self.written_spec))
     }
 }
 
@@ -358,17 +358,21 @@ impl PrimaryLease {
 
     /// Until when a primary whose lease has ended may be suspended instead of stopped, so that a short interruption costs
     /// no crash recovery. Its clients wait meanwhile, also if another node has taken over. `None`: it has to be stopped.
-    /// For an overloaded one the time counts from the suspension, since its keeper had no processor before.
+    ///
+    /// The failover of a primary that [`PersistedState::is_replaced_after_lease`] would wait for the end of its streams.
+    /// An overloaded one is suspended all the same: that gives its keeper the processors, and the monitor waits longer.
     pub fn suspend_until(
         &self,
         in_force: Option<&SyncSpec>,
         timers: &GroupTimers,
+        is_replaced_after_lease: bool,
     ) -> Option<Millis> {
         if self.is_replaced() {
             return None;
         }
         let end = self.group_until(in_force, timers.lease_ms)?;
-        let until = end.max(self.starved_at.unwrap_or_default());
+        let may_wait = needs_standbys(in_force) || !is_replaced_after_lease;
+        let until = may_wait.then_some(end).max(self.starved_at)?;
         earlier(Some(until.plus(timers.node_timeout_ms)), self.turn.fence_at())
     }
 
@@ -423,9 +427,9 @@ impl PrimaryLease {
     }
 }
 
-/// Whether a suspension can stand in for a stop. One that ends with the keeper can only if commits wait for a standby.
-pub fn is_suspension_safe(in_force: Option<&SyncSpec>, outlasts_keeper: bool) -> bool {
-    outlasts_keeper || in_force.is_some_and(|spec| !spec.is_asynchronous())
+/// Whether a primary with this spec acknowledges no commit alone. An unknown spec may be asynchronous.
+pub fn needs_standbys(spec: Option<&SyncSpec>) -> bool {
+    spec.is_some_and(|spec| !spec.is_asynchronous())
 }
 
 #[cfg(test)]
@@ -529,21 +533,22 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_is_suspended_under_any_spec_unless_it_could_continue_alone() {
+    fn a_primary_is_suspended_unless_a_failover_would_wait_for_that() {
         let timers = shared::settings::GroupSettings::default().timers();
         let asynchronous = SyncSpec { required: 0, standbys: [].into(), ..spec(1) };
         let mut lease = PrimaryLease::default();
         lease.grant(Some(Lease::For { ms: 2000 }), order(1), Millis(1000));
-        for (in_force, waits) in
-            [(Some(&spec(1)), true), (Some(&asynchronous), false), (None, false)]
+        let end = Some(Millis(3000).plus(timers.node_timeout_ms));
+        for (in_force, with_loss_limit) in
+            [(Some(&spec(1)), end), (Some(&asynchronous), None), (None, None)]
         {
-            let end = Millis(3000).plus(timers.node_timeout_ms);
-            assert_eq!(lease.suspend_until(in_force, &timers), Some(end));
-            assert!(is_suspension_safe(in_force, true));
-            assert_eq!(is_suspension_safe(in_force, false), waits);
+            assert_eq!(lease.suspend_until(in_force, &timers, false), end);
+            assert_eq!(lease.suspend_until(in_force, &timers, true), with_loss_limit);
         }
+        lease.record_overload(Millis(3000));
+        assert_eq!(lease.suspend_until(None, &timers, true), end);
         lease.saw_later_epoch(Millis(3100));
-        assert_eq!(lease.suspend_until(Some(&asynchronous), &timers), None);
+        assert_eq!(lease.suspend_until(None, &timers, false), None);
     }
 
     #[test]

@@ -295,6 +295,10 @@ fn serve(
             NodePlan::wait(down, PROMOTED_OUTSIDE)
         }
         (PostmasterState::Stopped, _) => start(view, persisted, down),
+        // The guard has suspended it.
+        (PostmasterState::Running, None) if promoted && !view.may_write => {
+            NodePlan::wait(down, super::readers::LEASE)
+        }
         (PostmasterState::Starting | PostmasterState::Running, None) => {
             NodePlan::wait(down, "PostgreSQL to accept connections")
         }

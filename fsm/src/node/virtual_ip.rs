@@ -9,6 +9,11 @@ use shared::settings::GroupTimers;
 /// For the successor's promotion. A client whose packet finds no host sends it again only after a second.
 const HANDOVER_MS: u64 = 2000;
 
+/// A suspended primary is stopped after this time, so that its clients get the end of their sessions from the address.
+pub fn longest_suspension_ms(lease_ms: u64) -> u64 {
+    lease_ms * 3 / 4
+}
+
 /// What the keeper observes of its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressRole {

@@ -162,6 +162,10 @@ impl KeeperAgent {
                 && self.node.persisted().is_some_and(|persisted| persisted.promoted.is_some()),
             primary_epoch: self.primary_epoch(observed),
             in_force: self.spec_in_force(observed),
+            is_replaced_after_lease: self
+                .node
+                .persisted()
+                .is_some_and(PersistedState::is_replaced_after_lease),
             admits_standbys_until: self.admits_standbys_until(observed),
             lease_ms: timers.map_or(0, |timers| timers.lease_ms),
             timers,

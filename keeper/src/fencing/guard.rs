@@ -2,7 +2,7 @@
 //!
 //! It is a separate task that never waits for the disk, for PostgreSQL or for the monitor, so it works whatever the
 //! agent is doing. It uses an immediate shutdown, does not wait for sessions, and kills processes that do not end.
-//! The primary is first only suspended, and continues if its lease is renewed soon.
+//! Most primaries are first only suspended, and continue if their lease is renewed soon.
 //!
 //! The stop begins a twentieth of a lease early, so that it is complete when the lease ends. The keeper signals the
 //! sessions too, since the postmaster may hang. A primary that drains while its `pre_demote` hook runs keeps its lease
@@ -21,7 +21,8 @@
 use crate::clock;
 use crate::link::state::LinkState;
 use fsm::Millis;
-use fsm::node::lease::{PrimaryLease, is_suspension_safe};
+use fsm::node::lease::{PrimaryLease, needs_standbys};
+use fsm::node::virtual_ip::longest_suspension_ms;
 use postgres::postmaster::{Postmaster, ServerSignal};
 use shared::goal::NodeGoal;
 use shared::ids::{Epoch, NodeId};
@@ -45,6 +46,8 @@ const SUSPENDED_POLL: Duration = Duration::from_millis(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FenceMethod {
     Suspend,
+    /// The stop has to come before the host gives up its virtual IP.
+    SuspendBriefly,
     /// A watchdog or a hook relies on the stop at the end of the lease.
     Stop,
 }
@@ -59,6 +62,8 @@ pub struct PrimaryStatus {
     pub primary_epoch: Option<Epoch>,
     /// The spec whose barrier has been passed.
     pub in_force: Option<SyncSpec>,
+    /// The group has a `max-data-loss`.
+    pub is_replaced_after_lease: bool,
     /// Until then load balancers hold new connections, unless a spec comes into force earlier.
     pub admits_standbys_until: Option<Millis>,
     /// The lease duration of the formation.
@@ -158,8 +163,14 @@ impl LeaseGuard {
     }
 
     fn may_stay_suspended(&self) -> bool {
-        let PrimaryStatus { in_force, timers, .. } = self.status().unwrap_or_default();
-        let until = timers.and_then(|it| self.lock().suspend_until(in_force.as_ref(), &it));
+        let status = self.status().unwrap_or_default();
+        let until = status.timers.and_then(|timers| {
+            self.lock().suspend_until(
+                status.in_force.as_ref(),
+                &timers,
+                status.is_replaced_after_lease,
+            )
+        });
         until.is_some_and(|until| clock::now() < until)
     }
 
@@ -268,7 +279,7 @@ pub async fn run(
             Some(at) if lease.writable() && now >= at => {
                 let running = postmaster.borrow().clone();
                 if let Some(running) = running.filter(Postmaster::is_alive) {
-                    if method == FenceMethod::Suspend && outlasts(&lease, &link, &running).await {
+                    if outlasts(&lease, &link, &running, method).await {
                         continue;
                     }
                     lease.fenced.send_replace(Some(running.pid()));
@@ -314,8 +325,7 @@ impl ProcessSleep {
         } else if overslept && self.woke.is_none() {
             self.woke = Some(now);
             let duration_ms = now.since(self.observed_at);
-            // The disk of the log may hang.
-            tokio::task::spawn_blocking(move || {
+            log_aside(move || {
                 tracing::warn!(
                     duration_ms,
                     "the keeper was paused for {duration_ms} ms, longer than its lease: checking whether this node is still the primary"
@@ -332,9 +342,15 @@ async fn outlasts(
     lease: &LeaseGuard,
     link: &watch::Receiver<LinkState>,
     postmaster: &Postmaster,
+    method: FenceMethod,
 ) -> bool {
-    let in_force = lease.status().and_then(|status| status.in_force);
-    if !is_suspension_safe(in_force.as_ref(), postmaster.stays_suspended()) {
+    let status = lease.status().unwrap_or_default();
+    let latest = match method {
+        FenceMethod::Suspend => Millis(u64::MAX),
+        FenceMethod::SuspendBriefly => clock::now().plus(longest_suspension_ms(status.lease_ms)),
+        FenceMethod::Stop => return false,
+    };
+    if !needs_standbys(status.in_force.as_ref()) && !postmaster.stays_suspended() {
         return false;
     }
     // The agent may wait for a disk, and not see that the primary is replaced.
@@ -345,7 +361,7 @@ async fn outlasts(
                 NodeGoal::Primary { .. } | NodeGoal::Seal { drain: true }
             )
         });
-        is_wanted && lease.may_stay_suspended()
+        is_wanted && clock::now() < latest && lease.may_stay_suspended()
     };
     let is_overloaded = crate::overload::is_overloaded(postmaster.pid());
     let record_overload = || {
@@ -357,15 +373,21 @@ async fn outlasts(
     let Some(Ok(_suspension)) = may_continue().then(|| postmaster.suspend()) else { return false };
     // Only now does the keeper have the processors.
     record_overload();
-    tracing::warn!(pid = postmaster.pid(), "{}: suspending PostgreSQL", lease.why_over());
+    let (pid, why) = (postmaster.pid(), lease.why_over());
+    log_aside(move || tracing::warn!(pid, "{why}: suspending PostgreSQL"));
     while may_continue() && !lease.lasts() {
         tokio::time::sleep(SUSPENDED_POLL).await;
     }
     let continues = lease.lasts() && postmaster.resume().is_ok();
     if continues {
-        tracing::info!(pid = postmaster.pid(), "the lease was renewed: PostgreSQL continues");
+        log_aside(move || tracing::info!(pid, "the lease was renewed: PostgreSQL continues"));
     }
     continues
+}
+
+/// The disk of the log may hang.
+fn log_aside(line: impl FnOnce() + Send + 'static) {
+    tokio::task::spawn_blocking(line);
 }
 
 pub(super) async fn fence(postmaster: &Postmaster, why: &str) {

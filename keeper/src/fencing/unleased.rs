@@ -5,11 +5,14 @@ use super::guard::{self, LeaseGuard};
 use crate::certificate::{CertificateHolder, NodeCertificate};
 use crate::disk::disk;
 use crate::options::config::KeeperConfig;
+use crate::pgconfig::managed;
 use crate::state::KeeperState;
-use crate::{clock, peer};
+use crate::{clock, overload, peer};
 use fsm::Millis;
+use fsm::node::lease::needs_standbys;
 use fsm::node::view::PersistedState;
 use fsm::node::word::MemberWords;
+use postgres::config::ManagedConfig;
 use postgres::instance::ServerInstance;
 use postgres::postmaster::Postmaster;
 use std::sync::Arc;
@@ -17,6 +20,8 @@ use std::time::Duration;
 
 /// A lease divided by this number is how long it serves without an answer.
 const GRACE_SHARE: u32 = 8;
+
+const EXPIRED: &str = "the lease has expired with the last keeper";
 
 #[derive(Debug)]
 pub struct UnleasedPrimary {
@@ -106,6 +111,24 @@ impl UnleasedPrimary {
     }
 
     pub async fn stop(&self) {
-        guard::fence(&self.postmaster, "the lease has expired with the last keeper").await;
+        guard::fence(&self.postmaster, EXPIRED).await;
+    }
+}
+
+/// Stops a primary that the last keeper has left suspended, if it could commit alone. It may have been replaced since.
+pub async fn stop_if_left_suspended(instance: &ServerInstance, state: &KeeperState) {
+    let can_be_replaced = state.persisted.as_ref().is_some_and(|persisted| {
+        persisted.promoted.is_some() && persisted.assignment.members.len() > 1
+    });
+    if !can_be_replaced || disk(|| instance.data_dir.is_standby()) {
+        return;
+    }
+    let Ok(Some(postmaster)) = Postmaster::adopt(instance).await else { return };
+    let file = disk(|| ManagedConfig::read(&instance.data_dir)).ok().flatten();
+    let spec = file.and_then(|file| managed::read(&file).spec);
+    // One session that an operator has suspended is no reason.
+    let is_suspended = overload::is_stopped(postmaster.pid()) && postmaster.is_suspended();
+    if is_suspended && !needs_standbys(spec.as_ref()) {
+        guard::fence(&postmaster, EXPIRED).await;
     }
 }

@@ -157,7 +157,13 @@ fn open_server(
 fn fence_method(config: &KeeperConfig) -> FenceMethod {
     let has_hook =
         config.hooks.iter().any(|hook| [ON_FENCE, ON_ROLE_CHANGE].contains(&&*hook.event));
-    if has_hook || config.watchdog.is_some() { FenceMethod::Stop } else { FenceMethod::Suspend }
+    if has_hook || config.watchdog.is_some() {
+        FenceMethod::Stop
+    } else if config.reach.virtual_ip.is_some() {
+        FenceMethod::SuspendBriefly
+    } else {
+        FenceMethod::Suspend
+    }
 }
 
 fn watch_surroundings(

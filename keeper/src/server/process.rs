@@ -38,7 +38,7 @@ impl LocalServer {
         match Postmaster::adopt(&self.instance).await {
             Ok(Some(found)) => {
                 tracing::info!(pid = found.pid(), "found the running postmaster {}", found.pid());
-                // The guard of the last keeper may have left it so. That of this one decides again.
+                // The guard of the last keeper may have left it so. Its commits wait for a standby (`stop_if_left_suspended`).
                 if found.is_suspended()
                     && let Err(error) = found.resume()
                 {

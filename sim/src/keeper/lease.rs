@@ -136,8 +136,12 @@ impl SimMachine {
     pub(crate) fn may_be_suspended(&self, now: u64) -> bool {
         let both = self.keeper.as_ref().zip(self.persisted.as_ref());
         both.is_some_and(|(keeper, persisted)| {
-            let timers = &persisted.assignment.timers;
-            keeper.lease.suspend_until(self.spec_in_force().as_ref(), timers) > Some(Millis(now))
+            let until = keeper.lease.suspend_until(
+                self.spec_in_force().as_ref(),
+                &persisted.assignment.timers,
+                persisted.is_replaced_after_lease(),
+            );
+            until > Some(Millis(now))
         })
     }
 

@@ -7,6 +7,7 @@ use tests::harness::sql::SqlSession;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterBuilder, TestCluster};
 use tests::network::{TestNetwork, VIRTUAL_IP};
+use tokio::time::timeout;
 
 #[test]
 fn follows_a_switchover_and_a_lost_host() -> Result<()> {
@@ -38,6 +39,31 @@ fn follows_a_switchover_and_a_lost_host() -> Result<()> {
         cluster.settled().await?;
         commits_there().await?;
         cluster.verdict(workload).await.map(drop)
+    })
+}
+
+/// No successor takes the address, so only this host can tell the client.
+#[test]
+fn a_fenced_primary_ends_its_sessions_before_the_address_goes() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let site = NetworkSite::start(
+            &network,
+            TestCluster::builder(),
+            2,
+            ClusterBuilder::with_virtual_ip_on,
+        )
+        .await?;
+        let cluster = site.cluster();
+        cluster.perform(&["pause"]).await?;
+        commits_there().await?;
+        let session = SqlSession::connect((VIRTUAL_IP, 5432).into()).await?;
+        let (primary, standbys) = (cluster.primary().await?, cluster.standbys().await?);
+        site.cut_between(primary, &standbys)?;
+        site.cut_from_monitor(primary)?;
+        let ended = timeout(DEADLINE, session.run("select pg_sleep(3600)")).await;
+        ensure!(matches!(ended, Ok(Err(_))), "the client was not told: {ended:?}");
+        cluster.checks().expecting("the lease has expired", "it fences itself").logs_only()
     })
 }
 

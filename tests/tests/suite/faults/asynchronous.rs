@@ -126,29 +126,51 @@ async fn a_keeper_that_starts_without_a_monitor_takes_no_new_lease() -> Result<(
     cluster.checks().expecting("the lease has expired", "it fences itself").logs_only()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_short_stall_of_all_others_costs_no_session() -> Result<()> {
+/// Two nodes whose standby is down.
+async fn lone_primary() -> Result<TestCluster> {
     let cluster = TestCluster::start(2).await?;
     cluster.perform(&["set", "formation", "node-timeout", "10s"]).await?;
-    limit_loss(&cluster, "64MB").await?;
-    let (primary, standby) = (cluster.primary().await?, cluster.standbys().await?[0]);
-    let session = primary.sql().await?;
+    cluster.standbys().await?.first().context("no standby")?.stop_keeper().await?;
+    cluster.wait_until("asynchronous commits", |it| it.writable && it.sync.required == 0).await?;
+    Ok(cluster)
+}
+
+async fn freeze_monitor_for_a_lease(cluster: &TestCluster, primary: &ClusterNode) -> Result<()> {
     let logged = primary.keeper_log()?.len();
     cluster.monitor().freeze()?;
-    standby.freeze()?;
     eventually("the end of its lease", DEADLINE, async || {
         let log = primary.keeper_log()?.split_off(logged);
         Ok(if log.contains("the lease has expired") { Ok(()) } else { Err(log) })
     })
-    .await?;
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_short_stall_of_the_monitor_costs_no_session() -> Result<()> {
+    let cluster = lone_primary().await?;
+    let primary = cluster.primary().await?;
+    let session = primary.sql().await?;
+    freeze_monitor_for_a_lease(&cluster, primary).await?;
     let mut commit = std::pin::pin!(session.run("create table same_session ()"));
     let early = timeout(Duration::from_millis(500), &mut commit).await;
     ensure!(early.is_err(), "it has answered: {early:?}");
-    standby.thaw()?;
     cluster.monitor().thaw()?;
     commit.await?;
-    cluster.settled().await?;
     cluster.checks().logs_only()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_keeper_resumes_no_primary_that_commits_alone() -> Result<()> {
+    let cluster = lone_primary().await?;
+    let primary = cluster.primary().await?;
+    let session = primary.sql().await?;
+    freeze_monitor_for_a_lease(&cluster, primary).await?;
+    primary.kill_keeper()?;
+    cluster.monitor().thaw()?;
+    primary.start_keeper()?;
+    ensure!(session.run("create table late ()").await.is_err(), "it has committed");
+    until_commits(primary, true).await?;
+    cluster.checks().expecting("the lease has expired", "it was left suspended").logs_only()
 }
 
 /// Returns when the new keeper has suspended PostgreSQL.
