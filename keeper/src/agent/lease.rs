@@ -28,7 +28,8 @@ use crate::server::facts::NodeObservation;
 use fsm::node::lease::{RecoveryClaim, RecoveryConditions, WriteConditions};
 use fsm::node::sites::turn_right;
 use fsm::node::view::PersistedState;
-use fsm::node::{PostmasterState, StopCheckpoint};
+use fsm::node::{PostmasterState, StopCheckpoint, SyncProgress};
+use fsm::replaceable::Replaceability;
 use postgres::session::primary::WalsenderRow;
 use shared::goal::NodeGoal;
 use shared::ids::{Epoch, NodeId};
@@ -162,10 +163,10 @@ impl KeeperAgent {
                 && self.node.persisted().is_some_and(|persisted| persisted.promoted.is_some()),
             primary_epoch: self.primary_epoch(observed),
             in_force: self.spec_in_force(observed),
-            is_replaced_after_lease: self
-                .node
-                .persisted()
-                .is_some_and(PersistedState::is_replaced_after_lease),
+            is_replaced_after_lease: self.node.persisted().is_some_and(|persisted| {
+                Replaceability::of_assignment(&persisted.assignment, None).after_lease.is_some()
+            }),
+            is_overridden: self.node.sync_progress() == SyncProgress::Overridden,
             admits_standbys_until: self.admits_standbys_until(observed),
             lease_ms: timers.map_or(0, |timers| timers.lease_ms),
             timers,

@@ -62,8 +62,10 @@ pub struct PrimaryStatus {
     pub primary_epoch: Option<Epoch>,
     /// The spec whose barrier has been passed.
     pub in_force: Option<SyncSpec>,
-    /// The group has a `max-data-loss`.
+    /// The group has a `max-data-loss`. That also counts for a primary that drains.
     pub is_replaced_after_lease: bool,
+    /// Another program has changed `synchronous_standby_names`.
+    pub is_overridden: bool,
     /// Until then load balancers hold new connections, unless a spec comes into force earlier.
     pub admits_standbys_until: Option<Millis>,
     /// The lease duration of the formation.
@@ -350,7 +352,9 @@ async fn outlasts(
         FenceMethod::SuspendBriefly => clock::now().plus(longest_suspension_ms(status.lease_ms)),
         FenceMethod::Stop => return false,
     };
-    if !needs_standbys(status.in_force.as_ref()) && !postmaster.stays_suspended() {
+    // Neither the kernel nor a new keeper, which judges by the managed file, may resume one that commits alone.
+    let may_be_resumed = status.is_overridden || !postmaster.stays_suspended();
+    if may_be_resumed && !needs_standbys(status.in_force.as_ref()) {
         return false;
     }
     // The agent may wait for a disk, and not see that the primary is replaced.
