@@ -15,17 +15,17 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 /// A keeper may be down while its node is healthy.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 
-/// More than the rounding of the time of a report.
-const SAME_REPORT: chrono::TimeDelta = chrono::TimeDelta::milliseconds(50);
+/// Reports can repeat an observation for this long: an idle keeper reads its files only every two seconds.
+const SAME_OBSERVATION: chrono::TimeDelta = chrono::TimeDelta::seconds(4);
 
 pub(super) async fn upgrade(
     context: &CommandContext,
     is_dry_run: bool,
     wait: &WaitOptions,
 ) -> Result<CommandExit, CommandFailure> {
-    // A script runs the command right after the installation. The first report may repeat an earlier observation.
+    // A script runs the command right after the installation.
     let status = context.client()?.status(&context.formation, None, 0).await?;
-    let status = after_new_reports(context, &after_new_reports(context, &status).await?).await?;
+    let status = after_new_observations(context, &status).await?;
     let is_due = |node: &NodeStatus| node.pg_installed.is_some() && why_skipped(node).is_none();
     let due: Vec<_> = status.nodes.iter().filter(|node| is_due(node)).collect();
     let skipped = || status.nodes.iter().filter_map(|node| Some((&node.name, why_skipped(node)?)));
@@ -50,7 +50,7 @@ pub(super) async fn upgrade(
     Ok(CommandExit::Done)
 }
 
-async fn after_new_reports(
+async fn after_new_observations(
     context: &CommandContext,
     before: &GroupStatus,
 ) -> Result<GroupStatus, CommandFailure> {
@@ -58,7 +58,8 @@ async fn after_new_reports(
     let is_awaited = |node: &NodeStatus| {
         let earlier = before.nodes.iter().find(|it| it.id == node.id);
         let times = earlier.and_then(|it| it.last_report_at.zip(node.last_report_at));
-        node.health == HealthLevel::Ok && times.is_some_and(|(then, now)| now <= then + SAME_REPORT)
+        node.health == HealthLevel::Ok
+            && times.is_some_and(|(then, now)| now <= then + SAME_OBSERVATION)
     };
     loop {
         tokio::time::sleep(ASK_AGAIN).await;
