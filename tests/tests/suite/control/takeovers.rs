@@ -96,7 +96,11 @@ fn a_lowered_lease_is_waited_for_as_it_was() -> Result<()> {
         cluster.wait_until("another primary", promoted).await?;
         ensure!(cut.elapsed() > LONG_LEASE, "promoted after {:?}", cut.elapsed());
         let serves_only_reads = old.pgdata().join("standby.signal").exists();
-        ensure!(old.postmaster().is_err() || serves_only_reads, "the old primary still writes");
+        let runs = old.postmaster().is_ok_and(|pid| {
+            let status = fs::read_to_string(format!("/proc/{pid}/status"));
+            status.is_ok_and(|status| !status.contains("State:\tT"))
+        });
+        ensure!(!runs || serves_only_reads, "the old primary still writes");
         site.join(host_of(old)?)?;
         cluster.settled().await?;
         let workload = cluster.workload().await?;

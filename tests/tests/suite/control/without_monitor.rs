@@ -148,6 +148,10 @@ fn check_warns_of_the_only_monitor_on_the_host_of_the_only_standby() -> Result<(
         let shared = network.host("node2")?;
         let builder = TestCluster::builder().monitor_on(&shared).on(&network.host("node1")?);
         let cluster = builder.on(&shared).start().await?;
+        if cluster.primary().await?.name() == "node2" {
+            cluster.perform(&["switchover"]).await?;
+            cluster.settled().await?;
+        }
         let said = format!("{:?}", cluster.pgtandem(&["check"]).await?);
         ensure!(said.contains("the primary would stop too"), "{said}");
         cluster.pass()
