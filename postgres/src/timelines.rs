@@ -13,6 +13,7 @@
 //! With an `archive_command` of the operator, the new primary fills its placeholders before it reports the promotion,
 //! and marks them to be archived, since a restore would stop at the gap.
 
+pub mod empty;
 pub mod short_segment;
 pub mod skipped;
 pub mod unreached;
@@ -336,6 +337,27 @@ mod tests {
         assert_eq!(WalDirectory::new(&[(2, "1\t0/64\tx\n"), (3, "")], &[1, 2]).own(2), 2);
         let standby = ControlData { min_recovery_timeline: Some(TimelineId(4)), ..control(2) };
         assert_eq!(own_history(&promoted.0, &standby).unwrap().timeline, TimelineId(4));
+    }
+
+    #[test]
+    fn a_timeline_is_empty_if_its_parent_has_the_whole_log() {
+        let wal = WalDirectory::new(&[(2, ""), (3, "1\t0/1000004\tx\n")], &[1, 3]);
+        let path = |id: u32| wal.0.wal_dir().join(format!("{id:08X}0000000000000001"));
+        let find = |control, end| empty::EmptyTimeline::find(&wal.0, &control, Lsn(end));
+        fs::write(path(3), "same....").unwrap();
+        for parent in ["sam", "sam....."] {
+            fs::write(path(1), parent).unwrap();
+            assert_eq!(find(control(1), 0x100_0004), None, "only its segment has the end");
+        }
+        fs::write(path(1), "same....").unwrap();
+        assert_eq!(find(control(1), 0x100_0005), None, "it has a record");
+        let replayed = ControlData { min_recovery_timeline: Some(TimelineId(3)), ..control(1) };
+        assert_eq!(find(replayed, 0x100_0004), None);
+        assert_eq!(find(control(3), 0x100_0004), None);
+        find(control(1), 0x100_0004).unwrap().remove(&wal.0, &control(1)).unwrap();
+        let left: Vec<_> =
+            fs::read_dir(wal.0.wal_dir()).unwrap().map(|it| it.unwrap().path()).collect();
+        assert_eq!(left, [path(1)]);
     }
 
     #[test]

@@ -377,7 +377,8 @@ async fn outlasts(
     let Some(Ok(_suspension)) = may_continue().then(|| postmaster.suspend()) else { return false };
     // Only now does the keeper have the processors.
     record_overload();
-    let (pid, why) = (postmaster.pid(), lease.why_over());
+    let pid = postmaster.pid();
+    let why = lease.why_over();
     log_aside(move || tracing::warn!(pid, "{why}: suspending PostgreSQL"));
     while may_continue() && !lease.lasts() {
         tokio::time::sleep(SUSPENDED_POLL).await;

@@ -12,6 +12,7 @@ use crate::error::StepError;
 use crate::member::LocalMember;
 use crate::server::LocalServer;
 use fsm::node::ManagedFile;
+use postgres::timelines::empty::EmptyTimeline;
 use postgres::timelines::unreached::UnreachedTimelines;
 use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
@@ -39,6 +40,18 @@ pub async fn before_fetch(
 /// The parent of the new timeline must be that of the elected log.
 pub async fn before_promotion(server: &mut LocalServer) -> Result<(), StepError> {
     give_up_unless(server, |_| false).await
+}
+
+/// pg_rewind finds nothing to do in a timeline without records. Without it, the log may need no rewind at all.
+pub async fn before_rewind(server: &mut LocalServer) -> Result<(), StepError> {
+    let Some(end) = server.log().end().lsn() else { return Ok(()) };
+    let control = server.instance().control_data().await?;
+    let dir = server.instance().data_dir.clone();
+    let Some(empty) = disk(|| EmptyTimeline::find(&dir, &control, end)) else { return Ok(()) };
+    tracing::info!("restarting PostgreSQL without timeline {}, of which it has no record", empty.0);
+    server.stop_immediately().await?;
+    disk(|| empty.remove(&dir, &control))?;
+    Err(StepError::NotYet("the restart"))
 }
 
 async fn give_up_unless(

@@ -116,6 +116,7 @@ impl LocalNode {
             }
             PlanStep::CatchUp => catch_up(local, server, pgconfig).await,
             PlanStep::Rewind { from } => {
+                target_timeline::before_rewind(server).await?;
                 if let Some(job) =
                     begin_rewind(local, server, pgconfig, &self.damage, *from).await?
                 {

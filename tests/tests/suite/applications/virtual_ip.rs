@@ -58,8 +58,8 @@ fn a_fenced_primary_ends_its_sessions_before_the_address_goes() -> Result<()> {
         cluster.perform(&["pause"]).await?;
         commits_there().await?;
         let session = SqlSession::connect((VIRTUAL_IP, 5432).into()).await?;
-        let (primary, standbys) = (cluster.primary().await?, cluster.standbys().await?);
-        site.cut_between(primary, &standbys)?;
+        let primary = cluster.primary().await?;
+        site.cut_between(primary, &cluster.standbys().await?)?;
         site.cut_from_monitor(primary)?;
         let ended = timeout(DEADLINE, session.run("select pg_sleep(3600)")).await;
         ensure!(matches!(ended, Ok(Err(_))), "the client was not told: {ended:?}");

@@ -1,9 +1,14 @@
 //! The group's history, and timelines from manual promotions.
 
 use anyhow::{Context as _, Result, ensure};
+use postgres::datadir::DataDir;
+use postgres::owner::SystemUser;
+use postgres::segment;
 use shared::api::{GroupTimelines, NodeStatus, TimelineState};
 use shared::ids::TimelineId;
+use shared::lsn::Lsn;
 use shared::state::NodeState;
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 use tests::harness::cluster::node_of;
@@ -64,6 +69,53 @@ async fn show_each_primary_and_the_rule() -> Result<()> {
     ensure!(newest.reason.as_ref().is_some_and(|text| text.contains("failed")), "{newest:?}");
     cluster.verdict(workload).await?;
     Ok(())
+}
+
+/// Kills a standby, and leaves the files that a promotion writes before its first record.
+async fn die_in_a_promotion(node: &ClusterNode) -> Result<()> {
+    node.freeze_keeper()?;
+    let sql = node.sql().await?;
+    sql.run("select pg_wal_replay_pause()").await?;
+    eventually("a paused replay", DEADLINE, async || {
+        let state: String = sql.value("select pg_get_wal_replay_pause_state()", &[]).await?;
+        Ok(if state == "paused" { Ok(()) } else { Err(state) })
+    })
+    .await?;
+    let fork: String = sql.value("select pg_last_wal_replay_lsn()::text", &[]).await?;
+    let fork: Lsn = fork.parse()?;
+    let size = "select bytes_per_wal_segment::int8 from pg_control_init()";
+    let size = u64::try_from(sql.value::<i64>(size, &[]).await?)?;
+    node.kill_all()?;
+    let dir = DataDir::new(node.pgdata());
+    let owner = SystemUser::by_name("postgres")?;
+    let segment = |id| dir.wal_dir().join(segment::name(TimelineId(id), fork, size));
+    let mut wal = fs::read(segment(1))?;
+    wal.truncate(usize::try_from(fork.0 % size)?);
+    wal.resize(usize::try_from(size)?, 0);
+    dir.write(segment(2), &wal, &owner)?;
+    let history = format!("1\t{fork}\tno recovery target specified\n");
+    dir.write(dir.wal_dir().join("00000002.history"), history.as_bytes(), &owner)?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_without_a_record_costs_no_copy() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let node = *cluster.standbys().await?.first().context("no standby")?;
+    let directory = node.pgdata_inode()?;
+    die_in_a_promotion(node).await?;
+    let workload = cluster.workload().await?;
+    node.start_keeper()?;
+    eventually("the end of its timeline", DEADLINE, async || {
+        let is_there = node.pgdata().join("pg_wal/00000002.history").exists();
+        Ok(if is_there { Err("the history file is there".to_owned()) } else { Ok(()) })
+    })
+    .await?;
+    cluster.settled().await?;
+    ensure!(node.pgdata_inode()? == directory, "it was copied");
+    cluster.perform(&["switchover", node.name()]).await?;
+    cluster.settled().await?;
+    cluster.verdict(workload).await.map(drop)
 }
 
 /// Puts a node into maintenance, promotes it manually, and writes to it.
@@ -167,7 +219,7 @@ async fn restored_to_before_a_mistake(
     cluster.settled().await?;
     cluster.perform(&maintenance).await?;
     node.stop_keeper().await?;
-    std::fs::remove_dir_all(&data)?;
+    fs::remove_dir_all(&data)?;
     copy(&kept, &data)?;
     let wal = peer.pgdata().join("pg_wal").display().to_string();
     let settings = format!(
@@ -175,8 +227,8 @@ async fn restored_to_before_a_mistake(
          recovery_target_name = 'before'\nrecovery_target_action = promote\n"
     );
     let auto = data.join("postgresql.auto.conf");
-    std::fs::write(&auto, std::fs::read_to_string(&auto)? + &settings)?;
-    std::fs::rename(data.join("standby.signal"), data.join("recovery.signal"))?;
+    fs::write(&auto, fs::read_to_string(&auto)? + &settings)?;
+    fs::rename(data.join("standby.signal"), data.join("recovery.signal"))?;
     node.start_by_hand()?;
     eventually("the end of the recovery", DEADLINE, async || {
         let recovers: bool = node.sql().await?.value("select pg_is_in_recovery()", &[]).await?;
