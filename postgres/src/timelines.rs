@@ -354,10 +354,10 @@ mod tests {
         let replayed = ControlData { min_recovery_timeline: Some(TimelineId(3)), ..control(1) };
         assert_eq!(find(replayed, 0x100_0004), None);
         assert_eq!(find(control(3), 0x100_0004), None);
+        fs::create_dir(wal.0.wal_dir().join("archive_status")).unwrap();
         find(control(1), 0x100_0004).unwrap().remove(&wal.0, &control(1)).unwrap();
-        let left: Vec<_> =
-            fs::read_dir(wal.0.wal_dir()).unwrap().map(|it| it.unwrap().path()).collect();
-        assert_eq!(left, [path(1)]);
+        let left = WalFiles::read(&wal.0.wal_dir()).unwrap();
+        assert_eq!((left.histories, left.segments), ([].into(), [TimelineId(1)].into()));
     }
 
     #[test]

@@ -50,7 +50,10 @@ pub async fn before_rewind(server: &mut LocalServer) -> Result<(), StepError> {
     let Some(empty) = disk(|| EmptyTimeline::find(&dir, &control, end)) else { return Ok(()) };
     tracing::info!("restarting PostgreSQL without timeline {}, of which it has no record", empty.0);
     server.stop_immediately().await?;
-    disk(|| empty.remove(&dir, &control))?;
+    // A promotion that has continued until the stop has changed the control file.
+    if server.instance().control_data().await? == control {
+        disk(|| empty.remove(&dir, &control))?;
+    }
     Err(StepError::NotYet("the restart"))
 }
 
