@@ -7,7 +7,7 @@ use crate::error::StepError;
 use crate::member::LocalMember;
 use crate::server::LocalServer;
 use postgres::timelines;
-use shared::history::ServerHistory;
+use shared::history::{Lineage, ServerHistory};
 use shared::ids::TimelineId;
 
 /// Fills the placeholders of a promotion, and marks them to be archived. No standby has fetched them yet, so all
@@ -23,15 +23,30 @@ pub(super) async fn archive_skipped(
         return Ok(());
     }
     let (dir, owner) = (&server.instance().data_dir, &server.instance().owner);
+    let lineage = &local.assignment()?.lineage;
+    let promotions = std::iter::successors(Some(history.clone()), |it| interrupted(it, lineage));
     disk(|| {
-        for timeline in timelines::fill_placeholders(dir, history, owner)? {
-            let name = timelines::history_file(timeline);
-            queue::ask_about(dir, &name, owner).map_err(|error| {
-                StepError::NotSo(format!("cannot mark {name} to be archived: {error}"))
-            })?;
+        for promotion in promotions {
+            let mut due = timelines::fill_placeholders(dir, &promotion, owner)?;
+            // A power cut may have lost PostgreSQL's mark of an interrupted one.
+            due.extend((promotion != *history).then_some(promotion.timeline));
+            for timeline in due {
+                let name = timelines::history_file(timeline);
+                queue::ask_about(dir, &name, owner).map_err(|error| {
+                    StepError::NotSo(format!("cannot mark {name} to be archived: {error}"))
+                })?;
+            }
         }
         Ok(())
     })
+}
+
+/// The history of the parent, if its promotion was never reported. Its placeholders may still be empty.
+fn interrupted(history: &ServerHistory, lineage: &Lineage) -> Option<ServerHistory> {
+    let (parent, ancestors) = history.ancestors.split_last()?;
+    let entry = lineage.entry(lineage.epoch_of(parent.timeline)?)?;
+    let parent = || ServerHistory { timeline: parent.timeline, ancestors: ancestors.to_vec() };
+    entry.start.is_none().then(parent)
 }
 
 /// A server that was promoted by hand has archived a file under the skipped number. That one closes the gap too,

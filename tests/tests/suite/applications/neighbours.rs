@@ -2,6 +2,7 @@
 
 use crate::operations::in_force::has_event;
 use anyhow::{Context as _, Result, bail, ensure};
+use shared::api::GroupStatus;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -109,6 +110,38 @@ async fn a_plain_restore_from_an_archive_command_has_all_rows() -> Result<()> {
     cluster.verdict(workload).await.map(drop)
 }
 
+/// The candidate dies at the end of its recovery, and is elected again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plain_restore_passes_an_interrupted_promotion() -> Result<()> {
+    let mut cluster = TestCluster::start(3).await?;
+    cluster.add_node(NodeOptions::default())?;
+    let archive = cluster.sandbox().dir("archive")?;
+    let dir = archive.display();
+    let command = format!("archive_command=test -f {dir}/%f || cp %p {dir}/%f");
+    configure(&cluster, &["archive_mode=on", &command]).await?;
+    let old = cluster.primary().await?;
+    let [next, other] = cluster.standbys().await?[..] else { bail!("not two standbys") };
+    cluster.perform(&["set", "node", other.name(), "candidate-priority", "0"]).await?;
+    let spare = cluster.node("node4")?;
+    back_up(old, spare)?;
+    exists(&archive.join(write(&cluster).await?)).await?;
+    next.catches_up_with(old).await?;
+    let hold = format!("test -f {dir}/held || (touch {dir}/held; sleep 600)");
+    let sql = next.sql().await?;
+    sql.run(&format!("alter system set recovery_end_command = '{hold}'")).await?;
+    sql.run("select pg_reload_conf()").await?;
+    let epoch = cluster.settled().await?.epoch;
+    old.kill_all()?;
+    exists(&archive.join("held")).await?;
+    next.kill_all()?;
+    next.start_keeper()?;
+    let is_elected = |status: &GroupStatus| status.epoch > epoch.next() && status.writable;
+    cluster.wait_until("a second promotion", is_elected).await?;
+    write(&cluster).await?;
+    exists(&archive.join(write(&cluster).await?)).await?;
+    restores(spare, &format!("restore_command = 'cp {dir}/%f %p'")).await
+}
+
 /// Waits until each running node has the slot.
 async fn follows(cluster: &TestCluster, slot: &str) -> Result<()> {
     let query =
@@ -167,7 +200,7 @@ async fn a_stream_that_does_not_return_after_a_change_of_the_primary_is_named() 
     sql.run("select pg_create_physical_replication_slot('wal', true)").await?;
     follows(&cluster, "wal").await?;
     cluster.perform(&["switchover"]).await?;
-    let is_named = |status: &shared::api::GroupStatus| {
+    let is_named = |status: &GroupStatus| {
         let mut warnings = status.nodes.iter().flat_map(|node| &node.warnings);
         warnings.any(|text| text.contains("slot wal has streamed nothing"))
     };
