@@ -57,12 +57,15 @@ pub async fn maintain_skipped_timelines(local: &LocalMember, server: &mut LocalS
     let primary =
         local.persisted().filter(|known| known.is_primary() && local.config().archive.is_none());
     let Some(promoted) = primary.and_then(|known| known.promoted.clone()) else { return };
-    let Some(parent) = promoted.ancestors.last() else { return };
+    let Some(first) = promoted.ancestors.first() else { return };
     let Ok(rejected) = async { server.session().await?.archiver_fails_at().await }.await else {
         return;
     };
-    let skipped: Vec<_> = (parent.timeline.0 + 1..promoted.timeline.0)
-        .map(|number| timelines::history_file(TimelineId(number)))
+    // Also those before the parent, whose promotion may have been interrupted.
+    let skipped: Vec<_> = (first.timeline.0 + 1..promoted.timeline.0)
+        .map(TimelineId)
+        .filter(|timeline| promoted.ancestors.iter().all(|it| it.timeline != *timeline))
+        .map(timelines::history_file)
         .collect();
     let (dir, owner) = (&server.instance().data_dir, &server.instance().owner);
     let works = disk(|| queue::is_done(dir, &timelines::history_file(promoted.timeline)));

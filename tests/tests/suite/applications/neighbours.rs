@@ -110,7 +110,26 @@ async fn a_plain_restore_from_an_archive_command_has_all_rows() -> Result<()> {
     cluster.verdict(workload).await.map(drop)
 }
 
-/// The candidate dies at the end of its recovery, and is elected again.
+/// A failover whose candidate dies at the end of its recovery, and is elected again.
+async fn interrupt_a_promotion(cluster: &TestCluster) -> Result<()> {
+    let old = cluster.primary().await?;
+    let [next, other] = cluster.standbys().await?[..] else { bail!("not two standbys") };
+    cluster.perform(&["set", "node", other.name(), "candidate-priority", "0"]).await?;
+    next.catches_up_with(old).await?;
+    let held = cluster.sandbox().dir("hold")?.join("held");
+    let hold = format!("test -f {0} || (touch {0}; sleep 600)", held.display());
+    let sql = next.sql().await?;
+    sql.run(&format!("alter system set recovery_end_command = '{hold}'")).await?;
+    sql.run("select pg_reload_conf()").await?;
+    let epoch = cluster.settled().await?.epoch;
+    old.kill_all()?;
+    exists(&held).await?;
+    next.kill_all()?;
+    next.start_keeper()?;
+    let is_elected = |status: &GroupStatus| status.epoch > epoch.next() && status.writable;
+    cluster.wait_until("a second promotion", is_elected).await.map(drop)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plain_restore_passes_an_interrupted_promotion() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
@@ -119,27 +138,33 @@ async fn a_plain_restore_passes_an_interrupted_promotion() -> Result<()> {
     let dir = archive.display();
     let command = format!("archive_command=test -f {dir}/%f || cp %p {dir}/%f");
     configure(&cluster, &["archive_mode=on", &command]).await?;
-    let old = cluster.primary().await?;
-    let [next, other] = cluster.standbys().await?[..] else { bail!("not two standbys") };
-    cluster.perform(&["set", "node", other.name(), "candidate-priority", "0"]).await?;
     let spare = cluster.node("node4")?;
-    back_up(old, spare)?;
+    back_up(cluster.primary().await?, spare)?;
     exists(&archive.join(write(&cluster).await?)).await?;
-    next.catches_up_with(old).await?;
-    let hold = format!("test -f {dir}/held || (touch {dir}/held; sleep 600)");
-    let sql = next.sql().await?;
-    sql.run(&format!("alter system set recovery_end_command = '{hold}'")).await?;
-    sql.run("select pg_reload_conf()").await?;
-    let epoch = cluster.settled().await?.epoch;
-    old.kill_all()?;
-    exists(&archive.join("held")).await?;
-    next.kill_all()?;
-    next.start_keeper()?;
-    let is_elected = |status: &GroupStatus| status.epoch > epoch.next() && status.writable;
-    cluster.wait_until("a second promotion", is_elected).await?;
+    interrupt_a_promotion(&cluster).await?;
     write(&cluster).await?;
     exists(&archive.join(write(&cluster).await?)).await?;
     restores(spare, &format!("restore_command = 'cp {dir}/%f %p'")).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rejected_file_of_an_interrupted_promotion_does_not_hold_up_the_archive() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let archive = cluster.sandbox().dir("archive")?;
+    let command = format!("archive_command=test ! -f {0}/%f && cp %p {0}/%f", archive.display());
+    configure(&cluster, &["archive_mode=on", &command]).await?;
+    let last = write(&cluster).await?;
+    exists(&archive.join(&last)).await?;
+    let skipped = u32::from_str_radix(last.get(..8).context("no segment")?, 16)? + 1;
+    fs::write(archive.join(format!("{skipped:08X}.history")), "1\t0/1000000\tby hand\n")?;
+    interrupt_a_promotion(&cluster).await?;
+    let first = archive.join(write(&cluster).await?);
+    // Without new segments the archiver tries once a minute.
+    eventually_every(Duration::from_secs(3), "archived WAL", DEADLINE * 2, async || {
+        write(&cluster).await?;
+        Ok(first.exists().then_some(()).ok_or_else(String::new))
+    })
+    .await
 }
 
 /// Waits until each running node has the slot.
