@@ -167,6 +167,7 @@ impl<'a> RunningEpisode<'a> {
         }
         if self.acts.contains(&ChaosAct::Fault(FaultKind::FillDisk)) {
             verdict = verdict.expecting_damage("No space left on device", "a disk was full");
+            verdict = verdict.expecting("retrying: a rewind needs", "it waits for space");
         }
         verdict.expecting_damage(
             "LLVMJitContext in use count not 0 at exit",
