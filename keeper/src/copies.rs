@@ -119,6 +119,7 @@ impl DataCopies {
                         dir.display()
                     ));
                 }
+                server.read_addresses_of_copy(local);
                 let from = is_wanted.then_some(from);
                 if let Err(error) = complete(local, server, made, from).await {
                     tracing::warn!("{name} completed, but this node cannot follow yet: {error}");

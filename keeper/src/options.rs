@@ -324,6 +324,7 @@ impl KeeperOptions {
             formation: formation.parse().map_err(bad_value)?,
             name: name.parse().map_err(bad_value)?,
             port,
+            listens_by_default: addresses.is_none(),
             listen_addresses: addresses.unwrap_or_else(|| listen(&host)),
             reach,
             host,

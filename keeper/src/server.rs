@@ -16,6 +16,7 @@ mod replay;
 mod session;
 
 use crate::clock;
+use crate::disk::disk;
 use crate::member::LocalMember;
 use crate::notices::NodeNotices;
 use crate::options::address;
@@ -41,6 +42,8 @@ pub struct LocalServer {
     instance: ServerInstance,
     /// The same for other tasks. Its port and its programs change.
     published: watch::Sender<ServerInstance>,
+    /// The `listen_addresses` of data that were copied since the keeper's start.
+    copied_addresses: Option<String>,
     passwords: KnownPasswords,
     notices: NodeNotices,
     /// The running postmaster; the guard reads it too.
@@ -102,6 +105,7 @@ impl LocalServer {
             id: local.id(),
             published: watch::Sender::new(instance.clone()),
             instance,
+            copied_addresses: None,
             passwords: local.watch_passwords(),
             notices: local.notices().clone(),
             postmaster: watch::Sender::new(None),
@@ -208,7 +212,18 @@ impl LocalServer {
     pub fn apply_address(&mut self, local: &LocalMember) {
         if let Some(own) = address::known(local.state()) {
             address::take(&mut self.instance, local.config(), own);
+            if let Some(addresses) = &self.copied_addresses {
+                self.instance.listen_addresses.clone_from(addresses);
+            }
             self.published.send_replace(self.instance.clone());
+        }
+    }
+
+    /// A copy listens on all addresses if its configuration does: applications may use one that a script moves.
+    pub fn read_addresses_of_copy(&mut self, local: &LocalMember) {
+        let config = local.config();
+        if config.listens_by_default {
+            self.copied_addresses = disk(|| address::everywhere(&config.pgdata, &config.reach));
         }
     }
 

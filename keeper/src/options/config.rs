@@ -23,6 +23,8 @@ pub struct KeeperConfig {
     pub port: u16,
     /// The value of `listen_addresses`.
     pub listen_addresses: String,
+    /// Neither an option nor the data at the start have chosen that value.
+    pub listens_by_default: bool,
     pub pgdata: PathBuf,
     /// The WAL directory if it is outside the data directory.
     pub waldir: Option<PathBuf>,
