@@ -6,6 +6,7 @@ pub(crate) mod superuser;
 
 use postgres::instance::ServerInstance;
 use postgres::scram;
+use postgres::session::STOP_LOGGING;
 use postgres::session::SessionTarget;
 use postgres::session::conditions::RoleNeeds;
 use postgres::session::primary::WalsenderRow;
@@ -58,7 +59,8 @@ pub fn role_list(passwords: &RolePasswords) -> [(RoleNeeds, &str); 3] {
 /// newly adopted primary acknowledges nothing yet. The server gets only the SCRAM verifier of each password, whatever
 /// its `password_encryption` is: an adopted cluster may log its statements.
 pub fn create_sql(passwords: &RolePasswords) -> String {
-    let mut sql = String::from("SET synchronous_commit = local;\n");
+    // Enough for psql, which sends each statement by itself.
+    let mut sql = format!("{STOP_LOGGING}\nSET synchronous_commit = local;\n");
     for (RoleNeeds { name, attribute, member_of, functions }, password) in role_list(passwords) {
         let verifier = scram::verifier(password, &rand::random::<[u8; 16]>());
         sql += &format!(

@@ -107,6 +107,13 @@ const OPTIONS: &str = "-c synchronous_commit=local -c client_min_messages=warnin
     -c default_transaction_read_only=off -c search_path=pg_catalog \
     -c default_transaction_isolation=read\\ committed";
 
+/// Keeps the later statements of a superuser out of the server's log. A query is logged before it runs, so this must be
+/// one of its own.
+pub const STOP_LOGGING: &str = "SET log_statement = none; SET log_min_error_statement = panic; \
+    SET log_min_duration_statement = -1; SET log_min_duration_sample = -1; SET log_transaction_sample_rate = 0;";
+const RESUME_LOGGING: &str = "RESET log_statement; RESET log_min_error_statement; \
+    RESET log_min_duration_statement; RESET log_min_duration_sample; RESET log_transaction_sample_rate";
+
 impl SessionError {
     /// Whether the server has no connection left for this role.
     pub fn is_full(&self) -> bool {
@@ -412,6 +419,13 @@ impl PostgresSession {
     /// Runs statements without parameters, for example `CREATE ROLE`. Errors never contain `sql`.
     pub async fn execute(&self, sql: &str) -> Result<(), SessionError> {
         self.execute_as("run a statement", sql, self.limit).await
+    }
+
+    /// The same for statements with a secret, which the server does not log. It needs a superuser.
+    pub async fn execute_unlogged(&self, sql: &str) -> Result<(), SessionError> {
+        self.execute(STOP_LOGGING).await?;
+        self.execute(sql).await?;
+        self.execute(RESUME_LOGGING).await
     }
 
     /// `server_version`, such as `15.18 (Debian 15.18-0+deb12u1)`.

@@ -119,7 +119,7 @@ impl RoleWatch {
             faults.extend(fault.map(|fault| format!("{} ({fault})", needs.name)));
         }
         if is_rotated || !faults.is_empty() {
-            server.session().await?.execute(&roles::create_sql(passwords)).await?;
+            server.session().await?.execute_unlogged(&roles::create_sql(passwords)).await?;
             self.verified.clear();
         }
         if is_rotated {

@@ -33,7 +33,7 @@ pub fn write_map(instance: &ServerInstance, superuser: &str) -> Result<WriteResu
 /// Part of the promotion: the standbys cannot log in before.
 pub async fn create_roles(local: &LocalMember, server: &mut LocalServer) -> Result<(), StepError> {
     if let (true, Some(passwords)) = (local.state().lacks_roles, &local.state().passwords) {
-        server.session().await?.execute(&create_sql(passwords)).await?;
+        server.session().await?.execute_unlogged(&create_sql(passwords)).await?;
     }
     Ok(())
 }

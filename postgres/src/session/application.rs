@@ -1,6 +1,6 @@
 //! Creates the role and the database of an application. It can be repeated after an interruption at any point.
 
-use super::{PostgresSession, SessionError, column};
+use super::{PostgresSession, STOP_LOGGING, SessionError, column};
 use shared::application::ApplicationLogin;
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ impl PostgresSession {
         if *must_exist && !has_database {
             return Ok(ApplicationOutcome::NoDatabase);
         }
-        self.execute("SET synchronous_commit = on; SET log_statement = none; SET log_min_error_statement = panic; SET log_min_duration_statement = -1").await?;
+        self.execute(&format!("SET synchronous_commit = on; {STOP_LOGGING}")).await?;
         if !has_database {
             self.execute_as(
                 "create the database",

@@ -5,6 +5,7 @@ use anyhow::{Context as _, Result, ensure};
 use shared::api::NodeStatus;
 use tests::harness::sandbox::give_to_postgres;
 use tests::harness::{ClusterNode, NodeOptions, TestCluster};
+use tests::network::TestNetwork;
 
 const ROWS: &str = "create table legacy as select g as id from generate_series(1, 5000) g; \
     create role app login; create index on legacy (id)";
@@ -55,6 +56,40 @@ async fn a_stopped_cluster() -> Result<()> {
     existing(node).await?;
     node.stop_by_hand()?;
     becomes_a_group(&cluster).await
+}
+
+/// In a network of its own, so that the servers listen on no address of this machine.
+#[test]
+fn a_clone_listens_on_all_addresses_like_its_source() -> Result<()> {
+    TestNetwork::new()?.block_on(async {
+        let cluster = TestCluster::builder().nodes(2).starting(&[]).start().await?;
+        cluster.node("node1")?.init_by_hand("listen_addresses = '0.0.0.0'")?;
+        for node in cluster.nodes() {
+            node.start_keeper()?;
+            cluster.settled().await?;
+            let addresses: String = node.sql().await?.value("show listen_addresses", &[]).await?;
+            ensure!(addresses == "*", "{} listens on {addresses}", node.name());
+        }
+        cluster.pass()
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_logs_statements_logs_no_verifier() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(1).starting(&[]).start().await?;
+    let node = cluster.node("node1")?;
+    node.init_by_hand("log_statement = ddl\nlog_min_duration_statement = 0")?;
+    node.start_by_hand()?;
+    node.sql().await?.run(ROWS).await?;
+    node.start_keeper()?;
+    cluster.settled().await?;
+    let rotated = cluster.pgtandem(&["passwords", "rotate"]).await?;
+    ensure!(rotated.code == 0, "{rotated:?}");
+    let logs = cluster.sandbox().logs().into_iter().map(std::fs::read_to_string);
+    let logged = logs.collect::<Result<String, _>>()?;
+    ensure!(logged.contains("create role app"), "the server's log is missing");
+    ensure!(!logged.contains("SCRAM-SHA-256$"), "a verifier was logged");
+    cluster.pass()
 }
 
 /// A standby from `pg_basebackup -R` continues without a restart, even if its keeper starts first and is rejected by its
