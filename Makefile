@@ -323,7 +323,7 @@ bench-load: ROUNDS = 5
 bench-load: setup ## Measure outages of a large, busy database: SIZE=empty,tenth,full,large ONLY=switchover ROUNDS=5 MANAGER=pgtandem,patroni
 	@.ci/setup patroni
 	@.ci/setup drivers
-	$(CARGO) build --locked --profile $(PROFILE) --workspace $(addprefix --bin ,$(PROGRAMS) bench_load)
+	$(CARGO) build --locked --profile $(PROFILE) --workspace $(addprefix --bin ,$(PROGRAMS) bench_load client)
 	$(BUILT)/bench_load --rounds $(ROUNDS) $(addprefix --size ,$(SIZE)) $(addprefix --manager ,$(MANAGER)) $(if $(ONLY),--only "$(ONLY)")
 
 bench-commits: setup tools ## Measure how long a commit waits for its standby

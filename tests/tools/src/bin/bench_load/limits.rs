@@ -74,7 +74,8 @@ impl HostLimits {
     fn add(&mut self, controller: &str, node: &BenchNode) -> Result<PathBuf> {
         let name = format!("pgtandem-bench-{}-{}", std::process::id(), node.name);
         let group = Path::new(ROOT).join(controller).join(name);
-        fs::create_dir(&group)?;
+        // That of the previous cluster stays if a process was still ending in it.
+        fs::create_dir_all(&group)?;
         self.groups.push(group.clone());
         Ok(group)
     }
