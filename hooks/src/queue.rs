@@ -54,6 +54,11 @@ impl HookQueue {
         self.0.iter().find(|delivery| delivery.hook == hook)
     }
 
+    /// Whether another notice waits behind the next one.
+    pub fn has_several(&self, hook: &str) -> bool {
+        self.0.iter().filter(|delivery| delivery.hook == hook).count() > 1
+    }
+
     /// Removes a delivered notice.
     pub fn delivered(&mut self, hook: &str, id: &str) {
         let found = self.0.iter().position(|it| it.hook == hook && it.notice.id == id);

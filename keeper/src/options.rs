@@ -153,7 +153,7 @@ pub(crate) struct KeeperOptions {
     #[arg(long, env = "PGTANDEM_ARCHIVE_BACKUP", value_name = "COMMAND")]
     pub(crate) archive_backup: Option<String>,
     /// Runs a command, or posts to an http:// or https:// URL, at an event of this node: `on_role_change`,
-    /// `pre_promote` (may reject the promotion), `post_promote`, `pre_demote` or `on_fence`. May be given several
+    /// `on_latest_role`, `pre_promote` (may reject the promotion), `post_promote`, `pre_demote` or `on_fence`. May be given several
     /// times; in the environment one a line, in the file as a list. A command runs as the keeper's user and without a
     /// shell.
     #[arg(long, env = "PGTANDEM_HOOK", value_name = "EVENT=COMMAND|URL", value_delimiter = '\n')]

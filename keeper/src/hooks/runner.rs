@@ -3,11 +3,11 @@
 //!
 //! What must hold: an event counts as recorded only when it is on disk, it is deleted only after its hook has
 //! succeeded, and its ID is never reused. So a keeper that is killed at any point repeats at most the deliveries that
-//! were running.
+//! were running. Only a hook for `on_latest_role` gives up an event for a later one.
 
 use super::facts::{HookFacts, HookMemory};
 use crate::disk::disk_in_task;
-use crate::options::hook_events::ON_FENCE;
+use crate::options::hook_events::{ON_FENCE, ON_LATEST_ROLE, ON_ROLE_CHANGE, OUTDATED_LIMIT};
 use crate::state::file::{StateError, load_json, save_json};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// In the state directory.
 pub(super) const FILE: &str = "hooks.json";
@@ -56,6 +56,11 @@ impl HookJournal {
         let number = u64::try_from(chrono::Utc::now().timestamp_millis()).unwrap_or(0);
         Self { number, ..Self::default() }
     }
+
+    /// Whether the next event of a hook must not hold up a later one.
+    fn is_outdated(&self, hook: &Hook) -> bool {
+        hook.event == ON_LATEST_ROLE && self.queue.has_several(hook.key())
+    }
 }
 
 #[derive(Debug)]
@@ -86,6 +91,7 @@ struct HookAttempts {
     under_way: bool,
     failures: u32,
     due: Option<Instant>,
+    is_outdated: watch::Sender<bool>,
 }
 
 impl HookRunner {
@@ -232,7 +238,10 @@ impl HookRunner {
         fields.insert("at".to_owned(), json!(chrono::Utc::now().to_rfc3339()));
         let id = format!("{}-{}-{}", self.formation, self.id, journal.number);
         let notice = HookNotice { id, event: event.to_owned(), facts: fields };
-        for hook in self.hooks.iter().filter(|hook| hook.event == event) {
+        let subscribes = |hook: &&Hook| {
+            hook.event == event || hook.event == ON_LATEST_ROLE && event == ON_ROLE_CHANGE
+        };
+        for hook in self.hooks.iter().filter(subscribes) {
             if let Some(given_up) = journal.queue.push(hook.key(), notice.clone()) {
                 let id = given_up.id;
                 tracing::error!(
@@ -254,6 +263,10 @@ impl HookRunner {
         for (index, hook) in self.hooks.iter().enumerate() {
             let attempt = attempts.entry(index).or_default();
             let Some(delivery) = journal.queue.next(hook.key()) else { continue };
+            attempt.is_outdated.send_replace(journal.is_outdated(hook));
+            if journal.is_outdated(hook) {
+                attempt.due = None;
+            }
             if attempt.under_way || attempt.due.is_some() {
                 continue;
             }
@@ -266,7 +279,13 @@ impl HookRunner {
             let now = now.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
             let (hook, object) = (hook.clone(), delivery.notice.object(&now));
             let (id, limit, web) = (delivery.notice.id.clone(), self.limit, self.web.clone());
-            begun.push(async move { (index, id, hooks::run(&hook, &web, &object, limit).await) });
+            let given_up = give_up(attempt.is_outdated.subscribe());
+            begun.push(async move {
+                tokio::select! {
+                    outcome = hooks::run(&hook, &web, &object, limit) => (index, id, outcome),
+                    outcome = given_up => (index, id, outcome),
+                }
+            });
         }
         begun
     }
@@ -283,15 +302,21 @@ impl HookRunner {
         let why = match outcome {
             RunOutcome::Done => {
                 tracing::info!(event.id = id, "{hook}: event {id} was delivered");
-                journal.queue.delivered(hook.key(), &id);
-                attempt.failures = 0;
-                self.warn(index, None);
-                return;
+                None
             }
-            RunOutcome::Refused(why) | RunOutcome::Failed(why) => why,
-            RunOutcome::TimedOut => {
-                format!("it was killed after {} s", self.limit.as_secs())
+            RunOutcome::Refused(_) | RunOutcome::Failed(_) | RunOutcome::TimedOut
+                if journal.is_outdated(hook) =>
+            {
+                tracing::warn!(event.id = id, "{hook}: event {id} was given up for a later one");
+                None
             }
+            RunOutcome::Refused(why) | RunOutcome::Failed(why) => Some(why),
+            RunOutcome::TimedOut => Some(format!("it was killed after {} s", self.limit.as_secs())),
+        };
+        let Some(why) = why else {
+            journal.queue.delivered(hook.key(), &id);
+            attempt.failures = 0;
+            return self.warn(index, None);
         };
         attempt.failures = attempt.failures.saturating_add(1);
         let pause = queue::pause(attempt.failures);
@@ -304,6 +329,12 @@ impl HookRunner {
             pause.as_secs()
         );
     }
+}
+
+async fn give_up(mut is_outdated: watch::Receiver<bool>) -> RunOutcome {
+    drop(is_outdated.wait_for(|is_outdated| *is_outdated).await);
+    sleep(OUTDATED_LIMIT).await;
+    RunOutcome::TimedOut
 }
 
 async fn keep_damaged(path: &Path, why: &serde_json::Error) {
@@ -324,235 +355,4 @@ async fn at(instant: Option<Instant>) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::facts::ClientRole;
-    use super::*;
-    use crate::options::hook_events::ON_ROLE_CHANGE;
-    use std::collections::BTreeSet;
-
-    fn facts(role: ClientRole) -> RunnerMessage {
-        RunnerMessage::Facts(Box::new(HookFacts { role, ..HookFacts::default() }))
-    }
-
-    /// A runner whose last event has number 100.
-    fn runner(
-        dir: &Path,
-        hooks: &[String],
-    ) -> (HookRunner, mpsc::Sender<RunnerMessage>, watch::Sender<u64>) {
-        let hooks = hooks
-            .iter()
-            .map(|text| Hook::parse(text, &crate::options::hook_events::EVENTS).unwrap());
-        let path = dir.join(FILE);
-        if !path.exists() {
-            std::fs::write(path, r#"{"number":100}"#).unwrap();
-        }
-        let (sender, messages) = mpsc::channel(8);
-        let fences = watch::Sender::new(0);
-        let runner = HookRunner {
-            hooks: hooks.collect(),
-            web: WebSender::new(&[], None).unwrap(),
-            limit: Duration::from_secs(20),
-            formation: "f".to_owned(),
-            id: NodeId(3),
-            place: (dir.to_owned(), SystemUser::current()),
-            messages,
-            fences: fences.subscribe(),
-            warnings: watch::Sender::default(),
-        };
-        (runner, sender, fences)
-    }
-
-    #[test]
-    fn damaged_journals_are_rejected_or_continue() {
-        damage::check_json::<HookJournal>(FILE);
-        let dir = tempfile::tempdir().unwrap();
-        let (runner, _sender, _fences) = runner(dir.path(), &[]);
-        damage::check(FILE, |content| {
-            let Ok(mut journal) = serde_json::from_slice::<HookJournal>(content) else {
-                return false;
-            };
-            let before = journal.number;
-            runner.push(&mut journal, ON_FENCE, &HookFacts::default(), Map::new());
-            assert!(journal.number > before, "an ID is reused");
-            true
-        });
-    }
-
-    async fn flush(sender: &mpsc::Sender<RunnerMessage>) {
-        let (done, notified) = oneshot::channel();
-        sender.send(RunnerMessage::Flush(done)).await.unwrap();
-        tokio::time::timeout(Duration::from_mins(1), notified).await.unwrap().unwrap();
-    }
-
-    fn lines(path: &Path) -> Vec<String> {
-        let text = std::fs::read_to_string(path).unwrap_or_default();
-        text.lines().map(str::to_owned).collect()
-    }
-
-    fn writes(event: &str, path: &Path) -> String {
-        let line = r#"echo "$PGTANDEM_EVENT_ID $PGTANDEM_OLD_ROLE-$PGTANDEM_ROLE""#;
-        format!("{event}=sh -c '{line} >> {}'", path.display())
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn events_are_delivered_in_order_and_survive_a_restart() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("told");
-        let hooks = [writes(ON_ROLE_CHANGE, &path), writes(ON_FENCE, &path)];
-        let (first, sender, fences) = runner(dir.path(), &hooks);
-        let task = tokio::spawn(first.run());
-        for role in [ClientRole::Standby, ClientRole::Primary] {
-            sender.send(facts(role)).await.unwrap();
-        }
-        flush(&sender).await;
-        fences.send_replace(1);
-        sender.send(facts(ClientRole::None)).await.unwrap();
-        flush(&sender).await;
-        drop(sender);
-        task.await.unwrap();
-        let notified = lines(&path);
-        assert_eq!(notified[..2], ["f-3-101 none-standby", "f-3-102 standby-primary"]);
-        // Hooks for two events do not wait for each other.
-        let ids: BTreeSet<_> = notified.iter().filter_map(|line| line.split(' ').next()).collect();
-        assert_eq!(
-            ids.into_iter().collect::<Vec<_>>(),
-            ["f-3-101", "f-3-102", "f-3-103", "f-3-104"]
-        );
-        // A new process continues from the stored state.
-        let (second, sender, _fences) = runner(dir.path(), &hooks);
-        let task = tokio::spawn(second.run());
-        sender.send(facts(ClientRole::None)).await.unwrap();
-        sender.send(facts(ClientRole::Standby)).await.unwrap();
-        flush(&sender).await;
-        task.abort();
-        assert_eq!(lines(&path).last().unwrap(), "f-3-105 none-standby");
-        assert_eq!(lines(&path).len(), 5);
-    }
-
-    /// After a kill between an event and its delivery, the next process delivers it with the same ID.
-    #[tokio::test(flavor = "multi_thread")]
-    async fn an_interrupted_delivery_is_repeated_and_delays_no_other_hook() {
-        let dir = tempfile::tempdir().unwrap();
-        let (hangs, works) = (dir.path().join("hangs"), dir.path().join("works"));
-        let gate = dir.path().join("gate");
-        let script = format!(
-            "echo $PGTANDEM_EVENT_ID >> {}; test -e {} || sleep 1000",
-            hangs.display(),
-            gate.display()
-        );
-        let hooks = [format!("{ON_ROLE_CHANGE}=sh -c '{script}'"), writes(ON_ROLE_CHANGE, &works)];
-        let (first, sender, _fences) = runner(dir.path(), &hooks);
-        let task = tokio::spawn(first.run());
-        sender.send(facts(ClientRole::Standby)).await.unwrap();
-        sender.send(facts(ClientRole::Primary)).await.unwrap();
-        while lines(&works).len() < 2 || lines(&hangs).is_empty() {
-            tokio::task::yield_now().await;
-        }
-        task.abort();
-        drop(task.await);
-        std::fs::write(&gate, "").unwrap();
-        let (second, sender, _fences) = runner(dir.path(), &hooks);
-        let task = tokio::spawn(second.run());
-        flush(&sender).await;
-        task.abort();
-        assert_eq!(lines(&hangs), ["f-3-101", "f-3-101", "f-3-102"]);
-        // At least once: the process may have ended before it stored the last delivery.
-        let mut notified = lines(&works);
-        notified.dedup();
-        assert_eq!(notified, ["f-3-101 none-standby", "f-3-102 standby-primary"]);
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_hook_that_fails_is_run_again() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("told");
-        let script = format!(
-            "echo $PGTANDEM_EVENT_ID.$PGTANDEM_ATTEMPT $PGTANDEM_ROLE_NOW >> {}; test $PGTANDEM_ATTEMPT = 2",
-            path.display()
-        );
-        let hooks = [format!("{ON_ROLE_CHANGE}=sh -c '{script}'")];
-        let (runner, sender, _fences) = runner(dir.path(), &hooks);
-        let task = tokio::spawn(runner.run());
-        sender.send(facts(ClientRole::Standby)).await.unwrap();
-        flush(&sender).await;
-        task.abort();
-        assert_eq!(lines(&path), ["f-3-101.1 standby", "f-3-101.2 standby"]);
-    }
-
-    /// After a loss of the file, no ID is reused.
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_damaged_file_is_kept_and_no_id_is_reused() {
-        let dir = tempfile::tempdir().unwrap();
-        let (path, notified) = (dir.path().join(FILE), dir.path().join("told"));
-        let hooks = [writes(ON_ROLE_CHANGE, &notified)];
-        let mut last = 0;
-        for text in [Some("{\"number\": 7"), None] {
-            match text {
-                Some(text) => std::fs::write(&path, text).unwrap(),
-                None => std::fs::remove_file(&path).unwrap(),
-            }
-            let (mut runner, sender, _fences) = runner(dir.path(), &hooks);
-            // The helper creates a file for every test.
-            if text.is_none() {
-                std::fs::remove_file(&path).unwrap();
-            }
-            runner.limit = Duration::from_secs(10);
-            let task = tokio::spawn(runner.run());
-            sender.send(facts(ClientRole::Standby)).await.unwrap();
-            flush(&sender).await;
-            task.abort();
-            drop(task.await);
-            let line = lines(&notified).last().unwrap().clone();
-            let number = line.strip_prefix("f-3-").unwrap().split(' ').next().unwrap();
-            let number: u64 = number.parse().unwrap();
-            assert!(number > last && number > 1_700_000_000_000, "{line}");
-            last = number;
-        }
-        let kept = std::fs::read_to_string(path.with_extension("damaged")).unwrap();
-        assert_eq!(kept, "{\"number\": 7");
-    }
-
-    /// Events in a file that is temporarily unreadable are delivered later.
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_file_that_cannot_be_read_is_not_lost() {
-        let dir = tempfile::tempdir().unwrap();
-        let (path, notified) = (dir.path().join(FILE), dir.path().join("told"));
-        let hooks = [writes(ON_ROLE_CHANGE, &notified)];
-        let mut journal = HookJournal { number: 100, ..HookJournal::default() };
-        let (runner, sender, _fences) = runner(dir.path(), &hooks);
-        runner.push(&mut journal, ON_ROLE_CHANGE, &HookFacts::default(), Map::new());
-        std::fs::remove_file(&path).unwrap();
-        std::fs::create_dir(&path).unwrap();
-        let mut warnings = runner.warnings.subscribe();
-        let task = tokio::spawn(runner.run());
-        warnings.wait_for(|warnings| !warnings.is_empty()).await.unwrap();
-        std::fs::remove_dir(&path).unwrap();
-        save_json(&path, &journal, &SystemUser::current()).unwrap();
-        flush(&sender).await;
-        task.abort();
-        assert_eq!(lines(&notified), ["f-3-101 -none"]);
-        assert_eq!(*warnings.borrow(), BTreeMap::new());
-    }
-
-    /// No hook runs before its event is on disk, and a warning says why.
-    #[tokio::test(flavor = "multi_thread")]
-    async fn hooks_wait_for_a_disk_that_rejects_writes() {
-        let dir = tempfile::tempdir().unwrap();
-        let (state, notified) = (dir.path().join("state"), dir.path().join("told"));
-        std::fs::create_dir(&state).unwrap();
-        let (runner, sender, _fences) = runner(&state, &[writes(ON_ROLE_CHANGE, &notified)]);
-        std::fs::remove_dir_all(&state).unwrap();
-        let mut warnings = runner.warnings.subscribe();
-        let task = tokio::spawn(runner.run());
-        sender.send(facts(ClientRole::Standby)).await.unwrap();
-        let warned = |warnings: &BTreeMap<usize, String>| {
-            warnings.values().any(|text| text.contains("cannot store events"))
-        };
-        warnings.wait_for(warned).await.unwrap();
-        assert_eq!(lines(&notified), [""; 0]);
-        std::fs::create_dir(&state).unwrap();
-        flush(&sender).await;
-        task.abort();
-        assert_eq!((lines(&notified).len(), warnings.borrow().len()), (1, 0));
-    }
-}
+mod tests;

@@ -19,7 +19,7 @@ use crate::link::{MonitorLink, state_disk};
 use crate::member::LocalMember;
 use crate::node::LocalNode;
 use crate::options::config::KeeperConfig;
-use crate::options::hook_events::{ON_FENCE, ON_ROLE_CHANGE};
+use crate::options::hook_events::{ON_FENCE, ON_LATEST_ROLE, ON_ROLE_CHANGE};
 use crate::rest::{self, RestInterface};
 use crate::server::LocalServer;
 use crate::state::attachment::{self, MonitorAttachment};
@@ -155,8 +155,10 @@ fn open_server(
 
 /// A hook may have to take an address from this host before another node gets it.
 fn fence_method(config: &KeeperConfig) -> FenceMethod {
-    let has_hook =
-        config.hooks.iter().any(|hook| [ON_FENCE, ON_ROLE_CHANGE].contains(&&*hook.event));
+    let has_hook = config
+        .hooks
+        .iter()
+        .any(|hook| [ON_FENCE, ON_LATEST_ROLE, ON_ROLE_CHANGE].contains(&&*hook.event));
     if has_hook || config.watchdog.is_some() {
         FenceMethod::Stop
     } else if config.reach.virtual_ip.is_some() {
