@@ -42,6 +42,7 @@ pub mod session;
 pub mod sizing;
 pub mod slot_files;
 pub mod storage;
+pub mod sync_names;
 pub mod timelines;
 pub mod transfer;
 pub mod unit;

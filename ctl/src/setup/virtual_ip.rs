@@ -32,8 +32,10 @@ pub async fn check(
     }
     let Some(former) = former else {
         let listened = postgres::layout::setting(&options.data_dir_on(host), "listen_addresses");
-        let is_limited = listened
-            .is_some_and(|list| !list.split(',').any(|one| ["*", "0.0.0.0"].contains(&one.trim())));
+        let address = wanted.map(|ip| ip.address.to_string()).unwrap_or_default();
+        let is_limited = listened.is_some_and(|list| {
+            !list.split(',').any(|one| ["*", "0.0.0.0", &address].contains(&one.trim()))
+        });
         if options.adopt && is_limited {
             return Ok(Some("warning: PostgreSQL may not listen at the virtual IP: unless that is for a pooler, add `listen-addresses = \"*\"` to [keeper], and run `pgtandem restart --all`".to_owned()));
         }

@@ -17,12 +17,6 @@ pub struct AdoptedSync {
     pub names: Vec<String>,
 }
 
-/// For how many standbys commits wait under a value of `synchronous_standby_names` that is not empty.
-pub fn required_by(setting: &str) -> usize {
-    let before_list = setting.split_once('(').map_or("", |it| it.0);
-    before_list.split_whitespace().last().and_then(|it| it.parse().ok()).unwrap_or(1)
-}
-
 impl LocalMember {
     /// `None` once the operator has accepted asynchronous commits.
     pub fn adopted_sync(&self) -> Option<&AdoptedSync> {
@@ -61,16 +55,5 @@ impl AdoptedSync {
             self.required,
             self.names.join(", ")
         )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_form_of_the_parameter_has_its_number() {
-        let forms = ["pg2", "\"a (b)\", c", "*", "2 (a,b)", "first 3(a, b, c)", "ANY 2 (\"1\", *)"];
-        assert_eq!(forms.map(required_by), [1, 1, 1, 2, 3, 2]);
     }
 }

@@ -3,7 +3,6 @@
 
 use crate::disk::disk;
 use crate::failure::KeeperFailure;
-use crate::member::adopted_sync::required_by;
 use crate::options::config::KeeperConfig;
 use crate::output::say;
 use crate::roles::superuser;
@@ -12,6 +11,7 @@ use postgres::datadir::DirectoryContents;
 use postgres::instance::ServerInstance;
 use postgres::layout::{self, ConfigLayout};
 use postgres::postmaster::Postmaster;
+use postgres::sync_names::required_by;
 use postgres::{storage, unit};
 use serde::Serialize;
 use shared::api::ApiError;

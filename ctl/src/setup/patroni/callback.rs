@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 /// The role that the scripts have got last.
 const LAST_ROLE: &str = "/run/pgtandem-callback.role";
+/// It exists while the scripts of a primary have not succeeded.
+const FAILED: &str = "/run/pgtandem-callback.failed";
 /// It follows that role while the server is down.
 const STOPPED: &str = " stopped";
 
@@ -92,23 +94,48 @@ impl CallbackOptions {
             })
         };
         let role = variable("PGTANDEM_ROLE")?;
-        // A late event must not take an address. A repeated one would hold up the next, and Patroni repeats none.
-        if role == "primary" && variable("PGTANDEM_ROLE_NOW")? != role
-            || variable("PGTANDEM_ATTEMPT")? != "1"
-        {
+        // A late event must not take an address.
+        if role == "primary" && variable("PGTANDEM_ROLE_NOW")? != role {
             return Ok(CommandExit::Done);
         }
+        // Patroni repeats no script, so a further attempt only keeps the warning in `status`.
+        if variable("PGTANDEM_ATTEMPT")? == "1" {
+            self.announce(&role)?;
+        }
+        if role == "primary" && Path::new(FAILED).exists() {
+            let message = format!(
+                "a callback from Patroni has failed, so applications may not reach this primary: run it by hand, and delete {FAILED}"
+            );
+            return Err(refused("script_failed", message));
+        }
+        Ok(CommandExit::Done)
+    }
+
+    /// The keeper may kill this at any point. A host therefore counts as the primary from before the scripts that may
+    /// add an address, until after those that remove it.
+    fn announce(&self, role: &str) -> Result<(), CommandFailure> {
+        let write = |path: &str, text: &str| {
+            crate::user_file::replace(Path::new(path), text.as_bytes(), 0o600)
+                .map_err(|error| unusable(format!("cannot write {path}: {error}")))
+        };
         let last = std::fs::read_to_string(LAST_ROLE).unwrap_or_default();
-        let (calls, next) = self.choose(&last, &role);
+        let (calls, next) = self.choose(&last, role);
+        if role == "primary" {
+            write(LAST_ROLE, &next)?;
+            write(FAILED, "")?;
+        }
+        let mut has_failed = false;
         for (command, action, role) in calls {
             let shown = self.name_of(role);
             if self.call(command, &[action, shown, &self.scope])? != Some(0) {
                 output::note(&format!("{} {action} {shown} has failed", program_of(command)));
+                has_failed = true;
             }
         }
-        crate::user_file::replace(Path::new(LAST_ROLE), next.as_bytes(), 0o600)
-            .map_err(|error| unusable(format!("cannot write {LAST_ROLE}: {error}")))?;
-        Ok(CommandExit::Done)
+        if !has_failed {
+            drop(std::fs::remove_file(FAILED));
+        }
+        write(LAST_ROLE, &next)
     }
 
     /// Patroni's name of a role.

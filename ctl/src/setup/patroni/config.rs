@@ -4,11 +4,14 @@ use super::process::ServiceProcess;
 use crate::failure::CommandFailure;
 use crate::setup::applied::AppliedRecord;
 use crate::setup::unusable;
+use postgres::datadir::DataDir;
+use postgres::sync_names::required_by;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 
 pub const PREFIX: &str = "PATRONI_";
+pub const SYNC_NAMES: &str = "synchronous_standby_names";
 /// It has a whole file.
 const WHOLE: &str = "PATRONI_CONFIGURATION";
 
@@ -23,6 +26,12 @@ pub fn variables(config: &Path) -> BTreeMap<String, String> {
 
 pub fn local_config(config: &Path) -> Result<Value, CommandFailure> {
     read(config, &variables(config)).map_err(unusable)
+}
+
+/// For how many standbys commits wait by the files of a server. That needs no `synchronous_mode`.
+pub fn awaited_standbys(pgdata: &Path) -> Option<usize> {
+    let names = postgres::layout::setting(&DataDir::new(pgdata), SYNC_NAMES)?;
+    (!names.trim().is_empty()).then(|| required_by(&names))
 }
 
 fn read(config: &Path, variables: &BTreeMap<String, String>) -> Result<Value, String> {

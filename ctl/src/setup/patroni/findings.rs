@@ -3,7 +3,7 @@
 //! What must hold: what is unknown is in the way. `setup new` sees one host, so each host repeats this before its first
 //! change, and compares the result with the file.
 
-use super::config::{local_config, merge};
+use super::config::{SYNC_NAMES, awaited_standbys, local_config, merge, text};
 use super::process::ServiceProcess;
 use super::translation::TakeoverSummary;
 use super::{keys, neighbours, patronictl, shared_config, unit};
@@ -13,9 +13,11 @@ use crate::setup::cluster_file::{ClusterOptions, OptionTable, ProgramOption};
 use crate::setup::host_files::{KEEPER, line};
 use crate::setup::{output_of, refused, services};
 use postgres::owner::SystemUser;
+use shared::settings::FormationKey;
+use shared::size::ByteSize;
 use shared::virtual_ip::VirtualIp;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// By the names with which the operator waives them.
 #[derive(Debug, Default)]
@@ -28,6 +30,8 @@ pub enum TakeoverVerdict {
     Harmless,
     /// It does no harm, but the operator will notice this.
     Ends(&'static str),
+    /// Commits wait for standbys, and the file must not end that.
+    Synchronous,
     /// With the harm and the remedy.
     InTheWay(String),
 }
@@ -66,19 +70,25 @@ impl TakeoverFindings {
         let mut effective = shared_config(config)?;
         merge(&mut effective, local_config(config)?);
         let mut user = String::new();
-        let mut directory = "/".into();
+        let mut directory = PathBuf::from("/");
+        let mut replaced = Vec::new();
         if let Some(process) = ServiceProcess::of_patroni(config) {
             let of_keeper = services::systemctl(&["cat", KEEPER]).unwrap_or_default();
-            unit::sort_lines(&mut all, &services::systemctl(&["cat", &process.unit])?, &of_keeper);
+            let of_patroni = services::systemctl(&["cat", &process.unit])?;
+            unit::sort_lines(&mut all, &of_patroni, &of_keeper, &neighbours::boot_modules());
             unit::sort_variables(
                 &mut all,
                 &process.variables,
                 &services::systemctl(&["show-environment"])?,
             );
-            neighbours::sort_dependents(&mut all, &process.unit);
+            replaced.push(process.unit.clone());
             (user, directory) = (services::property(&process.unit, "User"), process.directory);
         } else {
             all.in_the_way("unit", "no unit of systemd runs Patroni with this configuration here, so its environment is unknown: run this as root on a member, and name what its command line names");
+        }
+        let data = text(&effective, "postgresql.data_dir").map(|dir| directory.join(dir));
+        if data.is_some_and(|dir| awaited_standbys(&dir).is_some()) {
+            all.add(SYNC_NAMES, TakeoverVerdict::Synchronous);
         }
         let user = if user.is_empty() { postgres::owner::DEFAULT_USER.to_owned() } else { user };
         let version = patronictl(config, &["version"])?;
@@ -93,7 +103,7 @@ impl TakeoverFindings {
             &effective,
             &keys::PatroniHost { user, directory, major: major.unwrap_or(u32::MAX), has_watchdog },
         );
-        neighbours::sort(&mut all, &effective);
+        neighbours::sort(&mut all, &effective, replaced);
         Ok(all)
     }
 
@@ -103,14 +113,22 @@ impl TakeoverFindings {
         }
     }
 
+    /// One name waives all of its causes, so each is shown.
     pub fn in_the_way(&mut self, name: &str, text: impl Into<String>) {
-        self.add(name, TakeoverVerdict::InTheWay(text.into()));
+        let text = text.into();
+        let Some(TakeoverVerdict::InTheWay(known)) = self.0.get_mut(name) else {
+            return self.add(name, TakeoverVerdict::InTheWay(text));
+        };
+        if !known.contains(&text) {
+            *known += &format!("\n    also: {text}");
+        }
     }
 
     /// Adds what is carried over to the options of a new file, unless it is waived.
     pub fn carry(&self, options: &mut ClusterOptions, summary: &mut TakeoverSummary) {
         for (name, verdict) in &self.0 {
             match verdict {
+                TakeoverVerdict::Synchronous => {}
                 TakeoverVerdict::Harmless => summary.harmless.push(name.clone()),
                 TakeoverVerdict::Ends(text) => summary.not_carried.push(format!("{name}: {text}")),
                 TakeoverVerdict::Carried(entries) if !options.waive.contains(name) => {
@@ -140,8 +158,12 @@ impl TakeoverFindings {
     }
 
     pub fn obstacles(&self, options: &ClusterOptions, host: &str) -> BTreeMap<String, String> {
-        let harm = |verdict: &TakeoverVerdict| match verdict {
+        let harm = |verdict: &TakeoverVerdict| {
+            match verdict {
             TakeoverVerdict::Harmless | TakeoverVerdict::Ends(_) => None,
+            TakeoverVerdict::Synchronous => has_loss_limit(options).then(|| {
+                "commits wait for a standby now, and with max-data-loss a failover could lose them: remove that setting".to_owned()
+            }),
             TakeoverVerdict::InTheWay(text) => Some(text.clone()),
             TakeoverVerdict::Carried(entries) => {
                 let missing: Vec<_> =
@@ -153,10 +175,16 @@ impl TakeoverFindings {
                     )
                 })
             }
+        }
         };
         let open = self.0.iter().filter(|(name, _)| !options.waive.contains(name));
         open.filter_map(|(name, verdict)| Some((name.clone(), harm(verdict)?))).collect()
     }
+}
+
+fn has_loss_limit(options: &ClusterOptions) -> bool {
+    let mut limits = options.settings.iter().filter(|(key, _)| *key == FormationKey::MaxDataLoss);
+    limits.any(|(_, size)| size.parse::<ByteSize>().is_ok())
 }
 
 impl NeededEntry {
@@ -205,6 +233,25 @@ impl NeededEntry {
 mod tests {
     use super::*;
     use crate::setup::cluster_file::ClusterFile;
+
+    #[test]
+    fn a_limit_of_loss_is_in_the_way_of_synchronous_commits() {
+        let mut all = TakeoverFindings::default();
+        all.add(SYNC_NAMES, TakeoverVerdict::Synchronous);
+        let mut options = ClusterOptions::default();
+        assert!(all.obstacles(&options, "a").is_empty());
+        options.settings.push((FormationKey::MaxDataLoss, "1MB".to_owned()));
+        assert!(all.obstacles(&options, "a").contains_key(SYNC_NAMES));
+    }
+
+    #[test]
+    fn each_cause_of_a_name_is_shown_once() {
+        let mut all = TakeoverFindings::default();
+        for cause in ["one", "two", "one"] {
+            all.in_the_way("unit", cause);
+        }
+        assert_eq!(all.obstacles(&ClusterOptions::default(), "a")["unit"], "one\n    also: two");
+    }
 
     #[test]
     fn the_written_file_suits_only_a_host_with_the_same_findings() {

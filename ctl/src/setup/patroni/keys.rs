@@ -118,6 +118,12 @@ fn sort_rest(all: &mut TakeoverFindings, config: &Value, host: &PatroniHost) {
     if text(config, "restapi.verify_client").as_deref() == Some("required") {
         all.in_the_way("restapi.verify_client", "the keeper would show its role and metrics to clients without a certificate: limit the port by a firewall");
     }
+    let everywhere = ["0.0.0.0:", "*:", ":", "[::]:"];
+    if text(config, "restapi.listen")
+        .is_some_and(|at| !everywhere.iter().any(|any| at.starts_with(any)))
+    {
+        all.add("the address of restapi.listen", Ends("the keeper shows its role and metrics on all addresses of the host; rest-listen in [keeper.NODE] limits that"));
+    }
     all.add(
         "the patroni_* metrics",
         Ends("they end, and so do the alerts on them; see docs/guides/monitoring.md"),
@@ -148,7 +154,7 @@ fn sort_scripts(all: &mut TakeoverFindings, config: &Value, host: &PatroniHost) 
     }
     let mut hooks = Vec::new();
     if called.iter().any(|command| command.is_some()) {
-        hooks.push(("callbacks", options.hook("on_role_change")));
+        hooks.push(("callbacks", options.hook("on_latest_role")));
     }
     for (key, event) in [("pre_promote", "pre_promote"), ("before_stop", "pre_demote")] {
         hooks.extend(script(key).map(|command| {

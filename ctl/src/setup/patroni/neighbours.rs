@@ -23,14 +23,24 @@ const LONGEST_SCRIPT: u64 = 1 << 18;
 const REMEDY: &str =
     "let it use /primary or /replica of the REST interface, which the keeper answers too";
 
-pub fn sort(all: &mut TakeoverFindings, config: &Value) {
+/// `replaced` has the unit of Patroni.
+pub fn sort(all: &mut TakeoverFindings, config: &Value, mut replaced: Vec<String>) {
     let scope = text(config, "scope").unwrap_or_default();
     for pid in process::ids_of(VIP_MANAGER) {
         match ServiceProcess::read(pid, VIP_MANAGER) {
-            Some(process) => VipManager::of(process).sort(all, &scope),
+            Some(process) => {
+                let manager = VipManager::of(process);
+                manager.sort(all, &scope);
+                // One that stays has a finding under the name of its unit.
+                if !all.0.contains_key(&manager.process.unit) {
+                    replaced.push(manager.process.unit);
+                }
+            }
             None => all.in_the_way(VIP_MANAGER, "it would remove its address: make it the main process of a unit of systemd, so that it can be replaced"),
         }
     }
+    sort_dependents(all, &replaced);
+    sort_stopped(all);
     let running =
         READERS.into_iter().filter(|name| !process::ids_of(name).is_empty()).map(str::to_owned);
     for name in running.chain(clients_of_store(config)) {
@@ -40,25 +50,54 @@ pub fn sort(all: &mut TakeoverFindings, config: &Value) {
         .map(|key| text(config, &format!("postgresql.{key}")).unwrap_or_default());
     for path in JOBS.split_whitespace().flat_map(files_in).chain(scripts_in(&callbacks.join(" "))) {
         for path in [path.clone()].into_iter().chain(scripts_in(&content(&path))) {
-            if content(&path).lines().any(needs_patroni) {
-                all.in_the_way(
-                    &path.display().to_string(),
-                    format!("it queries Patroni or its store, and would find no leader: {REMEDY}"),
-                );
+            for need in content(&path).lines().filter_map(need_of_patroni) {
+                all.in_the_way(&path.display().to_string(), format!("{need}: {REMEDY}"));
             }
         }
     }
 }
 
-/// systemd stops these together with Patroni, or starts them only with it.
-pub fn sort_dependents(all: &mut TakeoverFindings, unit: &str) {
-    let others = ["RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf"]
-        .map(|name| services::property(unit, name));
-    for other in others.iter().flat_map(|list| list.split_whitespace()) {
-        all.in_the_way(
-            other,
-            format!("systemd would stop it with {unit}: remove that dependency from its unit"),
-        );
+/// The lines that name the modules of the kernel for a boot.
+pub fn boot_modules() -> String {
+    let files = files_in("/etc/modules-load.d");
+    files.iter().map(|path| content(path)).collect::<Vec<_>>().join("\n")
+}
+
+/// systemd stops these together with a unit that the keeper replaces, or starts them only with it.
+fn sort_dependents(all: &mut TakeoverFindings, replaced: &[String]) {
+    let others = |unit: &str, relations: &[&str]| {
+        let lists: Vec<_> = relations.iter().map(|name| services::property(unit, name)).collect();
+        let names = lists.iter().flat_map(|list| list.split_whitespace()).map(str::to_owned);
+        names.filter(|other| !replaced.contains(other)).collect::<Vec<_>>()
+    };
+    for unit in replaced {
+        for other in others(unit, &["RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf"]) {
+            all.in_the_way(
+                &other,
+                format!("systemd would stop it with {unit}: remove that dependency from its unit"),
+            );
+        }
+        for other in others(unit, &["Wants", "Requires"]) {
+            let is_program =
+                matches!(other.rsplit('.').next(), Some("service" | "timer" | "socket"));
+            if is_program
+                && services::state(&other).runs()
+                && others(&other, &["WantedBy", "RequiredBy"]).is_empty()
+            {
+                all.in_the_way(&other, format!("only {unit} starts it after a reboot: run `systemctl add-wants multi-user.target {other}`"));
+            }
+        }
+    }
+}
+
+/// Only a running reader of the store shows its options, and an enabled one returns at the next boot.
+fn sort_stopped(all: &mut TakeoverFindings) {
+    for link in files_in("/etc/systemd/system/multi-user.target.wants") {
+        let unit = link.file_name().unwrap_or_default().to_string_lossy();
+        let is_reader = READERS.iter().chain([&VIP_MANAGER]).any(|name| unit.starts_with(name));
+        if is_reader && link.exists() && services::property(&unit, "MainPID") == "0" {
+            all.in_the_way(&unit, "it is enabled but does not run, and would find no leader after a reboot: start it or disable it");
+        }
     }
 }
 
@@ -165,11 +204,21 @@ fn clients_of_store(config: &Value) -> Vec<String> {
     listed.unwrap_or_default().lines().filter_map(client).collect()
 }
 
-fn needs_patroni(line: &str) -> bool {
-    let has = |words: &[&str]| words.iter().any(|word| line.contains(word));
-    has(&["patronictl"])
-        || has(&["etcdctl", "consul kv", ":2379"]) && has(&["/leader"])
-        || has(&["pgrep", "pidof", "killall", "is-active"]) && has(&["patroni"])
+/// It does not quote the line, which may have a password.
+fn need_of_patroni(line: &str) -> Option<String> {
+    let find = |words: &[&'static str]| words.iter().copied().find(|word| line.contains(word));
+    let (word, harm) = if line.contains("patronictl") {
+        ("patronictl", "would find no leader")
+    } else if let Some(word) = find(&["pgrep", "pidof", "killall", "is-active"])
+        && line.contains("patroni")
+    {
+        (word, "would find no running Patroni")
+    } else if line.contains("/leader") {
+        (find(&["etcdctl", "consul kv", ":2379"])?, "would find no leader")
+    } else {
+        return None;
+    };
+    Some(format!("its line with `{word}` {harm}"))
 }
 
 fn files_in(place: &str) -> Vec<PathBuf> {

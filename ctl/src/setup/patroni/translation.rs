@@ -1,6 +1,6 @@
 //! Describes a cluster of Patroni in the options of pgtandem.
 
-use super::config::{is_off, plain};
+use super::config::{awaited_standbys, is_off, plain, text};
 use super::findings::TakeoverFindings;
 use super::process::ServiceProcess;
 use super::{PatroniMember, local_config, members, node_name, shared_config};
@@ -224,20 +224,23 @@ impl PatroniCluster {
     }
 
     fn add_sync_mode(&self, options: &mut ClusterOptions, summary: &mut TakeoverSummary) {
-        let is_on = |key| self.text(key).is_some_and(|it| !is_off(&it));
-        if !is_on("/synchronous_mode") {
-            return self.add_loss_limit(options, summary);
-        }
-        let count =
-            self.text("/synchronous_node_count").and_then(|it| it.parse().ok()).unwrap_or(1_u32);
-        if is_on("/synchronous_mode_strict") || count > 1 {
+        // Patroni ignores these keys in the file of a host.
+        let is_on = |key| text(&self.shared, key).is_some_and(|it| !is_off(&it));
+        let count = if is_on("synchronous_mode") {
+            text(&self.shared, "synchronous_node_count").and_then(|it| it.parse().ok()).or(Some(1))
+        } else {
+            options.pgdata.as_deref().and_then(awaited_standbys)
+        };
+        let Some(count) = count else { return self.add_loss_limit(options, summary) };
+        let is_strict = is_on("synchronous_mode_strict") || !is_on("synchronous_mode");
+        if is_strict || count > 1 {
             options.settings.retain(|it| it.0 != FormationKey::NumberSyncStandbys);
             options.settings.push((FormationKey::NumberSyncStandbys, count.to_string()));
         }
         summary
             .carried
             .push(format!("synchronous commits, which wait for {count} of the standbys"));
-        if !is_on("/synchronous_mode_strict") && self.members.len() > 2 {
+        if !is_strict && self.members.len() > 2 {
             summary.not_carried.push("commits without a standby: they wait if too few are left, unless number-sync-standbys is 0".to_owned());
         }
     }
@@ -249,7 +252,7 @@ impl PatroniCluster {
                 .not_carried
                 .push("asynchronous commits: your own setting applies".to_owned());
         }
-        let lag = self.text("/maximum_lag_on_failover").and_then(|it| it.parse().ok());
+        let lag = text(&self.shared, "maximum_lag_on_failover").and_then(|it| it.parse().ok());
         let limit = ByteSize(lag.unwrap_or(DEFAULT_LAG).max(1));
         options.settings.push((FormationKey::MaxDataLoss, limit.to_string()));
         summary.carried.push(format!(
@@ -414,6 +417,23 @@ mod tests {
             let members = json!([member("a", "Leader", json!({}))]);
             cluster(shared, members).translate(&mut options).unwrap();
             assert_eq!(options.settings[0], (FormationKey::MaxDataLoss, limit.to_owned()));
+        }
+    }
+
+    #[test]
+    fn commits_that_wait_for_standbys_continue_to() {
+        for (shared, conf) in [
+            ("{synchronous_mode: true, synchronous_node_count: 2}", ""),
+            ("ttl: 30", "synchronous_standby_names = 'ANY 2 (*)'"),
+        ] {
+            let data = tempfile::tempdir().unwrap();
+            std::fs::write(data.path().join("postgresql.conf"), conf).unwrap();
+            let mut found = cluster(shared, json!([member("a", "Leader", json!({}))]));
+            found.local["synchronous_mode"] = json!(false);
+            found.local["postgresql"]["data_dir"] = json!(data.path());
+            let mut options = ClusterOptions::default();
+            found.translate(&mut options).unwrap();
+            assert_eq!(options.settings[0], (FormationKey::NumberSyncStandbys, "2".to_owned()));
         }
     }
 

@@ -24,8 +24,8 @@ const HARMLESS_PREFIXES: [&str; 7] = [
 const HARMLESS_VARIABLES: &str = "HOME LOGNAME USER SHELL PWD OLDPWD SHLVL _ INVOCATION_ID JOURNAL_STREAM NOTIFY_SOCKET \
     RUNTIME_DIRECTORY VIRTUAL_ENV MALLOC_ARENA_MAX PG_MALLOC_ARENA_MAX";
 
-/// Both texts are from `systemctl cat`.
-pub fn sort_lines(all: &mut TakeoverFindings, of_patroni: &str, of_keeper: &str) {
+/// Both units are from `systemctl cat`. `modules` has a line for each module of the kernel that is loaded at a boot.
+pub fn sort_lines(all: &mut TakeoverFindings, of_patroni: &str, of_keeper: &str, modules: &str) {
     let kept = lines(of_keeper);
     for (key, value) in lines(of_patroni) {
         let has_enough = |(own, limit): &(String, String)| {
@@ -49,7 +49,11 @@ pub fn sort_lines(all: &mut TakeoverFindings, of_patroni: &str, of_keeper: &str)
         if is_harmless {
             continue;
         }
-        if key == "RuntimeDirectory" {
+        if let Some(module) = loaded_module(&value) {
+            if !modules.lines().any(|line| line.trim() == module) {
+                all.in_the_way(&name, format!("the keeper's unit may not load a module: run `echo {module} >/etc/modules-load.d/{module}.conf`"));
+            }
+        } else if key == "RuntimeDirectory" {
             all.in_the_way(&name, format!("systemd would delete /run/{value} beneath the running server: create it by tmpfiles.d, and remove this line"));
         } else if !kept.iter().any(has_enough) {
             all.in_the_way(&name, format!("the keeper's unit lacks `{key}={value}`: add it with `systemctl edit pgtandem-keeper`, which runs as root"));
@@ -95,6 +99,11 @@ pub fn sort_variables(
     }
 }
 
+fn loaded_module(command: &str) -> Option<&str> {
+    let mut words = command.split_once("modprobe ")?.1.split([' ', '\'', '"', ';']);
+    words.find(|word| word.starts_with(char::is_alphanumeric))
+}
+
 /// An empty value resets the earlier ones.
 fn lines(unit: &str) -> Vec<(String, String)> {
     let text: Vec<_> =
@@ -119,12 +128,13 @@ mod tests {
     #[test]
     fn a_line_is_in_the_way_until_the_keeper_has_it() {
         let unit = "[Service]\nUser=postgres\n#Nice=1\nExecStart=patroni \\\n --a=b\nLimitNOFILE=1024\nMemoryMax=1G\nMemoryMax=\nExecStartPre=modprobe softdog";
-        for (of_keeper, names) in [
-            ("LimitNOFILE=512", "unit.ExecStartPre unit.LimitNOFILE"),
-            ("LimitNOFILE=65536\nExecStartPre=modprobe softdog", ""),
+        for (of_keeper, modules, names) in [
+            ("LimitNOFILE=512", "", "unit.ExecStartPre unit.LimitNOFILE"),
+            ("LimitNOFILE=65536\nExecStartPre=modprobe softdog", "#softdog", "unit.ExecStartPre"),
+            ("LimitNOFILE=65536", "loop\nsoftdog", ""),
         ] {
             let mut all = TakeoverFindings::default();
-            sort_lines(&mut all, unit, of_keeper);
+            sort_lines(&mut all, unit, of_keeper, modules);
             assert_eq!(all.0.into_keys().collect::<Vec<_>>().join(" "), names);
         }
     }
