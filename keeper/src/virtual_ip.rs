@@ -80,10 +80,13 @@ impl AddressHolder {
             let timers = node.link_state.borrow().timers();
             let wanted = claim.wants(node.address_role(), &timers, clock::now());
             if wanted != before || Instant::now() >= due {
-                pause = if wanted == before { PAUSES.1.min(pause * 2) } else { PAUSES.0 };
-                (before, due) = (wanted, Instant::now() + pause);
                 let failure = self.bring_about(wanted).err();
-                self.publish(failure, &node, &health);
+                let has_link = self.has_link();
+                self.publish(failure, has_link, &node, &health);
+                let is_calm = wanted == before && has_link != Some(false);
+                pause = if is_calm { PAUSES.1.min(pause * 2) } else { PAUSES.0 };
+                before = wanted;
+                due = Instant::now() + pause;
             }
             if let Ok(Err(_)) = timeout(POLL, node.report.changed()).await {
                 return;
@@ -100,9 +103,12 @@ impl AddressHolder {
                 let device = device.clone()?;
                 let ip = self.ip.to_string();
                 let mut command = vec!["address", "replace", &ip, "dev", &device];
-                // A route of its own would make it the source of this host's connections, if the prefixes differ.
-                let has_route = interfaces::device_for(&all, address, None).as_ref() == Ok(&device);
-                command.extend(has_route.then_some("noprefixroute"));
+                // With another prefix, a route of its own would make it the source of this host's connections. With the
+                // same one, it must keep the route while the host's own address is renewed.
+                let own = all.iter().find(|own| own.device == device && own.is_beside(address));
+                if own.is_some_and(|own| Some(own.prefix) != self.ip.prefix.map(u32::from)) {
+                    command.push("noprefixroute");
+                }
                 interfaces::ip(&command)?;
                 tracing::info!("added the virtual IP {address} to {device}");
             }
@@ -128,9 +134,19 @@ impl AddressHolder {
         interfaces::check_arping()
     }
 
+    /// `None` if `ip` fails, which proves nothing. A network manager may remove the addresses of an interface without a link.
+    fn has_link(&self) -> Option<bool> {
+        if let Some(device) = &self.device {
+            return interfaces::has_link(device).ok();
+        }
+        let device = interfaces::device_for(&interfaces::addresses().ok()?, self.ip.address, None);
+        device.map_or(Some(false), |device| interfaces::has_link(&device).ok())
+    }
+
     fn publish(
         &self,
         mut failure: Option<String>,
+        has_link: Option<bool>,
         node: &RestInterface,
         health: &watch::Sender<HealthFindings>,
     ) {
@@ -140,6 +156,9 @@ impl AddressHolder {
             && server.is_some_and(|server| {
                 !self.has_listener(server.instance().port) && server.is_alive()
             });
+        if has_link == Some(false) {
+            failure.get_or_insert("its interface has no link; see `ip link`".to_owned());
+        }
         if is_deaf && self.is_for_postgres {
             failure.get_or_insert(format!(
                 "PostgreSQL listens there only after `pgtandem restart {}`",
@@ -151,6 +170,7 @@ impl AddressHolder {
                 .fails(format!("it cannot serve at the virtual IP {}: {why}", self.ip.address))
         });
         health.send_if_modified(|health| {
+            health.has_address_link = has_link;
             (health.virtual_ip, health.address_fault) =
                 ((!is_deaf).then_some(self.ip.address), fault);
             false

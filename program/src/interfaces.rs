@@ -14,6 +14,14 @@ pub struct InterfaceAddress {
     pub prefix: u32,
 }
 
+impl InterfaceAddress {
+    /// Whether that is another address of its network.
+    pub fn is_beside(&self, address: Ipv4Addr) -> bool {
+        self.address != address
+            && (self.address.to_bits() ^ address.to_bits()).leading_zeros() >= self.prefix
+    }
+}
+
 /// In the order of the kernel, which has the main address of an interface first.
 pub fn addresses() -> Result<Vec<InterfaceAddress>, String> {
     Ok(parse(&ip(&["-o", "-4", "address", "show"])?))
@@ -28,12 +36,13 @@ pub fn device_for(
     if let Some(device) = given {
         return ip(&["link", "show", "dev", device]).map(|_| device.to_owned());
     }
-    let is_near = |own: &&InterfaceAddress| {
-        own.address != address
-            && (own.address.to_bits() ^ address.to_bits()).leading_zeros() >= own.prefix
-    };
-    let found = all.iter().find(is_near).map(|own| own.device.clone());
+    let found = all.iter().find(|own| own.is_beside(address)).map(|own| own.device.clone());
     found.ok_or_else(|| "no interface has another address in its network: correct it, or give the keeper virtual-ip-device".to_owned())
+}
+
+/// Whether an interface is up and has a carrier.
+pub fn has_link(device: &str) -> Result<bool, String> {
+    Ok(ip(&["link", "show", "dev", device])?.contains("LOWER_UP"))
 }
 
 /// Runs `ip`, and returns its output.

@@ -10,7 +10,8 @@ use std::str::FromStr;
 pub struct VirtualIp {
     /// What applications connect to.
     pub address: Ipv4Addr,
-    prefix: Option<u8>,
+    /// Without one, Linux takes 32.
+    pub prefix: Option<u8>,
 }
 
 impl FromStr for VirtualIp {

@@ -68,6 +68,8 @@ pub(crate) enum Ineligible {
     Delayed,
     Priority,
     DiskFull,
+    /// Unlike the primary, it has no link for the virtual IP.
+    Unplugged,
     /// It cannot store an assignment or a promotion, for this reason.
     CannotStore(String),
     /// It replicates from another standby.
@@ -130,6 +132,7 @@ const FACTS: &[(Fact, &[NodeJob])] = {
         (priority, &[Candidate, Successor]),
         // An election accepts a node with a full disk if there is no other.
         (disk_full, &[SwitchoverTarget]),
+        (unplugged, &[SwitchoverTarget]),
         (cannot_store, &[Successor, SwitchoverTarget]),
         // The primary would stop for a promotion that may never end.
         (storage_hangs, &[Successor, SwitchoverTarget]),
@@ -196,6 +199,7 @@ impl Ineligible {
                 format!("{name} is promoted only on request: its candidate priority is 0")
             }
             Self::DiskFull => format!("a disk of {name} is full"),
+            Self::Unplugged => format!("the interface of {name} for the virtual IP has no link"),
             Self::CannotStore(why) => format!("{name}: {why}"),
             Self::Cascaded => format!(
                 "{name} replicates from another standby; `pgtandem set node {name} replicate-from none` brings it to the primary"
@@ -311,6 +315,11 @@ pub(crate) fn priority(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligib
 pub(crate) fn disk_full(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
     let is_full = group.report(id)?.room.iter().any(|room| !room.suffices());
     is_full.then_some(Ineligible::DiskFull)
+}
+
+fn unplugged(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
+    let is_worse = !group.has_address_link(id)? && group.has_address_link(group.record.primary?)?;
+    is_worse.then_some(Ineligible::Unplugged)
 }
 
 fn storage_hangs(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {

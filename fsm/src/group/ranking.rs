@@ -215,6 +215,7 @@ pub(crate) fn rank(
             has_space: disk_full(group, *id).is_none(),
             is_usable: group.blocking_condition(*id).is_none()
                 && node.failed_logins.is_empty()
+                && group.has_address_link(*id) != Some(false)
                 && (record.primary == Some(*id) || !group.is_closed(*id, NodePort::Postgres)),
             is_reachable: !group.is_name_unproven(*id),
             is_in_zone: record.is_in_primary_zone(*id),

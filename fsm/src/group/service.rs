@@ -17,6 +17,8 @@
 //! - The primary **is not checked by load balancers** for `node-timeout`. Evidence: HAProxy asks a standby and not the
 //!   primary; or no check comes from another host, and the standbys reach only each other's keepers. The others do
 //!   better if a candidate is checked.
+//! - The primary **has no link for the virtual IP** for `node-timeout`. Evidence: its keeper reports that. The others do
+//!   better if a candidate has one.
 //! - The primary **has a full disk** for `node-timeout`. Evidence: less than 1 MB, or no inode. The others do better if
 //!   a candidate has space, and enough standbys remain.
 //! - The primary **gets no WAL confirmed** for 2 × `node-timeout`. Evidence: no standby advances, and at least two are
@@ -38,11 +40,12 @@ use shared::report::{BalancerKind, DiskSpace, NodePort};
 use shared::settings::GroupTimers;
 
 impl ServiceFault {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::NoKeeper,
         Self::Isolated,
         Self::Unreachable,
         Self::Unchecked,
+        Self::Unplugged,
         Self::DiskFull,
         Self::Unconfirmed,
         Self::Unsteady,
@@ -57,7 +60,9 @@ impl ServiceFault {
             Self::NoKeeper | Self::Isolated => timers.fresh_report_ms(),
             // The check that has found it has taken the rest of `node-timeout`.
             Self::Unreachable => timers.node_timeout_ms.saturating_sub(timers.fresh_report_ms()),
-            Self::Unchecked | Self::DiskFull | Self::Unsteady => timers.node_timeout_ms,
+            Self::Unchecked | Self::Unplugged | Self::DiskFull | Self::Unsteady => {
+                timers.node_timeout_ms
+            }
             // TCP may take twice as long as an interruption to continue, and a new connection may help.
             Self::Unconfirmed => timers.node_timeout_ms.saturating_mul(2),
         }
@@ -86,6 +91,11 @@ impl GroupSnapshot<'_> {
             .primary
             .and_then(|id| self.readiness(id))
             .is_some_and(|it| it.lacks_transaction_ids)
+    }
+
+    /// `None` without a virtual IP.
+    pub(crate) fn has_address_link(&self, id: NodeId) -> Option<bool> {
+        self.report(id)?.service.as_ref()?.has_address_link
     }
 
     /// The fault to show. A shorter one may only be the order in which reports have arrived.
@@ -141,6 +151,7 @@ impl GroupSnapshot<'_> {
             ServiceFault::Unchecked => {
                 format!("load balancers check the standbys, but not its keeper at {}", node.rest)
             }
+            ServiceFault::Unplugged => "its interface for the virtual IP has no link".to_owned(),
             ServiceFault::DiskFull => self
                 .exhausted_disk()
                 .map(|disk| format!("{} is full: {disk}", disk.path))
@@ -202,8 +213,10 @@ impl GroupSnapshot<'_> {
         if !self.has_fault(fault) {
             return None;
         }
-        // If space is added to all nodes, the primary may be the last to report it.
-        if fault == ServiceFault::DiskFull && !self.would_others_do_better(fault) {
+        // If all nodes get space or a link again, the primary may be the last to report it.
+        if [ServiceFault::DiskFull, ServiceFault::Unplugged].contains(&fault)
+            && !self.would_others_do_better(fault)
+        {
             return Some(since.max(now.minus(self.timers.fresh_report_ms())));
         }
         Some(since)
@@ -232,6 +245,9 @@ impl GroupSnapshot<'_> {
                 self.runs(primary) && self.is_closed(primary, NodePort::Postgres)
             }
             ServiceFault::Unchecked => self.is_reporting(primary) && self.is_unchecked(primary),
+            ServiceFault::Unplugged => {
+                self.runs(primary) && self.has_address_link(primary) == Some(false)
+            }
             ServiceFault::DiskFull => self.runs(primary) && self.exhausted_disk().is_some(),
             ServiceFault::Flapping => self.is_away(primary) && self.flapping(primary).is_some(),
             ServiceFault::Unconfirmed => self.runs(primary) && self.is_unconfirmed(),
@@ -255,6 +271,7 @@ impl GroupSnapshot<'_> {
             ServiceFault::Unsteady => are_enough && self.is_worth_an_attempt(),
             ServiceFault::Unreachable => self.is_open(id, NodePort::Postgres),
             ServiceFault::Unchecked => self.balancer(id).is_some(),
+            ServiceFault::Unplugged => self.has_address_link(id) == Some(true),
             ServiceFault::Unconfirmed => {
                 !self.has_fault(ServiceFault::Unreachable) && self.is_worth_an_attempt()
             }

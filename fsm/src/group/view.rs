@@ -266,6 +266,8 @@ pub enum ServiceFault {
     Unreachable,
     /// The checks of load balancers reach the standbys, but not this node.
     Unchecked,
+    /// Its interface for the virtual IP has no link.
+    Unplugged,
     /// One of its file systems has no space.
     DiskFull,
     /// Healthy standbys confirm none of its WAL, for no known reason.

@@ -69,6 +69,8 @@ pub struct HealthFindings {
     pub state_fault: Option<FailedCondition>,
     /// The virtual IP, unless PostgreSQL runs without listening there.
     pub virtual_ip: Option<std::net::Ipv4Addr>,
+    /// Whether its interface is connected.
+    pub has_address_link: Option<bool>,
     /// Why applications would not reach this node at it.
     pub address_fault: Option<FailedCondition>,
 }
@@ -82,6 +84,7 @@ impl HealthFindings {
         service.is_overloaded = self.is_overloaded;
         service.round_trips = self.round_trips;
         service.virtual_ip = self.virtual_ip;
+        service.has_address_link = self.has_address_link;
         report.failed = report.failed.take().or(self.failure);
         report.silent_ms = self.silent_since.map_or(0, |at| now.since(at));
         report.drain_stalled_ms = self.drained_at.map(|at| now.since(at));

@@ -35,6 +35,9 @@ pub struct ServiceReport {
     /// The address that its keeper takes for the primary, unless PostgreSQL runs without listening there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub virtual_ip: Option<std::net::Ipv4Addr>,
+    /// Whether the interface for that address is connected; `None` without a virtual IP.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub has_address_link: Option<bool>,
 }
 
 /// How long a packet takes from the reporting node to a member and back.

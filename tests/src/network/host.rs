@@ -69,6 +69,31 @@ impl NetworkHost {
         self.filter()
     }
 
+    /// Adds `eth1`, with a cable of its own and no address.
+    pub fn add_second_card(&self) -> Result<()> {
+        let guard = self.space();
+        let space = guard.as_ref().with_context(|| format!("{} is off", self.name))?;
+        let holder = space.holder().to_string();
+        let port = format!("{}b", self.port);
+        self.switch.run(&[
+            "ip", "link", "add", &port, "type", "veth", "peer", "name", "eth1", "netns", &holder,
+        ])?;
+        // Otherwise each card answers for the addresses of both.
+        space.run(&[
+            "sysctl",
+            "-qw",
+            "net.ipv4.conf.all.arp_ignore=1",
+            "net.ipv4.conf.all.rp_filter=2",
+        ])?;
+        space.run(&["ip", "link", "set", "eth1", "up"])?;
+        self.switch.run(&["ip", "link", "set", &port, "master", "br0", "up"])
+    }
+
+    /// Pulls the cable of `eth1`.
+    pub fn unplug_second_card(&self) -> Result<()> {
+        self.switch.run(&["ip", "link", "set", &format!("{}b", self.port), "down"])
+    }
+
     /// Powers it off: the network is cut before any process can send a last packet.
     pub fn power_off(&self) -> Result<()> {
         let space = self.space().take();

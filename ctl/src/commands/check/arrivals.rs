@@ -4,7 +4,7 @@ use crate::addresses::ClusterAddresses;
 use crate::failure::CommandFailure;
 use client::MonitorClient;
 use futures::future::join_all;
-use shared::api::{FailedCheck, GroupReadiness, GroupStatus, NodeStatus};
+use shared::api::{FailedCheck, GroupReadiness, GroupStatus, HealthLevel, NodeStatus};
 use shared::ids::NodeName;
 use std::io;
 use std::net::SocketAddr;
@@ -60,6 +60,8 @@ pub(super) async fn check(
     let all =
         ClusterAddresses::of(&status, &client.settings(&found.formation).await?.settings).await;
     let mut wrong = Vec::from_iter(without_virtual_ip(&status));
+    let others = status.nodes.iter().filter(|node| node.name != primary.name);
+    found.warnings.extend(others.filter_map(left_address));
     let mut arrivals = Vec::new();
     for (named, is_virtual) in [(&all.virtual_ip, true), (&all.balancer, false)] {
         let Some(named) = named else { continue };
@@ -110,12 +112,23 @@ pub(super) async fn check(
 
 fn without_virtual_ip(status: &GroupStatus) -> Option<String> {
     let address = status.nodes.iter().find_map(|node| node.virtual_ip)?;
-    let lacks = |node: &&NodeStatus| {
-        node.health == shared::api::HealthLevel::Ok && node.virtual_ip != Some(address)
-    };
+    let lacks =
+        |node: &&NodeStatus| node.health == HealthLevel::Ok && node.virtual_ip != Some(address);
     let name = &status.nodes.iter().find(lacks)?.name;
     Some(format!(
         "{name} would not serve at the virtual IP {address}: its keeper needs virtual-ip too, and its PostgreSQL must listen there"
+    ))
+}
+
+/// Only a keeper removes the address. The role is that of the node's last report.
+fn left_address(node: &NodeStatus) -> Option<String> {
+    if node.health == HealthLevel::Ok || node.role != "primary" {
+        return None;
+    }
+    let address = node.virtual_ip?;
+    let name = &node.name;
+    Some(format!(
+        "{name} may still have the virtual IP {address}: if its host runs, start its keeper, or run `ip address flush to {address}` there"
     ))
 }
 

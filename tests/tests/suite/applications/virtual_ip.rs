@@ -1,11 +1,13 @@
 //! The address that follows the primary.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
+use std::sync::Arc;
 use tests::clients::{ClientKind, uris};
-use tests::harness::site::NetworkSite;
+use tests::harness::place::ProcessPlace;
+use tests::harness::site::{NetworkSite, host_of};
 use tests::harness::sql::SqlSession;
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{ClusterBuilder, TestCluster};
+use tests::harness::{ClusterBuilder, NodeOptions, TestCluster};
 use tests::network::{TestNetwork, VIRTUAL_IP};
 use tokio::time::timeout;
 
@@ -34,6 +36,7 @@ fn follows_a_switchover_and_a_lost_host() -> Result<()> {
         let old = cluster.primary().await?;
         old.power_off()?;
         commits_there().await?;
+        check_says(cluster, &format!("{} may still have the virtual IP", old.name())).await?;
         old.power_on()?;
         old.start_keeper()?;
         cluster.settled().await?;
@@ -65,6 +68,49 @@ fn a_fenced_primary_ends_its_sessions_before_the_address_goes() -> Result<()> {
         ensure!(matches!(ended, Ok(Err(_))), "the client was not told: {ended:?}");
         cluster.checks().expecting("the lease has expired", "it fences itself").logs_only()
     })
+}
+
+/// The members still reach each other, so only the keepers can see this.
+#[test]
+fn only_a_node_with_a_link_for_the_address_is_the_primary() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let site = NetworkSite::start(&network, TestCluster::builder(), 3, |builder, host| {
+            builder.node(NodeOptions {
+                place: ProcessPlace::Host(Arc::clone(host)),
+                port: Some(5432),
+                arguments: vec![
+                    format!("--virtual-ip={VIRTUAL_IP}"),
+                    "--virtual-ip-device=eth1".to_owned(),
+                ],
+                ..NodeOptions::default()
+            })
+        })
+        .await?;
+        let cluster = site.cluster();
+        cluster.nodes().iter().try_for_each(|node| host_of(node)?.add_second_card())?;
+        let workload = cluster.workload().await?;
+        commits_there().await?;
+        let old = cluster.primary().await?;
+        let [unplugged, sound] = cluster.standbys().await?[..] else { bail!("not two standbys") };
+        cluster.perform(&["set", "node", unplugged.name(), "candidate-priority", "90"]).await?;
+        host_of(unplugged)?.unplug_second_card()?;
+        check_says(cluster, "has no link").await?;
+        cluster.refused(&["switchover", unplugged.name()]).await?;
+        host_of(old)?.unplug_second_card()?;
+        commits_there().await?;
+        cluster.settled().await?;
+        ensure!(cluster.primary().await?.name() == sound.name());
+        cluster.verdict(workload).await.map(drop)
+    })
+}
+
+async fn check_says(cluster: &TestCluster, text: &str) -> Result<()> {
+    eventually(text, DEADLINE, async || {
+        let said = cluster.pgtandem(&["check"]).await?.stdout;
+        Ok(if said.contains(text) { Ok(()) } else { Err(said) })
+    })
+    .await
 }
 
 async fn commits_there() -> Result<()> {
