@@ -108,9 +108,10 @@ impl<'a> RunningServer<'a> {
 }
 
 fn request(command: &str) -> io::Result<String> {
-    let (mut socket, mut answer) = (UnixStream::connect(SOCKET)?, String::new());
+    let mut socket = UnixStream::connect(SOCKET)?;
     socket.set_read_timeout(Some(LIMIT))?;
     socket.write_all(format!("{command}\n").as_bytes())?;
+    let mut answer = String::new();
     socket.read_to_string(&mut answer)?;
     Ok(answer)
 }

@@ -158,27 +158,31 @@ impl TakeoverFindings {
     }
 
     pub fn obstacles(&self, options: &ClusterOptions, host: &str) -> BTreeMap<String, String> {
-        let harm = |verdict: &TakeoverVerdict| {
-            match verdict {
-            TakeoverVerdict::Harmless | TakeoverVerdict::Ends(_) => None,
-            TakeoverVerdict::Synchronous => has_loss_limit(options).then(|| {
-                "commits wait for a standby now, and with max-data-loss a failover could lose them: remove that setting".to_owned()
+        let open = self.0.iter().filter(|(name, _)| !options.waive.contains(name));
+        open.filter_map(|(name, verdict)| Some((name.clone(), verdict.harm(options, host)?)))
+            .collect()
+    }
+}
+
+impl TakeoverVerdict {
+    /// What a takeover by this file would break on this host, with the remedy.
+    fn harm(&self, options: &ClusterOptions, host: &str) -> Option<String> {
+        match self {
+            Self::Harmless | Self::Ends(_) => None,
+            Self::Synchronous => has_loss_limit(options).then(|| {
+                "commits wait for a standby now, and with max-data-loss a failover could lose them: \
+                 remove that setting"
+                    .to_owned()
             }),
-            TakeoverVerdict::InTheWay(text) => Some(text.clone()),
-            TakeoverVerdict::Carried(entries) => {
+            Self::InTheWay(text) => Some(text.clone()),
+            Self::Carried(entries) => {
                 let missing: Vec<_> =
                     entries.iter().filter_map(|entry| entry.remedy(options, host)).collect();
-                (!missing.is_empty()).then(|| {
-                    format!(
-                        "the file does not carry it over for this host: add {}",
-                        missing.join(", and ")
-                    )
-                })
+                let list = missing.join(", and ");
+                (!missing.is_empty())
+                    .then(|| format!("the file does not carry it over for this host: add {list}"))
             }
         }
-        };
-        let open = self.0.iter().filter(|(name, _)| !options.waive.contains(name));
-        open.filter_map(|(name, verdict)| Some((name.clone(), harm(verdict)?))).collect()
     }
 }
 
