@@ -8,8 +8,8 @@ use shared::api::{PredictedOutcome, Prediction};
 use shared::ids::NodeId;
 use shared::lsn::Lsn;
 use shared::report::{
-    FailedLogin, ForeignSlot, NodeReadiness, NodeRepair, ReadyCondition, RuleDigest,
-    ServerFeatures, SlotKind,
+    BalancerSeries, CheckSeries, FailedLogin, ForeignSlot, NodeReadiness, NodeRepair,
+    ReadyCondition, RuleDigest, ServerFeatures, SlotKind,
 };
 use sim::SimWorld;
 
@@ -60,6 +60,25 @@ fn a_login_fails_only_at_a_node_that_was_up() {
     assert_eq!(without_primary(&world).primary, Some(name(&world, c)));
     reported(&mut world, c).logins.clear();
     assert!(decide(&mut world)[0].starts_with("no login at"));
+}
+
+#[test]
+fn an_overload_is_not_blamed_on_a_firewall() {
+    let mut world = healthy(3);
+    let (a, b) = (primary(&world), standbys(&world)[0]);
+    world.monitor.view.change().nodes.get_mut(&b).unwrap().streaming_since = Some(fsm::Millis(0));
+    reported(&mut world, b).logins =
+        vec![FailedLogin { at: a, error: "timeout expired".to_owned(), age_ms: 0 }];
+    for (id, agent) in [(a, CheckSeries(10_000, 0)), (b, CheckSeries(0, 10_000))] {
+        reported(&mut world, id).balancers = Some(BalancerSeries { agent, health: agent });
+    }
+    for (is_overloaded, blames) in [(true, 0), (false, 2)] {
+        let report = &mut world.monitor.view.change().nodes.get_mut(&a).unwrap().report;
+        report.as_mut().unwrap().service.get_or_insert_default().is_overloaded = is_overloaded;
+        decide(&mut world);
+        let failed = world.monitor.snapshot(world.now).failed_conditions(a);
+        assert_eq!(format!("{failed:?}").matches("firewall").count(), blames, "{failed:?}");
+    }
 }
 
 #[test]

@@ -84,6 +84,7 @@ impl SimWorld {
             balancer: self.is_checked(id).then_some(BalancerKind::Haproxy),
             has_remote_balancer: self.is_checked(id),
             promise_age_ms: self.promise_age_ms(id),
+            is_overloaded: self.overloaded == Some(id),
             ..ServiceReport::default()
         };
         if self.has(id, PartialFault::TablespaceFull) {

@@ -79,6 +79,8 @@ pub struct SimWorld {
     pub partial: BTreeMap<(NodeId, PartialFault), u64>,
     /// A load balancer checks the keepers.
     pub has_balancer: bool,
+    /// The node whose keeper reports an overload. Partial faults stand for its late answers.
+    pub overloaded: Option<NodeId>,
     /// The acknowledged commits and the promotions.
     pub ledger: CommitLedger,
     /// The rule that is switched off.
@@ -147,6 +149,7 @@ impl SimWorld {
             stale_positions: BTreeMap::new(),
             partial: BTreeMap::new(),
             has_balancer: false,
+            overloaded: None,
             ledger: CommitLedger::default(),
             mutation,
             faulty: false,

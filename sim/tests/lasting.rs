@@ -249,6 +249,21 @@ fn a_fault_shorter_than_the_timeout_causes_no_failover() {
 }
 
 #[test]
+fn missing_answers_cause_a_failover_only_after_the_overload() {
+    let of_disks = [PartialFault::TablespaceFull, PartialFault::SlowDisk];
+    for fault in PartialFault::ALL.into_iter().filter(|fault| !of_disks.contains(fault)) {
+        let (mut world, primary, _) = behind_balancer(Mutation::None);
+        world.overloaded = Some(primary);
+        world.impair(primary, fault);
+        assert_eq!(watch(&mut world, WATCHED_MS).changes, 0, "{fault:?}");
+        let text = status(&world).summary.unwrap().text;
+        assert!(text.contains("is overloaded"), "{fault:?}: {text}");
+        world.overloaded = None;
+        assert_eq!(watch(&mut world, PROMISED_MS).changes, 1, "{fault:?}");
+    }
+}
+
+#[test]
 fn a_switchover_to_a_node_with_a_hidden_fault_is_undone() {
     for fault in
         [PartialFault::PortBlocked, PartialFault::NotInBalancer, PartialFault::LargePacketsLost]

@@ -1,7 +1,7 @@
 //! Nodes to which the load balancers would send no client: they lack the node, or cannot reach its keeper.
 //!
 //! The evidence is a time in which one node was checked regularly, and another one not at all. So a balancer that
-//! starts, stops or does not exist counts against no node.
+//! starts, stops or does not exist counts against no node. Nor does one that gives up its checks of an overloaded node.
 
 use super::snapshot::GroupSnapshot;
 use crate::node::balancer::{AGENT_PAUSE_MS, HEALTH_PAUSE_MS};
@@ -45,7 +45,7 @@ impl GroupSnapshot<'_> {
         };
         let (CheckSeries(silent_ms, _), silent_until) = reported(id)?;
         let (CheckSeries(age_ms, regular_ms), reported_at) = reported(other)?;
-        if regular_ms == 0 || !self.is_reporting(other) {
+        if regular_ms == 0 || !self.is_reporting(other) || self.is_overloaded(id) {
             return None;
         }
         let checked_until = reported_at.minus(age_ms);

@@ -160,8 +160,8 @@ impl GroupSnapshot<'_> {
                 "its reports are late again and again, and it commits nothing in between: check its link for lost packets".to_owned()
             }
             ServiceFault::Flapping => {
- self.record.primary.and_then(|id| self.flapping(id)).unwrap_or_default()
-}
+                self.record.primary.and_then(|id| self.flapping(id)).unwrap_or_default()
+            }
             ServiceFault::Unconfirmed => {
                 "its standbys are healthy, but none confirms its WAL".to_owned()
             }
@@ -244,7 +244,12 @@ impl GroupSnapshot<'_> {
             ServiceFault::Unreachable => {
                 self.runs(primary) && self.is_closed(primary, NodePort::Postgres)
             }
-            ServiceFault::Unchecked => self.is_reporting(primary) && self.is_unchecked(primary),
+            // A load balancer gives up a check before an overloaded keeper has read it.
+            ServiceFault::Unchecked => {
+                self.is_reporting(primary)
+                    && !self.is_overloaded(primary)
+                    && self.is_unchecked(primary)
+            }
             ServiceFault::Unplugged => {
                 self.runs(primary) && self.has_address_link(primary) == Some(false)
             }
