@@ -63,20 +63,25 @@ fn a_login_fails_only_at_a_node_that_was_up() {
 }
 
 #[test]
-fn an_overload_is_not_blamed_on_a_firewall() {
-    let mut world = healthy(3);
-    let (a, b) = (primary(&world), standbys(&world)[0]);
-    world.monitor.view.change().nodes.get_mut(&b).unwrap().streaming_since = Some(fsm::Millis(0));
-    reported(&mut world, b).logins =
-        vec![FailedLogin { at: a, error: "timeout expired".to_owned(), age_ms: 0 }];
-    for (id, agent) in [(a, CheckSeries(10_000, 0)), (b, CheckSeries(0, 10_000))] {
-        reported(&mut world, id).balancers = Some(BalancerSeries { agent, health: agent });
-    }
-    for (is_overloaded, blames) in [(true, 0), (false, 2)] {
-        let report = &mut world.monitor.view.change().nodes.get_mut(&a).unwrap().report;
+fn an_overload_of_the_primary_is_not_blamed_on_a_firewall() {
+    for (is_primary, is_overloaded, blames) in [(true, true, 0), (true, false, 2), (false, true, 2)]
+    {
+        let mut world = healthy(3);
+        let slow = if is_primary { primary(&world) } else { standbys(&world)[1] };
+        let other = standbys(&world)[0];
+        for id in standbys(&world) {
+            let evidence = world.monitor.view.change().nodes.get_mut(&id).unwrap();
+            evidence.streaming_since = Some(fsm::Millis(0));
+        }
+        reported(&mut world, other).logins =
+            vec![FailedLogin { at: slow, error: "timeout expired".to_owned(), age_ms: 0 }];
+        for (id, agent) in [(slow, CheckSeries(10_000, 0)), (other, CheckSeries(0, 10_000))] {
+            reported(&mut world, id).balancers = Some(BalancerSeries { agent, health: agent });
+        }
+        let report = &mut world.monitor.view.change().nodes.get_mut(&slow).unwrap().report;
         report.as_mut().unwrap().service.get_or_insert_default().is_overloaded = is_overloaded;
         decide(&mut world);
-        let failed = world.monitor.snapshot(world.now).failed_conditions(a);
+        let failed = world.monitor.snapshot(world.now).failed_conditions(slow);
         assert_eq!(format!("{failed:?}").matches("firewall").count(), blames, "{failed:?}");
     }
 }

@@ -84,7 +84,12 @@ pub struct RestInterface {
 impl RestInterface {
     /// The virtual IP follows the answers that load balancers get.
     pub fn address_role(&self) -> AddressRole {
-        self.snapshot().address_role()
+        let snapshot = self.snapshot();
+        let role = snapshot.address_role();
+        let is_stalled = snapshot.is_writable
+            && snapshot.has_server
+            && (self.lease.has_suspended_server() || latest(&self.health).is_overloaded);
+        if role == AddressRole::Unknown && is_stalled { AddressRole::StalledPrimary } else { role }
     }
 
     fn snapshot(&self) -> NodeSnapshot {

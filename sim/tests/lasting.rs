@@ -263,6 +263,15 @@ fn missing_answers_cause_a_failover_only_after_the_overload() {
     }
 }
 
+/// Queries continue to compute after the load balancer has closed their sessions.
+#[test]
+fn an_overload_does_not_hide_a_blocked_keeper_for_ever() {
+    let (mut world, primary, _) = behind_balancer(Mutation::None);
+    world.overloaded = Some(primary);
+    world.impair(primary, PartialFault::KeeperPortBlocked);
+    assert_eq!(watch(&mut world, WATCHED_MS + PROMISED_MS).changes, 1);
+}
+
 #[test]
 fn a_switchover_to_a_node_with_a_hidden_fault_is_undone() {
     for fault in

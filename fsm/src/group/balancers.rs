@@ -1,7 +1,7 @@
 //! Nodes to which the load balancers would send no client: they lack the node, or cannot reach its keeper.
 //!
 //! The evidence is a time in which one node was checked regularly, and another one not at all. So a balancer that
-//! starts, stops or does not exist counts against no node. Nor does one that gives up its checks of an overloaded node.
+//! starts, stops or does not exist counts against no node.
 
 use super::snapshot::GroupSnapshot;
 use crate::node::balancer::{AGENT_PAUSE_MS, HEALTH_PAUSE_MS};
@@ -45,12 +45,13 @@ impl GroupSnapshot<'_> {
         };
         let (CheckSeries(silent_ms, _), silent_until) = reported(id)?;
         let (CheckSeries(age_ms, regular_ms), reported_at) = reported(other)?;
-        if regular_ms == 0 || !self.is_reporting(other) || self.is_overloaded(id) {
+        if regular_ms == 0 || !self.is_reporting(other) {
             return None;
         }
         let checked_until = reported_at.minus(age_ms);
         let end = silent_until.min(checked_until);
         let silent_ms = silent_ms.saturating_sub(silent_until.since(end));
-        Some(silent_ms.min(regular_ms.saturating_sub(checked_until.since(end))))
+        let missed_ms = silent_ms.min(regular_ms.saturating_sub(checked_until.since(end)));
+        missed_ms.checked_sub(self.excused_check_gap_ms(id))
     }
 }

@@ -5,12 +5,12 @@
 //! monitor that has not been watching for that long declares no node dead because of silence.
 //!
 //! *Overload.* A late login is no failure while the postmaster is not stopped, and at least eight of its children for
-//! each processor compute or wait for one. The next primary would get the same load. Its ports do not count as closed
-//! either, nor as left out by load balancers. Its keeper may be silent for twice `node-timeout`, or ten times if an
-//! overloaded primary was replaced within ten minutes. So may that of a primary which answers no probe, but from which
-//! a standby has received new WAL. A standby that reports its stream may stall twice as long before it leaves the sync
-//! set. HAProxy holds the clients of a new primary until its first barrier, for at most `node-timeout`, so that the
-//! standbys log in first.
+//! each processor compute or wait for one. The next primary would get the same load. Its port does not count as closed
+//! either, and load balancers may miss it for ten times `node-timeout`. Its keeper may be silent for twice
+//! `node-timeout`, or ten times if an overloaded primary was replaced within ten minutes. So may that of a primary
+//! which answers no probe, but from which a standby has received new WAL. A standby that reports its stream may stall
+//! twice as long before it leaves the sync set. HAProxy holds the clients of a new primary until its first barrier, for
+//! at most `node-timeout`, so that the standbys log in first.
 
 use super::view::{GroupView, NodeEvidence, ProbeResult};
 use crate::Millis;

@@ -15,6 +15,8 @@ const SILENT_TIMEOUTS: u64 = 2;
 /// The same if the last change of the primary has only moved the load.
 const TIMEOUTS_OF_A_SUCCESSOR: u64 = 10;
 const SUCCESSOR_MS: u64 = 600_000;
+/// A load balancer gives up most checks before a starved keeper reads them. Behind a firewall, none ever arrives.
+const UNCHECKED_TIMEOUTS: u64 = 9;
 
 impl GroupView {
     fn is_overloaded(&self, id: NodeId) -> bool {
@@ -83,6 +85,17 @@ impl GroupView {
 impl GroupSnapshot<'_> {
     pub(crate) fn is_overloaded(&self, id: NodeId) -> bool {
         self.view.is_overloaded(id)
+    }
+
+    /// The faults of a standby need no excuse: they only make it a worse candidate.
+    pub(super) fn is_overloaded_primary(&self, id: NodeId) -> bool {
+        self.record.primary == Some(id) && self.is_overloaded(id)
+    }
+
+    /// How much of a time without checks of load balancers the load of this node explains.
+    pub(super) fn excused_check_gap_ms(&self, id: NodeId) -> u64 {
+        let timeouts = if self.is_overloaded_primary(id) { UNCHECKED_TIMEOUTS } else { 0 };
+        self.timers.node_timeout_ms.saturating_mul(timeouts)
     }
 
     /// Whether the primary's load explains why it shows this standby late, or not at all. A change of the sync set would

@@ -75,7 +75,7 @@ impl<'a> GroupSnapshot<'a> {
     }
 
     /// The nodes that cannot log in at this one, with their errors. A failure begins to count only if the node was up
-    /// during both attempts and is not overloaded. It counts until a login succeeds.
+    /// during both attempts and is no overloaded primary. It counts until a login succeeds.
     pub(crate) fn failed_logins(&self, at: NodeId) -> BTreeMap<NodeId, String> {
         let failure = |from: NodeId| {
             let login = self.readiness(from)?.logins.iter().find(|login| login.at == at)?;
@@ -85,7 +85,7 @@ impl<'a> GroupSnapshot<'a> {
             let up_since = self.view.nodes.get(&standby)?.streaming_since;
             let was_up = up_since.is_some_and(|since| since < began)
                 && self.health(at) == NodeHealth::Good
-                && !self.is_overloaded(at)
+                && !self.is_overloaded_primary(at)
                 && self.report(at)?.postgres.running;
             let is_known = self.node(at)?.failed_logins.contains_key(&from);
             ((was_up || is_known) && !self.is_dead(from)).then(|| (from, login.error.clone()))

@@ -195,7 +195,12 @@ impl GroupSnapshot<'_> {
     fn faults(&self) -> impl Iterator<Item = (ServiceFault, u64)> {
         let observed_since = self.view.watching_since.max(self.view.phase_since);
         let present = self.view.faults.iter().filter(|(fault, _)| self.has_fault(**fault));
-        present.map(move |(fault, since)| (*fault, self.now.mono.since(observed_since.max(*since))))
+        present.filter_map(move |(fault, since)| {
+            let primary = self.record.primary.filter(|_| *fault == ServiceFault::Unchecked);
+            let excused_ms = primary.map_or(0, |id| self.excused_check_gap_ms(id));
+            let ms = self.now.mono.since(observed_since.max(*since));
+            Some((*fault, ms.checked_sub(excused_ms)?))
+        })
     }
 
     /// Since when the time of a fault counts; `None` if it has ended.
@@ -244,12 +249,7 @@ impl GroupSnapshot<'_> {
             ServiceFault::Unreachable => {
                 self.runs(primary) && self.is_closed(primary, NodePort::Postgres)
             }
-            // A load balancer gives up a check before an overloaded keeper has read it.
-            ServiceFault::Unchecked => {
-                self.is_reporting(primary)
-                    && !self.is_overloaded(primary)
-                    && self.is_unchecked(primary)
-            }
+            ServiceFault::Unchecked => self.is_reporting(primary) && self.is_unchecked(primary),
             ServiceFault::Unplugged => {
                 self.runs(primary) && self.has_address_link(primary) == Some(false)
             }

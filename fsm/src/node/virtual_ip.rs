@@ -9,7 +9,8 @@ use shared::settings::GroupTimers;
 /// For the successor's promotion. A client whose packet finds no host sends it again only after a second.
 const HANDOVER_MS: u64 = 2000;
 
-/// A suspended primary is stopped after this time, so that its clients get the end of their sessions from the address.
+/// A suspended primary is stopped after this time, so that its clients get the end of their sessions from the address
+/// before a successor takes it. The successor of an overloaded one comes later.
 pub fn longest_suspension_ms(lease_ms: u64) -> u64 {
     lease_ms * 3 / 4
 }
@@ -21,6 +22,8 @@ pub enum AddressRole {
     Primary,
     /// It is the primary and has a lease, but its keeper's observations are late.
     LatePrimary,
+    /// It is overloaded or suspended, and its sessions continue if it gets a lease in time.
+    StalledPrimary,
     /// It is a standby, or another node is the primary.
     Other,
     /// Its server is down, or its lease has ended or not begun.
@@ -47,6 +50,12 @@ impl AddressClaim {
                 self.served_at = now;
                 (role == AddressRole::Primary).then_some(true)
             }
+            AddressRole::StalledPrimary => {
+                // The address stays for the rest of a lease after the stop.
+                let suspended_at = now.minus(longest_suspension_ms(timers.lease_ms));
+                self.served_at = self.served_at.max(suspended_at);
+                None
+            }
             AddressRole::Other => (now.since(self.served_at) >= HANDOVER_MS).then_some(false),
             AddressRole::Unknown => (now.since(self.served_at) >= timers.lease_ms).then_some(false),
         }
@@ -70,6 +79,10 @@ mod tests {
             (20_000, AddressRole::Primary, Some(true)),
             (20_001, AddressRole::Other, None),
             (20_000 + HANDOVER_MS, AddressRole::Other, Some(false)),
+            (30_000, AddressRole::Primary, Some(true)),
+            (40_000, AddressRole::StalledPrimary, None),
+            (40_001, AddressRole::Unknown, None),
+            (40_000 + timers.lease_ms / 4, AddressRole::Unknown, Some(false)),
         ] {
             assert_eq!(claim.wants(role, &timers, Millis(at)), wanted, "{at}");
         }

@@ -29,6 +29,7 @@ use shared::ids::{Epoch, NodeId};
 use shared::settings::GroupTimers;
 use shared::spec::SyncSpec;
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -79,6 +80,7 @@ pub struct PrimaryStatus {
 pub struct LeaseGuard {
     lease: Arc<Mutex<PrimaryLease>>,
     changed: Arc<Notify>,
+    has_suspended_server: Arc<AtomicBool>,
     /// `None` before the agent's first observation.
     status: watch::Sender<Option<PrimaryStatus>>,
     /// The number of primaries that the guard has stopped.
@@ -92,6 +94,7 @@ impl Default for LeaseGuard {
         Self {
             lease: Arc::default(),
             changed: Arc::default(),
+            has_suspended_server: Arc::default(),
             status: watch::Sender::new(None),
             fences: watch::Sender::new(0),
             fenced: watch::Sender::new(None),
@@ -188,7 +191,12 @@ impl LeaseGuard {
 
     /// Whether the guard has suspended the primary, or is about to.
     pub fn holds_server(&self) -> bool {
-        self.writable() && !self.lasts() && self.may_stay_suspended()
+        self.has_suspended_server() || self.writable() && !self.lasts() && self.may_stay_suspended()
+    }
+
+    /// From the first signal to the last, which takes seconds beside busy sessions. The lease may be valid meanwhile.
+    pub fn has_suspended_server(&self) -> bool {
+        self.has_suspended_server.load(Ordering::SeqCst)
     }
 
     /// Whether the lease of the site ends because the archive has not answered.
@@ -281,7 +289,10 @@ pub async fn run(
             Some(at) if lease.writable() && now >= at => {
                 let running = postmaster.borrow().clone();
                 if let Some(running) = running.filter(Postmaster::is_alive) {
-                    if outlasts(&lease, &link, &running, method).await {
+                    lease.has_suspended_server.store(true, Ordering::SeqCst);
+                    let continues = outlasts(&lease, &link, &running, method).await;
+                    lease.has_suspended_server.store(false, Ordering::SeqCst);
+                    if continues {
                         continue;
                     }
                     lease.fenced.send_replace(Some(running.pid()));
@@ -347,16 +358,20 @@ async fn outlasts(
     method: FenceMethod,
 ) -> bool {
     let status = lease.status().unwrap_or_default();
-    let latest = match method {
-        FenceMethod::Suspend => Millis(u64::MAX),
-        FenceMethod::SuspendBriefly => clock::now().plus(longest_suspension_ms(status.lease_ms)),
-        FenceMethod::Stop => return false,
-    };
+    if matches!(method, FenceMethod::Stop) {
+        return false;
+    }
     // Neither the kernel nor a new keeper, which judges by the managed file, may resume one that commits alone.
     let may_be_resumed = status.is_overridden || !postmaster.stays_suspended();
     if may_be_resumed && !needs_standbys(status.in_force.as_ref()) {
         return false;
     }
+    let is_overloaded = crate::overload::is_overloaded(postmaster.pid());
+    let latest = if matches!(method, FenceMethod::SuspendBriefly) && !is_overloaded {
+        clock::now().plus(longest_suspension_ms(status.lease_ms))
+    } else {
+        Millis(u64::MAX)
+    };
     // The agent may wait for a disk, and not see that the primary is replaced.
     let may_continue = || {
         let is_wanted = link.borrow().answer.as_ref().is_none_or(|answer| {
@@ -367,7 +382,6 @@ async fn outlasts(
         });
         is_wanted && clock::now() < latest && lease.may_stay_suspended()
     };
-    let is_overloaded = crate::overload::is_overloaded(postmaster.pid());
     let record_overload = || {
         if is_overloaded {
             lease.update(|lease| lease.record_overload(clock::now()));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tests::harness::process::signal;
 use tests::harness::sql::SqlSession;
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{NodeOptions, TestCluster};
+use tests::harness::{ClusterNode, NodeOptions, TestCluster};
 
 /// A standby that starts during this transaction admits no session.
 const SAVEPOINTS: &str = "begin; create table imported (id int); do $$ begin for id in 1..100 loop \
@@ -61,15 +61,8 @@ async fn a_session_that_ignores_a_switchover_is_named_and_ended() -> Result<()> 
     cluster.verdict(workload).await.map(drop)
 }
 
-/// A delay stands for the time that a login takes on a far smaller host. The sessions compute at the lowest priority, so
-/// that other tests are not disturbed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn overload_is_no_failure_but_a_frozen_postmaster_is() -> Result<()> {
-    let cluster = TestCluster::timed().nodes(2).start().await?;
-    let epoch = cluster.settled().await?.epoch;
-    let primary = cluster.primary().await?;
-    let workload = cluster.workload().await?;
-    let standby = cluster.standbys().await?.pop().context("no standby")?;
+/// The sessions compute at the lowest priority, so that other tests are not disturbed.
+pub(super) async fn overload(primary: &ClusterNode) -> Result<()> {
     let mut one_core = rustix::thread::CpuSet::new();
     one_core.set(rustix::thread::sched_getcpu());
     let keeper = std::fs::read_to_string(primary.state_dir().join("keeper.lock"))?;
@@ -85,6 +78,18 @@ async fn overload_is_no_failure_but_a_frozen_postmaster_is() -> Result<()> {
         drop(std::fs::write(format!("/proc/{pid}/autogroup"), "19"));
         tokio::spawn(async move { session.run("do $$ begin loop null; end loop; end $$").await });
     }
+    Ok(())
+}
+
+/// A delay stands for the time that a login takes on a far smaller host.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overload_is_no_failure_but_a_frozen_postmaster_is() -> Result<()> {
+    let cluster = TestCluster::timed().nodes(2).start().await?;
+    let epoch = cluster.settled().await?.epoch;
+    let primary = cluster.primary().await?;
+    let workload = cluster.workload().await?;
+    let standby = cluster.standbys().await?.pop().context("no standby")?;
+    overload(primary).await?;
     let sql = primary.sql().await?;
     sql.run("alter system set pre_auth_delay = 10").await?;
     sql.run("select pg_reload_conf()").await?;

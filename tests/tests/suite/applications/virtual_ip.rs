@@ -1,7 +1,9 @@
 //! The address that follows the primary.
 
 use anyhow::{Result, bail, ensure};
+use shared::settings::GroupSettings;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tests::clients::{ClientKind, uris};
 use tests::harness::place::ProcessPlace;
 use tests::harness::site::{NetworkSite, host_of};
@@ -45,9 +47,22 @@ fn follows_a_switchover_and_a_lost_host() -> Result<()> {
     })
 }
 
-/// No successor takes the address, so only this host can tell the client.
 #[test]
 fn a_fenced_primary_ends_its_sessions_before_the_address_goes() -> Result<()> {
+    time_until_fenced(false).map(drop)
+}
+
+#[test]
+fn an_overloaded_primary_keeps_sessions_and_address_for_a_whole_suspension() -> Result<()> {
+    let timers = GroupSettings::default().timers();
+    let least_ms = timers.lease_ms + timers.node_timeout_ms - 2 * timers.report_interval_ms;
+    let lasted = time_until_fenced(true)?;
+    ensure!(lasted >= Duration::from_millis(least_ms), "the session ended after {lasted:?}");
+    Ok(())
+}
+
+/// No successor takes the address, so only this host can tell the client.
+fn time_until_fenced(is_overloaded: bool) -> Result<Duration> {
     let network = TestNetwork::new()?;
     network.block_on(async {
         let site = NetworkSite::start(
@@ -62,11 +77,18 @@ fn a_fenced_primary_ends_its_sessions_before_the_address_goes() -> Result<()> {
         commits_there().await?;
         let session = SqlSession::connect((VIRTUAL_IP, 5432).into()).await?;
         let primary = cluster.primary().await?;
-        site.cut_between(primary, &cluster.standbys().await?)?;
+        let standbys = cluster.standbys().await?;
+        if is_overloaded {
+            super::rude::overload(primary).await?;
+        }
+        let cut_at = Instant::now();
+        site.cut_between(primary, &standbys)?;
         site.cut_from_monitor(primary)?;
         let ended = timeout(DEADLINE, session.run("select pg_sleep(3600)")).await;
         ensure!(matches!(ended, Ok(Err(_))), "the client was not told: {ended:?}");
-        cluster.checks().expecting("the lease has expired", "it fences itself").logs_only()
+        let lasted = cut_at.elapsed();
+        cluster.checks().expecting("the lease has expired", "it fences itself").logs_only()?;
+        Ok(lasted)
     })
 }
 
