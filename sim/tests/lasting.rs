@@ -269,7 +269,14 @@ fn an_overload_does_not_hide_a_blocked_keeper_for_ever() {
     let (mut world, primary, _) = behind_balancer(Mutation::None);
     world.overloaded = Some(primary);
     world.impair(primary, PartialFault::KeeperPortBlocked);
-    assert_eq!(watch(&mut world, WATCHED_MS + PROMISED_MS).changes, 1);
+    // Some of its reports are late.
+    for _ in 0..4 {
+        watch(&mut world, PROMISED_MS * 5 / 6);
+        world.set_cut(primary, MONITOR, true);
+        watch(&mut world, PROMISED_MS / 6);
+        world.set_cut(primary, MONITOR, false);
+    }
+    assert_ne!(world.monitor.record.primary, Some(primary));
 }
 
 #[test]

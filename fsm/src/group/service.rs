@@ -107,8 +107,11 @@ impl GroupSnapshot<'_> {
     /// The fault for which the primary will be replaced first if it lasts, and the time until then.
     pub(crate) fn coming_replacement(&self) -> Option<(ServiceFault, u64)> {
         let curable = self.faults().filter(|(fault, _)| self.would_others_do_better(*fault));
+        let patience_ms = |fault: ServiceFault| {
+            fault.patience_ms(&self.timers).saturating_add(self.excused_ms(fault))
+        };
         curable
-            .map(|(fault, ms)| (fault, fault.patience_ms(&self.timers).saturating_sub(ms)))
+            .map(|(fault, ms)| (fault, patience_ms(fault).saturating_sub(ms)))
             .min_by_key(|(_, left_ms)| *left_ms)
     }
 
@@ -195,12 +198,13 @@ impl GroupSnapshot<'_> {
     fn faults(&self) -> impl Iterator<Item = (ServiceFault, u64)> {
         let observed_since = self.view.watching_since.max(self.view.phase_since);
         let present = self.view.faults.iter().filter(|(fault, _)| self.has_fault(**fault));
-        present.filter_map(move |(fault, since)| {
-            let primary = self.record.primary.filter(|_| *fault == ServiceFault::Unchecked);
-            let excused_ms = primary.map_or(0, |id| self.excused_check_gap_ms(id));
-            let ms = self.now.mono.since(observed_since.max(*since));
-            Some((*fault, ms.checked_sub(excused_ms)?))
-        })
+        present.map(move |(fault, since)| (*fault, self.now.mono.since(observed_since.max(*since))))
+    }
+
+    /// How much longer than usual a fault has to last, since the load of the primary may be its cause.
+    fn excused_ms(&self, fault: ServiceFault) -> u64 {
+        let primary = self.record.primary.filter(|_| fault == ServiceFault::Unchecked);
+        primary.map_or(0, |id| self.excused_check_gap_ms(id))
     }
 
     /// Since when the time of a fault counts; `None` if it has ended.
@@ -216,7 +220,9 @@ impl GroupSnapshot<'_> {
             return lasts.then_some(since);
         }
         if !self.has_fault(fault) {
-            return None;
+            // In so long a time, some report of an overloaded primary is late.
+            let is_late = self.record.primary.is_some_and(|id| self.is_late(id));
+            return known.filter(|_| is_late && self.excused_ms(fault) > 0);
         }
         // If all nodes get space or a link again, the primary may be the last to report it.
         if [ServiceFault::DiskFull, ServiceFault::Unplugged].contains(&fault)

@@ -10,7 +10,7 @@ use shared::settings::GroupTimers;
 const HANDOVER_MS: u64 = 2000;
 
 /// A suspended primary is stopped after this time, so that its clients get the end of their sessions from the address
-/// before a successor takes it. The successor of an overloaded one comes later.
+/// before a successor takes it. The successor of an overloaded one usually comes later.
 pub fn longest_suspension_ms(lease_ms: u64) -> u64 {
     lease_ms * 3 / 4
 }
