@@ -63,17 +63,19 @@ async fn a_session_that_ignores_a_switchover_is_named_and_ended() -> Result<()> 
 
 /// The sessions compute at the lowest priority, so that other tests are not disturbed.
 pub(super) async fn overload(primary: &ClusterNode) -> Result<()> {
+    let outside = |pid| primary.host().map_or(Ok(pid), |host| host.outside(pid));
     let mut one_core = rustix::thread::CpuSet::new();
     one_core.set(rustix::thread::sched_getcpu());
     let keeper = std::fs::read_to_string(primary.state_dir().join("keeper.lock"))?;
-    for thread in std::fs::read_dir(format!("/proc/{}/task", keeper.trim()))? {
+    let keeper = outside(keeper.trim().parse()?)?;
+    for thread in std::fs::read_dir(format!("/proc/{keeper}/task"))? {
         let id = rustix::process::Pid::from_raw(thread?.file_name().to_string_lossy().parse()?);
         // It may have ended.
         rustix::thread::sched_setaffinity(id, &one_core).unwrap_or_default();
     }
     for _ in 0..fsm::node::health::OVERLOAD_PER_CORE {
         let session = primary.sql().await?;
-        let pid = session.value("select pg_backend_pid()", &[]).await?;
+        let pid = outside(session.value("select pg_backend_pid()", &[]).await?)?;
         rustix::process::setpriority_process(rustix::process::Pid::from_raw(pid), 19)?;
         drop(std::fs::write(format!("/proc/{pid}/autogroup"), "19"));
         tokio::spawn(async move { session.run("do $$ begin loop null; end loop; end $$").await });

@@ -1,7 +1,6 @@
 //! The address that follows the primary.
 
 use anyhow::{Result, bail, ensure};
-use shared::settings::GroupSettings;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tests::clients::{ClientKind, uris};
@@ -54,10 +53,9 @@ fn a_fenced_primary_ends_its_sessions_before_the_address_goes() -> Result<()> {
 
 #[test]
 fn an_overloaded_primary_keeps_sessions_and_address_for_a_whole_suspension() -> Result<()> {
-    let timers = GroupSettings::default().timers();
-    let least_ms = timers.lease_ms + timers.node_timeout_ms - 2 * timers.report_interval_ms;
     let lasted = time_until_fenced(true)?;
-    ensure!(lasted >= Duration::from_millis(least_ms), "the session ended after {lasted:?}");
+    // The lease has up to 4 s left. A whole suspension takes 6 s, and a brief one 3 s.
+    ensure!(lasted > Duration::from_secs(8), "the session ended after {lasted:?}");
     Ok(())
 }
 
