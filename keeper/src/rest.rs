@@ -84,12 +84,7 @@ pub struct RestInterface {
 impl RestInterface {
     /// The virtual IP follows the answers that load balancers get.
     pub fn address_role(&self) -> AddressRole {
-        let snapshot = self.snapshot();
-        let role = snapshot.address_role();
-        let is_stalled = snapshot.is_writable
-            && snapshot.has_server
-            && (self.lease.has_suspended_server() || latest(&self.health).is_overloaded);
-        if role == AddressRole::Unknown && is_stalled { AddressRole::StalledPrimary } else { role }
+        self.snapshot().address_role()
     }
 
     fn snapshot(&self) -> NodeSnapshot {
@@ -101,6 +96,7 @@ impl RestInterface {
             has_server: latest(&self.postmaster).as_ref().is_some_and(Postmaster::is_alive),
             is_unhealthy: latest(&self.health).failure.is_some(),
             hangs: latest(&self.health).hangs,
+            is_stalled: self.lease.has_suspended_server() || latest(&self.health).is_overloaded,
             report: latest(&self.report),
             link_state: latest(&self.link_state),
             attachment: latest(&self.attachment).beside(&self.given.0, self.given.1.as_ref()),

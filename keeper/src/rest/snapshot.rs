@@ -57,6 +57,8 @@ pub(super) struct NodeSnapshot {
     /// The cause is not the storage. With faulty storage a primary keeps its clients until another node takes over,
     /// since there may be no better one.
     pub(super) hangs: bool,
+    /// PostgreSQL is overloaded, or the guard has suspended it.
+    pub(super) is_stalled: bool,
     pub(super) report: Option<NodeReport>,
     pub(super) link_state: LinkState,
     pub(super) attachment: MonitorAttachment,
@@ -168,7 +170,8 @@ impl NodeSnapshot {
         let is_wanted = self.assignment().is_none_or(|assigned| is_primary(&assigned.goal));
         let is_recent =
             self.lease_end.is_none_or(|end| self.now.since(end) < self.timers().lease_ms);
-        self.is_writable && self.has_server && !self.hangs && is_wanted && is_recent
+        let may_continue = is_recent || self.is_stalled;
+        self.is_writable && self.has_server && !self.hangs && is_wanted && may_continue
     }
 
     pub(super) fn address_role(&self) -> AddressRole {
@@ -181,6 +184,8 @@ impl NodeSnapshot {
             AddressRole::LatePrimary
         } else if is_standby || primary.is_some_and(|id| id != self.id) {
             AddressRole::Other
+        } else if self.is_writable && self.has_server && self.is_stalled {
+            AddressRole::StalledPrimary
         } else {
             AddressRole::Unknown
         }

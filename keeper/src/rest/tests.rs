@@ -84,6 +84,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         in_force: None,
         is_unhealthy: false,
         hangs: false,
+        is_stalled: false,
         report: Some(report),
         link_state,
         attachment: MonitorAttachment::default(),
@@ -551,6 +552,10 @@ async fn writers_stay_while_a_lease_is_renewed_late() -> Result<()> {
     ensure!(status(&late, "/primary?sessions").await? == 200);
     let too_late = with(late, |late| late.now = NOW.plus(3000));
     ensure!(status(&too_late, "/primary?sessions").await? == 503);
+    let stalled = with(too_late, |late| late.is_stalled = true);
+    ensure!(status(&stalled, "/primary").await? == 503);
+    ensure!(status(&stalled, "/primary?sessions").await? == 200);
+    ensure!(stalled.address_role() == AddressRole::StalledPrimary);
     ensure!(status(&standby(0)?, "/primary?sessions").await? == 503);
     Ok(())
 }
