@@ -14,7 +14,8 @@ fn a_distant_node_is_cloned_gently_and_is_the_last_choice() -> Result<()> {
         let builder = TestCluster::builder().starting(&[1, 2]);
         let site = NetworkSite::start(&network, builder, 3, ClusterBuilder::on).await?;
         let (cluster, far) = (site.cluster(), site.cluster().node("node3")?);
-        let link = WireQuality { delay_ms: 10, rate_kbit: Some(80_000) };
+        // A measurement may be slightly below the delay.
+        let link = WireQuality { delay_ms: 11, rate_kbit: Some(80_000) };
         let _wire = network.slow_link(host_of(far)?, link)?;
         let workload = cluster.workload().await?;
         far.start_keeper()?;
