@@ -85,6 +85,14 @@ impl LocalHealth {
         self.overloaded_at = Some(now);
     }
 
+    /// The keeper has suspended a crowd of sessions, which will compute again. That is no overload if it has delayed
+    /// nothing: the network may have ended the lease.
+    pub fn prolong_overload(&mut self, now: Millis, is_keeper_late: bool, timers: &GroupTimers) {
+        if is_keeper_late || self.is_overloaded(now, timers) {
+            self.record_overload(now);
+        }
+    }
+
     /// Some answers of an overloaded server are in time, so this lasts a while.
     pub fn is_overloaded(&self, now: Millis, timers: &GroupTimers) -> bool {
         self.overloaded_at
@@ -157,6 +165,18 @@ impl LocalHealth {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_suspension_prolongs_an_overload_and_begins_none() {
+        let timers = shared::settings::GroupSettings::default().timers();
+        let mut health = LocalHealth::default();
+        health.prolong_overload(Millis(1000), false, &timers);
+        assert!(!health.is_overloaded(Millis(1000), &timers));
+        health.prolong_overload(Millis(2000), true, &timers);
+        health.prolong_overload(Millis(7000), false, &timers);
+        assert!(health.is_overloaded(Millis(12_000), &timers));
+        assert!(!health.is_overloaded(Millis(13_000), &timers));
+    }
 
     #[test]
     fn silence_counts_from_the_first_check_without_an_answer() {

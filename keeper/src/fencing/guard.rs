@@ -81,6 +81,7 @@ pub struct LeaseGuard {
     lease: Arc<Mutex<PrimaryLease>>,
     changed: Arc<Notify>,
     has_suspended_server: Arc<AtomicBool>,
+    has_suspended_overload: Arc<AtomicBool>,
     /// `None` before the agent's first observation.
     status: watch::Sender<Option<PrimaryStatus>>,
     /// The number of primaries that the guard has stopped.
@@ -95,6 +96,7 @@ impl Default for LeaseGuard {
             lease: Arc::default(),
             changed: Arc::default(),
             has_suspended_server: Arc::default(),
+            has_suspended_overload: Arc::default(),
             status: watch::Sender::new(None),
             fences: watch::Sender::new(0),
             fenced: watch::Sender::new(None),
@@ -199,6 +201,11 @@ impl LeaseGuard {
         self.has_suspended_server.load(Ordering::SeqCst)
     }
 
+    /// Whether that server was overloaded. No measurement shows it now, but the sessions will compute again.
+    pub fn has_suspended_overload(&self) -> bool {
+        self.has_suspended_overload.load(Ordering::SeqCst)
+    }
+
     /// Whether the lease of the site ends because the archive has not answered.
     pub fn awaits_archive(&self) -> bool {
         self.lock().awaits_archive(clock::now())
@@ -292,6 +299,7 @@ pub async fn run(
                     lease.has_suspended_server.store(true, Ordering::SeqCst);
                     let continues = outlasts(&lease, &link, &running, method).await;
                     lease.has_suspended_server.store(false, Ordering::SeqCst);
+                    lease.has_suspended_overload.store(false, Ordering::SeqCst);
                     if continues {
                         continue;
                     }
@@ -367,6 +375,7 @@ async fn outlasts(
         return false;
     }
     let is_overloaded = crate::overload::is_overloaded(postmaster.pid());
+    lease.has_suspended_overload.store(is_overloaded, Ordering::SeqCst);
     let latest = if matches!(method, FenceMethod::SuspendBriefly) && !is_overloaded {
         clock::now().plus(longest_suspension_ms(status.lease_ms))
     } else {

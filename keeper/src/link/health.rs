@@ -190,7 +190,9 @@ impl HealthWatch {
                 self.observe_stop(&mut checkpointer, of.as_ref()).await;
                 next = CheckTime::after(now, is_answered, self.timers().report_interval_ms);
             }
-            if let Some(server) = &of
+            if self.lease.has_suspended_overload() {
+                local.prolong_overload(now, is_delayed, &self.timers());
+            } else if let Some(server) = &of
                 && (is_delayed || local.may_be_overloaded(now, &self.timers()))
                 && asked.fault.is_none()
                 && is_overloaded(server.pid())
