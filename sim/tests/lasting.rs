@@ -412,6 +412,32 @@ fn with_two_nodes_the_monitor_shows_whose_port_is_blocked() {
     }
 }
 
+#[test]
+fn readers_that_overload_a_standby_do_not_keep_a_blocked_primary() {
+    let (mut world, primary, standbys) = formed(2, GroupSettings::default(), Mutation::None);
+    world.overloaded = Some(standbys[0]);
+    world.impair(primary, PartialFault::NewConnectionsBlocked);
+    let seen = watch(&mut world, WATCHED_MS);
+    assert!(seen.outage_ms <= PROMISED_MS && seen.changes == 1, "{seen:?}");
+}
+
+#[test]
+fn status_names_a_blocked_port_as_soon_as_the_standbys_have_found_it() {
+    for fault in [PartialFault::PortBlocked, PartialFault::NewConnectionsBlocked] {
+        let (mut world, primary, _) = behind_balancer(Mutation::None);
+        world.impair(primary, fault);
+        let (end, mut named_ms) = (world.now + PROMISED_MS, 0);
+        while world.now < end && world.monitor.record.primary == Some(primary) {
+            let before = world.now;
+            walk::turns(&mut world);
+            if format!("{:?}", status(&world)).contains("is not reachable at") {
+                named_ms += world.now - before;
+            }
+        }
+        assert!(named_ms >= NODE_TIMEOUT_MS / 2, "{fault:?}: {named_ms} ms");
+    }
+}
+
 /// The links to these hosts are away for 2 s in every 5 s.
 fn flap(world: &mut SimWorld, id: NodeId, others: &[NodeId], times: usize) -> u64 {
     let mut changes = 0;

@@ -16,12 +16,12 @@ impl GroupSnapshot<'_> {
         let mut checks = self.report(from)?.service.as_ref()?.ports.iter();
         let check = checks.find(|check| check.node == to && check.port == port)?;
         // A full queue of connections looks like a closed port.
-        (self.is_reporting(from) && !self.is_overloaded(to)).then_some(check.is_open)
+        (self.is_reporting(from) && !self.is_overloaded_primary(to)).then_some(check.is_open)
     }
 
     /// The same for the monitor's recent probe of PostgreSQL.
     fn monitor_connects(&self, to: NodeId, port: NodePort) -> Option<bool> {
-        if port != NodePort::Postgres || self.is_overloaded(to) {
+        if port != NodePort::Postgres || self.is_overloaded_primary(to) {
             return None;
         }
         let recently = self.now.mono.minus(self.timers.node_timeout_ms);
@@ -132,15 +132,17 @@ impl GroupSnapshot<'_> {
         let id = self.record.primary.filter(is_up)?;
         let node = self.node(id)?;
         let recently = self.now.mono.minus(self.timers.node_timeout_ms);
-        match self.view.nodes.get(&id)?.postgres.newer_than(recently) {
-            ProbeResult::Refused(_) | ProbeResult::Silent(_) if self.has_no_follower(id) => {}
-            ProbeResult::Refused(_)
-            | ProbeResult::Silent(_)
-            | ProbeResult::Unknown
-            | ProbeResult::Answered(_) => return None,
+        let probe = self.view.nodes.get(&id)?.postgres.newer_than(recently);
+        let may_have_moved = matches!(probe, ProbeResult::Refused(_) | ProbeResult::Silent(_))
+            && self.has_no_follower(id);
+        let is_blocked = self.is_reporting(id) && self.is_closed(id, NodePort::Postgres);
+        if !(may_have_moved || is_blocked) {
+            return None;
         }
         let (name, host, port) = (&node.name, &node.host, node.port);
-        let remedy = if host.parse::<IpAddr>().is_ok() {
+        let remedy = if !may_have_moved {
+            String::new()
+        } else if host.parse::<IpAddr>().is_ok() {
             format!(
                 "; if its host has another address, change it with `pgtandem set node {name} host ADDRESS`"
             )
