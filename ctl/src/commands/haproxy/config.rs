@@ -121,7 +121,7 @@ fn checks(plan: &HaproxyPlan, backend: &str, question: &str, agent_ms: u64) -> S
     } else {
         (format!("{question}&sessions"), plan.check.fast_ms)
     };
-    // The agent check closes the sessions of a primary that has a successor.
+    // The agent check closes the sessions of a silent primary that has a successor.
     let patience_ms =
         if question == PRIMARY { plan.check.grace_ms * 2 } else { plan.check.grace_ms / 2 };
     let agent = question.replace("OPTIONS", "GET")
