@@ -254,7 +254,8 @@ async fn kill_a_backend(node: &ClusterNode) -> Result<()> {
 async fn a_backend_of_the_primary_is_killed_again_and_again() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     // The number of crashes counts here, not the time of a restart on a busy machine.
-    cluster.perform(&["set", "formation", "restart-budget", "10s"]).await?;
+    // The times add up if the next crash comes before the keeper has seen the server run.
+    cluster.perform(&["set", "formation", "restart-budget", "120s"]).await?;
     let workload = cluster.workload().await?;
     let old = cluster.primary().await?;
     let directory = old.pgdata_inode()?;

@@ -202,8 +202,9 @@ fn the_replication_links_of_three_are_cut() -> Result<()> {
         cluster.wait_until("writes that wait", |status| !status.writable).await?;
         eventually("a reason that names a node", DEADLINE, async || {
             let blocked = cluster.monitor().explain().await?.blocked_by;
-            let found =
-                blocked.iter().any(|b| b.code == "waiting_for_standbys" && !b.nodes.is_empty());
+            let found = blocked.iter().any(|b| {
+                b.code == "not_reached" && b.nodes.iter().any(|it| it.as_str() == primary.name())
+            });
             Ok(if found { Ok(()) } else { Err(format!("{blocked:?}")) })
         })
         .await?;
