@@ -426,7 +426,8 @@ fn status_names_a_blocked_port_as_soon_as_the_standbys_have_found_it() {
     for fault in [PartialFault::PortBlocked, PartialFault::NewConnectionsBlocked] {
         let (mut world, primary, _) = behind_balancer(Mutation::None);
         world.impair(primary, fault);
-        let (end, mut named_ms) = (world.now + PROMISED_MS, 0);
+        let end = world.now + PROMISED_MS;
+        let mut named_ms = 0;
         while world.now < end && world.monitor.record.primary == Some(primary) {
             let before = world.now;
             walk::turns(&mut world);
@@ -436,6 +437,18 @@ fn status_names_a_blocked_port_as_soon_as_the_standbys_have_found_it() {
         }
         assert!(named_ms >= NODE_TIMEOUT_MS / 2, "{fault:?}: {named_ms} ms");
     }
+}
+
+#[test]
+fn explain_names_the_lost_standbys_that_commits_wait_for() {
+    let (mut world, _, standbys) = behind_balancer(Mutation::None);
+    for id in &standbys {
+        world.crash_host(*id);
+    }
+    watch(&mut world, PROMISED_MS);
+    let group = world.monitor.snapshot(world.monitor_now());
+    let blocker = fsm::advice::explain(&group, None).blocked_by.remove(0);
+    assert!(blocker.code == "waiting_for_standbys" && !blocker.nodes.is_empty(), "{blocker:?}");
 }
 
 /// The links to these hosts are away for 2 s in every 5 s.
