@@ -222,6 +222,11 @@ test-beside-production: setup build ## Follow an outside primary and take over f
 	@.ci/setup first-day
 	tests/hosts/beside-production
 
+test-watchdog: setup deb ## Freeze a keeper in a virtual machine, whose kernel has a watchdog: DEVICES=softdog
+	@.ci/setup first-day
+	@.ci/setup watchdog
+	tests/hosts/watchdog
+
 test-clean-machine: deb ## Run `make setup` on a new Debian, and a cluster from the packages
 	tests/hosts/clean-machine
 
@@ -290,6 +295,8 @@ soak-debian-13: ## `make demo` and `make test` on a new Debian 13
 	$(MAKE) --no-print-directory test-new-checkout DEBIAN=trixie
 
 soak-hosts: test-hosts ## The stories of `make test-all`
+
+soak-watchdog: test-watchdog ## The watchdog with a real kernel
 
 soak-takeovers: test-patroni-shapes test-from-repmgr test-from-pg_auto_failover test-beside-production ## The other takeovers
 
