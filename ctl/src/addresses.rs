@@ -12,6 +12,8 @@ const LOOKUP_LIMIT: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub struct ClusterAddresses {
     pub virtual_ip: Option<NamedAddress>,
+    /// What to tell the operator if pgtandem's certificates lack the virtual IP.
+    pub uncertified: Option<String>,
     pub balancer: Option<NamedAddress>,
     pub of_nodes: BTreeSet<IpAddr>,
 }
@@ -45,10 +47,24 @@ impl ClusterAddresses {
                     break;
                 }
             }
+            if status.nodes.iter().any(|node| node.certified) {
+                all.uncertified = missing_name(settings, &host);
+            }
             all.virtual_ip = Some(NamedAddress { host, port, addresses });
         }
         all
     }
+}
+
+fn missing_name(settings: &GroupSettings, host: &str) -> Option<String> {
+    if settings.shared_names().any(|name| name == host) {
+        return None;
+    }
+    let others = settings.platform.certificate_names.iter().map(String::as_str);
+    let names = others.chain([host]).collect::<Vec<_>>().join(",");
+    Some(format!(
+        "the certificates of the nodes lack {host}, so clients that verify it cannot connect: run `pgtandem set formation certificate-names {names}`"
+    ))
 }
 
 pub async fn resolve(host: &str) -> BTreeSet<IpAddr> {

@@ -199,6 +199,16 @@ fn a_virtual_ip_joins_the_names_from_a_command() {
 }
 
 #[test]
+fn a_former_virtual_ip_stays_in_the_certificates() {
+    let mut world = world();
+    for file in ["certificate-names=10.0.0.100", "certificate-names=10.0.0.101", ""] {
+        send(&mut world, file, true).unwrap();
+    }
+    let names: Vec<_> = world.monitor.record.settings.shared_names().collect();
+    assert_eq!(names, ["10.0.0.100", "10.0.0.101"]);
+}
+
+#[test]
 fn commits_wait_for_no_standby_that_is_missing() {
     let mut world = world();
     assert_eq!(

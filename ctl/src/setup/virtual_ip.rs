@@ -67,7 +67,10 @@ async fn check_new(options: &ClusterOptions, host: &str, ip: VirtualIp) -> Resul
     let dir = options.data_dir_on(host);
     let is_primary = dir.major().is_some() && !dir.is_standby();
     if !is_primary && all.iter().any(|own| own.address == ip.address) {
-        return Err("it has it already, and is not the primary; choose a free one".to_owned());
+        return Err(format!(
+            "it has it already, and is not the primary; choose a free one, or if it is left from an earlier virtual-ip, run `ip address flush to {}`",
+            ip.address
+        ));
     }
     // In another network than that of the members, a data host cannot be told from a stranger.
     let own = addresses::resolve(host).await;

@@ -60,6 +60,7 @@ pub(super) async fn check(
     let all =
         ClusterAddresses::of(&status, &client.settings(&found.formation).await?.settings).await;
     let mut wrong = Vec::from_iter(without_virtual_ip(&status));
+    wrong.extend(all.uncertified.clone());
     let others = status.nodes.iter().filter(|node| node.name != primary.name);
     found.warnings.extend(others.filter_map(left_address));
     let mut arrivals = Vec::new();

@@ -26,6 +26,7 @@ pub(super) fn choose(
     if let (Some(moving), UriServer::Primary) = (&all.virtual_ip, server) {
         return ClientRoute {
             host: Some(host_port(&moving.host, moving.port)),
+            note: all.uncertified.as_ref().map(|text| format!("warning: {text}")),
             ..ClientRoute::default()
         };
     }
@@ -82,6 +83,7 @@ mod tests {
     fn a_string_survives_a_dead_host_or_has_a_warning() {
         let mut all = ClusterAddresses {
             virtual_ip: None,
+            uncertified: None,
             balancer: None,
             of_nodes: named("", 0, &[1, 2, 3]).addresses,
         };

@@ -76,7 +76,11 @@ impl<'a> RecordDraft<'a> {
         for key in FormationKey::ALL {
             let former = setting_in(self.former, *key);
             let wanted = setting_in(self.wanted, *key);
-            let may_be_overridden = former == wanted || former.is_none() && before.is_set(*key);
+            // Clients may still verify a former virtual IP.
+            let only_grows =
+                *key == FormationKey::CertificateNames && !self.former.settings.contains_key(key);
+            let may_be_overridden =
+                only_grows || former == wanted || former.is_none() && before.is_set(*key);
             if self.wanted.settings.contains_key(key) || !may_be_overridden {
                 values::set_setting(&mut settings, *key, wanted.map_or("default", String::as_str))?;
             } else if let (FormationKey::CertificateNames, Some(needed)) = (key, wanted)
@@ -95,7 +99,7 @@ impl<'a> RecordDraft<'a> {
                 if is_balancer { FormationKey::Balancer } else { FormationKey::CertificateNames };
             let value = settings.text(key).unwrap_or_default();
             let message = format!(
-                "clients that verify the name {name} could no longer connect: when they are ready, run `pgtandem set formation {key} {value} --force` first"
+                "clients that verify the name {name} could no longer connect: add it to certificate-names in [settings], or once no client uses it, run `pgtandem set formation {key} {value} --force` first"
             );
             return Err(ApiError::new(ErrorReason::NameInUse, message));
         }

@@ -34,6 +34,11 @@ fn follows_a_switchover_and_a_lost_host() -> Result<()> {
             printed == [format!("postgres://postgres@{VIRTUAL_IP}:5432/postgres")],
             "{printed:?}"
         );
+        check_says(cluster, &format!("set formation certificate-names {VIRTUAL_IP}`")).await?;
+        cluster
+            .perform(&["set", "formation", "certificate-names", &VIRTUAL_IP.to_string()])
+            .await?;
+        check_says(cluster, "is ready for a failover").await?;
         let old = cluster.primary().await?;
         old.power_off()?;
         commits_there().await?;
