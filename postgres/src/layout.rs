@@ -141,7 +141,11 @@ impl ConfigLayout {
         let found = started.find(dir);
         let (config, home) = found.ok_or_else(|| LayoutError::NoConfig(dir.path().into()))?;
         let mut conf = EffectiveConfig::read(&config)?;
-        started.settings.retain(|(name, _)| !OF_KEEPER.contains(&name.as_str()));
+        // An earlier keeper may have started the server, with empty recovery targets.
+        started.settings.retain(|(name, value)| {
+            let is_no_target = name.starts_with("recovery_target") && value.is_empty();
+            !OF_KEEPER.contains(&name.as_str()) && !is_no_target
+        });
         conf.add(&started.settings, COMMAND_LINE);
         let own = |name: &str| dir.join(name);
         let is_complete =
@@ -531,6 +535,7 @@ mod tests {
             ("--max_connections=150", false),
             ("--synchronous_standby_names=a", true),
             ("--wal_level=minimal", true),
+            ("--recovery_target_time=", false),
         ] {
             write(dir.join("postmaster.opts"), &format!("postgres \"{option}\""));
             assert_eq!(ConfigLayout::of(&dir).unwrap().needs_restart, needs_restart, "{option}");
