@@ -38,9 +38,16 @@ impl UndoOptions {
         let (file, mut record) =
             (ClusterFile::read(&self.file)?, AppliedRecord::read(Path::new("/"))?);
         secrets::check_identity(Path::new("/"), &file).await?;
-        let node = file.options.node_on(&record.host).ok_or_else(|| {
-            unusable("`pgtandem setup apply` has set up no node of this file here; on a host that was removed from it, start the former manager yourself")
-        })?;
+        let Some(node) = file.options.node_on(&record.host) else {
+            if file.options.monitor_hosts().contains(&record.host.as_str()) {
+                return Ok(vec![format!(
+                    "this host has only a monitor, so nothing was changed; {LAST_STEP}"
+                )]);
+            }
+            return Err(unusable(
+                "`pgtandem setup apply` has set up no node of this file here; on a host that was removed from it, start the former manager yourself",
+            ));
+        };
         let dir = DataDir::new(file.options.pgdata_of(&node));
         if !record.services.contains(KEEPER) && !state_dir(dir.path()).exists() {
             takeover::restart_companions(&file, &record)?;

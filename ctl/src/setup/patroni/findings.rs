@@ -11,8 +11,9 @@ use crate::failure::CommandFailure;
 use crate::output;
 use crate::setup::cluster_file::{ClusterOptions, OptionTable, ProgramOption};
 use crate::setup::host_files::{KEEPER, line};
-use crate::setup::{output_of, refused, services};
+use crate::setup::{output_of, preflight, refused, services};
 use postgres::owner::SystemUser;
+use serde_json::Value;
 use shared::settings::FormationKey;
 use shared::size::ByteSize;
 use shared::virtual_ip::VirtualIp;
@@ -53,7 +54,8 @@ pub fn check_host(
     if ServiceProcess::of_patroni(config).is_none() {
         return Ok(());
     }
-    let Some(names) = TakeoverFindings::of(config)?.report(options, host) else { return Ok(()) };
+    let findings = TakeoverFindings::of(config, options, host)?;
+    let Some(names) = findings.report(options, host) else { return Ok(()) };
     let entry = line("waive", Some([options.waive.clone(), names].concat()));
     Err(refused(
         "in_the_way",
@@ -65,7 +67,7 @@ pub fn check_host(
 }
 
 impl TakeoverFindings {
-    pub fn of(config: &Path) -> Result<Self, CommandFailure> {
+    pub fn of(config: &Path, options: &ClusterOptions, host: &str) -> Result<Self, CommandFailure> {
         let mut all = Self::default();
         let mut effective = shared_config(config)?;
         merge(&mut effective, local_config(config)?);
@@ -104,7 +106,24 @@ impl TakeoverFindings {
             &keys::PatroniHost { user, directory, major: major.unwrap_or(u32::MAX), has_watchdog },
         );
         neighbours::sort(&mut all, &effective, replaced);
+        all.sort_rest(config, &effective);
+        let node = options.node_on(host).unwrap_or_default();
+        // What else that check finds is refused afterwards.
+        if let Ok(true) = preflight::check_data(options, &node, &["patroni"]) {
+            all.in_the_way("restart", "the keeper would restart PostgreSQL on this host once, which ends its sessions, since its command line or the place of its files would override the keeper: waive this at a time that suits you");
+        }
         Ok(all)
+    }
+
+    /// Only the pause needs Patroni's REST interface, and the monitors are started before it.
+    fn sort_rest(&mut self, config: &Path, effective: &Value) {
+        let [Some(scope), Some(name)] = ["scope", "name"].map(|key| text(effective, key)) else {
+            return;
+        };
+        let said = patronictl(config, &["version", &scope, &name]).unwrap_or_default();
+        if let Some((_, why)) = said.split_once("failed to get version: ") {
+            self.in_the_way("patronictl", format!("it could not pause Patroni, since it does not reach the REST interface: correct `ctl` or `restapi` in Patroni's configuration ({})", why.trim()));
+        }
     }
 
     pub fn add(&mut self, name: &str, verdict: TakeoverVerdict) {

@@ -7,6 +7,7 @@ use crate::setup::{output_of, services};
 use program::interfaces;
 use serde_json::Value;
 use shared::virtual_ip::VirtualIp;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -48,12 +49,19 @@ pub fn sort(all: &mut TakeoverFindings, config: &Value, mut replaced: Vec<String
     }
     let callbacks = ["callbacks", "pre_promote", "before_stop"]
         .map(|key| text(config, &format!("postgresql.{key}")).unwrap_or_default());
-    for path in JOBS.split_whitespace().flat_map(files_in).chain(scripts_in(&callbacks.join(" "))) {
-        for path in [path.clone()].into_iter().chain(scripts_in(&content(&path))) {
-            for need in content(&path).lines().filter_map(need_of_patroni) {
-                all.in_the_way(&path.display().to_string(), format!("{need}: {REMEDY}"));
-            }
+    let jobs = JOBS.split_whitespace().flat_map(files_in);
+    sort_jobs(all, jobs.chain(scripts_in(&callbacks.join(" "))).collect());
+}
+
+/// Reads these files, and each script that they reach through other scripts.
+fn sort_jobs(all: &mut TakeoverFindings, mut unread: Vec<PathBuf>) {
+    let mut seen: BTreeSet<_> = unread.iter().cloned().collect();
+    while let Some(path) = unread.pop() {
+        let text = content(&path);
+        for need in text.lines().filter_map(need_of_patroni) {
+            all.in_the_way(&path.display().to_string(), format!("{need}: {REMEDY}"));
         }
+        unread.extend(scripts_in(&text).into_iter().filter(|script| seen.insert(script.clone())));
     }
 }
 
@@ -261,6 +269,19 @@ fn small_file(path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_job_is_followed_through_its_scripts() {
+        let dir = tempfile::tempdir().unwrap();
+        let [unit, job, library] =
+            ["a.service", "job.sh", "library.sh"].map(|it| dir.path().join(it));
+        fs::write(&unit, format!("ExecStart={}", job.display())).unwrap();
+        fs::write(&job, format!(". {}", library.display())).unwrap();
+        fs::write(&library, format!("patronictl list && {}", job.display())).unwrap();
+        let mut all = TakeoverFindings::default();
+        sort_jobs(&mut all, vec![unit]);
+        assert_eq!(Vec::from_iter(all.0.into_keys()), [library.display().to_string()]);
+    }
 
     #[test]
     fn only_a_plain_address_of_this_cluster_is_taken_over() {

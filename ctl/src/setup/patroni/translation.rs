@@ -75,7 +75,7 @@ pub fn describe(
     let mut summary = found
         .translate(options)
         .map_err(|why| refused("cannot_adopt", format!("no file was written: {why}")))?;
-    let findings = TakeoverFindings::of(config)?;
+    let findings = TakeoverFindings::of(config, options, "")?;
     findings.carry(options, &mut summary);
     if let Some(names) = findings.report(options, "") {
         let message = format!(
@@ -84,12 +84,7 @@ pub fn describe(
         );
         return Err(refused("in_the_way", message));
     }
-    if preflight::check_data(options, "", &["patroni"])? {
-        summary.not_carried.push(
-            "the running server: it is restarted once, as `pgtandem-keeper check` explains"
-                .to_owned(),
-        );
-    }
+    preflight::check_data(options, "", &["patroni"])?;
     summary.lines = format!(
         "\n# Each host is taken over from the Patroni with this file.\n{}{}",
         line("patroni", Some(config)),
