@@ -40,14 +40,17 @@ impl ClusterAddresses {
         if let (Some(ip), Some(&port), 1) = (status.virtual_ip(), ports.first(), ports.len()) {
             let mut host = ip.to_string();
             let addresses = BTreeSet::from([ip.into()]);
+            let mut may_have_name = false;
             // Some drivers verify only names.
             for name in settings.shared_names().filter(|name| program::names::is_name(name)) {
-                if resolve(name).await == addresses {
+                let found = resolve(name).await;
+                may_have_name |= found.is_empty();
+                if found == addresses {
                     host.clone_from(name);
                     break;
                 }
             }
-            if status.nodes.iter().any(|node| node.certified) {
+            if !may_have_name && status.nodes.iter().any(|node| node.certified) {
                 all.uncertified = missing_name(settings, &host);
             }
             all.virtual_ip = Some(NamedAddress { host, port, addresses });

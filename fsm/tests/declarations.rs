@@ -201,9 +201,10 @@ fn a_virtual_ip_joins_the_names_from_a_command() {
 #[test]
 fn a_former_virtual_ip_stays_in_the_certificates() {
     let mut world = world();
-    for file in ["certificate-names=10.0.0.100", "certificate-names=10.0.0.101", ""] {
-        send(&mut world, file, true).unwrap();
-    }
+    send(&mut world, "certificate-names=10.0.0.100", true).unwrap();
+    let changes = send(&mut world, "certificate-names=10.0.0.101", true).unwrap().changes;
+    assert_eq!(changes[0].value.as_deref(), Some("10.0.0.100,10.0.0.101"));
+    send(&mut world, "", true).unwrap();
     let names: Vec<_> = world.monitor.record.settings.shared_names().collect();
     assert_eq!(names, ["10.0.0.100", "10.0.0.101"]);
 }

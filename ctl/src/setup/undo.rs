@@ -39,7 +39,8 @@ impl UndoOptions {
             (ClusterFile::read(&self.file)?, AppliedRecord::read(Path::new("/"))?);
         secrets::check_identity(Path::new("/"), &file).await?;
         let Some(node) = file.options.node_on(&record.host) else {
-            if file.options.monitor_hosts().contains(&record.host.as_str()) {
+            let had_node = record.services.contains(KEEPER) || record.patroni_unit.is_some();
+            if !had_node && file.options.monitor_hosts().contains(&record.host.as_str()) {
                 return Ok(vec![format!(
                     "this host has only a monitor, so nothing was changed; {LAST_STEP}"
                 )]);

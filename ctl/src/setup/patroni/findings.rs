@@ -110,7 +110,7 @@ impl TakeoverFindings {
         let node = options.node_on(host).unwrap_or_default();
         // What else that check finds is refused afterwards.
         if let Ok(true) = preflight::check_data(options, &node, &["patroni"]) {
-            all.in_the_way("restart", "the keeper would restart PostgreSQL on this host once, which ends its sessions, since its command line or the place of its files would override the keeper: waive this at a time that suits you");
+            all.in_the_way("restart", "the keeper would restart PostgreSQL on this host once, which ends its sessions, since an option in postmaster.opts or the place of its configuration files would override the keeper: waive this at a time that suits you");
         }
         Ok(all)
     }
@@ -120,8 +120,14 @@ impl TakeoverFindings {
         let [Some(scope), Some(name)] = ["scope", "name"].map(|key| text(effective, key)) else {
             return;
         };
-        let said = patronictl(config, &["version", &scope, &name]).unwrap_or_default();
-        if let Some((_, why)) = said.split_once("failed to get version: ") {
+        if effective["pause"] == true {
+            return;
+        }
+        let why = match patronictl(config, &["version", &scope, &name]) {
+            Ok(said) => said.split_once("failed to get version: ").map(|(_, why)| why.to_owned()),
+            Err(failure) => Some(failure.to_string()),
+        };
+        if let Some(why) = why {
             self.in_the_way("patronictl", format!("it could not pause Patroni, since it does not reach the REST interface: correct `ctl` or `restapi` in Patroni's configuration ({})", why.trim()));
         }
     }

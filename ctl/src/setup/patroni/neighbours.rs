@@ -50,7 +50,7 @@ pub fn sort(all: &mut TakeoverFindings, config: &Value, mut replaced: Vec<String
     let callbacks = ["callbacks", "pre_promote", "before_stop"]
         .map(|key| text(config, &format!("postgresql.{key}")).unwrap_or_default());
     let jobs = JOBS.split_whitespace().flat_map(files_in);
-    sort_jobs(all, jobs.chain(scripts_in(&callbacks.join(" "))).collect());
+    sort_jobs(all, jobs.chain(scripts_in(&callbacks.join(" "), Path::new("/"))).collect());
 }
 
 /// Reads these files, and each script that they reach through other scripts.
@@ -61,7 +61,8 @@ fn sort_jobs(all: &mut TakeoverFindings, mut unread: Vec<PathBuf>) {
         for need in text.lines().filter_map(need_of_patroni) {
             all.in_the_way(&path.display().to_string(), format!("{need}: {REMEDY}"));
         }
-        unread.extend(scripts_in(&text).into_iter().filter(|script| seen.insert(script.clone())));
+        let called = scripts_in(&text, &path);
+        unread.extend(called.into_iter().filter(|script| seen.insert(script.clone())));
     }
 }
 
@@ -236,17 +237,18 @@ fn files_in(place: &str) -> Vec<PathBuf> {
     )
 }
 
-fn scripts_in(text: &str) -> Vec<PathBuf> {
+/// A path with a variable in it, such as `$DIR/library.sh`, is looked for beside the caller.
+fn scripts_in(text: &str, caller: &Path) -> Vec<PathBuf> {
     let paths = text.split(|c: char| c.is_whitespace() || "\"'=;&|()".contains(c)).map(Path::new);
-    let is_script = |path: &&Path| {
-        let is_of_patroni =
-            path.file_name().is_some_and(|name| name == "patroni" || name == "patronictl");
-        path.is_absolute()
-            && !is_of_patroni
-            && (path.extension().is_some_and(|end| end == "sh")
-                || small_file(path).starts_with("#!"))
+    let script = |path: &Path| {
+        let name = path.file_name().filter(|name| *name != "patroni" && *name != "patronictl")?;
+        let is_shell = path.extension().is_some_and(|end| end == "sh");
+        if path.is_absolute() && path.exists() {
+            return (is_shell || small_file(path).starts_with("#!")).then(|| path.to_owned());
+        }
+        is_shell.then(|| caller.with_file_name(name))
     };
-    paths.filter(is_script).map(Path::to_owned).collect()
+    paths.filter_map(script).collect()
 }
 
 /// Without its comments.
@@ -276,7 +278,7 @@ mod tests {
         let [unit, job, library] =
             ["a.service", "job.sh", "library.sh"].map(|it| dir.path().join(it));
         fs::write(&unit, format!("ExecStart={}", job.display())).unwrap();
-        fs::write(&job, format!(". {}", library.display())).unwrap();
+        fs::write(&job, r#". "$(dirname "$0")/library.sh""#).unwrap();
         fs::write(&library, format!("patronictl list && {}", job.display())).unwrap();
         let mut all = TakeoverFindings::default();
         sort_jobs(&mut all, vec![unit]);

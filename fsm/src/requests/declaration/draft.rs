@@ -120,7 +120,8 @@ impl<'a> RecordDraft<'a> {
             if own_value(record) == own_value(&self.next) {
                 continue;
             }
-            let value = setting_in(self.wanted, key);
+            let names = own_value(&self.next).filter(|_| key == FormationKey::CertificateNames);
+            let value = names.as_ref().or(setting_in(self.wanted, key));
             let reason = format!("{key} is now {}", value.map_or("default", String::as_str));
             let note = EventNote::new(EventKind::Setting, "operator", reason);
             self.notes
