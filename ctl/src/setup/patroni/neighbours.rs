@@ -282,7 +282,7 @@ mod tests {
         fs::write(&library, format!("patronictl list && {}", job.display())).unwrap();
         let mut all = TakeoverFindings::default();
         sort_jobs(&mut all, vec![unit]);
-        assert_eq!(Vec::from_iter(all.0.into_keys()), [library.display().to_string()]);
+        assert_eq!(all.0.into_keys().collect::<Vec<_>>(), [library.display().to_string()]);
     }
 
     #[test]
