@@ -38,7 +38,7 @@ fn follows_a_switchover_and_a_lost_host() -> Result<()> {
         cluster
             .perform(&["set", "formation", "certificate-names", &VIRTUAL_IP.to_string()])
             .await?;
-        check_says(cluster, "is ready for a failover").await?;
+        check_says(cluster, r#""ready":true"#).await?;
         let old = cluster.primary().await?;
         old.power_off()?;
         commits_there().await?;
