@@ -9,6 +9,7 @@ use crate::scenario::{self, LoadScenario};
 use crate::table::{ResultColumn, ResultRow};
 use anyhow::{Context as _, Result, ensure};
 use futures::future::try_join_all;
+use std::collections::VecDeque;
 use std::time::Instant;
 use tests::clients::{self, ClientKind, drivers};
 use tests::harness::TestCluster;
@@ -42,7 +43,8 @@ impl ApplicationFault {
         }
     }
 
-    async fn run(self, bench: &LoadBench<'_>, column: &mut ResultColumn) -> Result<()> {
+    /// Adds its times to the column; returns whether the cluster has recovered.
+    async fn run(self, bench: &LoadBench<'_>, column: &mut ResultColumn) -> Result<bool> {
         let site = bench.site;
         if let Some(cluster) = site.cluster() {
             cluster.monitors_settled().await?;
@@ -77,13 +79,22 @@ impl ApplicationFault {
             site.boot(victim)?;
             whole = bench.whole(Instant::now()).await?;
         }
-        ensure!(whole.is_some(), "the cluster has not recovered");
-        column.add(ResultRow::Seen(self, "whole again"), whole)
+        column.add(ResultRow::Seen(self, "whole again"), whole)?;
+        Ok(whole.is_some())
     }
 }
 
-/// Runs them on one cluster, and checks its rows.
+/// A cluster that does not recover is replaced by a new one.
 pub fn measure(faults: &[ApplicationFault], column: &mut ResultColumn) -> Result<()> {
+    let mut left: VecDeque<_> = faults.iter().copied().collect();
+    while !left.is_empty() {
+        on_one_cluster(&mut left, column)?;
+    }
+    Ok(())
+}
+
+/// Runs faults until none is left or the cluster does not recover, and checks its rows.
+fn on_one_cluster(left: &mut VecDeque<ApplicationFault>, column: &mut ResultColumn) -> Result<()> {
     let network = TestNetwork::new()?;
     network.block_on(async {
         let size = column.size;
@@ -97,8 +108,10 @@ pub fn measure(faults: &[ApplicationFault], column: &mut ResultColumn) -> Result
             ensure!(printed.contains(PARAMETERS), "other parameters: {printed}");
         }
         let bench = LoadBench::start(&site, size, bench::transfers(&site, size).await).await?;
-        for fault in faults {
-            Box::pin(fault.run(&bench, column)).await?;
+        while let Some(fault) = left.pop_front() {
+            if !Box::pin(fault.run(&bench, column)).await? {
+                return bench.abandon().await;
+            }
         }
         bench.conclude().await
     })
