@@ -217,6 +217,12 @@ impl<'a> Contender<'a> {
                      where state = 'streaming' and replay_lsn is not null";
         let streaming: i64 = self.primary().await?.sql().await?.value(query, &[]).await?;
         ensure!(streaming == 2, "{streaming} standbys stream");
+        // The primary lists a standby whose host was off until `wal_sender_timeout`.
+        let query = "select exists (select from pg_stat_wal_receiver where status = 'streaming')";
+        for standby in self.standbys().await? {
+            let streams: bool = standby.sql().await?.value(query, &[]).await?;
+            ensure!(streams, "{} does not stream", standby.name);
+        }
         Ok(())
     }
 }
