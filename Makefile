@@ -227,6 +227,14 @@ test-watchdog: setup deb ## Freeze a keeper in a virtual machine, whose kernel h
 	@.ci/setup watchdog
 	tests/hosts/watchdog
 
+test-arm: ARM = aarch64-unknown-linux-gnu
+test-arm: target/third-party.txt ## Build the packages for arm64 in target/deb-arm64, and run their demo under emulation
+	@.ci/setup first-day
+	@.ci/setup arm
+	CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
+	  $(CARGO) build --locked --release --target $(ARM) $(addprefix --package ,$(PROGRAMS))
+	tests/hosts/arm target/$(ARM)/release
+
 test-clean-machine: deb ## Run `make setup` on a new Debian, and a cluster from the packages
 	tests/hosts/clean-machine
 
@@ -297,6 +305,8 @@ soak-debian-13: ## `make demo` and `make test` on a new Debian 13
 soak-hosts: test-hosts ## The stories of `make test-all`
 
 soak-watchdog: test-watchdog ## The watchdog with a real kernel
+
+soak-arm: test-arm ## The packages for arm64, and their demo
 
 soak-takeovers: test-patroni-shapes test-from-repmgr test-from-pg_auto_failover test-beside-production ## The other takeovers
 
