@@ -418,7 +418,7 @@ deb: $(addprefix $(BUILT)/,$(PROGRAMS)) target/third-party.txt ## Build Debian p
 	  "$$($(BUILT)/pgtandem --version | cut -d ' ' -f 2 | tr - '~')" \
 	  "$$(sed -n 's/^Maintainer: //p' deploy/debian/control)" "$$(date --rfc-email)" >target/deb/source/debian/changelog
 	cd target/deb/source && INSTALL='$(CURDIR)/deploy/install' PROGRAMS_DIR='$(CURDIR)/$(BUILT)' \
-	  dpkg-buildpackage --build=binary --no-sign
+	  dpkg-buildpackage --build=binary --no-sign --ignore-builtin-builddeps
 
 rpm: $(addprefix $(BUILT)/,$(PROGRAMS)) target/third-party.txt ## Build RPM packages of these programs in target/rpm
 	@.ci/setup rpm

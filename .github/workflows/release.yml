@@ -29,6 +29,18 @@ jobs:
           name: dist
           path: target/dist
 
+  arm:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 90
+    container: rust:1.95.0-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: make release deb
+      - uses: actions/upload-artifact@v4
+        with:
+          name: arm
+          path: target/deb/*.deb
+
   image:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
@@ -38,14 +50,14 @@ jobs:
       - run: docker run --rm "pgtandem:${GITHUB_REF_NAME#v}" pgtandem --version
 
   draft:
-    needs: [dist, image]
+    needs: [dist, arm, image]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
       - uses: actions/download-artifact@v4
         with:
-          name: dist
+          merge-multiple: true
           path: dist
       - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --draft --verify-tag --notes 'See CHANGELOG.md.' dist/*
         env:
