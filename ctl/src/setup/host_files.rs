@@ -268,6 +268,10 @@ fn keeper(cluster: &ClusterFile, host: &str, node: &str) -> HostFile {
     ];
     let mut first_start =
         ["candidate-priority", "replication-quorum", "zone"].map(of_node).concat();
+    // Otherwise a new node takes the port of the last start by hand, where HAProxy and pgBackRest do not connect.
+    if unnamed_port(options, node).is_none() {
+        first_start += &line("port", Some(options.ports().0));
+    }
     if options.adopt {
         // With the keeper's defaults, the running server would wait for a restart.
         let present = |name| layout::setting(&DataDir::new(options.pgdata_of(node)), name);
@@ -290,6 +294,15 @@ fn keeper(cluster: &ClusterFile, host: &str, node: &str) -> HostFile {
     let mut own = options.table_on(OptionTable::Keeper, host);
     own.retain(|key, _| options.value_of(node, key).is_none());
     HostFile { first_start, packaged, ..options_file(KEEPER_FILE, KEEPER, &lines, &own) }
+}
+
+/// The port of the cluster that this node adopts, if the file names none and it is not the default.
+pub fn unnamed_port(options: &ClusterOptions, node: &str) -> Option<u16> {
+    if !options.adopt || options.port.is_some() {
+        return None;
+    }
+    let found = layout::setting(&DataDir::new(options.pgdata_of(node)), "port")?.parse().ok()?;
+    (found != options.ports().0).then_some(found)
 }
 
 /// The operator's `own` options replace derived ones.

@@ -88,6 +88,9 @@ impl FilePlan {
         } else {
             HostStage::Member
         };
+        if let Some(node) = node.as_ref().filter(|_| new.contains(&KEEPER)) {
+            check_port(options, node)?;
+        }
         let plan = Self { host, node, former_manager, stage, is_cloned, files, changes, new };
         plan.check_changes(given, has_node).map(|()| plan)
     }
@@ -289,4 +292,17 @@ fn own_host(
             hosts.join(", ")
         ))),
     }
+}
+
+/// HAProxy has one port for all nodes.
+fn check_port(options: &ClusterOptions, node: &str) -> Result<(), CommandFailure> {
+    let (Some(_), Some(found)) = (&options.balancer, host_files::unnamed_port(options, node))
+    else {
+        return Ok(());
+    };
+    let usual = options.ports().0;
+    let message = format!(
+        "nothing was changed, since PostgreSQL on this host has the port {found}, and HAProxy would send clients to {usual}: write the port of all nodes into the file, as `port = {found}` or `port = {usual}`"
+    );
+    Err(refused("cannot_adopt", message))
 }

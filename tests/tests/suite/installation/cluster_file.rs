@@ -71,6 +71,29 @@ fn a_changed_file_replaces_only_what_apply_has_written() -> Result<()> {
 }
 
 #[test]
+fn a_new_node_gets_the_port_to_which_haproxy_connects() -> Result<()> {
+    let temp = tempfile::tempdir()?;
+    let (dir, data) = (temp.path(), temp.path().join("data"));
+    let (file, keeper) = (dir.join("cluster.toml"), dir.join("etc/pgtandem/keeper.toml"));
+    fs::create_dir(&data)?;
+    fs::write(data.join("postgresql.conf"), "")?;
+    fs::write(data.join("postmaster.opts"), "postgres \"-p\" \"5544\"\n")?;
+    let new = "setup new cluster.toml --hosts 192.0.2.1,192.0.2.2,192.0.2.3 --balancer db --pgdata";
+    ensure!(run(dir, &format!("{new} {}", data.display()))?.0 == 0);
+    ensure!(run(dir, APPLY)?.0 == 0);
+    ensure!(fs::read_to_string(&keeper)?.contains("port = 5432"));
+
+    edit(&file, "\nhosts =", "\nadopt = true\nhosts =")?;
+    let (code, said) = run(dir, APPLY)?;
+    ensure!(code == 3 && said.contains("`port = 5544`"), "{said}");
+    // Without HAProxy, the adopted cluster keeps its port.
+    edit(&file, "\nbalancer =", "\n#balancer =")?;
+    ensure!(run(dir, APPLY)?.0 == 0);
+    ensure!(!fs::read_to_string(&keeper)?.contains("port ="));
+    Ok(())
+}
+
+#[test]
 fn a_host_of_each_release_keeps_its_files() -> Result<()> {
     ["c8672615", "54a57cda"].into_iter().try_for_each(keeps_its_files)
 }
