@@ -14,6 +14,11 @@ pub(crate) fn complain(failure: &ApiError) {
     }
 }
 
+/// Prints a warning on standard error.
+pub(crate) fn warn(text: &str) {
+    drop(writeln!(std::io::stderr(), "warning: {text}"));
+}
+
 pub(crate) fn wants_json() -> bool {
     std::env::args().any(|word| word == "--json")
 }

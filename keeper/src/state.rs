@@ -217,6 +217,13 @@ impl KeeperState {
         self.authority = sent;
     }
 
+    /// Whether a token names another authority than those that this node trusts.
+    pub fn has_other_authority_than(&self, token: &str) -> bool {
+        let named = TokenText::authority_in(token).ok().flatten();
+        let trusted = self.authority.as_deref().and_then(|pem| fingerprints(pem).ok());
+        named.zip(trusted).is_some_and(|(named, trusted)| !trusted.contains(&named))
+    }
+
     /// Whether a token names an authority that must not be trusted again.
     pub fn has_replaced_authority_of(&self, token: &str) -> bool {
         let named = TokenText::authority_in(token).ok().flatten();

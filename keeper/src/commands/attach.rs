@@ -4,7 +4,7 @@ use super::client_of;
 use super::status::{at, block_on, live};
 use crate::failure::KeeperFailure;
 use crate::options::LocalOptions;
-use crate::output::say;
+use crate::output::{say, warn};
 use crate::state;
 use crate::state::attachment::MonitorAttachment;
 use client::parse_monitor_urls;
@@ -43,6 +43,13 @@ pub(crate) fn attach(
     let monitors: Vec<_> =
         urls.iter().map(|it| it.for_token(token.as_deref()).to_string()).collect();
     let shown = monitors.join(", ");
+    if let (Ok(state), Some(token)) = (state::load(&local.state_dir), &token)
+        && state.has_other_authority_than(token)
+    {
+        warn(
+            "this monitor has another CA, which now certifies this node: clients that verify PostgreSQL cannot connect until their root.crt has the output of `pgtandem tls root`",
+        );
+    }
     write(
         local,
         &MonitorAttachment { monitors: monitors.clone(), token, ..MonitorAttachment::default() },

@@ -174,7 +174,9 @@ async fn an_empty_monitor_warns_and_is_rebuilt_with_https() -> Result<()> {
         access.of_keeper(attach.args(["--monitor", &monitor.url()]));
         let output = attach.output().context("attach")?;
         ensure!(output.status.success(), "{output:?}");
+        ensure!(String::from_utf8_lossy(&output.stderr).contains("root.crt"), "{output:?}");
     }
+    ensure!(monitor.log()?.contains("before you attach a keeper"));
     cluster.settled().await?;
     calm.check(&cluster, &workload).await?;
     cluster.verdict(workload).await.map(drop)
