@@ -10,7 +10,9 @@ use crate::failure::CommandFailure;
 use crate::progress::{EventPrinter, PAUSE};
 use crate::{output, text};
 use client::{ClientError, MonitorClient, idempotency_key};
-use shared::api::{ApiError, OperationOutcome, OperationResult, OperatorAction};
+use shared::api::{
+    ApiError, GroupSummary, OperationOutcome, OperationResult, OperatorAction, SummaryLevel,
+};
 use shared::ids::FormationId;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -93,16 +95,24 @@ pub async fn perform(
     if result.outcome == OperationOutcome::Timeout
         && let Some(outage) = outage(&client, &context.formation).await
     {
-        result.reason = format!("{}; {outage}", result.reason);
+        result.reason = format!("{}; {}", result.reason, outage.text);
     }
     show(context, &result)?;
+    let has_new_primary = result.outcome == OperationOutcome::Done && result.new_primary.is_some();
+    if follower.is_some()
+        && has_new_primary
+        && let Some(outage) = outage(&client, &context.formation).await
+        && outage.level == SummaryLevel::Bad
+    {
+        output::note(&format!("warning: {}", outage.text));
+    }
     Ok(CommandExit::of_outcome(result.outcome))
 }
 
 /// The first line of `status` if the group takes no writes. It names the remedy.
-async fn outage(client: &MonitorClient, formation: &FormationId) -> Option<String> {
+async fn outage(client: &MonitorClient, formation: &FormationId) -> Option<GroupSummary> {
     let status = timeout(LAST_ANSWER, client.status(formation, None, 0)).await.ok()?.ok()?;
-    if status.writable { None } else { status.summary.map(|summary| summary.text) }
+    if status.writable { None } else { status.summary }
 }
 
 /// Requests the action, and waits for its result without printing anything.

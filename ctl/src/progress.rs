@@ -2,7 +2,7 @@
 
 use crate::context::CommandContext;
 use crate::failure::CommandFailure;
-use crate::output;
+use crate::{output, text};
 use client::MonitorClient;
 use shared::event::{EventKind, GroupEvent};
 use shared::ids::FormationId;
@@ -17,6 +17,8 @@ pub struct EventPrinter<'a> {
     formation: &'a FormationId,
     last: u64,
     verbose: bool,
+    /// The code of the blocker that was printed last.
+    awaited: Option<String>,
 }
 
 impl<'a> EventPrinter<'a> {
@@ -26,14 +28,19 @@ impl<'a> EventPrinter<'a> {
         context: &'a CommandContext,
     ) -> Result<Self, CommandFailure> {
         let (formation, verbose) = (&context.formation, context.verbose);
-        Ok(Self { client, verbose, formation, last: newest(client, formation).await? })
+        let last = newest(client, formation).await?;
+        Ok(Self { client, formation, last, verbose, awaited: None })
     }
 
     /// Prints new events until it is dropped. Cancel-safe: an event counts as seen only once it is printed.
     pub async fn print_progress(&mut self) -> Infallible {
         loop {
             let started = Instant::now();
-            self.print_next(LONG_POLL_MS).await;
+            let before = self.last;
+            self.print_next(QUIET_MS).await;
+            if self.last == before {
+                self.print_blocker().await;
+            }
             if started.elapsed() < PAUSE {
                 sleep(PAUSE / 5).await;
             }
@@ -44,6 +51,18 @@ impl<'a> EventPrinter<'a> {
     pub async fn print_rest(&mut self) {
         // The result is already known, so an unavailable monitor must not delay it.
         drop(timeout(PAUSE * 2, self.print_next(0)).await);
+    }
+
+    /// Says once what the operation waits for: that may be the operator.
+    async fn print_blocker(&mut self) {
+        let status = self.client.status(self.formation, None, 0).await.ok();
+        let operation = status.and_then(|status| status.operation);
+        if let Some(blocker) = operation.and_then(|it| it.blocked_by.into_iter().next())
+            && self.awaited.as_ref() != Some(&blocker.code)
+        {
+            output::note(&format!("waits for: {}", text::blocker(&blocker)));
+            self.awaited = Some(blocker.code);
+        }
     }
 
     /// Errors are ignored: the result of the operation comes from another request.
@@ -79,6 +98,9 @@ pub const PAGE: u32 = 500;
 
 /// The longest `wait_ms` of a request.
 pub const LONG_POLL_MS: u64 = 20_000;
+
+/// An operation without an event for this long waits for something. Most of its steps take less than `node-timeout`.
+const QUIET_MS: u64 = 5_000;
 
 /// The delay after an answer that came too early, or after an error.
 pub const PAUSE: Duration = Duration::from_millis(300);

@@ -101,6 +101,34 @@ async fn no_wait_and_timeout() {
     assert_eq!((code(&output), &json_of(&output)["outcome"]), (5, &json!("timeout")));
 }
 
+/// What `failover` prints on standard error, while the status has these fields.
+async fn notes_of_a_failover(outcome: &'static str, fields: Value) -> String {
+    let mut shown = status(1);
+    shown.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    let router = monitor(outcome).route("/v1/formations/default/status", get(Json(shown)));
+    let url = serve(router).await.to_string();
+    let output = pgtandem(&["failover", "--monitor", &url, "--timeout", "3"]).await;
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[tokio::test]
+async fn a_waiting_command_says_once_what_it_waits_for() {
+    let operation = json!({
+        "id": 7, "kind": "failover", "target": null, "requested_at": "2026-01-02T03:04:05Z",
+        "phase": "electing",
+        "blocked_by": [{ "code": "old_primary_not_fenced", "nodes": [], "text": "your word" }]
+    });
+    let notes = notes_of_a_failover("accepted", json!({ "operation": operation })).await;
+    assert_eq!(notes.matches("waits for: your word").count(), 1, "{notes}");
+}
+
+#[tokio::test]
+async fn a_new_primary_that_takes_no_writes_is_a_warning() {
+    let summary = json!({ "level": "bad", "text": "start a standby" });
+    let notes = notes_of_a_failover("done", json!({ "summary": summary })).await;
+    assert!(notes.ends_with("warning: start a standby\n"), "{notes}");
+}
+
 #[tokio::test]
 async fn a_refusal_is_shown_as_it_came() {
     let refuse = || async { (StatusCode::CONFLICT, Json(api_error(3, "no_candidate"))) };

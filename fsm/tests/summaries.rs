@@ -2,7 +2,7 @@
 
 use crate::group::{done, healthy, primary, standbys};
 use shared::api::OperatorAction;
-use shared::report::DataState;
+use shared::report::{DataState, DiskSpace};
 use shared::state::NodeState;
 use sim::{SimWorld, walk};
 
@@ -51,4 +51,22 @@ fn writes_wait_for_a_copy_or_for_an_operator() {
     (report.state, report.data) = (NodeState::Catchingup, DataState::Rebuilding);
     let coming = "writes continue when the copy of a standby is complete";
     assert!(summary(&world).ends_with(coming), "{}", summary(&world));
+}
+
+#[test]
+fn a_standby_with_a_full_disk_needs_space_and_no_start() {
+    let mut world = healthy(3);
+    let standbys = standbys(&world);
+    world.crash_host(standbys[0]);
+    world.crash_host(standbys[1]);
+    let primary = primary(&world);
+    world.machines.get_mut(primary).unwrap().server.rows.clear();
+    wait(&mut world);
+    let now = fsm::Millis(world.monitor_now());
+    let evidence = world.monitor.view_mut().nodes.get_mut(&standbys[0]).unwrap();
+    (evidence.reported_at, evidence.closed) = (now, false);
+    let report = evidence.report.as_mut().unwrap();
+    report.streaming = false;
+    report.room = vec![DiskSpace { path: "/wal".into(), free: 0, total: 1, lacks_inodes: false }];
+    assert!(summary(&world).contains("; free some space on "), "{}", summary(&world));
 }

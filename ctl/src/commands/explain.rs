@@ -49,7 +49,7 @@ impl ExplainCommand {
 fn render(explanation: &GroupExplanation) -> String {
     let mut lines = explanation.sentences.clone();
     for blocker in &explanation.blocked_by {
-        lines.push(format!("  waits for: {}", text::blocker(blocker)));
+        lines.push(format!("  waits for: {} [{}]", text::blocker(blocker), blocker.code));
     }
     if !explanation.wanting.is_empty() {
         lines.push("\nproblems (first per node):".to_owned());

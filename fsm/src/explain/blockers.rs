@@ -266,13 +266,13 @@ fn not_fenced(group: &GroupSnapshot<'_>, ids: &BTreeSet<NodeId>) -> String {
     let is_asynchronous = record.settings.max_data_loss.is_some()
         || group.has_unguarded_primary()
         || group.asynchronous_primary_answered_at().is_some();
-    let danger = if ids.is_empty() && is_asynchronous {
-        "the old primary could still acknowledge commits".to_owned()
+    let (danger, which) = if ids.is_empty() && is_asynchronous {
+        ("the old primary could still acknowledge commits".to_owned(), "it")
     } else {
-        format!("{standbys} could still acknowledge commits for the old primary")
+        (format!("{standbys} could still acknowledge commits for the old primary"), "that primary")
     };
     format!(
-        "{danger}; make sure that it is off, then confirm that with `pgtandem {command} --fenced`"
+        "{danger}; make sure that {which} is off, then confirm that with `pgtandem {command} --fenced`"
     )
 }
 

@@ -4,6 +4,7 @@ use super::blockers::{PAUSED, explain_fault, running_without_monitor};
 use super::{blockers, explain_phase};
 use crate::group::GroupSnapshot;
 use crate::group::detector::{NodeHealth, time_left};
+use crate::group::eligibility::disk_full;
 use crate::group::overload::OVERLOAD;
 use crate::group::record::GroupPhase;
 use crate::group::view::{ProbeResult, ServiceFault};
@@ -13,6 +14,7 @@ use shared::ids::NodeId;
 use shared::report::{DataState, NodeReport};
 use shared::span::format_ms;
 use shared::state::NodeState;
+use std::collections::BTreeSet;
 
 pub(super) fn summary(group: &GroupSnapshot<'_>, nodes: &[NodeStatus]) -> GroupSummary {
     let record = group.record;
@@ -196,8 +198,12 @@ fn cause(group: &GroupSnapshot<'_>) -> String {
     };
     let is_slow = |id: &NodeId| group.is_reporting(*id) && !group.flushes_promptly(*id);
     let slow_standbys = group.ids().filter(|id| group.record.primary != Some(*id)).filter(is_slow);
+    let lacks_space = |id: &NodeId| group.is_reporting(*id) && disk_full(group, *id).is_some();
+    let full: BTreeSet<_> = group.ids().filter(lacks_space).collect();
     let remedy = if blocker.code != "waiting_for_standbys" || needed <= available.len() {
         String::new()
+    } else if full.iter().any(|id| group.record.primary != Some(*id)) {
+        format!("; free some space on {}", group.record.names_of(&full))
     } else if needed <= available.len() + slow_standbys.count() {
         "; the storage is slow, and a stream ends if a flush takes twice node-timeout: raise that"
             .to_owned()

@@ -12,6 +12,7 @@ const KNOWN: &str = "starting PostgreSQL|listening on |database system |the data
     restored log file|archive command failed|standby \"|replication slot \"|invalidating |WAL contains|\
     could not connect to the primary|could not receive data from WAL|could not start WAL|could not locate a valid|could not bind |\
     could not write to |could not fsync |could not fdatasync |could not extend file|could not read block|could not fork |\
+    could not access file|could not load library|could not map anonymous|configuration file \"|\
     server process (PID|client backend (PID|startup process (PID|terminating wal|terminating any other|terminating connection |\
     canceling wait for synchronous|canceling the wait for synchronous|out of memory|sorry, too many clients|remaining connection slots";
 
@@ -44,13 +45,18 @@ mod tests {
         let log = "\
 03:04:05 UTC [1] alice@shop LOG:  redo starts at 0/1
 03:04:05 UTC [2] ERROR:  invalid input syntax for type integer: \"alice\"
+03:04:05 UTC [3] FATAL:  could not access file \"gis\"
 03:04:05 UTC [2] DETAIL:  redo starts alice
 03:04:05 UTC [2] LOG:  statement: select 'LOG:  redo starts alice
 \tLOG:  redo starts alice'";
         let kept: Vec<_> = log.lines().filter_map(public_part).collect();
         assert_eq!(
             kept,
-            ["03:04:05 UTC [1] LOG redo starts at 0/1", "03:04:05 UTC [2] ERROR [removed]"]
+            [
+                "03:04:05 UTC [1] LOG redo starts at 0/1",
+                "03:04:05 UTC [2] ERROR [removed]",
+                "03:04:05 UTC [3] FATAL could not access file \"gis\""
+            ]
         );
     }
 }

@@ -39,6 +39,9 @@ async fn without_enough_witnesses_no_node_is_promoted() -> Result<()> {
     let explanation: GroupExplanation = serde_json::from_value(explained.json)?;
     let blocker = explanation.blocked_by.first().context("nothing is said to be in the way")?;
     ensure!(blocker.code == "not_enough_witnesses", "{explanation:?}");
+    // Troubleshooting lists the remedies by this code.
+    let shown = cluster.pgtandem_as_text(&["explain"]).await?;
+    ensure!(shown.stdout.contains("[not_enough_witnesses]"), "{shown:?}");
     let missing: Vec<_> = blocker.nodes.iter().map(NodeName::as_str).collect();
     ensure!(missing.contains(&lost.name()), "{} is not named: {explanation:?}", lost.name());
     ensure!(!missing.contains(&left.name()), "{} is there: {explanation:?}", left.name());
