@@ -69,6 +69,9 @@ pub(super) fn announced(context: &RuleContext<'_>) -> Option<RuleChange> {
         return None;
     }
     let is_known = |node: &NodeRecord| node.joined.is_some_and(|joined| report.revision >= joined);
+    if !context.group.record.nodes.values().any(is_known) {
+        return None;
+    }
     let mut next = context.group.record.clone();
     let mut notes = Vec::new();
     for (id, node) in next.nodes.iter_mut().filter(|(_, node)| is_known(node)) {
@@ -80,7 +83,7 @@ pub(super) fn announced(context: &RuleContext<'_>) -> Option<RuleChange> {
         };
         notes.push(context.note(EventKind::Node, reason).about(*id));
     }
-    (!notes.is_empty()).then_some(RuleChange { next, notes })
+    Some(RuleChange { next, notes })
 }
 
 /// Clears the note of the withheld election, so that the next failure during the pause gets its own event.
@@ -134,9 +137,9 @@ pub(super) fn node_state(context: &RuleContext<'_>) -> Option<RuleChange> {
 /// The members learn which servers they can verify.
 pub(super) fn certified(context: &RuleContext<'_>) -> Option<RuleChange> {
     let record = context.group.record;
-    let mut next = record.clone();
+    let mut next = None;
     let mut notes = Vec::new();
-    for (id, node) in &mut next.nodes {
+    for (id, node) in &record.nodes {
         let Some(report) = context.group.report(*id) else { continue };
         let certified = match &report.certificate {
             Some(served) => CertifiedServers {
@@ -148,7 +151,7 @@ pub(super) fn certified(context: &RuleContext<'_>) -> Option<RuleChange> {
         if certified == node.certified {
             continue;
         }
-        node.certified = certified;
+        next.get_or_insert_with(|| record.clone()).nodes.get_mut(id)?.certified = certified;
         let reason = match certified {
             CertifiedServers { postgres: true, .. } => {
                 format!("connections to {} are verified: its keeper and PostgreSQL", node.name)
@@ -160,5 +163,5 @@ pub(super) fn certified(context: &RuleContext<'_>) -> Option<RuleChange> {
         };
         notes.push(context.note(EventKind::Node, reason).about(*id));
     }
-    (!notes.is_empty()).then_some(RuleChange { next, notes })
+    Some(RuleChange { next: next?, notes })
 }
