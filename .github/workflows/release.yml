@@ -9,6 +9,7 @@ permissions:
 
 jobs:
   dist:
+    needs: arm
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     # The programs need the C library of this Debian, or a newer one.
@@ -23,7 +24,11 @@ jobs:
           grep -F "## ${GITHUB_REF_NAME#v} - " CHANGELOG.md
       - run: cargo install --locked cargo-deny@0.19.0
       - run: .ci/deny advisories licenses bans sources
-      - run: make dist
+      - uses: actions/download-artifact@v4
+        with:
+          name: arm
+          path: target/deb-arm64
+      - run: make dist ARM_PACKAGES=target/deb-arm64
       - uses: actions/upload-artifact@v4
         with:
           name: dist
@@ -50,14 +55,14 @@ jobs:
       - run: docker run --rm "pgtandem:${GITHUB_REF_NAME#v}" pgtandem --version
 
   draft:
-    needs: [dist, arm, image]
+    needs: [dist, image]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
       - uses: actions/download-artifact@v4
         with:
-          merge-multiple: true
+          name: dist
           path: dist
       - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --draft --verify-tag --notes 'See CHANGELOG.md.' dist/*
         env:

@@ -4,6 +4,7 @@ use crate::context::CommandContext;
 use crate::failure::CommandFailure;
 use crate::{output, text};
 use client::MonitorClient;
+use shared::api::Blocker;
 use shared::event::{EventKind, GroupEvent};
 use shared::ids::FormationId;
 use std::convert::Infallible;
@@ -17,8 +18,8 @@ pub struct EventPrinter<'a> {
     formation: &'a FormationId,
     last: u64,
     verbose: bool,
-    /// The code of the blocker that was printed last.
-    awaited: Option<String>,
+    /// The blocker that was printed last.
+    awaited: Option<Blocker>,
 }
 
 impl<'a> EventPrinter<'a> {
@@ -58,10 +59,13 @@ impl<'a> EventPrinter<'a> {
         let status = self.client.status(self.formation, None, 0).await.ok();
         let operation = status.and_then(|status| status.operation);
         if let Some(blocker) = operation.and_then(|it| it.blocked_by.into_iter().next())
-            && self.awaited.as_ref() != Some(&blocker.code)
+            && self
+                .awaited
+                .as_ref()
+                .is_none_or(|it| it.code != blocker.code || it.nodes != blocker.nodes)
         {
             output::note(&format!("waits for: {}", text::blocker(&blocker)));
-            self.awaited = Some(blocker.code);
+            self.awaited = Some(blocker);
         }
     }
 

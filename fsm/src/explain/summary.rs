@@ -200,9 +200,16 @@ fn cause(group: &GroupSnapshot<'_>) -> String {
     let slow_standbys = group.ids().filter(|id| group.record.primary != Some(*id)).filter(is_slow);
     let lacks_space = |id: &NodeId| group.is_reporting(*id) && disk_full(group, *id).is_some();
     let full: BTreeSet<_> = group.ids().filter(lacks_space).collect();
+    let would_count = |id: &&NodeId| {
+        group.record.primary != Some(**id)
+            && !available.contains(id)
+            && group
+                .node(**id)
+                .is_some_and(|it| it.preferences.replication_quorum && !it.maintenance)
+    };
     let remedy = if blocker.code != "waiting_for_standbys" || needed <= available.len() {
         String::new()
-    } else if full.iter().any(|id| group.record.primary != Some(*id)) {
+    } else if needed <= available.len() + full.iter().filter(would_count).count() {
         format!("; free some space on {}", group.record.names_of(&full))
     } else if needed <= available.len() + slow_standbys.count() {
         "; the storage is slow, and a stream ends if a flush takes twice node-timeout: raise that"

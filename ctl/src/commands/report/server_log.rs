@@ -12,9 +12,12 @@ const KNOWN: &str = "starting PostgreSQL|listening on |database system |the data
     restored log file|archive command failed|standby \"|replication slot \"|invalidating |WAL contains|\
     could not connect to the primary|could not receive data from WAL|could not start WAL|could not locate a valid|could not bind |\
     could not write to |could not fsync |could not fdatasync |could not extend file|could not read block|could not fork |\
-    could not access file|could not load library|could not map anonymous|configuration file \"|\
+    could not map anonymous|configuration file \"|\
     server process (PID|client backend (PID|startup process (PID|terminating wal|terminating any other|terminating connection |\
     canceling wait for synchronous|canceling the wait for synchronous|out of memory|sorry, too many clients|remaining connection slots";
+
+/// These prevent a start if they are `FATAL`. As an `ERROR` they quote a user's statement.
+const KNOWN_AT_START: [&str; 2] = ["could not access file", "could not load library"];
 
 pub(super) fn public_part(line: &str) -> Option<String> {
     let (prefix, message) = line.split_once(":  ")?;
@@ -30,7 +33,12 @@ pub(super) fn public_part(line: &str) -> Option<String> {
         .next()?;
     let time =
         time.split_inclusive(']').next().unwrap_or_default().trim_end_matches(severity).trim();
-    if severity == "PANIC" || KNOWN.split('|').any(|start| message.starts_with(start)) {
+    let prevents_start =
+        severity == "FATAL" && KNOWN_AT_START.iter().any(|start| message.starts_with(start));
+    if severity == "PANIC"
+        || prevents_start
+        || KNOWN.split('|').any(|start| message.starts_with(start))
+    {
         return Some(format!("{time} {severity} {message}"));
     }
     (severity != "LOG").then(|| format!("{time} {severity} {}", super::redaction::MARK))

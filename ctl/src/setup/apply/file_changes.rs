@@ -11,8 +11,8 @@ use crate::setup::host_files::{self, HostFile, KEEPER, KEEPER_FILE, MONITOR, las
 use crate::setup::plan::facts::{FormerManager, HostStage};
 use crate::setup::{auto_failover, refused, services, takeover, unusable};
 use postgres::datadir::DataDir;
-use postgres::durable;
 use postgres::owner::SystemUser;
+use postgres::{durable, layout};
 use program::causes::in_full;
 use std::io;
 use std::net::UdpSocket;
@@ -181,7 +181,11 @@ impl FilePlan {
                 let rest = host_files::value_in(text, "rest-listen");
                 let rest = rest.and_then(|address| address.rsplit_once(':')?.1.parse().ok());
                 let port = host_files::table(text).get("port").and_then(toml::Value::as_integer);
-                (port.unwrap_or(5432), rest.unwrap_or(8008))
+                let adopted = || {
+                    let dir = DataDir::new(host_files::value_in(text, "pgdata")?);
+                    layout::setting(&dir, "port")?.parse().ok()
+                };
+                (port.or_else(adopted).unwrap_or(5432), rest.unwrap_or(8008))
             };
             let has_other_port = ports(&keeper.before) != ports(&keeper.text);
             if has_other_port && !keeper.is_foreign && !self.is_new(KEEPER) {
@@ -294,15 +298,15 @@ fn own_host(
     }
 }
 
-/// HAProxy has one port for all nodes.
+/// The files of HAProxy and pgBackRest have one port for all nodes.
 fn check_port(options: &ClusterOptions, node: &str) -> Result<(), CommandFailure> {
-    let (Some(_), Some(found)) = (&options.balancer, host_files::unnamed_port(options, node))
-    else {
+    let is_needed = options.balancer.is_some() || !options.pgbackrest.is_empty();
+    let (true, Some(found)) = (is_needed, host_files::unnamed_port(options, node)) else {
         return Ok(());
     };
     let usual = options.ports().0;
     let message = format!(
-        "nothing was changed, since PostgreSQL on this host has the port {found}, and HAProxy would send clients to {usual}: write the port of all nodes into the file, as `port = {found}` or `port = {usual}`"
+        "nothing was changed, since PostgreSQL on this host has the port {found}, and HAProxy or pgBackRest would connect to {usual}: write the port of all nodes into the file, as `port = {found}`, or as `port = {usual}`, which restarts PostgreSQL"
     );
     Err(refused("cannot_adopt", message))
 }

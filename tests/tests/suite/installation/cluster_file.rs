@@ -90,6 +90,15 @@ fn a_new_node_gets_the_port_to_which_haproxy_connects() -> Result<()> {
     edit(&file, "\nbalancer =", "\n#balancer =")?;
     ensure!(run(dir, APPLY)?.0 == 0);
     ensure!(!fs::read_to_string(&keeper)?.contains("port ="));
+
+    // The file of a running node may name that port later.
+    let own = dir.join(data.strip_prefix("/")?);
+    for path in [own.join("PG_VERSION"), own.with_extension("pgtandem").join("keeper.json")] {
+        fs::create_dir_all(path)?;
+    }
+    edit(&file, "\nhosts =", "\nport = 5544\nhosts =")?;
+    let (code, said) = run(dir, APPLY)?;
+    ensure!(code == 0, "{said}");
     Ok(())
 }
 
