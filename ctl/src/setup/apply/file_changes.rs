@@ -5,6 +5,7 @@
 use super::ApplyOptions;
 use crate::config::state_dir;
 use crate::failure::CommandFailure;
+use crate::output;
 use crate::setup::applied::{AppliedRecord, content};
 use crate::setup::cluster_file::{ClusterFile, ClusterOptions};
 use crate::setup::host_files::{self, HostFile, KEEPER, KEEPER_FILE, MONITOR, lasting};
@@ -177,17 +178,18 @@ impl FilePlan {
                 );
                 return Err(refused("exists", message));
             }
-            let ports = |text: &str| {
+            let ports = |text: &str, unnamed: i64| {
                 let rest = host_files::value_in(text, "rest-listen");
                 let rest = rest.and_then(|address| address.rsplit_once(':')?.1.parse().ok());
                 let port = host_files::table(text).get("port").and_then(toml::Value::as_integer);
-                let adopted = || {
-                    let dir = DataDir::new(host_files::value_in(text, "pgdata")?);
-                    layout::setting(&dir, "port")?.parse().ok()
-                };
-                (port.or_else(adopted).unwrap_or(5432), rest.unwrap_or(8008))
+                (port.unwrap_or(unnamed), rest.unwrap_or(8008))
             };
-            let has_other_port = ports(&keeper.before) != ports(&keeper.text);
+            // A file without a port may later name the default, or the port of the adopted cluster.
+            let adopted = host_files::value_in(&keeper.before, "pgdata")
+                .and_then(|pgdata| layout::setting(&DataDir::new(pgdata), "port")?.parse().ok());
+            let has_other_port = [5432, adopted.unwrap_or(5432)]
+                .into_iter()
+                .all(|unnamed| ports(&keeper.before, unnamed) != ports(&keeper.text, unnamed));
             if has_other_port && !keeper.is_foreign && !self.is_new(KEEPER) {
                 return Err(refused(
                     "exists",
@@ -298,15 +300,20 @@ fn own_host(
     }
 }
 
-/// The files of HAProxy and pgBackRest have one port for all nodes.
+/// The files of HAProxy and pgBackRest have one port for all nodes. The keeper's own calls of pgBackRest do not use it.
 fn check_port(options: &ClusterOptions, node: &str) -> Result<(), CommandFailure> {
-    let is_needed = options.balancer.is_some() || !options.pgbackrest.is_empty();
-    let (true, Some(found)) = (is_needed, host_files::unnamed_port(options, node)) else {
-        return Ok(());
-    };
+    let Some(found) = host_files::unnamed_port(options, node) else { return Ok(()) };
     let usual = options.ports().0;
-    let message = format!(
-        "nothing was changed, since PostgreSQL on this host has the port {found}, and HAProxy or pgBackRest would connect to {usual}: write the port of all nodes into the file, as `port = {found}`, or as `port = {usual}`, which restarts PostgreSQL"
-    );
-    Err(refused("cannot_adopt", message))
+    if options.balancer.is_some() {
+        let message = format!(
+            "nothing was changed, since PostgreSQL on this host has the port {found}, and HAProxy would send clients to {usual}: write the port of all nodes into the file, as `port = {found}`, or as `port = {usual}`, which restarts PostgreSQL"
+        );
+        return Err(refused("cannot_adopt", message));
+    }
+    if !options.pgbackrest.is_empty() {
+        output::note(&format!(
+            "warning: PostgreSQL on this host has the port {found}, and `pgbackrest` by hand would connect to {usual}: write `port = {found}` into the file"
+        ));
+    }
+    Ok(())
 }

@@ -73,12 +73,15 @@ fn a_changed_file_replaces_only_what_apply_has_written() -> Result<()> {
 #[test]
 fn a_new_node_gets_the_port_to_which_haproxy_connects() -> Result<()> {
     let temp = tempfile::tempdir()?;
-    let (dir, data) = (temp.path(), temp.path().join("data"));
-    let (file, keeper) = (dir.join("cluster.toml"), dir.join("etc/pgtandem/keeper.toml"));
+    let dir = temp.path();
+    let data = dir.join("data");
+    let file = dir.join("cluster.toml");
+    let keeper = dir.join("etc/pgtandem/keeper.toml");
     fs::create_dir(&data)?;
     fs::write(data.join("postgresql.conf"), "")?;
     fs::write(data.join("postmaster.opts"), "postgres \"-p\" \"5544\"\n")?;
-    let new = "setup new cluster.toml --hosts 192.0.2.1,192.0.2.2,192.0.2.3 --balancer db --pgdata";
+    let new = "setup new cluster.toml --hosts 192.0.2.1,192.0.2.2,192.0.2.3 --balancer db \
+        --pgbackrest repo1-path=/b --pgdata";
     ensure!(run(dir, &format!("{new} {}", data.display()))?.0 == 0);
     ensure!(run(dir, APPLY)?.0 == 0);
     ensure!(fs::read_to_string(&keeper)?.contains("port = 5432"));
@@ -88,17 +91,23 @@ fn a_new_node_gets_the_port_to_which_haproxy_connects() -> Result<()> {
     ensure!(code == 3 && said.contains("`port = 5544`"), "{said}");
     // Without HAProxy, the adopted cluster keeps its port.
     edit(&file, "\nbalancer =", "\n#balancer =")?;
-    ensure!(run(dir, APPLY)?.0 == 0);
+    let (code, said) = run(dir, APPLY)?;
+    ensure!(code == 0 && said.contains("`pgbackrest` by hand would connect to 5432"), "{said}");
     ensure!(!fs::read_to_string(&keeper)?.contains("port ="));
 
-    // The file of a running node may name that port later.
+    // The file of a running node may later name that port or the default, and no other.
     let own = dir.join(data.strip_prefix("/")?);
     for path in [own.join("PG_VERSION"), own.with_extension("pgtandem").join("keeper.json")] {
         fs::create_dir_all(path)?;
     }
-    edit(&file, "\nhosts =", "\nport = 5544\nhosts =")?;
-    let (code, said) = run(dir, APPLY)?;
-    ensure!(code == 0, "{said}");
+    let unnamed = fs::read_to_string(&file)?;
+    let running = fs::read_to_string(&keeper)?;
+    for (port, expected) in [(5544, 0), (5432, 0), (5433, 3)] {
+        fs::write(&keeper, &running)?;
+        fs::write(&file, unnamed.replace("\nhosts =", &format!("\nport = {port}\nhosts =")))?;
+        let (code, said) = run(dir, APPLY)?;
+        ensure!(code == expected, "{port}: {said}");
+    }
     Ok(())
 }
 
