@@ -13,6 +13,7 @@ use std::path::PathBuf;
 
 pub const KEEPER_FILE: &str = "etc/pgtandem/keeper.toml";
 pub const MONITOR_FILE: &str = "etc/pgtandem/monitor.toml";
+pub const HAPROXY_FILE: &str = "etc/haproxy/haproxy.cfg";
 pub const SITE_KEY: &str = "etc/pgtandem/site-key";
 pub const SECRETS: &str = "etc/pgtandem/monitor-secrets";
 pub const PGBACKREST: &str = "etc/pgtandem/pgbackrest.conf";
@@ -145,7 +146,7 @@ pub fn of(cluster: &ClusterFile, host: &str) -> Result<Vec<HostFile>, String> {
             let text =
                 haproxy::of_new_nodes(&options.members(), options.ports(), balancer.port, &timers);
             let text = text.map_err(|error| error.to_string())?;
-            files.push(HostFile::new("etc/haproxy/haproxy.cfg", "haproxy", text));
+            files.push(HostFile::new(HAPROXY_FILE, "haproxy", text));
         }
     }
     if options.monitor_hosts().contains(&host) {

@@ -8,12 +8,14 @@ use crate::failure::CommandFailure;
 use crate::output;
 use crate::setup::applied::{AppliedRecord, content};
 use crate::setup::cluster_file::{ClusterFile, ClusterOptions};
-use crate::setup::host_files::{self, HostFile, KEEPER, KEEPER_FILE, MONITOR, lasting};
+use crate::setup::host_files::{
+    self, HAPROXY_FILE, HostFile, KEEPER, KEEPER_FILE, MONITOR, lasting,
+};
 use crate::setup::plan::facts::{FormerManager, HostStage};
 use crate::setup::{auto_failover, refused, services, takeover, unusable};
 use postgres::datadir::DataDir;
+use postgres::durable;
 use postgres::owner::SystemUser;
-use postgres::{durable, layout};
 use program::causes::in_full;
 use std::io;
 use std::net::UdpSocket;
@@ -52,7 +54,8 @@ impl FilePlan {
         let (options, root) = (&file.options, given.root());
         let host = own_host(given.host.as_deref(), options, record)?;
         let node = options.node_on(&host);
-        let exists = |path: PathBuf| root.join(path.strip_prefix("/").unwrap_or(&path)).exists();
+        let below_root = |path: PathBuf| root.join(path.strip_prefix("/").unwrap_or(&path));
+        let exists = |path| below_root(path).exists();
         let has_node = |pgdata: PathBuf| {
             exists(pgdata.join("PG_VERSION")) && exists(state_dir(&pgdata).join("keeper.json"))
         };
@@ -89,11 +92,14 @@ impl FilePlan {
         } else {
             HostStage::Member
         };
-        if let Some(node) = node.as_ref().filter(|_| new.contains(&KEEPER)) {
-            check_port(options, node)?;
-        }
+        let port = match &node {
+            Some(node) if new.contains(&KEEPER) => host_files::unnamed_port(options, node),
+            Some(node) => announced_port(&below_root(state_dir(&options.pgdata_of(node)))),
+            None => None,
+        };
         let plan = Self { host, node, former_manager, stage, is_cloned, files, changes, new };
-        plan.check_changes(given, has_node).map(|()| plan)
+        plan.check_changes(given, port, has_node)?;
+        plan.check_port(options, port).map(|()| plan)
     }
 
     pub fn paths(&self) -> Vec<String> {
@@ -158,9 +164,37 @@ impl FilePlan {
         self.changes.iter().filter_map(write).collect()
     }
 
+    /// The files of HAProxy and pgBackRest have one port for all nodes. The keeper's own calls of pgBackRest do not use it.
+    fn check_port(
+        &self,
+        options: &ClusterOptions,
+        port: Option<u16>,
+    ) -> Result<(), CommandFailure> {
+        let usual = options.ports().0;
+        let Some(found) = port.filter(|port| *port != usual) else { return Ok(()) };
+        let conflict = |client: &str| {
+            format!(
+                "PostgreSQL on this host has the port {found}, and {client} would connect to {usual}: write the port of all nodes into the file, such as `port = {found}`"
+            )
+        };
+        if options.balancer.is_some() {
+            // A fault that is there already must not prevent other changes, such as the replacement of a dead host.
+            let has_fault = |before: &str| before.contains(&format!(":{usual} "));
+            if self.is_new(KEEPER) || !self.replaced(HAPROXY_FILE).is_none_or(has_fault) {
+                let message = format!("nothing was changed, since {}", conflict("HAProxy"));
+                return Err(refused("cannot_adopt", message));
+            }
+            output::note(&format!("warning: {}", conflict("HAProxy")));
+        } else if !options.pgbackrest.is_empty() {
+            output::note(&format!("warning: {}", conflict("`pgbackrest` by hand")));
+        }
+        Ok(())
+    }
+
     fn check_changes(
         &self,
         given: &ApplyOptions,
+        port: Option<u16>,
         has_node: impl Fn(PathBuf) -> bool,
     ) -> Result<(), CommandFailure> {
         if let Some(keeper) = self.changes.iter().find(|it| it.path.ends_with(KEEPER_FILE)) {
@@ -178,18 +212,15 @@ impl FilePlan {
                 );
                 return Err(refused("exists", message));
             }
-            let ports = |text: &str, unnamed: i64| {
-                let rest = host_files::value_in(text, "rest-listen");
-                let rest = rest.and_then(|address| address.rsplit_once(':')?.1.parse().ok());
-                let port = host_files::table(text).get("port").and_then(toml::Value::as_integer);
-                (port.unwrap_or(unnamed), rest.unwrap_or(8008))
+            let rest_port = |text: &str| {
+                let address = host_files::value_in(text, "rest-listen");
+                address.and_then(|it| it.rsplit_once(':')?.1.parse().ok()).unwrap_or(8008)
             };
-            // A file without a port may later name the default, or the port of the adopted cluster.
-            let adopted = host_files::value_in(&keeper.before, "pgdata")
-                .and_then(|pgdata| layout::setting(&DataDir::new(pgdata), "port")?.parse().ok());
-            let has_other_port = [5432, adopted.unwrap_or(5432)]
-                .into_iter()
-                .all(|unnamed| ports(&keeper.before, unnamed) != ports(&keeper.text, unnamed));
+            let named = |text: &str| host_files::table(text).get("port")?.as_integer();
+            let (before, after) = (named(&keeper.before), named(&keeper.text));
+            let present = port.map(i64::from).or(before).unwrap_or(5432);
+            let has_other_port = (before != after && after.unwrap_or(5432) != present)
+                || rest_port(&keeper.before) != rest_port(&keeper.text);
             if has_other_port && !keeper.is_foreign && !self.is_new(KEEPER) {
                 return Err(refused(
                     "exists",
@@ -300,20 +331,9 @@ fn own_host(
     }
 }
 
-/// The files of HAProxy and pgBackRest have one port for all nodes. The keeper's own calls of pgBackRest do not use it.
-fn check_port(options: &ClusterOptions, node: &str) -> Result<(), CommandFailure> {
-    let Some(found) = host_files::unnamed_port(options, node) else { return Ok(()) };
-    let usual = options.ports().0;
-    if options.balancer.is_some() {
-        let message = format!(
-            "nothing was changed, since PostgreSQL on this host has the port {found}, and HAProxy would send clients to {usual}: write the port of all nodes into the file, as `port = {found}`, or as `port = {usual}`, which restarts PostgreSQL"
-        );
-        return Err(refused("cannot_adopt", message));
-    }
-    if !options.pgbackrest.is_empty() {
-        output::note(&format!(
-            "warning: PostgreSQL on this host has the port {found}, and `pgbackrest` by hand would connect to {usual}: write `port = {found}` into the file"
-        ));
-    }
-    Ok(())
+/// The port of a node that has run. Its keeper stays on it unless its file names another.
+fn announced_port(state_dir: &Path) -> Option<u16> {
+    let state = std::fs::read(state_dir.join("keeper.json")).ok()?;
+    let state: serde_json::Value = serde_json::from_slice(&state).ok()?;
+    state.pointer("/announced/port")?.as_u64()?.try_into().ok()
 }

@@ -95,18 +95,24 @@ fn a_new_node_gets_the_port_to_which_haproxy_connects() -> Result<()> {
     ensure!(code == 0 && said.contains("`pgbackrest` by hand would connect to 5432"), "{said}");
     ensure!(!fs::read_to_string(&keeper)?.contains("port ="));
 
-    // The file of a running node may later name that port or the default, and no other.
+    // The file of a running node can only come to name the port that it has.
     let own = dir.join(data.strip_prefix("/")?);
-    for path in [own.join("PG_VERSION"), own.with_extension("pgtandem").join("keeper.json")] {
-        fs::create_dir_all(path)?;
-    }
+    let state = own.with_extension("pgtandem");
+    fs::create_dir_all(own.join("PG_VERSION"))?;
+    fs::create_dir(&state)?;
+    fs::write(state.join("keeper.json"), r#"{"announced": {"port": 5544}}"#)?;
+    fs::remove_file(dir.join("etc/haproxy/haproxy.cfg"))?;
     let unnamed = fs::read_to_string(&file)?;
-    let running = fs::read_to_string(&keeper)?;
-    for (port, expected) in [(5544, 0), (5432, 0), (5433, 3)] {
-        fs::write(&keeper, &running)?;
-        fs::write(&file, unnamed.replace("\nhosts =", &format!("\nport = {port}\nhosts =")))?;
+    for (lines, expected) in [
+        ("port = 5432", 3),
+        ("balancer = 'db'", 3),
+        ("port = 5544", 0),
+        ("port = 5544\nbalancer = 'db'", 0),
+        ("balancer = 'db'", 3),
+    ] {
+        fs::write(&file, unnamed.replace("\nhosts =", &format!("\n{lines}\nhosts =")))?;
         let (code, said) = run(dir, APPLY)?;
-        ensure!(code == expected, "{port}: {said}");
+        ensure!(code == expected && said.contains("port") == (code == 3), "{lines}: {said}");
     }
     Ok(())
 }
