@@ -101,19 +101,18 @@ fn find<'a>(catalogue: &'a SettingCatalogue, name: &str) -> Option<(&'a str, &'a
     found.map(|(name, known)| (name.as_str(), known))
 }
 
-/// `valid_custom_variable_name` in PostgreSQL's guc.c.
+/// `QUALIFIED_ID` in PostgreSQL's guc-file.l. `SET` accepts more names than a file does.
 fn extension_name(name: &str) -> Result<String, SettingRefusal> {
     let is_start = |c: char| c.is_ascii_alphabetic() || c == '_';
     let is_identifier = |part: &str| {
-        part.starts_with(is_start)
-            && part.chars().all(|c| is_start(c) || c.is_ascii_digit() || c == '$')
+        part.starts_with(is_start) && part.chars().all(|c| is_start(c) || c.is_ascii_digit())
     };
-    if name.split('.').all(is_identifier) {
+    if name.split_once('.').is_some_and(|(owner, own)| is_identifier(owner) && is_identifier(own)) {
         // With two spellings, the setting would be in the file twice.
         return Ok(name.to_ascii_lowercase());
     }
     let text = format!(
-        "{name}: is no name of a setting: the parts between the dots have letters, digits, _ and $"
+        "{name}: is no name of a setting: PostgreSQL's files allow one dot, and otherwise letters, digits and _"
     );
     Err(refusal(ErrorReason::UnknownSetting, text))
 }

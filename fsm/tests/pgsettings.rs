@@ -111,6 +111,8 @@ fn refused_settings_and_their_errors() {
         ("pgtandem.settings", "1", 3, "managed_setting", "pgtandem's own"),
         ("work_men", "1MB", 1, "unknown_setting", "the nearest is work_mem"),
         ("a..b", "1", 1, "unknown_setting", "no name of a setting"),
+        ("a.b.c", "1", 1, "unknown_setting", "files allow one dot"),
+        ("a.b$", "1", 1, "unknown_setting", "no name of a setting"),
         ("work_mem", "1kB", 1, "bad_value", "work_mem: '1kB' is out of range: from 64kB"),
         ("work_mem", "4MB\nport = 1", 1, "bad_value", "line break"),
         (NAME, "5", 1, "bad_value", "at least 20"),
