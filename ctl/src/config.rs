@@ -100,9 +100,13 @@ impl CommandFile {
             .node()
     }
 
-    /// From the environment, or from those of these files that can be read.
+    /// From the environment, or from these files. Each line is read alone, so that a mistake in another one hides nothing.
     pub fn places(paths: &[PathBuf]) -> HostPlaces {
-        let files: Vec<_> = paths.iter().flat_map(|path| Self::read(path)).collect();
+        let lines = |text: &str| {
+            Ok(text.lines().flat_map(|line| file::parse(line, OtherKeys::Skipped)).collect())
+        };
+        let files: Vec<Self> =
+            paths.iter().flat_map(|path| file::read_as::<Vec<_>>(path, lines)).flatten().collect();
         let find = |variable, key: fn(&Self) -> Option<PathBuf>| {
             std::env::var_os(variable).map(PathBuf::from).or_else(|| files.iter().find_map(key))
         };

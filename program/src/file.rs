@@ -73,6 +73,11 @@ pub fn parse_with_tables<T: Args>(text: &str) -> Result<(T, Vec<TableEntry>), St
     Ok((options(text, &plain, OtherKeys::Rejected)?, tables::entries(text, &nested)?))
 }
 
+/// Parses all entries of a text, whatever their keys and values are.
+pub fn entries(text: &str) -> Result<Vec<TableEntry>, String> {
+    tables::entries(text, table(text)?.get_ref())
+}
+
 fn options<T: Args>(text: &str, keys: &DeTable<'_>, others: OtherKeys) -> Result<T, String> {
     let command = command::<T>();
     let mut words = Vec::new();

@@ -35,28 +35,36 @@ impl ReportCommand {
         let name = chrono::Utc::now().format("pgtandem-report-%Y%m%dT%H%M%SZ").to_string();
         let path = self.file.unwrap_or_else(|| format!("{name}.tar.gz").into());
         let unwritable = |error: io::Error| {
-            CommandFailure::bad_value(format!(
-                "cannot create {}: {}; name another file",
-                path.display(),
-                error.kind()
-            ))
+            // Without "entity", which the standard library puts before "not found" and "already exists".
+            let why = error.kind().to_string().replace("entity ", "");
+            let path = path.display();
+            CommandFailure::bad_value(format!("cannot create {path}: {why}; name another file"))
         };
-        let file =
-            NamedTempFile::new_in(path.parent().unwrap_or(Path::new("."))).map_err(unwritable)?;
+        let create = || NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")));
+        // Before the wait, during which an interruption must leave no file.
+        let tried = if path.exists() { Err(io::ErrorKind::AlreadyExists.into()) } else { create() };
+        drop(tried.map_err(unwritable)?);
         let mut secrets = ReportSecrets::default();
         let mut parts = Vec::new();
         let mut missing = Vec::new();
         for (name, format, text) in sources::read(context).await {
             match text.and_then(|text| secrets.remove(format, &text)) {
+                Ok(text) if text.is_empty() && format.is_log() => {
+                    missing.push((name, "it has no line that a report keeps".to_owned()));
+                }
                 Ok(text) => parts.push((name, text)),
                 Err(why) => missing.push((name, redaction::of_text(&why))),
             }
         }
-        let causes: Vec<_> = missing.iter().map(|(name, why)| format!("{name}: {why}\n")).collect();
+        let mut causes: Vec<_> =
+            missing.iter().map(|(name, why)| format!("{name}: {why}\n")).collect();
+        let long = parts.iter().filter(|(_, text)| text.len() > PART_BYTES);
+        causes.extend(long.map(|(name, _)| format!("{name}: only its end is here\n")));
         parts.push(("missing.txt".to_owned(), causes.concat()));
         for (_, text) in &mut parts {
             *text = secrets.remove_copies(text);
         }
+        let file = create().map_err(unwritable)?;
         write(&file, &name, &parts).map_err(|error| {
             CommandFailure::new(
                 CommandExit::Internal,

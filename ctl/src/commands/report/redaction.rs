@@ -1,6 +1,7 @@
 //! Removes secrets from the parts of a report: by their names, by their forms, and then wherever they are repeated. Pure.
 
 use super::server_log;
+use program::file::{self, TableEntry};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -24,9 +25,12 @@ const PRIVATE_OPTIONS: [&str; 10] = [
 const OWN_FIELDS: [&str; 7] =
     ["formation", "group", "node", "event", "monitor", "operation", "pgtandem"];
 /// What follows these in a line is private.
-const QUOTATIONS: [&str; 5] = ["STATEMENT:", "DETAIL:", "CONTEXT:", "SCRAM-SHA-256$", "Bearer "];
+const QUOTATIONS: [&str; 6] =
+    ["STATEMENT:", "DETAIL:", "CONTEXT:", "SCRAM-SHA-256$", "Bearer ", "invalid value '"];
 /// A shorter value would also be found in other words.
 const SHORTEST_COPY: usize = 8;
+/// A word such as `postgres` is everywhere, and its gaps would betray it.
+const LONGEST_WORD: usize = 10;
 /// In hexadecimal digits. The name of a WAL segment has 24.
 const SHORTEST_KEY: usize = 32;
 
@@ -43,6 +47,12 @@ pub(super) enum PartFormat {
     ServerLog,
 }
 
+impl PartFormat {
+    pub(super) fn is_log(self) -> bool {
+        matches!(self, Self::Journal | Self::ServerLog)
+    }
+}
+
 /// The values that were removed so far.
 #[derive(Debug, Default)]
 pub(super) struct ReportSecrets(BTreeSet<String>);
@@ -51,24 +61,29 @@ impl ReportSecrets {
     /// A part that cannot be parsed is left out. The parser's message could quote it.
     pub(super) fn remove(&mut self, format: PartFormat, text: &str) -> Result<String, String> {
         let text = text.trim_start_matches('\u{feff}');
-        let lines = |keep: &mut dyn FnMut(&str) -> Option<String>| {
-            Ok(text.lines().filter_map(keep).map(|line| of_text(&line) + "\n").collect())
+        let kept = |records: Vec<&str>, keep: &mut dyn FnMut(&str) -> Option<String>| {
+            Ok(records.into_iter().filter_map(keep).map(|line| of_text(&line) + "\n").collect())
         };
         let parsed: Option<Value> = match format {
             // `events` prints one object a line.
             PartFormat::Json => serde_json::from_str(text)
                 .or_else(|_| text.lines().map(serde_json::from_str::<Value>).collect())
                 .ok(),
-            PartFormat::Toml => toml::from_str(text).ok(),
+            PartFormat::Toml => file::entries(text).ok().map(|all| self.options(all)),
             PartFormat::Text => return Ok(of_text(text)),
-            PartFormat::Settings => return lines(&mut |line| self.setting(line, is_private)),
+            PartFormat::Settings => {
+                let hides = |name: &str| name.contains('.') || is_private(name);
+                return kept(records(text, &[]), &mut |line| self.setting(line, hides));
+            }
             PartFormat::Variables => {
-                return lines(&mut |line| {
+                return kept(records(text, &['"', '\'']), &mut |line| {
                     self.setting(line, |_| true).filter(|kept| kept.ends_with(MARK))
                 });
             }
-            PartFormat::Journal => return lines(&mut of_journal),
-            PartFormat::ServerLog => return lines(&mut server_log::public_part),
+            PartFormat::Journal => return kept(text.lines().collect(), &mut of_journal),
+            PartFormat::ServerLog => {
+                return kept(text.lines().collect(), &mut server_log::public_part);
+            }
         };
         let mut value = parsed.ok_or("it has a syntax error, or is too large")?;
         self.walk(&mut value, false);
@@ -78,6 +93,21 @@ impl ReportSecrets {
     pub(super) fn remove_copies(&self, text: &str) -> String {
         // A value comes before its own beginning.
         self.0.iter().rev().fold(text.to_owned(), |text, secret| text.replace(secret, MARK))
+    }
+
+    /// Only the file of a cluster has tables, and any of their values may be private.
+    fn options(&mut self, entries: Vec<TableEntry>) -> Value {
+        let option = |entry: TableEntry| {
+            let mut value = match entry.values.as_slice() {
+                [one] => Value::from(one.as_str()),
+                _ => Value::from(entry.values),
+            };
+            if entry.path.len() > 1 {
+                self.walk(&mut value, true);
+            }
+            (entry.path.join("."), value)
+        };
+        entries.into_iter().map(option).collect()
     }
 
     fn setting(&mut self, line: &str, hides: fn(&str) -> bool) -> Option<String> {
@@ -116,10 +146,28 @@ impl ReportSecrets {
     }
 
     fn remember(&mut self, value: &str) {
-        if value.len() >= SHORTEST_COPY {
+        let is_word = value.len() <= LONGEST_WORD && value.chars().all(|c| c.is_ascii_lowercase());
+        if value.len() >= SHORTEST_COPY && !is_word {
             self.0.insert(value.to_owned());
         }
     }
+}
+
+/// The lines of a file. One goes on after a backslash, and within these quotes.
+fn records<'a>(text: &'a str, quotes: &[char]) -> Vec<&'a str> {
+    let mut open = None;
+    let mut is_escaped = false;
+    let ends = |character: char| {
+        let is_plain = !is_escaped;
+        is_escaped = if character == '\r' { is_escaped } else { is_plain && character == '\\' };
+        if is_plain && open == Some(character) {
+            open = None;
+        } else if is_plain && open.is_none() && quotes.contains(&character) {
+            open = Some(character);
+        }
+        is_plain && open.is_none() && character == '\n'
+    };
+    text.split(ends).collect()
 }
 
 fn is_private(name: &str) -> bool {
@@ -153,7 +201,14 @@ pub(super) fn of_text(text: &str) -> String {
     let login = text.match_indices("://").map(|(at, _)| at + 3).find(|at| {
         text.split_at(*at).1.split(' ').next().is_some_and(|url| url.contains(['@', '?']))
     });
-    let others = [login, text.find("-----BEGIN"), private_word(text), hook_output(text)];
+    let others = [
+        login,
+        text.find("-----BEGIN"),
+        private_word(text),
+        hook_output(text),
+        error_in_file(text),
+        server_log::unknown_quotation(text),
+    ];
     match quoted.chain(others.into_iter().flatten()).min() {
         Some(at) => format!("{} {MARK}", text.split_at(at).0.trim_end()),
         None => text.to_owned(),
@@ -163,6 +218,12 @@ pub(super) fn of_text(text: &str) -> String {
 /// A warning or a veto ends with what its hook has printed.
 fn hook_output(text: &str) -> Option<usize> {
     let start = text.find(" hook")?;
+    Some(start + text.get(start..)?.find(": ")? + 1)
+}
+
+/// PostgreSQL quotes the words of a line that it cannot read.
+fn error_in_file(text: &str) -> Option<usize> {
+    let start = text.find(", line ")?;
     Some(start + text.get(start..)?.find(": ")? + 1)
 }
 
@@ -183,7 +244,7 @@ fn private_word(text: &str) -> Option<usize> {
         let rest = text.get(end..).unwrap_or_default().trim_start_matches(['"', '\\', ' ']);
         let has_value = rest.starts_with('=')
             || word.starts_with(b"--")
-            || (rest.starts_with("of ") && rest.contains(" is now '"));
+            || (rest.starts_with("of ") && rest.contains(" is now "));
         if has_value && text.get(start..end).is_some_and(is_private) {
             return Some(end);
         }
@@ -210,7 +271,15 @@ mod tests {
             ),
             (Settings, "[stays]\nrepo1-cipher-pass=planted\nrepo1-s3-key=planted\n#old=planted"),
             (Settings, "stays = 1 # planted\napp.salt 'planted'\narchive_command = 'put planted'"),
-            (Variables, "stays=\"planted\nplanted\""),
+            (Toml, "zone = stays\n[environment]\nURL = 'https://example.org/planted'"),
+            (Settings, "stays radius radiussecrets=\"a,\\\r\nplanted\"\napp.stripe.sk = 'planted'"),
+            (Variables, "A=\"\\\"\nplanted==\nplanted too\"\nstays='\nplanted=='"),
+            (Journal, "stays: app.salt of node1 is now not set, was 'planted'"),
+            (Journal, "stays/pg_hba.conf, line 7: option not in name=value format: planted"),
+            (
+                Journal,
+                "exited: [1] LOG:  redo starts stays; [1] LOG:  syntax error near \"planted\"",
+            ),
             (
                 Json,
                 r#"{"stays": "-----BEGIN PRIVATE KEY-----\nplanted", "passwords": {"keeper": "planted"}}"#,
@@ -237,6 +306,8 @@ mod tests {
         let mut secrets = ReportSecrets::default();
         secrets.remove(Variables, "A=\"long and planted\"").unwrap();
         assert_eq!(secrets.remove_copies("rejected long and planted"), "rejected [removed]");
+        secrets.remove(Settings, "cron.database_name = 'postgres'").unwrap();
+        assert_eq!(secrets.remove_copies("postgresql.conf"), "postgresql.conf");
         assert!(!secrets.remove(Toml, "planted").unwrap_err().contains("planted"));
     }
 

@@ -6,42 +6,70 @@ const KNOWN: &str = "starting PostgreSQL|listening on |database system |the data
     received fast |received smart |received immediate |received SIGHUP|received promote |aborting any active|\
     checkpoint starting|checkpoint complete|checkpoints are occurring|restartpoint |recovery restart point|recovery stopping|\
     redo starts|redo done|redo in progress|redo is not|entering standby mode|consistent recovery state|archive recovery complete|\
-    selected new timeline|new target timeline|new timeline |requested timeline|requested WAL segment|requested starting point|\
+    selected new timeline|new target timeline|new timeline |\
     highest timeline|fetching timeline|started streaming WAL|restarted WAL streaming|replication terminated|waiting for WAL|\
-    invalid record length|invalid magic number|invalid resource manager|unexpected pageaddr|record with incorrect|invalid page in|\
-    restored log file|archive command failed|standby \"|replication slot \"|invalidating |WAL contains|\
+    invalid record length|invalid magic number|invalid resource manager|unexpected pageaddr|record with incorrect|\
+    restored log file|archive command failed|standby \"|invalidating |\
     could not connect to the primary|could not receive data from WAL|could not start WAL|could not locate a valid|could not bind |\
-    could not write to |could not fsync |could not fdatasync |could not extend file|could not read block|could not fork |\
-    could not map anonymous|configuration file \"|\
-    server process (PID|client backend (PID|startup process (PID|terminating wal|terminating any other|terminating connection |\
-    canceling wait for synchronous|canceling the wait for synchronous|out of memory|sorry, too many clients|remaining connection slots";
+    could not fork |could not map anonymous|could not access file|could not load library|configuration file \"|\
+    server process (PID|client backend (PID|startup process (PID|terminating wal|terminating any other|\
+    sorry, too many clients|remaining connection slots";
 
-/// These prevent a start if they are `FATAL`. As an `ERROR` they quote a user's statement.
-const KNOWN_AT_START: [&str; 2] = ["could not access file", "could not load library"];
+/// The same for those that are also known as an `ERROR` or a `WARNING`, which applications raise too.
+const KNOWN_ERRORS: &str = "requested timeline|requested WAL segment|requested starting point|replication slot \"|WAL contains|\
+    invalid page in|could not write to |could not fsync |could not fdatasync |could not extend file|could not read block|\
+    terminating connection |canceling wait for synchronous|canceling the wait for synchronous|out of memory";
+
+const SEVERITIES: [&str; 5] = ["LOG", "WARNING", "ERROR", "FATAL", "PANIC"];
+
+/// Each line that stays has one of these texts, in any format of the log.
+pub(super) fn wanted() -> Vec<&'static str> {
+    let starts = KNOWN.split('|').chain(KNOWN_ERRORS.split('|')).map(|it| it.trim_end_matches('"'));
+    starts.chain(SEVERITIES.into_iter().filter(|it| *it != "LOG")).collect()
+}
 
 pub(super) fn public_part(line: &str) -> Option<String> {
     let (prefix, message) = line.split_once(":  ")?;
-    let severity = ["LOG", "WARNING", "ERROR", "FATAL", "PANIC"]
-        .into_iter()
-        .find(|word| prefix.ends_with(word))?;
+    let severity = severity_after(prefix)?;
     // A further line of a message begins with a tab.
     if line.starts_with('\t') {
         return None;
     }
     let time = prefix
+        .trim_start_matches(|c: char| !c.is_ascii_digit() && c != '[')
         .split(|c: char| !c.is_ascii_digit() && !c.is_ascii_uppercase() && !" -+:.[]".contains(c))
         .next()?;
     let time =
         time.split_inclusive(']').next().unwrap_or_default().trim_end_matches(severity).trim();
-    let prevents_start =
-        severity == "FATAL" && KNOWN_AT_START.iter().any(|start| message.starts_with(start));
-    if severity == "PANIC"
-        || prevents_start
-        || KNOWN.split('|').any(|start| message.starts_with(start))
-    {
+    if is_known(severity, message) {
         return Some(format!("{time} {severity} {message}"));
     }
     (severity != "LOG").then(|| format!("{time} {severity} {}", super::redaction::MARK))
+}
+
+/// Where the first unknown message begins that a text of ours quotes from the log.
+pub(super) fn unknown_quotation(text: &str) -> Option<usize> {
+    text.match_indices(":  ").map(|(at, _)| at).find(|at| {
+        let (prefix, rest) = text.split_at(*at);
+        let message = rest.trim_start_matches([':', ' ']);
+        severity_after(prefix).is_some_and(|severity| !is_known(severity, message))
+    })
+}
+
+fn severity_after(prefix: &str) -> Option<&'static str> {
+    SEVERITIES.into_iter().find(|word| prefix.ends_with(word))
+}
+
+fn is_known(severity: &str, message: &str) -> bool {
+    // With `log_error_verbosity = verbose`, the SQLSTATE comes first.
+    let is_code = |code: &str| code.len() == 5 && code.contains(|c: char| c.is_ascii_digit());
+    let message = message.split_once(": ").filter(|it| is_code(it.0)).map_or(message, |it| it.1);
+    let is_in = |list: &str| list.split('|').any(|start| message.starts_with(start));
+    match severity {
+        "PANIC" => true,
+        "LOG" | "FATAL" => is_in(KNOWN) || is_in(KNOWN_ERRORS),
+        _ => is_in(KNOWN_ERRORS),
+    }
 }
 
 #[cfg(test)]
@@ -54,6 +82,8 @@ mod tests {
 03:04:05 UTC [1] alice@shop LOG:  redo starts at 0/1
 03:04:05 UTC [2] ERROR:  invalid input syntax for type integer: \"alice\"
 03:04:05 UTC [3] FATAL:  could not access file \"gis\"
+03:04:05 UTC [4] WARNING:  shutting down account alice
+time=03:04:05 UTC, pid=5 LOG:  00000: redo done
 03:04:05 UTC [2] DETAIL:  redo starts alice
 03:04:05 UTC [2] LOG:  statement: select 'LOG:  redo starts alice
 \tLOG:  redo starts alice'";
@@ -63,7 +93,9 @@ mod tests {
             [
                 "03:04:05 UTC [1] LOG redo starts at 0/1",
                 "03:04:05 UTC [2] ERROR [removed]",
-                "03:04:05 UTC [3] FATAL could not access file \"gis\""
+                "03:04:05 UTC [3] FATAL could not access file \"gis\"",
+                "03:04:05 UTC [4] WARNING [removed]",
+                "03:04:05 UTC LOG 00000: redo done",
             ]
         );
     }

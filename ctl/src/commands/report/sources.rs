@@ -1,7 +1,7 @@
 //! The parts of a report. All are read at once, each by a process of its own, so that a hanging disk or monitor costs only its part.
 
-use super::PART_BYTES;
 use super::redaction::PartFormat;
+use super::{PART_BYTES, server_log};
 use crate::config::CommandFile;
 use crate::context::CommandContext;
 use crate::setup::host_files::{KEEPER, MONITOR};
@@ -15,6 +15,8 @@ use std::time::Duration;
 use tokio::process::Command;
 
 const LIMIT: Duration = Duration::from_secs(8);
+/// More than a part has, since much is left out.
+const READ_BYTES: usize = 4 * PART_BYTES;
 const QUESTIONS: [&str; 10] = [
     "status",
     "explain",
@@ -70,10 +72,10 @@ pub(super) async fn read(context: &CommandContext) -> Vec<ReportPart> {
     }
     if let Some(dir) = &places.state_dir {
         add("keeper.json", PartFormat::Json, tail(&dir.join("keeper.json")));
-        add("postgres.log", PartFormat::ServerLog, tail(&dir.join("postgres.log")));
+        add("postgres.log", PartFormat::ServerLog, logs(&dir.join("postgres.log"), ""));
     }
     if let Some(dir) = &places.of_monitor {
-        add("monitor-postgres.log", PartFormat::ServerLog, tail(&dir.join("postgres.log")));
+        add("monitor-postgres.log", PartFormat::ServerLog, logs(&dir.join("postgres.log"), ""));
     }
     for path in &options {
         add(&path.file_name().unwrap_or_default().to_string_lossy(), PartFormat::Toml, tail(path));
@@ -87,10 +89,15 @@ pub(super) async fn read(context: &CommandContext) -> Vec<ReportPart> {
             add(name, format, tail(&path));
         }
     }
+    let has_service = places.pgdata.is_some() || places.of_monitor.is_some();
     let reads =
         all.into_iter().map(async |(name, format, command)| (name, format, run(command).await));
     let (mut parts, collected) = tokio::join!(join_all(reads), collected_log(places.pgdata));
     parts.extend(collected);
+    if !has_service {
+        let why = "no file of options names pgdata or data-dir: give one with --config";
+        parts.push(("the files of this host".to_owned(), PartFormat::Text, Err(why.to_owned())));
+    }
     parts
 }
 
@@ -99,7 +106,8 @@ async fn collected_log(pgdata: Option<PathBuf>) -> Option<ReportPart> {
     let pgdata = pgdata?;
     let current = run(tail(&pgdata.join("current_logfiles"))).await.ok()?;
     let (name, plain) = collected::files(&current).next()?;
-    let text = run(tail(&pgdata.join(name))).await;
+    let extension = name.rsplit_once('.').map_or("", |it| it.1);
+    let text = run(logs(&pgdata.join(name).with_file_name(""), extension)).await;
     let text = text.map(|text| text.lines().filter_map(plain).collect::<Vec<_>>().join("\n"));
     Some(("postgres-collected.log".to_owned(), PartFormat::ServerLog, text))
 }
@@ -110,9 +118,19 @@ fn command(program: &Path, arguments: &str) -> Command {
     command
 }
 
-/// More than a part has, since most lines of a log are left out.
+/// The lines that may stay of the newest logs whose paths begin and end so. A crash or a rotation begins a new file, and a
+/// busy server fills one with statements.
+fn logs(start: &Path, end: &str) -> Command {
+    let script = format!(
+        r#"ls -tdr -- "$0"*"$1" | tail -n 4 | xargs -rd '\n' tail -qc 32M -- | grep -aF -e "$2" | tail -c {READ_BYTES}"#
+    );
+    let mut command = command("sh".as_ref(), "-c");
+    command.arg(script).arg(start).arg(end).arg(server_log::wanted().join("\n"));
+    command
+}
+
 fn tail(path: &Path) -> Command {
-    let mut command = command("tail".as_ref(), &format!("-c {} --", 4 * PART_BYTES));
+    let mut command = command("tail".as_ref(), &format!("-c {READ_BYTES} --"));
     command.arg(path);
     command
 }

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use std::fs;
 use std::process::Command;
-use tests::harness::TestCluster;
+use tests::harness::{TestCluster, binaries, process};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn has_no_secret_and_no_data_with_and_without_the_monitor() -> Result<()> {
@@ -11,7 +11,8 @@ async fn has_no_secret_and_no_data_with_and_without_the_monitor() -> Result<()> 
     let node = cluster.primary().await?;
     for command in [
         "config set log_statement=all app.salt=planted1 ssl_passphrase_command=planted2",
-        "config set app.salt=planted3",
+        "config set app.salt=planted3 app.pepper=planted4",
+        "config unset app.pepper",
     ] {
         let answer = cluster.pgtandem(&command.split(' ').collect::<Vec<_>>()).await?;
         ensure!(answer.code == 0, "{answer:?}");
@@ -21,6 +22,10 @@ async fn has_no_secret_and_no_data_with_and_without_the_monitor() -> Result<()> 
     ensure!(sql.run("insert into cards values ('planted6'),\n('planted6')").await.is_err());
     let stored = |name| fs::read_to_string(node.state_dir().join(name));
     ensure!(stored("postgres.log")?.contains("planted6"));
+    // The start of the server is in a rotated log, before many statements.
+    let statements = "03:04:05 UTC [1] LOG:  statement: select 'planted'\n".repeat(100_000);
+    fs::write(node.state_dir().join("postgres.log.1"), stored("postgres.log")? + &statements)?;
+    fs::write(node.state_dir().join("postgres.log"), "")?;
     let state: serde_json::Value = serde_json::from_str(&stored("keeper.json")?)?;
     let mut secrets = cluster.monitor().access().secrets();
     let own = [
@@ -40,7 +45,7 @@ async fn has_no_secret_and_no_data_with_and_without_the_monitor() -> Result<()> 
     fs::write(
         &file,
         places
-            + "join-token = 'planted7'\napp-password = 'planted8'\nhook = ['on_start=https://example.org/planted9']",
+            + "zone = east\njoin-token = 'planted7'\napp-password = 'planted8'\nhook = ['on_start=https://example.org/planted9']",
     )?;
     for has_monitor in [true, false] {
         if !has_monitor {
@@ -71,4 +76,31 @@ async fn has_no_secret_and_no_data_with_and_without_the_monitor() -> Result<()> 
         ensure!(cluster.pgtandem(&arguments).await?.code == 1, "the file was replaced");
     }
     cluster.pass()
+}
+
+#[test]
+fn a_mistake_in_the_options_hides_no_file() -> Result<()> {
+    let temp = tempfile::tempdir()?;
+    let options = format!("zone = a b\npgdata = '{}'\n", temp.path().display());
+    fs::create_dir(temp.path().join("log"))?;
+    fs::create_dir(temp.path().join("pgtandem"))?;
+    for (name, text) in [
+        ("pgtandem/keeper.toml", options.as_str()),
+        ("current_logfiles", "stderr log/2.log\n"),
+        ("log/1.log", "[1] LOG:  server process (PID 2) was terminated\n"),
+        ("log/2.log", "[3] LOG:  redo starts\n"),
+    ] {
+        fs::write(temp.path().join(name), text)?;
+    }
+    let mut report = process::command("unshare".as_ref());
+    report.args(["--mount", "sh", "-c", r#"mount --bind . /etc && "$0" report a.tar.gz"#]);
+    report.arg(binaries::ours("pgtandem")?);
+    let output = report.current_dir(&temp).output()?;
+    ensure!(output.status.success(), "{output:?}");
+    let content = Command::new("tar").args(["-xOf", "a.tar.gz"]).current_dir(&temp).output()?;
+    let text = String::from_utf8(content.stdout)?;
+    for wanted in ["(PID 2) was terminated", "redo starts", "keeper.toml: it has a syntax error"] {
+        ensure!(text.contains(wanted), "no {wanted}: {text}");
+    }
+    Ok(())
 }
