@@ -56,7 +56,7 @@ pub use state::SearchState;
 
 use crate::world::Mutation;
 use shared::settings::GroupSettings;
-use stateright::{Checker as _, Expectation, HasDiscoveries, Model, Property};
+use stateright::{Checker, Expectation, HasDiscoveries, Model, Property};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -88,8 +88,6 @@ pub struct SearchResult {
     pub states: usize,
     /// The number of transitions, including those to known states.
     pub transitions: usize,
-    /// The largest distance of a state from the start.
-    pub depth: usize,
     /// Every state was reached.
     pub complete: bool,
     /// The duration.
@@ -150,11 +148,23 @@ impl BoundedSearch {
     /// states.
     pub fn run(self, threads: usize, limit: Option<usize>) -> SearchResult {
         let began = Instant::now();
-        let mut builder = self.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures);
-        if let Some(limit) = limit {
-            builder = builder.target_state_count(limit);
+        let builder = || {
+            let all = self.clone().checker().threads(threads);
+            all.finish_when(HasDiscoveries::AnyFailures).target_state_count(limit.unwrap_or(0))
+        };
+        // Only a search by breadth finds the shortest way to a violation, but it keeps gigabytes of states in its queue.
+        if self.mutation == Mutation::None {
+            let result = SearchResult::of(&builder().spawn_dfs().join(), limit, began);
+            if result.broken.is_empty() {
+                return result;
+            }
         }
-        let checker = builder.spawn_bfs().join();
+        SearchResult::of(&builder().spawn_bfs().join(), limit, began)
+    }
+}
+
+impl SearchResult {
+    fn of(checker: &impl Checker<BoundedSearch>, limit: Option<usize>, began: Instant) -> Self {
         let broken = checker
             .discoveries()
             .into_iter()
@@ -169,10 +179,9 @@ impl BoundedSearch {
                 (name, lines)
             })
             .collect();
-        SearchResult {
+        Self {
             states: checker.unique_state_count(),
             transitions: checker.state_count(),
-            depth: checker.max_depth(),
             complete: checker.is_done()
                 && checker.discoveries().is_empty()
                 && limit.is_none_or(|limit| checker.state_count() < limit),

@@ -25,8 +25,8 @@ impl DeepOptions {
                 return ExitCode::from(1);
             }
         };
-        say("| nodes | required | what may happen | P3 | states | transitions | depth | seconds |");
-        say("|---|---|---|---|---|---|---|---|");
+        say("| nodes | required | what may happen | P3 | states | transitions | seconds |");
+        say("|---|---|---|---|---|---|---|");
         let mut fine = true;
         for member in family {
             if member.to_string().contains(&self.only) {
@@ -40,10 +40,9 @@ impl DeepOptions {
 fn run(member: &FamilyMember, threads: usize) -> bool {
     let found: SearchResult = member.search().run(threads, None);
     say(&format!(
-        "{member} {} | {} | {} | {:.1} |",
+        "{member} {} | {} | {:.1} |",
         found.states,
         found.transitions,
-        found.depth,
         found.took.as_secs_f64()
     ));
     for (name, way) in &found.broken {

@@ -61,10 +61,9 @@ impl SearchOptions {
 fn print(found: &SearchResult) {
     let bounded = if found.complete { "complete" } else { "NOT complete" };
     println!(
-        "{} states, {} transitions, depth {}, {bounded}, {:.1} s",
+        "{} states, {} transitions, {bounded}, {:.1} s",
         found.states,
         found.transitions,
-        found.depth,
         found.took.as_secs_f64()
     );
     for (name, way) in &found.broken {

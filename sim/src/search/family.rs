@@ -1,7 +1,7 @@
 //! The searches of `make test-simulator`: each kind of event alone and most of them in pairs, as far as the searches can
 //! be completed. Also the two searches that are part of every test run.
 //!
-//! Combinations that are left out do not complete in 16 GB, except those with `orders` and `pauses`. P3 is left out
+//! Combinations that are left out have too many states, except those with `orders` and `pauses`. P3 is left out
 //! where it would take minutes for each search. The random walks include all kinds, in every number and order.
 
 use super::budget::NAMES;
