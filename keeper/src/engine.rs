@@ -461,6 +461,7 @@ pub fn server<'a>(instance: &'a ServerInstance, passfile: &'a Path) -> ArchivedS
 #[cfg(test)]
 mod tests {
     use super::*;
+    use postgres::programs::{PostgresProgram, ProgramDirectory};
 
     fn given(words: &[&str]) -> ArchiveOptions {
         let has = |word: &str| words.contains(&word).then(|| word.to_owned());
@@ -501,6 +502,12 @@ mod tests {
     fn a_fetch_in_the_background_is_not_awaited_for_a_minute() {
         let dir = tempfile::tempdir().unwrap();
         let (pgdata, config) = (dir.path(), dir.path().join("pgbackrest.conf"));
+        // Newer versions of pgBackRest first read the control file.
+        let owner = SystemUser::for_data_dir(pgdata).unwrap();
+        owner.chown(pgdata).unwrap();
+        let initdb = ProgramDirectory::find(None).unwrap().path(PostgresProgram::Initdb);
+        let made = owner.command(initdb).into_std().arg("--no-sync").arg(pgdata).output().unwrap();
+        assert!(made.status.success(), "{made:?}");
         std::fs::write(&config, "").unwrap();
         std::fs::create_dir(pgdata.join(SPOOL)).unwrap();
         let lock = std::fs::File::create(pgdata.join(SPOOL).join("stanza-archive.lock")).unwrap();

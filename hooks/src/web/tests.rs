@@ -1,12 +1,11 @@
 use super::*;
 use crate::run::run;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Map, Value, json};
-use std::process::Command;
 use std::sync::Mutex;
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -90,38 +89,31 @@ async fn serve(
 }
 
 /// A certificate authority for tests, created with openssl(1).
-struct TestAuthority(TempDir);
+struct TestAuthority(CertifiedIssuer<'static, KeyPair>);
 
 impl TestAuthority {
-    fn new() -> Self {
-        let it = Self(tempfile::tempdir().unwrap());
-        // Each authority needs its own name; otherwise only the signatures differ.
-        let name = it.0.path().file_name().unwrap().display();
-        it.openssl(&format!("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout ca.key -out ca.pem -subj /CN={name} -days 2"));
-        it
-    }
-
-    fn openssl(&self, arguments: &str) {
-        let mut command = Command::new("openssl");
-        let output =
-            command.args(arguments.split(' ')).current_dir(self.0.path()).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    }
-
-    fn file(&self) -> PathBuf {
-        self.0.path().join("ca.pem")
+    /// Each authority needs its own name; otherwise only the signatures differ.
+    fn new(name: &str) -> Self {
+        let mut own = CertificateParams::default();
+        own.distinguished_name.push(DnType::CommonName, name);
+        own.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        Self(CertifiedIssuer::self_signed(own, KeyPair::generate().unwrap()).unwrap())
     }
 
     fn web(&self) -> WebSender {
-        WebSender::new(&[], Some(&self.file())).unwrap()
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, self.0.pem()).unwrap();
+        WebSender::new(&[], Some(file.path())).unwrap()
     }
 
-    /// Creates a server certificate for this name, valid for this number of days.
-    fn certify(&self, name: &str, days: i32) -> TlsAcceptor {
-        self.openssl(&format!("req -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key.pem -out request.pem -subj /CN=server -addext subjectAltName={name}"));
-        self.openssl(&format!("x509 -req -in request.pem -CA ca.pem -CAkey ca.key -CAcreateserial -copy_extensions copy -days {days} -out server.pem"));
-        let certificate = CertificateDer::from_pem_file(self.0.path().join("server.pem")).unwrap();
-        let key = PrivateKeyDer::from_pem_file(self.0.path().join("key.pem")).unwrap();
+    /// Creates a server certificate for these names, which expires in this year.
+    fn certify(&self, names: &str, year: i32) -> TlsAcceptor {
+        let names: Vec<_> = names.split(',').map(str::to_owned).collect();
+        let mut server = CertificateParams::new(names).unwrap();
+        server.not_after = rcgen::date_time_ymd(year, 1, 1);
+        let key = KeyPair::generate().unwrap();
+        let certificate = server.signed_by(&key, &self.0).unwrap().into();
+        let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
         let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -214,8 +206,8 @@ async fn a_refusal_is_read_within_bounds() {
 
 #[tokio::test]
 async fn only_a_server_with_a_valid_certificate_gets_notices() {
-    let (ours, other) = (TestAuthority::new(), TestAuthority::new());
-    let server = WebServer::start(Some(ours.certify("DNS:localhost,IP:127.0.0.1", 2)), TAKEN).await;
+    let (ours, other) = (TestAuthority::new("ours"), TestAuthority::new("other"));
+    let server = WebServer::start(Some(ours.certify("localhost,127.0.0.1", 3000)), TAKEN).await;
     for host in ["localhost", "127.0.0.1"] {
         let url = format!("https://{host}:{}/?token=secret", server.port);
         assert_eq!(post(&ours.web(), &url, LIMIT).await, RunOutcome::Done, "{host}");
@@ -227,10 +219,10 @@ async fn only_a_server_with_a_valid_certificate_gets_notices() {
     let why = failed(post(&without_roots, &url, LIMIT).await);
     assert!(why.contains("ca-certificates"), "{why}");
     assert_eq!(server.asked().len(), 2);
-    for (name, days, word) in
-        [("DNS:elsewhere", 2, "not valid for name"), ("DNS:localhost", -1, "expired")]
+    for (name, year, word) in
+        [("elsewhere", 3000, "not valid for name"), ("localhost", 2000, "expired")]
     {
-        let server = WebServer::start(Some(ours.certify(name, days)), TAKEN).await;
+        let server = WebServer::start(Some(ours.certify(name, year)), TAKEN).await;
         let url = format!("https://localhost:{}/?token=secret", server.port);
         let why = failed(post(&ours.web(), &url, LIMIT).await);
         assert!(why.to_lowercase().contains(word), "{why}");
@@ -243,9 +235,9 @@ async fn only_a_server_with_a_valid_certificate_gets_notices() {
 
 #[tokio::test]
 async fn a_server_that_never_answers_is_not_waited_for() {
-    let ours = TestAuthority::new();
+    let ours = TestAuthority::new("ours");
     let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let tls = WebServer::start(Some(ours.certify("DNS:localhost", 2)), ServerAnswer::Nothing).await;
+    let tls = WebServer::start(Some(ours.certify("localhost", 3000)), ServerAnswer::Nothing).await;
     let plain = WebServer::start(None, ServerAnswer::Nothing).await;
     let mute = mute.local_addr().unwrap().port();
     for (scheme, port) in [("https", mute), ("https", tls.port), ("http", plain.port)] {

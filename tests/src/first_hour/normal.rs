@@ -45,7 +45,8 @@ impl NormalText {
 
     /// The text with fixed values.
     pub fn text(&self, text: &str) -> String {
-        let mut text = text.to_owned();
+        // A slow machine needs longer than `stall-timeout` for that.
+        let mut text = text.replace("; not all standbys follow it yet", "");
         for (real, shown) in &self.addresses {
             text = text.replace(real, shown);
         }
