@@ -510,8 +510,12 @@ mod tests {
         assert!(made.status.success(), "{made:?}");
         std::fs::write(&config, "").unwrap();
         std::fs::create_dir(pgdata.join(SPOOL)).unwrap();
-        let lock = std::fs::File::create(pgdata.join(SPOOL).join("stanza-archive.lock")).unwrap();
-        lock.lock().unwrap();
+        // The name depends on its version too.
+        let _locks = ["stanza-archive.lock", "stanza-archive-1.lock"].map(|name| {
+            let lock = std::fs::File::create(pgdata.join(SPOOL).join(name)).unwrap();
+            lock.lock().unwrap();
+            lock
+        });
         let options = ArchiveOptions { config: Some(config), ..given(&["stanza"]) };
         let server =
             ArchivedServer { pgdata, port: 0, socket_dir: pgdata, user: "", passfile: pgdata };

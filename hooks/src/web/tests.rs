@@ -206,7 +206,8 @@ async fn a_refusal_is_read_within_bounds() {
 
 #[tokio::test]
 async fn only_a_server_with_a_valid_certificate_gets_notices() {
-    let (ours, other) = (TestAuthority::new("ours"), TestAuthority::new("other"));
+    let ours = TestAuthority::new("ours");
+    let other = TestAuthority::new("other");
     let server = WebServer::start(Some(ours.certify("localhost,127.0.0.1", 3000)), TAKEN).await;
     for host in ["localhost", "127.0.0.1"] {
         let url = format!("https://{host}:{}/?token=secret", server.port);
