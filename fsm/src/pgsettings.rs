@@ -102,7 +102,7 @@ fn find<'a>(catalogue: &'a SettingCatalogue, name: &str) -> Option<(&'a str, &'a
 }
 
 /// `QUALIFIED_ID` in PostgreSQL's guc-file.l. `SET` accepts more names than a file does.
-fn extension_name(name: &str) -> Result<String, SettingRefusal> {
+pub fn extension_name(name: &str) -> Result<String, SettingRefusal> {
     let is_start = |c: char| c.is_ascii_alphabetic() || c == '_';
     let is_identifier = |part: &str| {
         part.starts_with(is_start) && part.chars().all(|c| is_start(c) || c.is_ascii_digit())

@@ -217,7 +217,8 @@ impl FilePlan {
                 address.and_then(|it| it.rsplit_once(':')?.1.parse().ok()).unwrap_or(8008)
             };
             let named = |text: &str| host_files::table(text).get("port")?.as_integer();
-            let (before, after) = (named(&keeper.before), named(&keeper.text));
+            let before = named(&keeper.before);
+            let after = named(&keeper.text);
             let present = port.map(i64::from).or(before).unwrap_or(5432);
             let has_other_port = (before != after && after.unwrap_or(5432) != present)
                 || rest_port(&keeper.before) != rest_port(&keeper.text);

@@ -35,6 +35,7 @@ fn a_changed_file_replaces_only_what_apply_has_written() -> Result<()> {
         ("--nodes b.candidate-priority=101", "from 0 to 100"),
         ("--settings lease=1h", "nine tenths"),
         ("--parameters fsync=off", "cannot be set"),
+        ("--parameters app.jwt.secret=1", "files allow one dot"),
         ("--pgbackrest repo1-path=/b --pgbackrest proces-max=2", "proces-max"),
     ] {
         let (code, said) = run(dir, &format!("{new} {more}"))?;
