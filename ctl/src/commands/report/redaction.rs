@@ -72,7 +72,7 @@ impl ReportSecrets {
             PartFormat::Toml => file::entries(text).ok().map(|all| self.options(all)),
             PartFormat::Text => return Ok(of_text(text)),
             PartFormat::Settings => {
-                let hides = |name: &str| name.contains('.') || is_private(name);
+                let hides = |name: &str| name.matches('.').count() > 1 || is_private(name);
                 return kept(records(text, &[]), &mut |line| self.setting(line, hides));
             }
             PartFormat::Variables => {
@@ -153,18 +153,20 @@ impl ReportSecrets {
     }
 }
 
-/// The lines of a file. One goes on after a backslash, and within these quotes.
+/// The lines of a file. A line continues after a backslash, and within a value that begins with one of these quotes.
 fn records<'a>(text: &'a str, quotes: &[char]) -> Vec<&'a str> {
     let mut open = None;
     let mut is_escaped = false;
+    let mut previous = '\n';
     let ends = |character: char| {
         let is_plain = !is_escaped;
         is_escaped = if character == '\r' { is_escaped } else { is_plain && character == '\\' };
         if is_plain && open == Some(character) {
             open = None;
-        } else if is_plain && open.is_none() && quotes.contains(&character) {
+        } else if previous == '=' && open.is_none() && quotes.contains(&character) {
             open = Some(character);
         }
+        previous = if character == ' ' { previous } else { character };
         is_plain && open.is_none() && character == '\n'
     };
     text.split(ends).collect()
@@ -180,7 +182,7 @@ fn is_private(name: &str) -> bool {
     });
     let has_word = PRIVATE_WORDS.iter().any(|word| name.contains(word));
     is_custom
-        || PRIVATE_OPTIONS.contains(&name.as_str())
+        || PRIVATE_OPTIONS.contains(&name.replace('_', "-").as_str())
         || (has_word && !["password_encryption", "passed"].contains(&name.as_str()))
 }
 
@@ -273,6 +275,9 @@ mod tests {
             (Settings, "stays = 1 # planted\napp.salt 'planted'\narchive_command = 'put planted'"),
             (Toml, "zone = stays\n[environment]\nURL = 'https://example.org/planted'"),
             (Settings, "stays radius radiussecrets=\"a,\\\r\nplanted\"\napp.stripe.sk = 'planted'"),
+            (Variables, "stays=\"planted\nplanted\""),
+            (Variables, "# the keeper's\nstays = 'a\nplanted==\nb'"),
+            (Toml, "zone = 'stays'\narchive_push = 'curl -u me:planted'"),
             (Variables, "A=\"\\\"\nplanted==\nplanted too\"\nstays='\nplanted=='"),
             (Journal, "stays: app.salt of node1 is now not set, was 'planted'"),
             (Journal, "stays/pg_hba.conf, line 7: option not in name=value format: planted"),

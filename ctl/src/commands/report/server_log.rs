@@ -7,17 +7,20 @@ const KNOWN: &str = "starting PostgreSQL|listening on |database system |the data
     checkpoint starting|checkpoint complete|checkpoints are occurring|restartpoint |recovery restart point|recovery stopping|\
     redo starts|redo done|redo in progress|redo is not|entering standby mode|consistent recovery state|archive recovery complete|\
     selected new timeline|new target timeline|new timeline |\
-    highest timeline|fetching timeline|started streaming WAL|restarted WAL streaming|replication terminated|waiting for WAL|\
+    highest timeline|fetching timeline|started streaming WAL|restarted WAL streaming|replication terminated|waiting for WAL to|\
     invalid record length|invalid magic number|invalid resource manager|unexpected pageaddr|record with incorrect|\
     restored log file|archive command failed|standby \"|invalidating |\
     could not connect to the primary|could not receive data from WAL|could not start WAL|could not locate a valid|could not bind |\
-    could not fork |could not map anonymous|could not access file|could not load library|configuration file \"|\
+    could not fork |could not map anonymous|could not access file|configuration file \"|\
     server process (PID|client backend (PID|startup process (PID|terminating wal|terminating any other|\
+    recovery aborted because|recovery ended before|could not restore file|data directory \"|database files are incompatible|\
+    lock file \"|could not write lock file|could not load |password authentication failed|no pg_hba.conf entry|\
+    checkpointer process (PID|all server processes terminated|\
     sorry, too many clients|remaining connection slots";
 
 /// The same for those that are also known as an `ERROR` or a `WARNING`, which applications raise too.
 const KNOWN_ERRORS: &str = "requested timeline|requested WAL segment|requested starting point|replication slot \"|WAL contains|\
-    invalid page in|could not write to |could not fsync |could not fdatasync |could not extend file|could not read block|\
+    invalid page in|could not write to file|could not write to log file|could not fsync |could not fdatasync |could not extend file|could not read block|\
     terminating connection |canceling wait for synchronous|canceling the wait for synchronous|out of memory";
 
 const SEVERITIES: [&str; 5] = ["LOG", "WARNING", "ERROR", "FATAL", "PANIC"];
@@ -83,6 +86,8 @@ mod tests {
 03:04:05 UTC [2] ERROR:  invalid input syntax for type integer: \"alice\"
 03:04:05 UTC [3] FATAL:  could not access file \"gis\"
 03:04:05 UTC [4] WARNING:  shutting down account alice
+03:04:05 UTC [4] ERROR:  could not write to alice
+03:04:05 UTC [4] FATAL:  could not load pg_hba.conf
 time=03:04:05 UTC, pid=5 LOG:  00000: redo done
 03:04:05 UTC [2] DETAIL:  redo starts alice
 03:04:05 UTC [2] LOG:  statement: select 'LOG:  redo starts alice
@@ -95,6 +100,8 @@ time=03:04:05 UTC, pid=5 LOG:  00000: redo done
                 "03:04:05 UTC [2] ERROR [removed]",
                 "03:04:05 UTC [3] FATAL could not access file \"gis\"",
                 "03:04:05 UTC [4] WARNING [removed]",
+                "03:04:05 UTC [4] ERROR [removed]",
+                "03:04:05 UTC [4] FATAL could not load pg_hba.conf",
                 "03:04:05 UTC LOG 00000: redo done",
             ]
         );
