@@ -153,13 +153,14 @@ impl BoundedSearch {
             all.finish_when(HasDiscoveries::AnyFailures).target_state_count(limit.unwrap_or(0))
         };
         // Only a search by breadth finds the shortest way to a violation, but it keeps gigabytes of states in its queue.
-        if self.mutation == Mutation::None {
-            let result = SearchResult::of(&builder().spawn_dfs().join(), limit, began);
-            if result.broken.is_empty() {
-                return result;
-            }
+        let by_breadth = || SearchResult::of(&builder().spawn_bfs().join(), limit, began);
+        if self.mutation != Mutation::None {
+            return by_breadth();
         }
-        SearchResult::of(&builder().spawn_bfs().join(), limit, began)
+        let by_depth = SearchResult::of(&builder().spawn_dfs().join(), limit, began);
+        // The search by breadth may reach the limit before the violation.
+        let shortest = (!by_depth.broken.is_empty()).then(by_breadth);
+        shortest.filter(|it| !it.broken.is_empty()).unwrap_or(by_depth)
     }
 }
 
