@@ -6,7 +6,7 @@ mod task;
 
 use super::applied::AppliedRecord;
 use super::cluster_file::ClusterFile;
-use super::{rounds, secrets, services};
+use super::{rounds, secrets, services, unusable};
 use crate::failure::CommandFailure;
 use file_changes::FilePlan;
 use std::path::{Path, PathBuf};
@@ -60,6 +60,9 @@ pub struct AppliedHost {
 impl ApplyOptions {
     pub async fn apply(&self) -> Result<AppliedHost, CommandFailure> {
         let file = ClusterFile::read(&self.file)?;
+        file.options
+            .check_parameter_names()
+            .map_err(|why| unusable(format!("cannot use {}: {why}", self.file.display())))?;
         secrets::check_identity(self.root(), &file).await?;
         let mut record = AppliedRecord::read(self.root())?;
         let plan = FilePlan::new(self, &file, &record)?;

@@ -202,6 +202,16 @@ impl ClusterOptions {
         fsm::requests::check_declaration(&self.declaration()?).map_err(|error| error.message)
     }
 
+    /// Not a part of reading: 0.4.0 accepted such files, and `undo` must still work with them.
+    pub fn check_parameter_names(&self) -> Result<(), String> {
+        let of_nodes = self.node_parameters.iter().map(|it| &it.key);
+        let names = self.parameters.iter().map(|it| &it.0).chain(of_nodes);
+        for name in names.filter(|name| name.contains('.')) {
+            fsm::pgsettings::extension_name(name).map_err(|refusal| refusal.text)?;
+        }
+        Ok(())
+    }
+
     fn check(&self) -> Result<(), String> {
         self.check_hosts()?;
         self.group_settings()?;

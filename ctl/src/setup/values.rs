@@ -84,9 +84,6 @@ pub fn setting(text: &str) -> Result<(FormationKey, String), String> {
 
 pub fn parameter(text: &str) -> Result<(String, String), String> {
     let (name, value) = postgres::config::assignment(text)?;
-    if name.contains('.') {
-        fsm::pgsettings::extension_name(&name).map_err(|refusal| refusal.text)?;
-    }
     match fsm::pgsettings::managed::why_refused(&name) {
         Some(why) => Err(format!("{name} cannot be set: {why}")),
         None => Ok((name, value)),

@@ -20,6 +20,7 @@ impl ClusterOptions {
         more: &str,
     ) -> Result<(), CommandFailure> {
         self.check().map_err(CommandFailure::bad_value)?;
+        self.check_parameter_names().map_err(CommandFailure::bad_value)?;
         preflight::check_pgbackrest(&self.pgbackrest).map_err(CommandFailure::bad_value)?;
         if let Some(path) =
             [path].into_iter().chain(secrets_path).find(|path| path.symlink_metadata().is_ok())

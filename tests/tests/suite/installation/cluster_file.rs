@@ -72,6 +72,26 @@ fn a_changed_file_replaces_only_what_apply_has_written() -> Result<()> {
 }
 
 #[test]
+fn a_name_that_postgresql_rejects_stops_only_apply() -> Result<()> {
+    let temp = tempfile::tempdir()?;
+    let (dir, file) = (temp.path(), temp.path().join("cluster.toml"));
+    let new = "setup new cluster.toml --hosts 192.0.2.1,192.0.2.2,192.0.2.3 --parameters app.key=1";
+    ensure!(run(dir, new)?.0 == 0);
+    edit(&file, "app.key", "app.jwt.key")?;
+    let (code, said) = run(dir, APPLY)?;
+    ensure!(
+        code != 0 && said.contains("files allow one dot") && !dir.join("etc").exists(),
+        "{said}"
+    );
+
+    // All commands read the file alike. This second mistake ends one before it asks a monitor.
+    edit(&file, "\nhosts =", "\nadopt = true\nhosts =")?;
+    let said = run(dir, "setup secrets cluster.toml")?.1;
+    ensure!(said.contains("adopt needs pgdata"), "{said}");
+    Ok(())
+}
+
+#[test]
 fn a_new_node_gets_the_port_to_which_haproxy_connects() -> Result<()> {
     let temp = tempfile::tempdir()?;
     let dir = temp.path();
