@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::process::Command;
 use tests::harness::{TestCluster, binaries, process};
 
@@ -79,8 +80,11 @@ async fn has_no_secret_and_no_data_with_and_without_the_monitor() -> Result<()> 
 }
 
 #[test]
-fn a_mistake_in_the_options_hides_no_file() -> Result<()> {
+fn neither_a_mistake_in_the_options_nor_a_flood_of_errors_hides_a_crash() -> Result<()> {
     let temp = tempfile::tempdir()?;
+    let refusal = |pid| format!("[{pid}] FATAL:  the database system is in recovery mode\n");
+    let flood: String = (10..60_000).map(refusal).collect();
+    let after_crash = format!("[3] LOG:  redo starts\n{flood}");
     let options = format!("zone = a b\npgdata = '{}'\n", temp.path().display());
     fs::create_dir(temp.path().join("log"))?;
     fs::create_dir(temp.path().join("pgtandem"))?;
@@ -88,10 +92,13 @@ fn a_mistake_in_the_options_hides_no_file() -> Result<()> {
         ("pgtandem/keeper.toml", options.as_str()),
         ("current_logfiles", "stderr log/2.log\n"),
         ("log/1.log", "[1] LOG:  server process (PID 2) was terminated\n"),
-        ("log/2.log", "[3] LOG:  redo starts\n"),
+        ("log/2.log", &after_crash),
     ] {
         fs::write(temp.path().join(name), text)?;
     }
+    // Debian finds awk through /etc.
+    fs::create_dir(temp.path().join("alternatives"))?;
+    symlink(fs::canonicalize("/usr/bin/awk")?, temp.path().join("alternatives/awk"))?;
     let mut report = process::command("unshare".as_ref());
     report.args(["--mount", "sh", "-c", r#"mount --bind . /etc && "$0" report a.tar.gz"#]);
     report.arg(binaries::ours("pgtandem")?);
@@ -99,7 +106,13 @@ fn a_mistake_in_the_options_hides_no_file() -> Result<()> {
     ensure!(output.status.success(), "{output:?}");
     let content = Command::new("tar").args(["-xOf", "a.tar.gz"]).current_dir(&temp).output()?;
     let text = String::from_utf8(content.stdout)?;
-    for wanted in ["(PID 2) was terminated", "redo starts", "keeper.toml: it has a syntax error"] {
+    for wanted in [
+        "(PID 2) was terminated",
+        "redo starts",
+        "[10] FATAL",
+        "[59999] FATAL",
+        "keeper.toml: it has a syntax error",
+    ] {
         ensure!(text.contains(wanted), "no {wanted}: {text}");
     }
     Ok(())
