@@ -23,8 +23,8 @@ const PART_BYTES: usize = 512 << 10;
 ///
 /// It has versions, status, explanation, checks, events and settings, and the files and recent logs of this host. Run it as
 /// root on each host concerned. Passwords, keys, tokens and statements are left out; names and addresses stay. It waits
-/// at most 8 s for answers, and has at most 512 kB of each part and 20 MB in all. Of PostgreSQL's logs it reads the
-/// last 32 MB of the four newest files, and keeps the first line and the last 200 of each message.
+/// at most 8 s for answers, and has at most 512 kB of each part and 20 MB in all. Of each log of PostgreSQL it
+/// reads at most 32 MB of each of the four newest files.
 #[derive(Debug, clap::Args)]
 pub struct ReportCommand {
     /// A new file [default: pgtandem-report-TIME.tar.gz]

@@ -82,7 +82,7 @@ impl ReportSecrets {
             }
             PartFormat::Journal => return kept(text.lines().collect(), &mut of_journal),
             PartFormat::ServerLog => {
-                return kept(text.lines().collect(), &mut server_log::public_part);
+                return Ok(server_log::public_lines(text).map(|it| of_text(&it) + "\n").collect());
             }
         };
         let mut value = parsed.ok_or("it has a syntax error, or is too large")?;

@@ -1,6 +1,9 @@
 //! What a report keeps of PostgreSQL's log. Any message can quote a user's data, so only known ones stay. Of the other errors,
 //! the time and the severity stay.
 
+use super::redaction::MARK;
+use std::collections::BTreeMap;
+
 /// The beginnings of messages about starts, stops, crashes, WAL and replication, separated by `|`.
 const KNOWN: &str = "starting PostgreSQL|listening on |database system |the database system |shutting down|abnormal database system|\
     received fast |received smart |received immediate |received SIGHUP|received promote |aborting any active|\
@@ -15,15 +18,34 @@ const KNOWN: &str = "starting PostgreSQL|listening on |database system |the data
     server process (PID|client backend (PID|startup process (PID|terminating wal|terminating any other|\
     recovery aborted because|recovery ended before|could not restore file|data directory \"|database files are incompatible|\
     lock file \"|could not write lock file|could not load |password authentication failed|no pg_hba.conf entry|\
-    checkpointer process (PID|all server processes terminated|\
+    could not create |private key file \"|number of requested standby|\
+    background writer process (PID|background worker \"|WAL writer process (PID|WAL receiver process (PID|archiver process (PID|\
+    autovacuum worker (PID|autovacuum launcher process (PID|checkpointer process (PID|all server processes terminated|\
     sorry, too many clients|remaining connection slots";
 
 /// The same for those that are also known as an `ERROR` or a `WARNING`, which applications raise too.
 const KNOWN_ERRORS: &str = "requested timeline|requested WAL segment|requested starting point|replication slot \"|WAL contains|\
     invalid page in|could not write to file|could not write to log file|could not fsync |could not fdatasync |could not extend file|could not read block|\
-    terminating connection |canceling wait for synchronous|canceling the wait for synchronous|out of memory";
+    could not open file \"|database is not accepting commands|terminating connection |canceling wait for synchronous|canceling the wait for synchronous|out of memory";
 
 const SEVERITIES: [&str; 5] = ["LOG", "WARNING", "ERROR", "FATAL", "PANIC"];
+
+/// How many of its first lines and of its last lines a message keeps in each hour.
+const REPEATS: usize = 20;
+
+struct PublicLine<'a> {
+    time: &'a str,
+    severity: &'static str,
+    message: &'a str,
+}
+
+impl<'a> PublicLine<'a> {
+    /// The same for the lines of one hour that differ only in numbers.
+    fn kind(&self) -> (&'a str, &'static str, String) {
+        let hour = self.time.split_once(':').map_or("", |it| it.0);
+        (hour, self.severity, self.message.replace(|c| matches!(c, '0'..='9' | 'A'..='F'), ""))
+    }
+}
 
 /// Each line that stays has one of these texts, in any format of the log.
 pub(super) fn wanted() -> Vec<&'static str> {
@@ -31,7 +53,29 @@ pub(super) fn wanted() -> Vec<&'static str> {
     starts.chain(SEVERITIES.into_iter().filter(|it| *it != "LOG")).collect()
 }
 
-pub(super) fn public_part(line: &str) -> Option<String> {
+/// Of a flood only the ends and the size stay, since clients that retry would push out the incident.
+pub(super) fn public_lines(log: &str) -> impl Iterator<Item = String> {
+    let lines: Vec<_> = log.lines().filter_map(public_part).collect();
+    let mut kinds = BTreeMap::<_, Vec<_>>::new();
+    for (place, line) in lines.iter().enumerate() {
+        kinds.entry(line.kind()).or_default().push((place, line));
+    }
+    let mut kept = BTreeMap::new();
+    for mut same in kinds.into_values() {
+        let more = same.len().saturating_sub(2 * REPEATS);
+        if more > 0 {
+            same.drain(REPEATS..REPEATS + more);
+        }
+        for (number, (place, PublicLine { time, severity, message })) in (1..).zip(same) {
+            let is_before_gap = more > 0 && number == REPEATS;
+            let gap = is_before_gap.then(|| format!("({more} more like this are left out) "));
+            kept.insert(place, format!("{time} {severity} {}{message}", gap.unwrap_or_default()));
+        }
+    }
+    kept.into_values()
+}
+
+fn public_part(line: &str) -> Option<PublicLine<'_>> {
     let (prefix, message) = line.split_once(":  ")?;
     let severity = severity_after(prefix)?;
     // A further line of a message begins with a tab.
@@ -45,9 +89,9 @@ pub(super) fn public_part(line: &str) -> Option<String> {
     let time =
         time.split_inclusive(']').next().unwrap_or_default().trim_end_matches(severity).trim();
     if is_known(severity, message) {
-        return Some(format!("{time} {severity} {message}"));
+        return Some(PublicLine { time, severity, message });
     }
-    (severity != "LOG").then(|| format!("{time} {severity} {}", super::redaction::MARK))
+    (severity != "LOG").then_some(PublicLine { time, severity, message: MARK })
 }
 
 /// Where the first unknown message begins that a text of ours quotes from the log.
@@ -92,7 +136,7 @@ time=03:04:05 UTC, pid=5 LOG:  00000: redo done
 03:04:05 UTC [2] DETAIL:  redo starts alice
 03:04:05 UTC [2] LOG:  statement: select 'LOG:  redo starts alice
 \tLOG:  redo starts alice'";
-        let kept: Vec<_> = log.lines().filter_map(public_part).collect();
+        let kept: Vec<_> = public_lines(log).collect();
         assert_eq!(
             kept,
             [
@@ -105,5 +149,21 @@ time=03:04:05 UTC, pid=5 LOG:  00000: redo done
                 "03:04:05 UTC LOG 00000: redo done",
             ]
         );
+    }
+
+    #[test]
+    fn a_flood_keeps_its_ends_in_each_hour_and_hides_no_other_cause() {
+        let line = |hour, cause| {
+            format!(
+                "0{hour}:04:05 UTC [1] FATAL:  could not connect to the primary server: {cause}\n"
+            )
+        };
+        let flood = |hour| line(hour, "refused").repeat(100);
+        let log = [flood(3), line(3, "no route"), flood(3), flood(4)].concat();
+        let kept: Vec<_> = public_lines(&log).collect();
+        assert_eq!(kept.len(), 81);
+        for (place, text) in [(19, "(160 more"), (20, "no route"), (60, "(60 more")] {
+            assert!(kept[place].contains(text), "{kept:#?}");
+        }
     }
 }

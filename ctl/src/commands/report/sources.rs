@@ -17,23 +17,6 @@ use tokio::process::Command;
 const LIMIT: Duration = Duration::from_secs(8);
 /// More than a part has, since much is left out.
 const READ_BYTES: usize = 4 * PART_BYTES;
-/// Keeps the first line and the last 200 of each message, since clients that retry would push out the incident. Messages are
-/// the same if they begin alike, apart from their numbers.
-const WITHOUT_FLOODS: &str = r#"
-    {
-        match($0, /LOG|WARNING|ERROR|FATAL|PANIC/)
-        message = substr($0, RSTART)
-        gsub(/[0-9A-F]+/, "", message)
-        message = substr(message, 1, 64)
-        kept[NR] = $0
-        number = ++count[message]
-        place[message, number] = NR
-        if (number > 201) {
-            delete kept[place[message, number - 200]]
-            delete place[message, number - 200]
-        }
-    }
-    END { for (line = 1; line <= NR; line++) if (line in kept) print kept[line] }"#;
 const QUESTIONS: [&str; 10] = [
     "status",
     "explain",
@@ -123,8 +106,10 @@ async fn collected_log(pgdata: Option<PathBuf>) -> Option<ReportPart> {
     let pgdata = pgdata?;
     let current = run(tail(&pgdata.join("current_logfiles"))).await.ok()?;
     let (name, plain) = collected::files(&current).next()?;
-    let extension = name.rsplit_once('.').map_or("", |it| it.1);
-    let text = run(logs(&pgdata.join(name).with_file_name(""), extension)).await;
+    // Any other end may be a part of the date.
+    let extension = [".log", ".csv", ".json"].into_iter().find(|it| name.ends_with(it));
+    let text =
+        run(logs(&pgdata.join(name).with_file_name(""), extension.unwrap_or_default())).await;
     let text = text.map(|text| text.lines().filter_map(plain).collect::<Vec<_>>().join("\n"));
     Some(("postgres-collected.log".to_owned(), PartFormat::ServerLog, text))
 }
@@ -138,13 +123,9 @@ fn command(program: &Path, arguments: &str) -> Command {
 /// The lines that may stay of the newest logs whose paths begin and end so. A crash or a rotation begins a new file, and a
 /// busy server fills one with statements.
 fn logs(start: &Path, end: &str) -> Command {
-    let script = format!(
-        r#"ls -tdr -- "$0"*"$1" | tail -n 4 | xargs -rd '\n' tail -qc 32M -- | grep -aF -e "$2" | awk "$3" | tail -c {READ_BYTES}"#
-    );
+    let script = r#"ls -tdr -- "$0"*"$1" | tail -n 4 | xargs -rd '\n' tail -qc 32M -- | grep -aF -e "$2" | tail -c 32M"#;
     let mut command = command("sh".as_ref(), "-c");
     command.arg(script).arg(start).arg(end).arg(server_log::wanted().join("\n"));
-    // Logs have any encoding.
-    command.arg(WITHOUT_FLOODS).env("LC_ALL", "C");
     command
 }
 

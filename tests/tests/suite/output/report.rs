@@ -2,7 +2,6 @@
 
 use anyhow::{Result, ensure};
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::process::Command;
 use tests::harness::{TestCluster, binaries, process};
 
@@ -82,7 +81,7 @@ async fn has_no_secret_and_no_data_with_and_without_the_monitor() -> Result<()> 
 #[test]
 fn neither_a_mistake_in_the_options_nor_a_flood_of_errors_hides_a_crash() -> Result<()> {
     let temp = tempfile::tempdir()?;
-    let refusal = |pid| format!("[{pid}] FATAL:  the database system is in recovery mode\n");
+    let refusal = |pid| format!("[{pid}] FATAL:  no prepared statement {pid:x} in the cache\n");
     let flood: String = (10..60_000).map(refusal).collect();
     let after_crash = format!("[3] LOG:  redo starts\n{flood}");
     let options = format!("zone = a b\npgdata = '{}'\n", temp.path().display());
@@ -90,15 +89,12 @@ fn neither_a_mistake_in_the_options_nor_a_flood_of_errors_hides_a_crash() -> Res
     fs::create_dir(temp.path().join("pgtandem"))?;
     for (name, text) in [
         ("pgtandem/keeper.toml", options.as_str()),
-        ("current_logfiles", "stderr log/2.log\n"),
-        ("log/1.log", "[1] LOG:  server process (PID 2) was terminated\n"),
-        ("log/2.log", &after_crash),
+        ("current_logfiles", "stderr log/server.Tue\n"),
+        ("log/server.Mon", "[1] LOG:  WAL writer process (PID 2) was terminated\n"),
+        ("log/server.Tue", &after_crash),
     ] {
         fs::write(temp.path().join(name), text)?;
     }
-    // Debian finds awk through /etc.
-    fs::create_dir(temp.path().join("alternatives"))?;
-    symlink(fs::canonicalize("/usr/bin/awk")?, temp.path().join("alternatives/awk"))?;
     let mut report = process::command("unshare".as_ref());
     report.args(["--mount", "sh", "-c", r#"mount --bind . /etc && "$0" report a.tar.gz"#]);
     report.arg(binaries::ours("pgtandem")?);
