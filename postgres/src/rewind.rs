@@ -19,6 +19,7 @@ use crate::instance::ServerInstance;
 use crate::programs::PostgresProgram;
 use crate::run;
 use crate::transfer::{RunningTransfer, TransferError, TransferProgress, parse_progress};
+use shared::lsn::Lsn;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -40,9 +41,28 @@ pub enum RewindError {
     /// The target no longer has its WAL back to the fork.
     #[error("write-ahead log that the rewind needs is missing: {0}")]
     MissingWal(String),
+    /// The same, for a known cause: PostgreSQL keeps WAL only back to its last checkpoint.
+    #[error("a checkpoint after the fork has removed write-ahead log that the rewind needs: {0}")]
+    CheckpointAfterFork(String),
     /// Any other error.
     #[error(transparent)]
     Other(#[from] TransferError),
+}
+
+impl RewindError {
+    /// Names the cause of missing WAL, if the position of the target's last checkpoint shows it.
+    #[must_use]
+    pub fn with_cause(self, checkpoint: Lsn) -> Self {
+        match self {
+            Self::MissingWal(output) if fork_in(&output).is_some_and(|at| at <= checkpoint) => {
+                Self::CheckpointAfterFork(output)
+            }
+            Self::NoCommonAncestor(_)
+            | Self::MissingWal(_)
+            | Self::CheckpointAfterFork(_)
+            | Self::Other(_) => self,
+        }
+    }
 }
 
 /// A running rewind; dropping it kills it.
@@ -122,10 +142,27 @@ fn is_no_ancestor(output: &str) -> bool {
         || output.contains("clusters are from different systems")
 }
 
+fn fork_in(output: &str) -> Option<Lsn> {
+    output.split_once("servers diverged at WAL location ")?.1.split(' ').next()?.parse().ok()
+}
+
 /// Messages of `parsexlog.c`.
 fn is_missing_wal(output: &str) -> bool {
     output.contains("could not find previous WAL record")
         || output.contains("could not read WAL record")
         || (output.contains("could not open file") && output.contains("pg_wal/"))
         || output.contains("could not restore file")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_checkpoint_after_the_fork_explains_missing_wal() {
+        let output = "pg_rewind: servers diverged at WAL location 0/258 on timeline 5";
+        let cause = |checkpoint| RewindError::MissingWal(output.into()).with_cause(Lsn(checkpoint));
+        assert!(matches!(cause(0x258), RewindError::CheckpointAfterFork(_)));
+        assert!(matches!(cause(0x250), RewindError::MissingWal(_)));
+    }
 }

@@ -223,7 +223,7 @@ pub async fn begin_rewind(
     let task = task::spawn(async move {
         let mut child = rewind::start(&instance, &source, "postgres", options)?;
         let watched = follow(child.progress(), sender);
-        let ended = child.wait().await;
+        let ended = child.wait().await.map_err(|error| error.with_cause(control.checkpoint));
         watched.abort();
         if matches!(ended?, RewindResult::NotRequired) {
             return Err(CopyError::NoDivergence);

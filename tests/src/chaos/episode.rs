@@ -154,6 +154,12 @@ impl<'a> RunningEpisode<'a> {
         for text in UNREACHED_SOURCE {
             verdict = verdict.expecting(text, "the next fault has hit the new primary");
         }
+        if self.plan.setup.busy.is_some() {
+            verdict = verdict.expecting(
+                "rewind failed: a checkpoint after the fork",
+                "there is no archive, and the load writes more than wal_keep_size",
+            );
+        }
         let fails_a_disk = |act: &ChaosAct| {
             matches!(
                 act,

@@ -136,12 +136,13 @@ async fn one_whose_last_checkpoint_spans_segments_is_rewound() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_that_cannot_be_rewound_is_copied_and_kept_until_then() -> Result<()> {
-    is_copied_after(async |old| die_without_the_wal_for_a_rewind(old).await).await
+    let die = async |old: &ClusterNode| die_without_the_wal_for_a_rewind(old).await;
+    is_copied_after("rewind failed: a checkpoint after the fork", die).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_that_cannot_even_start_is_copied_and_kept_until_then() -> Result<()> {
-    is_copied_after(async |old| {
+    is_copied_after("rewind failed", async |old| {
         die_with_extra_rows(old).await?;
         // Higher than all names of WAL files.
         old.remove_wal_before("F")
@@ -149,7 +150,10 @@ async fn one_that_cannot_even_start_is_copied_and_kept_until_then() -> Result<()
     .await
 }
 
-async fn is_copied_after(die: impl AsyncFn(&ClusterNode) -> Result<()>) -> Result<()> {
+async fn is_copied_after(
+    warning: &'static str,
+    die: impl AsyncFn(&ClusterNode) -> Result<()>,
+) -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let workload = cluster.workload().await?;
     let old = cluster.primary().await?;
@@ -166,7 +170,7 @@ async fn is_copied_after(die: impl AsyncFn(&ClusterNode) -> Result<()>) -> Resul
     let checks = cluster.checks();
     let checks =
         checks.expecting_damage("could not locate a valid checkpoint", "the test removed its WAL");
-    checks.expecting("rewind failed", "the test removed its WAL").of(workload).await?;
+    checks.expecting(warning, "the test removed its WAL").of(workload).await?;
     Ok(())
 }
 
