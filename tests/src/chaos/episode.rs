@@ -47,7 +47,9 @@ pub fn episode(plan: &EpisodePlan, until: Option<Instant>, tally: &mut ChaosTall
     network.block_on(Box::pin(async {
         let site = setup.start(&network).await?;
         let cluster = site.cluster();
-        let create = format!("create database {} strategy file_copy", strain::DATABASE);
+        // Recovery copies the template again, so it must be one that autovacuum does not change.
+        let create =
+            format!("create database {} template template0 strategy file_copy", strain::DATABASE);
         cluster.primary().await?.sql().await?.run(&create).await?;
         let workload = setup.workload(&site).await?;
         let clients = match setup.busy {
