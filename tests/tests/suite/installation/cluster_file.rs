@@ -74,7 +74,8 @@ fn a_changed_file_replaces_only_what_apply_has_written() -> Result<()> {
 #[test]
 fn a_name_that_postgresql_rejects_stops_only_apply() -> Result<()> {
     let temp = tempfile::tempdir()?;
-    let (dir, file) = (temp.path(), temp.path().join("cluster.toml"));
+    let dir = temp.path();
+    let file = dir.join("cluster.toml");
     let new = "setup new cluster.toml --hosts 192.0.2.1,192.0.2.2,192.0.2.3 --parameters app.key=1";
     ensure!(run(dir, new)?.0 == 0);
     edit(&file, "app.key", "app.jwt.key")?;
