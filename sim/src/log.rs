@@ -109,7 +109,9 @@ impl DiskLog {
     /// Whether PostgreSQL would stream from `upstream` to this log: the upstream's history includes this log's
     /// timeline, and does not leave it earlier. The contents are not compared.
     pub fn can_follow(&self, upstream: &Self) -> bool {
+        let left = upstream.forks.get(self.forks.len());
         upstream.forks.starts_with(&self.forks)
+            && left.is_none_or(|fork| fork.1 >= self.records.len())
     }
 
     /// The disk was set back, so records written at the same places from here on are different ones.
@@ -173,5 +175,20 @@ impl DiskLog {
     /// Whether it contains a record.
     pub fn holds(&self, record: RecordId) -> bool {
         self.records.contains(&record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_that_continues_past_the_fork_cannot_follow() {
+        let mut standby = DiskLog::new(NodeId(1));
+        let mut upstream = standby.clone();
+        upstream.fork(TimelineId(2));
+        assert!(standby.can_follow(&upstream));
+        standby.push_own(NodeId(1));
+        assert!(!standby.can_follow(&upstream));
     }
 }
