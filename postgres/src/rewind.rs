@@ -42,7 +42,9 @@ pub enum RewindError {
     #[error("write-ahead log that the rewind needs is missing: {0}")]
     MissingWal(String),
     /// The same, for a known cause: PostgreSQL keeps WAL only back to its last checkpoint.
-    #[error("a checkpoint after the fork has removed write-ahead log that the rewind needs: {0}")]
+    #[error(
+        "a checkpoint after the fork is why write-ahead log that the rewind needs is missing: {0}"
+    )]
     CheckpointAfterFork(String),
     /// Any other error.
     #[error(transparent)]

@@ -24,7 +24,7 @@ const PART_BYTES: usize = 512 << 10;
 /// It has versions, status, explanation, checks, events and settings, and the files and recent logs of this host. Run it as
 /// root on each host concerned. Passwords, keys, tokens and statements are left out; names and addresses stay. It waits
 /// at most 8 s for answers, and has at most 512 kB of each part and 20 MB in all. Of each log of PostgreSQL it
-/// reads at most 32 MB of each of the four newest files.
+/// reads the last 32 MB of each of the four newest files, and at most 32 MB of messages that can stay.
 #[derive(Debug, clap::Args)]
 pub struct ReportCommand {
     /// A new file [default: pgtandem-report-TIME.tar.gz]
