@@ -33,7 +33,13 @@ const SEVERITIES: [&str; 5] = ["LOG", "WARNING", "ERROR", "FATAL", "PANIC"];
 /// How many of its first lines and of its last lines a message keeps in each hour.
 const REPEATS: usize = 20;
 
+/// How many lines with the same beginning stay in all: a flood can last for days, or name many users.
+const MOST: usize = 400;
+
 struct PublicLine<'a> {
+    place: usize,
+    /// `None` if the message is unknown, and so removed.
+    beginning: Option<&'static str>,
     time: &'a str,
     severity: &'static str,
     message: &'a str,
@@ -41,9 +47,9 @@ struct PublicLine<'a> {
 
 impl<'a> PublicLine<'a> {
     /// The same for the lines of one hour that differ only in numbers.
-    fn kind(&self) -> (&'a str, &'static str, String) {
+    fn kind(&self) -> (&'a str, String) {
         let hour = self.time.split_once(':').map_or("", |it| it.0);
-        (hour, self.severity, self.message.replace(|c| matches!(c, '0'..='9' | 'A'..='F'), ""))
+        (hour, self.message.replace(|c| matches!(c, '0'..='9' | 'A'..='F'), ""))
     }
 }
 
@@ -55,43 +61,65 @@ pub(super) fn wanted() -> Vec<&'static str> {
 
 /// Of a flood only the ends and the size stay, since clients that retry would push out the incident.
 pub(super) fn public_lines(log: &str) -> impl Iterator<Item = String> {
-    let lines: Vec<_> = log.lines().filter_map(public_part).collect();
-    let mut kinds = BTreeMap::<_, Vec<_>>::new();
-    for (place, line) in lines.iter().enumerate() {
-        kinds.entry(line.kind()).or_default().push((place, line));
-    }
+    let lines: Vec<_> = log.lines().enumerate().filter_map(public_part).collect();
     let mut kept = BTreeMap::new();
-    for mut same in kinds.into_values() {
-        let more = same.len().saturating_sub(2 * REPEATS);
-        if more > 0 {
-            same.drain(REPEATS..REPEATS + more);
-        }
-        for (number, (place, PublicLine { time, severity, message })) in (1..).zip(same) {
-            let is_before_gap = more > 0 && number == REPEATS;
-            let gap = is_before_gap.then(|| format!("({more} more like this are left out) "));
-            kept.insert(place, format!("{time} {severity} {}{message}", gap.unwrap_or_default()));
-        }
+    for related in groups(&lines, |line| (line.severity, line.beginning)) {
+        let kinds = groups(related.iter().copied(), PublicLine::kind);
+        let hourly: Vec<_> = kinds.flat_map(|same| ends(&same, REPEATS)).collect();
+        kept.extend(if hourly.len() > MOST { ends(&related, MOST - REPEATS) } else { hourly });
     }
     kept.into_values()
 }
 
-fn public_part(line: &str) -> Option<PublicLine<'_>> {
+fn groups<'a, K: Ord>(
+    lines: impl IntoIterator<Item = &'a PublicLine<'a>>,
+    key: impl Fn(&PublicLine<'a>) -> K,
+) -> impl Iterator<Item = Vec<&'a PublicLine<'a>>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for line in lines {
+        groups.entry(key(line)).or_default().push(line);
+    }
+    groups.into_values()
+}
+
+/// The places and the texts of the first [`REPEATS`] lines, and of the `last` ones.
+fn ends(lines: &[&PublicLine<'_>], last: usize) -> Vec<(usize, String)> {
+    let more = lines.len().saturating_sub(REPEATS + last);
+    let kept = lines.iter().take(REPEATS).chain(lines.iter().skip(REPEATS + more));
+    let texts =
+        (1..).zip(kept).map(|(number, PublicLine { place, time, severity, message, .. })| {
+            let is_before_gap = more > 0 && number == REPEATS;
+            let gap = is_before_gap.then(|| format!("({more} more like this are left out) "));
+            (*place, format!("{time} {severity} {}{message}", gap.unwrap_or_default()))
+        });
+    texts.collect()
+}
+
+fn public_part((place, line): (usize, &str)) -> Option<PublicLine<'_>> {
     let (prefix, message) = line.split_once(":  ")?;
     let severity = severity_after(prefix)?;
     // A further line of a message begins with a tab.
     if line.starts_with('\t') {
         return None;
     }
-    let time = prefix
+    let time = from_date(prefix)
         .trim_start_matches(|c: char| !c.is_ascii_digit() && c != '[')
         .split(|c: char| !c.is_ascii_digit() && !c.is_ascii_uppercase() && !" -+:.[]".contains(c))
         .next()?;
     let time =
         time.split_inclusive(']').next().unwrap_or_default().trim_end_matches(severity).trim();
-    if is_known(severity, message) {
-        return Some(PublicLine { time, severity, message });
-    }
-    (severity != "LOG").then_some(PublicLine { time, severity, message: MARK })
+    let beginning = known_beginning(severity, message);
+    let message = if beginning.is_some() { message } else { MARK };
+    let line = PublicLine { place, beginning, time, severity, message };
+    (beginning.is_some() || severity != "LOG").then_some(line)
+}
+
+/// `log_line_prefix` can have a process or a host before the date. Without a date, it is all of the prefix.
+fn from_date(prefix: &str) -> &str {
+    const FORM: &[u8] = b"0000-00-00 00:";
+    let form = |byte: &u8| if byte.is_ascii_digit() { b'0' } else { *byte };
+    let is_date = |text: &[u8]| text.iter().map(form).eq(FORM.iter().copied());
+    prefix.split_at(prefix.as_bytes().windows(FORM.len()).position(is_date).unwrap_or(0)).1
 }
 
 /// Where the first unknown message begins that a text of ours quotes from the log.
@@ -99,7 +127,7 @@ pub(super) fn unknown_quotation(text: &str) -> Option<usize> {
     text.match_indices(":  ").map(|(at, _)| at).find(|at| {
         let (prefix, rest) = text.split_at(*at);
         let message = rest.trim_start_matches([':', ' ']);
-        severity_after(prefix).is_some_and(|severity| !is_known(severity, message))
+        severity_after(prefix).is_some_and(|severity| known_beginning(severity, message).is_none())
     })
 }
 
@@ -107,15 +135,15 @@ fn severity_after(prefix: &str) -> Option<&'static str> {
     SEVERITIES.into_iter().find(|word| prefix.ends_with(word))
 }
 
-fn is_known(severity: &str, message: &str) -> bool {
+fn known_beginning(severity: &str, message: &str) -> Option<&'static str> {
     // With `log_error_verbosity = verbose`, the SQLSTATE comes first.
     let is_code = |code: &str| code.len() == 5 && code.contains(|c: char| c.is_ascii_digit());
     let message = message.split_once(": ").filter(|it| is_code(it.0)).map_or(message, |it| it.1);
-    let is_in = |list: &str| list.split('|').any(|start| message.starts_with(start));
+    let find_in = |list: &'static str| list.split('|').find(|start| message.starts_with(start));
     match severity {
-        "PANIC" => true,
-        "LOG" | "FATAL" => is_in(KNOWN) || is_in(KNOWN_ERRORS),
-        _ => is_in(KNOWN_ERRORS),
+        "PANIC" => Some(""),
+        "LOG" | "FATAL" => find_in(KNOWN).or_else(|| find_in(KNOWN_ERRORS)),
+        _ => find_in(KNOWN_ERRORS),
     }
 }
 
@@ -164,6 +192,32 @@ time=03:04:05 UTC, pid=5 LOG:  00000: redo done
         assert_eq!(kept.len(), 81);
         for (place, text) in [(19, "(160 more"), (20, "no route"), (60, "(60 more")] {
             assert!(kept[place].contains(text), "{kept:#?}");
+        }
+    }
+
+    #[test]
+    fn a_flood_of_many_users_or_of_many_hours_leaves_room_for_the_incident() {
+        let floods: [fn(usize) -> String; 2] = [
+            |number| {
+                let user = format!("{number:x}").replace(char::is_numeric, "g");
+                format!("03:04:05 FATAL:  password authentication failed for user \"{user}\"\n")
+            },
+            |hour| format!("{hour}:04:05 FATAL:  sorry, too many clients already\n"),
+        ];
+        for flood in floods {
+            let crash = "03:04:05 LOG:  server process (PID 7) was terminated\n".to_owned();
+            let log: String = [crash].into_iter().chain((0..20_000).map(flood)).collect();
+            let kept: String = public_lines(&log).collect();
+            assert!(kept.len() < super::super::PART_BYTES && kept.contains("(PID 7)"));
+        }
+    }
+
+    #[test]
+    fn the_time_stays_wherever_the_prefix_has_it() {
+        for before in ["", "[77] ", "77 ", "6a1b.4d ", "fe80::1 ", "é "] {
+            let log = format!("{before}2027-01-02 03:04:05.6 UTC LOG:  redo done");
+            let kept: Vec<_> = public_lines(&log).collect();
+            assert_eq!(kept, ["2027-01-02 03:04:05.6 UTC LOG redo done"]);
         }
     }
 }
