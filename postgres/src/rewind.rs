@@ -52,13 +52,15 @@ pub enum RewindError {
 }
 
 impl RewindError {
-    /// Names the cause of missing WAL, if the position of the target's last checkpoint shows it.
+    /// Names the cause of missing WAL, if the position of the target's last checkpoint shows it. With an archive it does
+    /// not, since that should have what a checkpoint removes.
     #[must_use]
     pub fn with_cause(self, checkpoint: Lsn) -> Self {
+        let is_cause = |output: &str| {
+            !output.contains(NOT_RESTORED) && fork_in(output).is_some_and(|at| at <= checkpoint)
+        };
         match self {
-            Self::MissingWal(output) if fork_in(&output).is_some_and(|at| at <= checkpoint) => {
-                Self::CheckpointAfterFork(output)
-            }
+            Self::MissingWal(output) if is_cause(&output) => Self::CheckpointAfterFork(output),
             Self::NoCommonAncestor(_)
             | Self::MissingWal(_)
             | Self::CheckpointAfterFork(_)
@@ -148,12 +150,15 @@ fn fork_in(output: &str) -> Option<Lsn> {
     output.split_once("servers diverged at WAL location ")?.1.split(' ').next()?.parse().ok()
 }
 
+/// What `pg_rewind` says of a file that it does not get from the archive.
+const NOT_RESTORED: &str = "could not restore file";
+
 /// Messages of `parsexlog.c`.
 fn is_missing_wal(output: &str) -> bool {
     output.contains("could not find previous WAL record")
         || output.contains("could not read WAL record")
         || (output.contains("could not open file") && output.contains("pg_wal/"))
-        || output.contains("could not restore file")
+        || output.contains(NOT_RESTORED)
 }
 
 #[cfg(test)]
@@ -166,5 +171,7 @@ mod tests {
         let cause = |checkpoint| RewindError::MissingWal(output.into()).with_cause(Lsn(checkpoint));
         assert!(matches!(cause(0x258), RewindError::CheckpointAfterFork(_)));
         assert!(matches!(cause(0x250), RewindError::MissingWal(_)));
+        let of_archive = RewindError::MissingWal(format!("{output}; could not restore file"));
+        assert!(matches!(of_archive.with_cause(Lsn(0x258)), RewindError::MissingWal(_)));
     }
 }
