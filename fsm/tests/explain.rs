@@ -37,6 +37,21 @@ fn a_healthy_group_has_no_problems() {
     assert_eq!(wanting(&world(3)), []);
 }
 
+/// Its keeper has last reported before the stream began.
+#[test]
+fn a_standby_that_is_ahead_of_its_last_report_was_not_set_back() {
+    let mut world = world(3);
+    let (primary, standby) = (primary(&world), standbys(&world)[0]);
+    world.end_keeper(standby);
+    world.messages.clear();
+    let evidence = world.monitor.view_mut().nodes.get_mut(&standby).unwrap();
+    evidence.report.as_mut().unwrap().streaming = false;
+    world.write(primary);
+    rest(&mut world);
+    let text = format!("{:?}", explain(&world.monitor.snapshot(world.now), Some(standby)));
+    assert!(!text.contains("set back"), "{text}");
+}
+
 #[test]
 fn the_first_problem_is_reported() {
     let mut world = world(3);

@@ -26,6 +26,27 @@ fn assert_settles(world: &mut SimWorld) {
     assert_eq!(world.violation(), None);
 }
 
+/// C79 (P1): B acknowledges a commit while its keeper is down. A fails, and B returns from an earlier snapshot. Only A's
+/// reports have shown what B had. Prevented by rule 11.
+#[test]
+fn a_standby_is_known_to_be_set_back_by_the_reports_of_the_primary() {
+    let (mut world, a, [b, c]) = group();
+    world.crash_host(c);
+    world.end_keeper(b);
+    world.take_snapshot(b);
+    world.write(a);
+    let commit = *world.machines.get(a).unwrap().log.records().last().unwrap();
+    turns_until(&mut world, |_| false);
+    assert!(world.ledger.is_acknowledged(commit));
+    world.crash_host(a);
+    world.set_back(b, true);
+    world.restart(c);
+    turns_until(&mut world, |_| false);
+    assert_eq!(world.violation(), None);
+    world.restart(a);
+    assert_settles(&mut world);
+}
+
 /// The former primary has more than the elected node, which must not count as set back for that.
 #[test]
 fn a_node_that_was_elected_but_never_promoted_stays_a_witness() {

@@ -38,8 +38,11 @@ pub(super) fn record_positions(
     if let Some(timeline) = postgres.timeline
         && record.primary == Some(id)
     {
-        let rows = report.replicas.iter().filter_map(|row| Some((row.node, row.replayed?)));
-        reached.extend(rows.map(|(_, replayed)| (id, (timeline, replayed))));
+        // A standby confirms commits also while its keeper does not report (C79).
+        for row in &report.replicas {
+            let Some(replayed) = row.replayed else { continue };
+            reached.extend([id, row.node].map(|node| (node, (timeline, replayed))));
+        }
     }
     let sealed = report.sealed.and_then(|sealed| sealed.position);
     let is_primary = record.primary == Some(id);
@@ -112,7 +115,7 @@ pub fn min_position(record: &GroupRecord, view: &GroupView, id: NodeId) -> Optio
 }
 
 /// The expected end of a node's log: the end by its last report, or a later one that other nodes have observed, if
-/// the node served or streamed by that report.
+/// the node served or streamed by that report, or has replayed more since.
 pub(super) fn expected_end(
     record: &GroupRecord,
     view: &GroupView,
@@ -123,7 +126,20 @@ pub(super) fn expected_end(
     let end = record.lineage.position_on(postgres.timeline?, postgres.lsn?)?;
     let grows = report.streaming || postgres.running && postgres.in_recovery == Some(false);
     let seen = min_position(record, view, id).max(seen_by_primary(record, view, id));
-    if grows { seen.max(Some(end)) } else { Some(end) }
+    let has_grown = || replayed_since_report(record, view, id) > Some(end);
+    if grows || has_grown() { seen.max(Some(end)) } else { Some(end) }
+}
+
+/// What a standby has replayed by the primary's report, unless its own report is later.
+fn replayed_since_report(
+    record: &GroupRecord,
+    view: &GroupView,
+    id: NodeId,
+) -> Option<LogPosition> {
+    let (own, primary) = (view.nodes.get(&id)?, view.nodes.get(&record.primary?)?);
+    let report = primary.report.as_ref().filter(|_| primary.reported_at >= own.reported_at)?;
+    let row = report.replicas.iter().find(|row| row.node == id)?;
+    record.lineage.position_on(report.postgres.timeline?, row.replayed?)
 }
 
 /// The end of a standby's log as the primary last saw it.
