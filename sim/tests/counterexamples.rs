@@ -128,6 +128,11 @@ impl SimStage {
         self.world.postgres_turn(primary);
     }
 
+    /// The monitor had not stored the positions of the logs when it ended, so rule 11 is no second defence.
+    fn forget_positions(&mut self) {
+        self.world.monitor.view_mut().reached.clear();
+    }
+
     /// The violation, if any, when only these nodes are left.
     pub fn left(mut self, ids: &[NodeId]) -> Option<BrokenPromise> {
         self.leave(ids);
@@ -226,6 +231,7 @@ fn a_prefix_is_proved_before_connecting() {
         }
         stage.world.write(b);
         stage.world.postgres_turn(b);
+        stage.forget_positions();
         stage.left(&[a])
     };
     shows(script, Mutation::NoPrefixCheck);
@@ -287,8 +293,7 @@ fn a_keeper_without_state_acts_on_answers_to_itself_only() {
         stage.write(c, b);
         stage.world.wipe(b, true);
         stage.world.restart(b);
-        // The monitor had not stored the position of B's log when it ended.
-        stage.world.monitor.view_mut().reached.clear();
+        stage.forget_positions();
         // The monitor cannot reach B until B has made its copy.
         stage.receive(late);
         for _ in 0..12 {
@@ -436,6 +441,7 @@ fn a_promotion_lets_out_whom_the_standby_had_let_in() {
         assert!(stage.world.monitor.record.is_sync_member(d));
         stage.write(w, e);
         stage.world.set_cut(d, MONITOR, false);
+        stage.forget_positions();
         stage.left(&[d])
     };
     shows(script, Mutation::KeepsOldSlots);
