@@ -106,6 +106,11 @@ impl CommitLedger {
         self.forgiven.extend(lost.map(|(record, _)| record));
     }
 
+    /// These commits come after such an election, and belong to its loss.
+    pub fn give_up(&mut self, records: &[RecordId]) {
+        self.forgiven.extend(records);
+    }
+
     /// Whether an operator has accepted data loss.
     pub fn has_losses(&self) -> bool {
         self.losses > 0

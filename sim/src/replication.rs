@@ -214,8 +214,10 @@ impl SimWorld {
         let released: Vec<_> = released.into_iter().filter(|record| record.is_commit()).collect();
         let timeline = machine.log.timeline();
         let waits = machine.server.waits();
-        let over = machine.is_fenced(machine.time(self.now));
+        let now = Millis(machine.time(self.now));
+        let over = machine.is_fenced(now.0);
         let unguarded = !machine.is_guarded() || machine.claimed || over;
+        let is_promised = machine.keeper.as_ref().is_some_and(|it| it.lease.is_promised(now));
         let all = matches!(self.mutation, Mutation::NoLease | Mutation::StartsAlone);
         if !waits && unguarded && self.ledger.has_losses() && !all {
             // Asynchronous commits of a primary whose keeper cannot act, or has just been restarted and has only its
@@ -234,6 +236,11 @@ impl SimWorld {
             }
             return;
         };
+        // A promise holds back the promotion, not the election (rule 33). P2 is still checked for these commits.
+        let is_given_up = lineage.0.iter().any(|later| later.epoch > epoch && later.accepts_loss);
+        if !waits && is_promised && is_given_up {
+            self.ledger.give_up(&released);
+        }
         self.note_acknowledged(id, epoch, &released);
     }
 

@@ -197,6 +197,14 @@ fn a_restore_elects_no_node_that_has_gone_into_maintenance() {
     WalkPlan { mix: OPERATIONS, ..short(3) }.run(30_751).unwrap();
 }
 
+/// Rare walks of `make soak-walks`, in which the simulator's checks or its operator once fell short.
+#[test]
+fn rare_walks_of_the_soak() {
+    for seed in [162_662, 166_527, 202_993, 222_152, 222_535] {
+        WalkPlan::new(2 + seed % 6).run(seed).unwrap();
+    }
+}
+
 /// C56 (P1): A fetches from B, past the start of a later epoch. By A's earlier position, the monitor makes C of that
 /// epoch its source. A appends C's WAL to B's. Prevented by rule 5: the keeper fetches only from a history that
 /// continues its log.

@@ -2,6 +2,7 @@
 
 use crate::machine::SimMachine;
 use crate::world::{Mutation, SimWorld};
+use fsm::group::record::OperationKind;
 use fsm::node::view::{LogDifference, LogEvent, UpstreamMissing};
 use fsm::node::{ConfiguredUpstream, PlanStep};
 use shared::api::OperatorAction;
@@ -19,6 +20,11 @@ impl SimWorld {
         }
         let is_trusted = self.mutation == Mutation::TrustsForeignLogs;
         let difference = if is_trusted { None } else { self.compare_end(upstream, id) };
+        // A log from the archive is compared when the primary has passed its end, which one in use does.
+        let own = self.machines.get(id).and_then(|it| it.persisted.as_ref());
+        if difference == Some(LogDifference::Longer) && own.is_some_and(|it| it.log.is_restored()) {
+            self.write(upstream);
+        }
         match difference {
             Some(how) => self.record_event(id, LogEvent::Differed(how)),
             None => self.simple(id, &PlanStep::Admit { upstream, admission, receives: false }),
@@ -48,7 +54,8 @@ impl SimWorld {
         }
     }
 
-    /// An operator orders a copy for each node that the primary contradicts.
+    /// An operator orders a copy for each node that the primary contradicts. A drop would wait for those nodes, and is
+    /// cancelled, as the refusal of the copy advises.
     pub(crate) fn discard_other_histories(&mut self) {
         let differs = |id: &NodeId| {
             self.machines
@@ -61,6 +68,10 @@ impl SimWorld {
         let nodes = awaited.into_iter().chain(self.ids()).filter(stays);
         let found = nodes.filter(differs).find_map(|id| self.name_of(id));
         if let Some(node) = found {
+            let running = self.monitor.record.operation.as_ref().map(|it| it.kind);
+            if running == Some(OperationKind::Drop) {
+                self.ask(&OperatorAction::Cancel { id: None });
+            }
             self.ask(&OperatorAction::Reinit { node });
         }
     }
