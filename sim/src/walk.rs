@@ -438,7 +438,11 @@ fn positions(world: &SimWorld) -> impl Iterator<Item = (NodeId, LogPosition)> {
                 persisted.and_then(|it| it.log.min_position()).is_some_and(|owed| position < owed)
                     || is_set_back(record, &world.monitor.view, machine.id, position);
             let is_proven = persisted.is_none_or(|it| it.is_proven(&machine.view));
-            (is_proven && !owes).then_some((machine.id, position))
+            // It was set back to before its own promotion.
+            let lacks_epoch = record.phase == GroupPhase::Serving
+                && record.primary == Some(machine.id)
+                && position.epoch < record.epoch;
+            (is_proven && !owes && !lacks_epoch).then_some((machine.id, position))
         })
 }
 
