@@ -102,9 +102,11 @@ pub(super) async fn store_lost(
     if gate.condition.borrow().histories_stored != Some(*epoch) || !has_own_file(gate, own) {
         return Ok(());
     }
-    // This node does not have the true file of a timeline that was given up.
+    // This node does not have the true file of a timeline that was given up. After the rollback of an upgrade, that of
+    // the other version is in another directory, and pgBackRest expires the one that stands for it.
     let is_known = |timeline: &TimelineId| {
         is_of_history(&facts.persisted.assignment, WalFile::History(*timeline))
+            || lineage.is_of_other_version(*timeline, *epoch)
             || !lineage.0.iter().any(|it| it.timeline == *timeline && it.start.is_some())
     };
     let all = earlier(own, lineage, Some(oldest)).into_iter().chain([own]).rev();

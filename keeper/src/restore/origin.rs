@@ -8,10 +8,11 @@ use crate::engine::{self, call};
 use fsm::backups::timeline_left_after;
 use postgres::timelines::history_file;
 use shared::Timestamp;
-use shared::backup::{PastRestore, RestoreTarget, StoredBackup};
+use shared::backup::{BackupDefect, PastRestore, RestoreTarget, StoredBackup};
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
 use shared::lsn::Lsn;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// With this size, the name of each segment is valid.
@@ -61,7 +62,12 @@ impl RestoreJob<'_> {
         };
         let timeline = match given {
             Some(_) => given,
-            None => self.left_by_source(read(HISTORY_ENDS).await?)?.or_else(|| newest_own(&wal)),
+            None => self
+                .left_by_source(read(HISTORY_ENDS).await?)?
+                .or_else(|| newest_own(&wal))
+                .or_else(|| {
+                    newest_beyond_gap(&wal.stored.histories, &files.info.backups(&[].into()))
+                }),
         };
         let Some(last) = timeline.or(wal.stored.histories.last().copied()) else {
             return unlisted(None);
@@ -143,6 +149,18 @@ fn newest_own(wal: &ListedWal) -> Option<TimelineId> {
     wal.stored.segments.iter().map(|(timeline, _)| *timeline).rfind(|it| !wal.foreign.contains(it))
 }
 
+/// The newest timeline, if PostgreSQL would not find it: from that of a backup, it counts up to the first missing file.
+fn newest_beyond_gap(
+    histories: &BTreeSet<TimelineId>,
+    backups: &[StoredBackup],
+) -> Option<TimelineId> {
+    let own = backups.iter().filter(|it| it.defect != Some(BackupDefect::OtherCluster));
+    let oldest = own.filter_map(|it| Some(it.end?.timeline)).min()?;
+    let newest = *histories.last()?;
+    let mut between = (oldest.0..newest.0).skip(1).map(TimelineId);
+    between.any(|it| !histories.contains(&it)).then_some(newest)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -158,5 +176,18 @@ mod tests {
         };
         let ends = [(1, 0x100), (1, 0x101), (3, 0x200), (5, 0x200)];
         assert_eq!(ends.map(continues), [true, false, false, true]);
+    }
+
+    #[test]
+    fn the_newest_timeline_is_named_if_a_history_file_before_it_is_missing() {
+        let end = Some(LogEnd { timeline: TimelineId(2), lsn: Lsn(0x100) });
+        let backups = [StoredBackup { end, ..StoredBackup::default() }];
+        let named = |stored: &[u32]| {
+            newest_beyond_gap(&stored.iter().copied().map(TimelineId).collect(), &backups)
+        };
+        assert_eq!(named(&[3, 5]), Some(TimelineId(5)));
+        assert_eq!(named(&[5]), Some(TimelineId(5)));
+        assert_eq!(named(&[3, 4, 5]), None);
+        assert_eq!(named(&[]), None);
     }
 }

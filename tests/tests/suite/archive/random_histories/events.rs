@@ -6,6 +6,7 @@ use crate::archive::complete_archive::fill;
 use crate::data::set_back::warns;
 use crate::operations::readdressing::port_of;
 use anyhow::{Context as _, Result};
+use std::collections::BTreeSet;
 use tests::harness::ports::TestPort;
 use tests::harness::wait::{DEADLINE, eventually};
 
@@ -168,7 +169,32 @@ impl DrawnHistory {
         self.begin_quiet().await?;
         self.cluster.backed_up().await?;
         self.cluster.perform(&["backup", "now"]).await?;
-        self.keep("none").await
+        self.keep("none").await?;
+        // Only a backup from before the upgrade leads to the moment after the rollback.
+        let quiet = self.times.last().context("no quiet time")?.clone();
+        for repository in self.shown().await?.repositories {
+            if repository.spans.iter().any(|it| it.contains(quiet.span.from)) {
+                let time = quiet.span.from.to_rfc3339();
+                self.restore_as_new(repository.number, &time, &quiet.rows).await?;
+                self.has_each_history_file(repository.number).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A restore by hand counts them up to the first one that is missing.
+    async fn has_each_history_file(&self, repository: u32) -> Result<()> {
+        eventually("each history file of version 15", DEADLINE, async || {
+            let mut files = self.repository.find(repository, ".history")?;
+            files.retain(|it| it.to_string_lossy().contains("/15-"));
+            let names = files.iter().filter_map(|it| it.file_stem()?.to_str());
+            let stored: BTreeSet<_> =
+                names.filter_map(|it| u32::from_str_radix(it, 16).ok()).collect();
+            let ends = stored.first().zip(stored.last());
+            let is_whole = ends.is_some_and(|(a, b)| (*a..*b).all(|it| stored.contains(&it)));
+            Ok(if is_whole { Ok(()) } else { Err(format!("{stored:?}")) })
+        })
+        .await
     }
 
     async fn back_up_at_another_port(&self) -> Result<()> {
