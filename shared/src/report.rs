@@ -179,6 +179,9 @@ pub struct NodeReport {
     /// It has joined with data that are not compared with the primary's yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unchecked: bool,
+    /// Its goal is a seal, and the end of its log is not established yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_end: bool,
     /// The `recovery_min_apply_delay` in the operator's files of this node, unless it is 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_delay_ms: Option<u64>,
@@ -357,6 +360,7 @@ impl NodeReport {
             service: None,
             kept: None,
             is_unchecked: false,
+            awaits_end: false,
             own_delay_ms: None,
             early_fork: None,
             is_stale: None,

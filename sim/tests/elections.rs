@@ -3,6 +3,7 @@
 use crate::takeovers::{formed, serves, turns_until};
 use fsm::group::GroupPhase;
 use fsm::node::view::LogEvent;
+use shared::api::OperatorAction;
 use shared::ids::NodeId;
 use sim::{Mutation, SimWorld, WalkPlan, walk};
 
@@ -47,6 +48,26 @@ fn a_standby_is_known_to_be_set_back_by_the_reports_of_the_primary() {
     assert_settles(&mut world);
 }
 
+/// C80 (P1): A returns from a snapshot, and is sealed. A pause holds back its replacement. Its keeper is restarted,
+/// and does not know the end of the log yet. Prevented by rule 11.
+#[test]
+fn a_primary_that_was_set_back_stays_sealed_when_its_keeper_restarts() {
+    let (mut world, a, _) = group();
+    world.ask(&OperatorAction::Pause);
+    world.take_snapshot(a);
+    (0..3).for_each(|_| world.write(a));
+    turns_until(&mut world, |_| false);
+    world.set_back(a, true);
+    turns_until(&mut world, |_| false);
+    assert!(!serves(&world, a));
+    world.end_keeper(a);
+    world.restart(a);
+    turns_until(&mut world, |world| serves(world, a));
+    assert!(!serves(&world, a), "{}", world.trace().join("\n"));
+    world.ask(&OperatorAction::Resume);
+    assert_settles(&mut world);
+}
+
 /// The former primary has more than the elected node, which must not count as set back for that.
 #[test]
 fn a_node_that_was_elected_but_never_promoted_stays_a_witness() {
@@ -72,7 +93,7 @@ fn a_rebuilt_record_elects_with_a_standby_that_is_behind() {
     turns_until(&mut world, |world| !world.monitor.record.is_sync_member(c));
     world.write(a);
     turns_until(&mut world, |_| false);
-    world.ask(&shared::api::OperatorAction::Switchover { to: None });
+    world.ask(&OperatorAction::Switchover { to: None });
     while world.monitor.record.phase.election().is_some() && serves(&world, a) {
         walk::turns_of(&mut world, &[a]);
     }

@@ -105,8 +105,11 @@ impl<'a> GroupSnapshot<'a> {
         positions::is_set_back(self.record, self.view, id, position)
     }
 
-    /// Whether the log of the primary ends before WAL that a standby received from it.
+    /// Whether the log of the primary ends before WAL that a standby received from it. One that was sealed for this
+    /// counts so until it has reported the end of its log again, as after a restart of its keeper (C80).
     pub(crate) fn is_primary_set_back(&self) -> bool {
-        positions::missing_from_primary(self.record, self.view).is_some()
+        let report = self.record.primary.and_then(|id| self.report(id));
+        self.record.phase == GroupPhase::Serving && report.is_some_and(|it| it.awaits_end)
+            || positions::missing_from_primary(self.record, self.view).is_some()
     }
 }

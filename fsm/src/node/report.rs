@@ -55,6 +55,8 @@ pub fn report(
         kept: if is_unchecked { None } else { why_kept },
         is_unchecked: is_unchecked && matches!(assignment.goal, NodeGoal::Follow { .. }),
         end: persisted.reported_end(view),
+        awaits_end: assignment.goal == NodeGoal::Seal { drain: false }
+            && view.established().is_none(),
         upgrade: report.upgrade.map(|measured| {
             Box::new(UpgradeReport {
                 progress: super::upgrade::progress(view, persisted),
