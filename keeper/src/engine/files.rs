@@ -7,6 +7,7 @@ use super::{ArchiveConfig, call};
 use fsm::backups::gaps::StoredWal;
 use fsm::node::archive::WalFile;
 use postgres::owner::SystemUser;
+use postgres::timelines::history_file;
 use serde::Deserialize;
 use shared::Timestamp;
 use shared::ids::TimelineId;
@@ -31,6 +32,15 @@ pub(crate) struct ListedWal {
     pub(crate) paths: BTreeMap<String, String>,
     /// When the newest segment was stored.
     pub(crate) stored_at: Option<Timestamp>,
+    /// The directories of other clusters by their names, as from before an upgrade or its rollback.
+    former: BTreeMap<String, FormerDirectory>,
+}
+
+/// The timelines in the directory of another cluster.
+#[derive(Debug, Default)]
+struct FormerDirectory {
+    with_segments: BTreeSet<TimelineId>,
+    with_history: BTreeSet<TimelineId>,
 }
 
 /// A stanza whose files can be listed.
@@ -65,6 +75,8 @@ impl<'a> StanzaFiles<'a> {
         self.list(repository, "archive", |path, file| {
             if own.iter().any(|dir| path.split('/').next() == Some(dir)) {
                 listed.add(path, file, segment_size);
+            } else {
+                listed.add_former(path, segment_size);
             }
         })
         .await?;
@@ -135,11 +147,34 @@ impl<'a> StanzaFiles<'a> {
 }
 
 impl ListedWal {
-    /// A directory is named `VERSION-NUMBER`.
+    /// The path of the history file of a timeline, beside its segments. In the directory of another version, a file of
+    /// that name only closes a gap.
+    pub(crate) fn history_path(&self, timeline: TimelineId) -> Option<String> {
+        let name = history_file(timeline);
+        let is_own = self.stored.segments.iter().any(|(it, _)| *it == timeline);
+        let former = self.former.iter().filter(|(_, it)| it.with_segments.contains(&timeline));
+        match former.max_by_key(|(dir, _)| directory_number(dir)) {
+            Some((dir, former)) if !is_own => {
+                former.with_history.contains(&timeline).then(|| format!("{dir}/{name}"))
+            }
+            Some(_) | None => self.paths.get(&name).cloned(),
+        }
+    }
+
     fn add_path(&mut self, name: &str, path: &str) {
-        let number = |path: &str| path.split(['-', '/']).nth(1)?.parse::<u32>().ok();
-        if self.paths.get(name).is_none_or(|known| number(known) < number(path)) {
+        let known = self.paths.get(name);
+        if known.is_none_or(|known| directory_number(known) < directory_number(path)) {
             self.paths.insert(name.to_owned(), path.to_owned());
+        }
+    }
+
+    fn add_former(&mut self, path: &str, segment_size: u64) {
+        let Some((dir, _)) = path.split_once('/') else { return };
+        let former = self.former.entry(dir.to_owned()).or_default();
+        match WalFile::parse(file_name(path), segment_size) {
+            Some(WalFile::Segment(range)) => former.with_segments.extend([range.timeline]),
+            Some(WalFile::History(timeline)) => former.with_history.extend([timeline]),
+            Some(WalFile::Partial(_) | WalFile::Backup(_)) | None => {}
         }
     }
 
@@ -147,9 +182,7 @@ impl ListedWal {
         if file.size == 0 || path.ends_with(".pgbackrest.tmp") {
             return;
         }
-        // A checksum follows the name of a segment.
-        let name =
-            path.rsplit('/').next().and_then(|name| name.split('-').next()).unwrap_or_default();
+        let name = file_name(path);
         match WalFile::parse(name, segment_size) {
             Some(WalFile::Segment(range)) => {
                 self.stored.segments.insert((range.timeline, range.end));
@@ -167,6 +200,16 @@ impl ListedWal {
             ),
         }
     }
+}
+
+/// A directory is named `VERSION-NUMBER`.
+fn directory_number(path: &str) -> Option<u32> {
+    path.split(['-', '/']).nth(1)?.parse().ok()
+}
+
+/// Without the checksum that follows the name of a segment.
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().and_then(|name| name.split('-').next()).unwrap_or_default()
 }
 
 /// Reads `,"PATH":{...}`; the first one begins with a brace instead.
@@ -196,6 +239,25 @@ mod tests {
         {
             assert_eq!(segments_in(&SEGMENT.replace(part, other)), 0, "{other}");
         }
+    }
+
+    #[test]
+    fn the_history_file_of_a_timeline_is_the_one_beside_its_segments() {
+        let segment = |dir: &str, timeline: u32| {
+            format!("{dir}/{timeline:08X}00000000/{timeline:08X}000000000000000B-07c3.lz4")
+        };
+        let mut listed = ListedWal::default();
+        for path in [segment("16-2", 3), segment("16-2", 5), "16-2/00000005.history".to_owned()] {
+            listed.add_former(&path, 16 << 20);
+        }
+        let histories = [3, 5, 7].map(|it| format!("15-3/{}", history_file(TimelineId(it))));
+        for path in histories.into_iter().chain([segment("15-3", 7)]) {
+            listed.add(&path, &FileEntry { size: 1, time: 0 }, 16 << 20);
+        }
+        let path = |timeline| listed.history_path(TimelineId(timeline));
+        assert_eq!(path(3), None);
+        assert_eq!(path(5).as_deref(), Some("16-2/00000005.history"));
+        assert_eq!(path(7).as_deref(), Some("15-3/00000007.history"));
     }
 
     proptest::proptest! {

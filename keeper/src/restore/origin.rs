@@ -56,14 +56,14 @@ impl RestoreJob<'_> {
             return unlisted(given);
         };
         let wal = files.wal(repository, SMALLEST_SEGMENT).await?;
-        let read = async |name: &str| match wal.paths.get(name) {
-            Some(path) => files.text(repository, path).await.map(Some),
+        let read = async |path: Option<String>| match path {
+            Some(path) => files.text(repository, &path).await.map(Some),
             None => Ok(None),
         };
         let timeline = match given {
             Some(_) => given,
             None => self
-                .left_by_source(read(HISTORY_ENDS).await?)?
+                .left_by_source(read(wal.paths.get(HISTORY_ENDS).cloned()).await?)?
                 .or_else(|| newest_own(&wal))
                 .or_else(|| {
                     newest_beyond_gap(&wal.stored.histories, &files.info.backups(&[].into()))
@@ -72,7 +72,9 @@ impl RestoreJob<'_> {
         let Some(last) = timeline.or(wal.stored.histories.last().copied()) else {
             return unlisted(None);
         };
-        let text = read(&history_file(last)).await?;
+        // Only a timeline that is named may be of another version.
+        let own = || wal.paths.get(&history_file(last)).cloned();
+        let text = read(timeline.map_or_else(own, |it| wal.history_path(it))).await?;
         Ok(ReplayCourse {
             timeline,
             history: text.and_then(|it| ServerHistory::parse(last, &it).ok()),

@@ -273,6 +273,6 @@ async fn back_and_forth_with_a_later_pgbackrest() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_and_its_rollback_expire_nothing() -> Result<()> {
     HistoryPlan { path: Some(PATH_WITH_LATER_PGBACKREST), nodes: 3, ..HistoryPlan::SINGLE }
-        .play(&[HistoryEvent::UpgradeAndRollback])
+        .play(&[HistoryEvent::TwoUpgrades])
         .await
 }

@@ -5,7 +5,7 @@ use crate::archive::backup_commands::listed;
 use crate::archive::complete_archive::fill;
 use crate::data::set_back::warns;
 use crate::operations::readdressing::port_of;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use std::collections::BTreeSet;
 use tests::harness::ports::TestPort;
 use tests::harness::wait::{DEADLINE, eventually};
@@ -22,6 +22,8 @@ pub enum HistoryEvent {
     BackAndForth,
     DroppedDatabase,
     UpgradeAndRollback,
+    /// Not drawn, since it takes long.
+    TwoUpgrades,
     NewPort,
     LostSegment,
     LostBackupFile,
@@ -84,7 +86,8 @@ impl HistoryEvent {
             }
             Self::BackAndForth => history.go_back_and_forth().await,
             Self::DroppedDatabase => history.undo_drop().await,
-            Self::UpgradeAndRollback => history.upgrade_and_roll_back().await,
+            Self::UpgradeAndRollback => history.upgrade_and_roll_back().await.map(drop),
+            Self::TwoUpgrades => history.upgrade_twice().await,
             Self::NewPort => history.back_up_at_another_port().await,
             Self::LostSegment | Self::LostBackupFile => {
                 let part = if self == Self::LostSegment { "/archive/*/0000" } else { "/bundle/" };
@@ -152,34 +155,55 @@ impl DrawnHistory {
         self.restore_to(&time, &rows).await
     }
 
-    /// With a retention that any further full backup would exceed.
-    async fn upgrade_and_roll_back(&mut self) -> Result<()> {
+    /// With a retention that any further full backup would exceed. Returns the repositories that have the moment after
+    /// the rollback.
+    async fn upgrade_and_roll_back(&mut self) -> Result<Vec<u32>> {
         let backups = listed(&self.cluster).await?.backups.into_iter().map(|it| it.backup);
         let full = backups.filter(|it| {
             it.repository == Some(1) && it.kind == Some(shared::backup::BackupKind::Full)
         });
         self.keep(&full.count().to_string()).await?;
-        self.end_quiet();
-        self.cluster.perform(&["upgrade", "--to", "16"]).await?;
-        self.cluster.backed_up().await?;
-        self.write().await?;
-        self.end_quiet();
-        self.cluster.perform(&["upgrade", "rollback", "--allow-data-loss"]).await?;
-        self.cluster.has_version(15).await?;
-        self.begin_quiet().await?;
-        self.cluster.backed_up().await?;
+        self.upgrade().await?;
+        self.roll_back().await?;
         self.cluster.perform(&["backup", "now"]).await?;
         self.keep("none").await?;
         // Only a backup from before the upgrade leads to the moment after the rollback.
         let quiet = self.times.last().context("no quiet time")?.clone();
-        for repository in self.shown().await?.repositories {
-            if repository.spans.iter().any(|it| it.contains(quiet.span.from)) {
-                let time = quiet.span.from.to_rfc3339();
-                self.restore_as_new(repository.number, &time, &quiet.rows).await?;
-                self.has_each_history_file(repository.number).await?;
-            }
+        let mut repositories = self.shown().await?.repositories;
+        repositories.retain(|it| it.spans.iter().any(|span| span.contains(quiet.span.from)));
+        for repository in &repositories {
+            let time = quiet.span.from.to_rfc3339();
+            self.restore_as_new(repository.number, &time, &quiet.rows).await?;
+            self.has_each_history_file(repository.number).await?;
         }
-        Ok(())
+        Ok(repositories.iter().map(|it| it.number).collect())
+    }
+
+    /// The time between the upgrades is restored while the cluster has the new version.
+    async fn upgrade_twice(&mut self) -> Result<()> {
+        let repositories = self.upgrade_and_roll_back().await?;
+        ensure!(!repositories.is_empty(), "the moment after the rollback is not shown");
+        let quiet = self.times.last().context("no quiet time")?.clone();
+        self.upgrade().await?;
+        for repository in repositories {
+            self.restore_as_new(repository, &quiet.span.from.to_rfc3339(), &quiet.rows).await?;
+        }
+        self.roll_back().await
+    }
+
+    async fn upgrade(&mut self) -> Result<()> {
+        self.end_quiet();
+        self.cluster.perform(&["upgrade", "--to", "16"]).await?;
+        self.cluster.backed_up().await?;
+        self.write().await
+    }
+
+    async fn roll_back(&mut self) -> Result<()> {
+        self.end_quiet();
+        self.cluster.perform(&["upgrade", "rollback", "--allow-data-loss"]).await?;
+        self.cluster.has_version(15).await?;
+        self.begin_quiet().await?;
+        self.cluster.backed_up().await.map(drop)
     }
 
     /// A restore by hand counts them up to the first one that is missing.
