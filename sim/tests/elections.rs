@@ -3,7 +3,7 @@
 use crate::takeovers::{formed, serves, turns_until};
 use fsm::group::GroupPhase;
 use fsm::node::view::LogEvent;
-use shared::api::OperatorAction;
+use shared::api::{Blocker, OperatorAction};
 use shared::ids::NodeId;
 use sim::{Mutation, SimWorld, WalkPlan, walk};
 
@@ -62,10 +62,57 @@ fn a_primary_that_was_set_back_stays_sealed_when_its_keeper_restarts() {
     assert!(!serves(&world, a));
     world.end_keeper(a);
     world.restart(a);
-    turns_until(&mut world, |world| serves(world, a));
-    assert!(!serves(&world, a), "{}", world.trace().join("\n"));
+    let seems_well = |world: &SimWorld| {
+        serves(world, a) || world.monitor.record.paused.as_ref().unwrap().withheld.is_none()
+    };
+    turns_until(&mut world, seems_well);
+    assert!(!seems_well(&world), "{}", world.trace().join("\n"));
     world.ask(&OperatorAction::Resume);
     assert_settles(&mut world);
+}
+
+/// No election begins, since it would need the node that is down.
+fn return_from_snapshot(world: &mut SimWorld, primary: NodeId, down: NodeId) {
+    world.ask(&OperatorAction::Pause);
+    world.take_snapshot(primary);
+    (0..3).for_each(|_| world.write(primary));
+    turns_until(world, |_| false);
+    world.crash_host(down);
+    world.set_back(primary, true);
+    turns_until(world, |_| false);
+    world.ask(&OperatorAction::Resume);
+    turns_until(world, |_| false);
+    assert!(!serves(world, primary));
+    assert_eq!(world.monitor.record.phase, GroupPhase::Serving);
+}
+
+fn first_blocker(world: &SimWorld) -> Blocker {
+    fsm::explain::blockers(&world.monitor.snapshot(world.monitor_now())).remove(0)
+}
+
+/// No standby streams, which invites a new copy. It could never be made, and would hold back the election.
+#[test]
+fn a_group_whose_primary_was_set_back_has_no_primary() {
+    let (mut world, a, [b, c]) = group();
+    return_from_snapshot(&mut world, a, c);
+    assert_eq!(first_blocker(&world).code, "set_back");
+    world.ask(&OperatorAction::Reinit { node: world.monitor.record.nodes[&b].name.clone() });
+    assert_eq!(world.monitor.record.operation, None);
+    world.restart(c);
+    assert_settles(&mut world);
+}
+
+#[test]
+fn a_primary_that_was_set_back_serves_as_advised_after_a_drop_of_its_only_standby() {
+    let (mut world, a, standbys) = formed(2, WalkPlan::new(2).settings, Mutation::None);
+    return_from_snapshot(&mut world, a, standbys[0]);
+    let node = world.monitor.record.nodes[&standbys[0]].name.clone();
+    world.ask(&OperatorAction::Drop { node, force: true, destroy: false, fenced: false });
+    turns_until(&mut world, |_| false);
+    assert!(first_blocker(&world).text.ends_with("`pgtandem failover --allow-data-loss`"));
+    world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: false });
+    turns_until(&mut world, |world| serves(world, a));
+    assert!(serves(&world, a), "{}", world.trace().join("\n"));
 }
 
 /// The former primary has more than the elected node, which must not count as set back for that.

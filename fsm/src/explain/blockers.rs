@@ -312,6 +312,9 @@ fn blocked_serving(group: &GroupSnapshot<'_>) -> Vec<Blocker> {
         let is_replaced = group.could_replace_primary();
         return Vec::from_iter((!is_replaced).then(|| why_not_replaced(group, primary)));
     }
+    if group.is_primary_set_back() {
+        return Vec::from_iter(set_back::lacking(group).filter(|_| group.is_stuck()));
+    }
     let own = BTreeSet::from([primary]);
     if let Some(why) = group.slowness(primary) {
         let text = format!("{why}; too few other nodes are much faster, so it stays the primary");

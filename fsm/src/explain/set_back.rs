@@ -3,7 +3,7 @@
 use super::blocker;
 use super::replay::{future_witnesses, long_replay};
 use crate::group::GroupSnapshot;
-use crate::group::positions::min_position;
+use crate::group::positions::{min_position, missing_from_primary};
 use shared::api::Blocker;
 use shared::ids::NodeId;
 use std::collections::BTreeSet;
@@ -19,12 +19,13 @@ pub(crate) fn set_back(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> 
             early.elected_at.lsn
         ));
     }
+    let name = group.record.name_of(id);
     if group.record.primary == Some(id) {
-        return None;
+        let missing = missing_from_primary(group.record, group.view)?;
+        return Some(format!("{name} accepts no writes: {}", missing.describe(group.record)));
     }
     let end = group.expected_end(id)?;
     let had = min_position(group.record, group.view, id).filter(|had| *had > end)?;
-    let name = group.record.name_of(id);
     Some(format!(
         "the log of {name} ends at {} (epoch {}) and was known to go to {} (epoch {}): its data was set back to an older state, or it is still replaying; it is not promoted before it has the rest",
         end.lsn, end.epoch, had.lsn, had.epoch

@@ -169,6 +169,18 @@ pub(crate) fn missing_from_primary(record: &GroupRecord, view: &GroupView) -> Op
     view.missing.filter(|missing| view.report(primary).and_then(|it| it.end) == Some(missing.end))
 }
 
+impl MissingLog {
+    /// A clause about the primary.
+    pub(crate) fn describe(self, record: &GroupRecord) -> String {
+        format!(
+            "its log ends at {}, and {} had its log up to {}: it was set back to an older state",
+            self.end,
+            record.name_of(self.node),
+            self.reached
+        )
+    }
+}
+
 /// Evaluated when the primary's report arrives, and only if that contains the end of the log, so while the primary
 /// takes no writes. What a standby reports later may come from a server that was started since.
 pub(super) fn find_missing(

@@ -56,6 +56,7 @@ impl GroupSnapshot<'_> {
         self.record.primary.is_some_and(|id| {
             self.is_dead(id)
                 || self.report(id).is_some_and(|report| !has_data(report))
+                || self.is_primary_set_back()
                 || (is_promoting && self.silence(id).is_some())
         })
     }

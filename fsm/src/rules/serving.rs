@@ -97,13 +97,7 @@ pub(super) fn primary_set_back(context: &RuleContext<'_>) -> Option<RuleChange> 
     let group = &context.group;
     let primary = serving_primary(context)?;
     let missing = missing_from_primary(group.record, group.view)?;
-    let why = format!(
-        "its log ends at {}, and {} had its log up to {}: it was set back to an older state",
-        missing.end,
-        group.record.name_of(missing.node),
-        missing.reached
-    );
-    replace(context, primary, &why)
+    replace(context, primary, &missing.describe(group.record))
 }
 
 pub(super) fn primary_dead(context: &RuleContext<'_>) -> Option<RuleChange> {

@@ -91,7 +91,8 @@ pub(super) fn withheld_is_over(context: &RuleContext<'_>) -> Option<RuleChange> 
     let record = context.group.record;
     record.paused.as_ref()?.withheld.as_ref()?;
     let (id, report) = context.group.fresh_primary()?;
-    let serves = report.postgres.running && report.failed.is_none() && !report.leaving;
+    let runs = report.postgres.running && report.failed.is_none() && !report.leaving;
+    let serves = runs && !context.group.is_primary_set_back();
     // Its last report may be recent although its host has failed.
     if context.withheld || !serves || !context.group.is_reporting(id) {
         return None;
