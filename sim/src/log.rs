@@ -119,6 +119,11 @@ impl DiskLog {
         self.life = self.life.saturating_add(1);
     }
 
+    /// Whether its disk was ever set back.
+    pub fn was_set_back(&self) -> bool {
+        self.life > 0
+    }
+
     /// The number of records on timelines that both logs share; `None` if the other log has fewer.
     pub fn shared_records(&self, other: &Self) -> Option<usize> {
         let common = self.forks.iter().zip(&other.forks).take_while(|(a, b)| a == b).count();

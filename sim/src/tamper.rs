@@ -25,6 +25,14 @@ impl SimWorld {
         })
     }
 
+    /// Whether a primary that was set back has written its timeline again, since only the archive had the rest of it.
+    pub(crate) fn has_rewritten_timeline(&self) -> bool {
+        let logs = || self.machines.values().map(|machine| &machine.log);
+        logs().filter(|own| own.was_set_back()).any(|own| {
+            logs().any(|other| own.shared_records(other).is_some_and(|it| !own.agrees(other, it)))
+        })
+    }
+
     /// Takes a snapshot of a node's disk.
     pub fn take_snapshot(&mut self, id: NodeId) {
         let Some(machine) = self.machines.get(id).filter(|m| m.has_data() && m.job.is_none())

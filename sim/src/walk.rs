@@ -395,7 +395,10 @@ pub fn converge(world: &mut SimWorld) -> Result<usize, BrokenPromise> {
         if rounds > TIMEOUT {
             world.give_up_the_gone();
             // The elected log may be one that was written to by hand.
-            if world.ledger.has_losses() || world.has_twin_timelines() {
+            if world.ledger.has_losses()
+                || world.has_twin_timelines()
+                || world.has_rewritten_timeline()
+            {
                 world.discard_other_histories();
             }
         }

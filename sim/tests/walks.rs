@@ -200,7 +200,7 @@ fn a_restore_elects_no_node_that_has_gone_into_maintenance() {
 /// Rare walks of `make soak-walks`, in which the simulator's checks or its operator once fell short.
 #[test]
 fn rare_walks_of_the_soak() {
-    for seed in [162_662, 166_527, 202_993, 222_152, 222_535, 294_865] {
+    for seed in [162_662, 166_527, 202_993, 222_152, 222_535, 294_865, 460_453, 488_558] {
         WalkPlan::new(2 + seed % 6).run(seed).unwrap();
     }
 }
