@@ -3,7 +3,7 @@
 use crate::takeovers::{formed, serves, turns_until};
 use fsm::group::GroupPhase;
 use fsm::node::view::LogEvent;
-use shared::api::{Blocker, OperatorAction};
+use shared::api::{Blocker, OperationOutcome, OperatorAction};
 use shared::ids::NodeId;
 use sim::{Mutation, SimWorld, WalkPlan, walk};
 
@@ -111,8 +111,9 @@ fn a_primary_that_was_set_back_serves_as_advised_after_a_drop_of_its_only_standb
     turns_until(&mut world, |_| false);
     assert!(first_blocker(&world).text.ends_with("`pgtandem failover --allow-data-loss`"));
     world.ask(&OperatorAction::Failover { allow_data_loss: true, fenced: false });
-    turns_until(&mut world, |world| serves(world, a));
+    turns_until(&mut world, |world| world.monitor.record.operation.is_none());
     assert!(serves(&world, a), "{}", world.trace().join("\n"));
+    assert_eq!(world.monitor.record.finished.last().unwrap().outcome, OperationOutcome::Done);
 }
 
 /// The former primary has more than the elected node, which must not count as set back for that.

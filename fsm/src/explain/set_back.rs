@@ -22,7 +22,7 @@ pub(crate) fn set_back(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> 
     let name = group.record.name_of(id);
     if group.record.primary == Some(id) {
         let missing = missing_from_primary(group.record, group.view)?;
-        return Some(format!("{name} accepts no writes: {}", missing.describe(group.record)));
+        return Some(format!("{name} is sealed, since {}", missing.describe(group.record)));
     }
     let end = group.expected_end(id)?;
     let had = min_position(group.record, group.view, id).filter(|had| *had > end)?;

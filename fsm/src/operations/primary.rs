@@ -228,7 +228,11 @@ fn end_of_primary_change(
     let primary = record.primary?;
     let is_as_asked = match operation.target {
         Some(wanted) => wanted == primary,
-        None => record.primary_name() != operation.old_primary,
+        // An accepted loss asks for the best node that is left, which may be a primary that was set back.
+        None => {
+            record.primary_name() != operation.old_primary
+                || record.lineage.entry(record.epoch).is_some_and(|it| it.accepts_loss)
+        }
     };
     let name = record.name_of(primary);
     if !is_as_asked {
