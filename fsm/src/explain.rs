@@ -71,6 +71,12 @@ fn explain_phase(record: &GroupRecord) -> String {
         GroupPhase::Forming if record.nodes.is_empty() => {
             "the group has no primary yet: no node has joined".to_owned()
         }
+        GroupPhase::Forming if Some(record.nodes.len()) < record.settings.platform.first_nodes => {
+            let joined = record.nodes.len();
+            format!(
+                "the group has no primary yet, since a node that has not joined may have its data: start the other keepers, or create an empty cluster with `pgtandem set formation first-nodes {joined}`"
+            )
+        }
         GroupPhase::Forming => {
             "the group has no primary yet: start the keeper of the node that is to be the first one"
                 .to_owned()

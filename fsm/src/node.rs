@@ -1,5 +1,6 @@
 //! The keeper's decisions: the next step on its node, and whether a primary can continue to serve.
 
+pub mod access;
 pub mod archive;
 pub mod balancer;
 pub mod cache;

@@ -518,8 +518,8 @@ pub const RULES: &[GroupRule] = &[
         name: "two-standbys",
         phase: In(&[Serving]),
         effect: Decides,
-        conditions: "two standbys are available at once for the first time, or fewer than two are left in the group",
-        next: "serving; without `number-sync-standbys`, commits wait for one standby also when none is left, or no longer do",
+        conditions: "two standbys are available at once for the first time",
+        next: "serving; without `number-sync-standbys`, commits wait for one standby also when none is available",
         fire: serving::two_standbys,
     },
     GroupRule {

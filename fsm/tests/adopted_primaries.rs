@@ -1,12 +1,13 @@
 //! A primary whose commits waited for standbys before it had a keeper.
 
-use crate::group::{healthy, primary, run_for, set_node, standbys};
+use crate::group::{healthy, primary, run_for, set_formation, set_node, standbys};
 use shared::report::NodeReadiness;
 
 #[test]
 fn the_first_sync_set_needs_as_many_standbys_as_commits_waited_for() {
     let mut world = healthy(3);
     let (primary, standbys) = (primary(&world), standbys(&world));
+    set_formation(&mut world, "number-sync-standbys", "0");
     for id in &standbys {
         set_node(&mut world, *id, "replication-quorum", "false");
         run_for(&mut world, 5);

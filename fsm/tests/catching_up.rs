@@ -176,6 +176,7 @@ fn the_warming_of_a_cache_begins_with_the_stream_and_outlasts_its_break() {
         standby_of: None,
         follows_outside: false,
         is_way_back: false,
+        foreign_timeline: None,
     }));
     assert_eq!(duty(&rig.view, &rig.persisted, CacheDuty::Nothing), CacheDuty::Nothing);
     assert_eq!(duty(&rig.view, &rig.persisted, warm), warm);

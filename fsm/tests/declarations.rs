@@ -130,6 +130,8 @@ fn an_invalid_final_state_is_refused() {
         ("1.replicate-from=2 2.replicate-from=1", "cycle"),
         ("number-sync-standbys=2 1.replication-quorum=false", "too_few_standbys"),
         ("number-sync-standbys=2 without=1", "too_few_standbys"),
+        ("without=2 without=1", "too_few_standbys"),
+        ("without=2 1.replication-quorum=false", "too_few_standbys"),
         ("1.replicate-from=2 2.replication-quorum=false", "too_few_standbys"),
     ] {
         let mut world = world();

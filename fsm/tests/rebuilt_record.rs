@@ -102,6 +102,7 @@ fn keepsake() -> MonitorBackup {
         standby_of: None,
         follows_outside: false,
         is_way_back: false,
+        foreign_timeline: None,
     }
 }
 
@@ -263,6 +264,17 @@ fn consistent_states_restore_the_serving_primary() {
 
 /// The new assignments require no action: no node is restarted. This includes a node with a pending restart, since
 /// that operation is cancelled.
+#[test]
+fn a_timeline_of_another_server_stays_taken() {
+    let mut saved = saved_assignments();
+    saved[1].assignment.backup.as_mut().unwrap().foreign_timeline = Some(TimelineId(9));
+    let record = adopted(&saved).record;
+    assert_eq!(record.highest_timeline, TimelineId(9));
+    let view = heard(&saved).1;
+    let assignment = GroupSnapshot::new(&record, &view, at(NOW)).assignment(B).unwrap();
+    assert_eq!(assignment.backup.unwrap().foreign_timeline, Some(TimelineId(9)));
+}
+
 #[test]
 fn the_goals_do_not_change() {
     let reported = saved_assignments();

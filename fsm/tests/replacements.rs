@@ -88,13 +88,14 @@ fn a_dead_member_is_forgotten_unless_commits_would_need_fewer_standbys() {
     run_for(&mut world, 4);
     assert!(!members(&world).contains(&first));
 
+    set_formation(&mut world, "number-sync-standbys", "2");
     world.crash_host(second);
     run_for(&mut world, 15);
-    assert_eq!(members(&world).len(), 3, "with one standby the default would be 0");
+    assert_eq!(members(&world).len(), 3, "one standby would be too few");
     world.join(true);
-    run_for(&mut world, 2);
+    run_for(&mut world, 12);
     assert!(!members(&world).contains(&second));
-    assert_eq!(world.monitor.record.number_sync_standbys(), 1);
+    assert_eq!(world.monitor.record.number_sync_standbys(), 2);
 }
 
 #[test]
@@ -116,8 +117,8 @@ fn maintenance_and_a_pause_keep_a_member() {
 }
 
 #[test]
-fn node_count_releases_the_surplus_but_lowers_no_number_that_was_set() {
-    for (number, left) in [(None, 1), (Some("1"), 2)] {
+fn node_count_releases_the_surplus_but_lowers_no_number() {
+    for (number, left) in [(None, 2), (Some("1"), 2), (Some("0"), 1)] {
         let mut world = healthy(3);
         if let Some(number) = number {
             set_formation(&mut world, "number-sync-standbys", number);

@@ -331,6 +331,7 @@ fn a_node_leaves_maintenance_whatever_is_under_way() {
     let standby = standbys(&world)[0];
     let node = name(&world, standby);
     world.monitor.record_mut().nodes.get_mut(&standby).unwrap().maintenance = true;
+    done(&mut world, &set("number-sync-standbys", "0"));
     let other = name(&world, standbys(&world)[1]);
     done(
         &mut world,

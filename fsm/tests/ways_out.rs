@@ -297,6 +297,7 @@ fn no_loss_is_accepted_of_what_a_delayed_standby_has() {
 }
 
 fn delay(world: &mut SimWorld, id: NodeId) {
+    set_formation(world, "number-sync-standbys", "0");
     for (key, value) in
         [("candidate-priority", "0"), ("replication-quorum", "false"), ("replay-delay", "1h")]
     {

@@ -341,6 +341,9 @@ pub struct MonitorBackup {
     /// The pause is that of `setup undo`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_way_back: bool,
+    /// The highest timeline number that is taken, if no epoch has it: another server has archived under it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub foreign_timeline: Option<TimelineId>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]

@@ -4,6 +4,7 @@
 //! This crate makes no decisions (the `fsm` crate does) and reads no clock, file or socket. `docs/internals/safety.md`
 //! defines the terms.
 
+pub mod advice;
 pub mod api;
 pub mod application;
 pub mod backoff;

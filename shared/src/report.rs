@@ -23,7 +23,7 @@ pub use outside::{OutsideReport, OutsideState};
 pub use rank::MonitorRank;
 pub use readiness::{
     BalancerSeries, CheckSeries, FailedCondition, FailedLogin, ForeignSlot, HeldPasswords,
-    NodeReadiness, NodeRepair, ReadyCondition, RuleDigest, ServerFeatures, SlotKind,
+    NodeReadiness, NodeRepair, OwnArchiver, ReadyCondition, RuleDigest, ServerFeatures, SlotKind,
 };
 pub use service::{BalancerKind, NodePort, PortCheck, RoundTrip, ServiceReport};
 

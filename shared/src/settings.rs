@@ -24,8 +24,10 @@ macro_rules! text_keys {
             | FormationKey::CertificateNames
             | FormationKey::ForgetAfter
             | FormationKey::KeeperReceiver
+            | FormationKey::HoldCommits
             | FormationKey::MaxDataLoss
             | FormationKey::NodeCount
+            | FormationKey::FirstNodes
             | FormationKey::CrossZoneSync
             | FormationKey::PrimaryZone
     };
@@ -55,6 +57,9 @@ macro_rules! timers {
             /// `keeper-receiver` is false.
             #[serde(skip_serializing_if = "std::ops::Not::not")]
             pub is_keeper_receiver_off: bool,
+            /// `hold-commits` is false.
+            #[serde(skip_serializing_if = "std::ops::Not::not")]
+            pub is_commit_hold_off: bool,
             /// The schedules and the retention of backups.
             #[serde(skip_serializing_if = "BackupSettings::is_default")]
             pub backups: BackupSettings,
@@ -87,6 +92,8 @@ macro_rules! timers {
                 MaxDataLoss => "max-data-loss",
                 /// Whether a standby's keeper confirms commits while its PostgreSQL still replays
                 KeeperReceiver => "keeper-receiver",
+                /// Whether a commit still waits for its standbys after a cancel or the end of its session
+                HoldCommits => "hold-commits",
                 /// When full backups are taken, as for cron and in UTC
                 BackupFull => "backup-full",
                 /// When incremental backups are taken, as for cron and in UTC
@@ -103,6 +110,8 @@ macro_rules! timers {
                 ForgetAfter => "forget-after",
                 /// How many nodes the platform runs: a dead member is dropped once so many others report
                 NodeCount => "node-count",
+                /// How many nodes must have joined before an empty cluster is created
+                FirstNodes => "first-nodes",
                 /// Whether commits wait for standbys outside the primary's zone
                 CrossZoneSync => "cross-zone-sync",
                 /// The zone whose nodes an election prefers
@@ -168,6 +177,7 @@ macro_rules! timers {
                     number_sync_standbys: None,
                     max_data_loss: None,
                     is_keeper_receiver_off: false,
+                    is_commit_hold_off: false,
                     node_timeout_ms: DEFAULT_NODE_TIMEOUT_MS,
                     $($field: None,)*
                     backups: BackupSettings::default(),
@@ -268,6 +278,15 @@ pub fn parse_duration(text: &str) -> Result<u64, InvalidDuration> {
     ms.ok_or_else(|| InvalidDuration(trimmed.to_owned()))
 }
 
+/// For a switch that is on by default. `none` would read as "off", and must not turn it on.
+fn is_off(text: &str) -> Result<bool, String> {
+    match text.trim() {
+        "true" | "default" => Ok(false),
+        "false" => Ok(true),
+        other => Err(format!("'{other}' is not true or false")),
+    }
+}
+
 /// 0 could be meant as "lose nothing", which asynchronous commits cannot keep.
 fn parse_loss(text: &str) -> Result<ByteSize, String> {
     match text.parse() {
@@ -337,6 +356,9 @@ impl GroupSettings {
         if key == FormationKey::KeeperReceiver {
             return Some((!self.is_keeper_receiver_off).to_string());
         }
+        if key == FormationKey::HoldCommits {
+            return Some((!self.is_commit_hold_off).to_string());
+        }
         self.backups.get(key).or_else(|| self.platform.get(key))
     }
 
@@ -346,12 +368,11 @@ impl GroupSettings {
             return self.backups.set(key, text).map_err(|error| error.to_string());
         }
         if key == FormationKey::KeeperReceiver {
-            // `none` would read as "no receiver", and must not turn it on.
-            self.is_keeper_receiver_off = match text.trim() {
-                "true" | "default" => false,
-                "false" => true,
-                other => return Err(format!("'{other}' is not true or false")),
-            };
+            self.is_keeper_receiver_off = is_off(text)?;
+            return Ok(());
+        }
+        if key == FormationKey::HoldCommits {
+            self.is_commit_hold_off = is_off(text)?;
             return Ok(());
         }
         let value = Some(text.trim()).filter(|value| !["default", "none"].contains(value));

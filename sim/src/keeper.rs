@@ -61,6 +61,7 @@ impl SimWorld {
             machine.view.due = None;
         }
         self.ask_hook(id, now);
+        self.decide_access(id);
         let machine = self.machines.get(id)?;
         let plan = if copying { NodePlan::COPYING } else { planned(machine, mutation) };
         self.send_report(id, &plan);

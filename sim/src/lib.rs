@@ -56,6 +56,7 @@ mod archive;
 mod faults;
 mod hook;
 mod mutation;
+mod readers;
 mod reload;
 mod replacement;
 pub mod replay;

@@ -5,6 +5,7 @@ use crate::node::{self, empty_view};
 use crate::replay::SimReplay;
 use crate::shared_part::WorldPart;
 use fsm::Millis;
+use fsm::node::access::ClientAccess;
 use fsm::node::consent::RoleChange;
 use fsm::node::lease::PrimaryLease;
 use fsm::node::view::{PersistedState, ProvenAdmission};
@@ -93,6 +94,8 @@ pub struct SimMachine {
     pub outside: Option<Box<OutsideReport>>,
     /// `setup undo` has disabled its keeper.
     pub is_released: bool,
+    /// Whether applications can log in; durable.
+    pub access: ClientAccess,
     /// Its part in an upgrade.
     pub upgrade: SimUpgrade,
     /// How many records it had when its keeper began to receive, for a mutation.
@@ -340,7 +343,9 @@ pub struct SenderRow {
     pub slot: Ticket,
     /// The flush location that its standby has reported.
     pub flushed: Lsn,
-    /// When that last advanced or was up to date.
+    /// Where its replay stands, while it has a backlog.
+    pub replayed: Option<Lsn>,
+    /// When the flush location last advanced or was up to date.
     pub moved: u64,
     /// The standby's wall clock when it last replied.
     pub replied: i64,
@@ -403,6 +408,7 @@ impl SimMachine {
             site: None,
             outside: None,
             is_released: false,
+            access: ClientAccess::Open,
             upgrade: SimUpgrade::default(),
             forgets_from: None,
             unflushed_from: None,

@@ -281,6 +281,7 @@ impl SimMonitor {
             wants_catalogue: false,
             stretches: false,
             slots: None,
+            archiver: None,
             check: None,
             monitor_rank: None,
             needed_tokens: None,

@@ -114,7 +114,8 @@ impl SimWorld {
                 return;
             }
             let moved = upstream.time(now);
-            let row = SenderRow { slot: *slot, flushed: own, moved, replied, lag: None };
+            let row =
+                SenderRow { slot: *slot, flushed: own, replayed: None, moved, replied, lag: None };
             upstream.server.rows.insert(id, row);
         }
         if let Some(machine) = self.machines.get_mut(id) {
@@ -148,7 +149,7 @@ impl SimWorld {
             // Records without a client are transferred together with the next commit.
             while machine.log.take_from(&log) && !machine.log.ends_with_commit() {}
         }
-        let flushed = machine.log.end();
+        let (flushed, has_backlog) = (machine.log.end(), machine.replay.left > 0);
         let stamp = machine.wall(now);
         if let Some(upstream) = self.machines.get_mut(from)
             && slot.is_some()
@@ -158,6 +159,7 @@ impl SimWorld {
                 if flushed > row.flushed || flushed >= end {
                     row.moved = now;
                 }
+                row.replayed = has_backlog.then_some(row.replayed.unwrap_or(row.flushed));
                 row.flushed = flushed;
                 row.replied = stamp;
             }

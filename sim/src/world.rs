@@ -97,6 +97,8 @@ pub struct SimWorld {
     pub is_streamed: bool,
     /// Keepers receive WAL themselves after an admission. Otherwise each such receiver fails at once.
     pub has_receivers: bool,
+    /// Keepers close their servers to applications (rule 35). Only clients that read depend on it.
+    pub closes_servers: bool,
     /// So many of the next promotions end the recovery before the last commit.
     pub early_promotions: u8,
     /// WAL archiving is configured.
@@ -158,6 +160,7 @@ impl SimWorld {
             hooks: false,
             is_streamed: false,
             has_receivers: false,
+            closes_servers: false,
             early_promotions: 0,
             archives: false,
             tasks: None,

@@ -31,7 +31,7 @@ impl SimStage {
         Self::with(nodes, 1, mutation)
     }
 
-    fn with(nodes: u64, required: u32, mutation: Mutation) -> Self {
+    pub fn with(nodes: u64, required: u32, mutation: Mutation) -> Self {
         let number_sync_standbys = Some(required);
         let settings = GroupSettings { number_sync_standbys, ..WalkPlan::new(nodes).settings };
         let mut world = WalkPlan { settings, mutation, ..WalkPlan::new(nodes) }.world(1);
@@ -71,7 +71,7 @@ impl SimStage {
     }
 
     /// These nodes act and all others are paused, while time advances.
-    fn act(&mut self, ids: &[NodeId]) {
+    pub fn act(&mut self, ids: &[NodeId]) {
         for id in ids {
             drop(self.world.keeper_turn(*id));
             self.world.postgres_turn(*id);

@@ -31,15 +31,28 @@ fn assert_settles(world: &mut SimWorld) {
 /// reports have shown what B had. Prevented by rule 11.
 #[test]
 fn a_standby_is_known_to_be_set_back_by_the_reports_of_the_primary() {
+    set_back_without_keeper(0);
+}
+
+/// C79, where B has flushed the commit and not replayed it.
+#[test]
+fn a_standby_is_known_to_have_what_it_has_not_replayed() {
+    set_back_without_keeper(1_000_000);
+}
+
+fn set_back_without_keeper(backlog: u64) {
     let (mut world, a, [b, c]) = group();
     world.crash_host(c);
     world.end_keeper(b);
     world.take_snapshot(b);
+    world.add_backlog(b, backlog);
     world.write(a);
     let commit = *world.machines.get(a).unwrap().log.records().last().unwrap();
     turns_until(&mut world, |_| false);
     assert!(world.ledger.is_acknowledged(commit));
     world.crash_host(a);
+    // The snapshot has no backlog.
+    world.machines.get_mut(b).unwrap().replay = sim::replay::SimReplay::default();
     world.set_back(b, true);
     world.restart(c);
     turns_until(&mut world, |_| false);

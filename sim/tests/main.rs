@@ -17,6 +17,7 @@ mod monitors;
 mod mutations;
 mod outside;
 mod patience;
+mod readers;
 mod receivers;
 mod replay;
 mod searches;

@@ -85,7 +85,8 @@ fn released_by(seed: u64, mutation: Mutation) -> Option<BrokenPromise> {
     let (mut world, a, standbys) = formed_by(seed, 3, (2, mutation));
     let (b, c) = (standbys[0], standbys[1]);
     let node = world.monitor.record.nodes[&b].name.clone();
-    // Only this request changes two things at once: the number decreases together with the node.
+    // The number is lowered and the node dropped between two reports of the primary, so the spec changes once.
+    world.monitor.record_mut().settings.number_sync_standbys = Some(1);
     world.ask(&OperatorAction::Drop { node, force: true, destroy: false, fenced: false });
     for _ in 0..5 {
         world.keeper_turn(a);
@@ -111,7 +112,7 @@ fn released_by(seed: u64, mutation: Mutation) -> Option<BrokenPromise> {
 /// `sync_priority` is 1 before and after. With the blocking spec in between, each change is visible: first 0, then 1.
 ///
 /// C7 needs a change from `ANY 2 (B, C)` to `ANY 1 (C)` in one step. The monitor makes this change only if B is dropped
-/// by force while it still streams. All other changes go through `ANY 1 (B, C)`, which must be covered as well.
+/// by force while it still streams, right after the number was lowered. All other changes go through `ANY 1 (B, C)`, which must be covered as well.
 #[test]
 fn commits_are_blocked_while_the_spec_changes() {
     assert_eq!(released_under_neither(Mutation::None), None);
@@ -290,7 +291,7 @@ fn a_claim_is_made_good_by_an_answer_to_a_later_report() {
 /// node can be the primary, so the standby stays.
 #[test]
 fn the_last_copy_is_not_dropped() {
-    let (mut world, primary, standbys) = formed(2, 1, Mutation::None);
+    let (mut world, primary, standbys) = formed(2, 0, Mutation::None);
     let standby = standbys[0];
     world.crash_host(primary);
     let drop_of = |world: &SimWorld, id, force| {

@@ -118,14 +118,46 @@ fn serving(
                 None => with_nodes(&head, nodes),
             }
         }
+        NodeHealth::Good if let Some(lack) = lack_of_nodes(group) => {
+            (Warn, format!("the primary {name} takes writes, but {lack}"))
+        }
         NodeHealth::Good
             if nodes.len() > 1
                 && group.record.confirmed_spec().is_some_and(|it| it.required == 0) =>
         {
             with_nodes(&format!("the primary {name} takes writes that no standby confirms"), nodes)
         }
-        NodeHealth::Good => with_nodes(&format!("the primary {name} takes writes"), nodes),
+        NodeHealth::Good => {
+            let (level, text) = with_nodes(&format!("the primary {name} takes writes"), nodes);
+            (level, text + &choice_of_pair(group).unwrap_or_default())
+        }
     }
+}
+
+/// A group lacks nodes for its number while it is set up, and after members were declared lost in quarantine.
+fn lack_of_nodes(group: &GroupSnapshot<'_>) -> Option<String> {
+    let wanted = group.record.wanted_standbys();
+    let possible = group.record.number_sync_standbys();
+    (possible < wanted).then(|| {
+        format!(
+            "it has {possible} standbys for number-sync-standbys {wanted}, and writes will wait for the copy of the next one; add a node, or accept fewer copies with `pgtandem set formation number-sync-standbys {possible}`"
+        )
+    })
+}
+
+/// With one standby, its failure costs either the writes or their second copy.
+fn choice_of_pair(group: &GroupSnapshot<'_>) -> Option<String> {
+    let record = group.record;
+    let standbys: Vec<_> = record.eligible_standbys_below(record.primary).collect();
+    let [standby] = standbys[..] else { return None };
+    let (effect, instead, number) = match record.number_sync_standbys() {
+        0 => ("commits are on one disk", "let writes wait", 1),
+        _ => ("writes wait", "accept commits on one disk", 0),
+    };
+    Some(format!(
+        "; if {} fails, {effect}: to {instead} instead, run `pgtandem set formation number-sync-standbys {number}`",
+        record.name_of(standby)
+    ))
 }
 
 /// A former primary that needs no standby, and whose keeper has not stopped it.

@@ -169,16 +169,19 @@ fn backup(record: &GroupRecord) -> MonitorBackup {
         dropping: node.dropping,
         cascade: node.cascade,
     };
+    let own = record.lineage.0.iter().map(|entry| entry.timeline).max();
+    let is_foreign = own.is_some_and(|own| own < record.highest_timeline);
     MonitorBackup {
         settings: record.settings.clone(),
         postgres: record.postgres.clone(),
         paused: record.paused.is_some(),
         nodes: record.nodes.iter().map(|(id, node)| (*id, policy(node))).collect(),
         next_node: record.next_node,
-        demands_standby: record.demands_standby,
+        demands_standby: record.demands_standby(),
         standby_of: record.standby_cluster().map(|cluster| cluster.of.clone()),
         follows_outside: record.follows_outside(),
         is_way_back: record.is_on_way_back(),
+        foreign_timeline: is_foreign.then_some(record.highest_timeline),
     }
 }
 

@@ -11,6 +11,10 @@
 //! primary that lacks something is sealed, and rule `primary-set-back` starts an election. A promotion needs at least
 //! the position with which the node was elected. What an election gave up, with a recorded event, is no longer
 //! required.
+//!
+//! What a standby has flushed may end within a record, and its log then ends before that record after a restart. But
+//! PostgreSQL flushes and sends a part of a record only up to the end of a page. So any other flush position is the end
+//! of a complete record.
 
 use super::record::{GroupPhase, GroupRecord};
 use super::view::{GroupView, MissingLog};
@@ -19,9 +23,11 @@ use shared::ids::{Epoch, NodeId};
 use shared::lsn::{LogPosition, Lsn};
 use shared::report::ReplicaRow;
 
-/// Updates the positions from the report of a node. Only complete records count, replayed or not:
-/// what a standby has received, and what a primary has flushed, may end within a record, and may be less after a
-/// crash. `last_end` is the end of the log by the previous report.
+/// The smallest `wal_block_size` with which PostgreSQL can be built.
+const LEAST_PAGE_BYTES: u64 = 1024;
+
+/// Updates the positions from the report of a node. Only complete records count, replayed or not. `last_end` is the
+/// end of the log by the previous report.
 pub(super) fn record_positions(
     view: &mut GroupView,
     record: &GroupRecord,
@@ -34,24 +40,19 @@ pub(super) fn record_positions(
     let postgres = &report.postgres;
     let replayed = if postgres.running { postgres.replayed } else { None };
     let own = postgres.timeline.zip(replayed.max(postgres.complete));
-    let mut reached: Vec<_> = own.into_iter().map(|at| (id, at)).collect();
-    if let Some(timeline) = postgres.timeline
-        && record.primary == Some(id)
-    {
-        // A standby confirms commits also while its keeper does not report (C79).
-        for row in &report.replicas {
-            let Some(replayed) = row.replayed else { continue };
-            reached.extend([id, row.node].map(|node| (node, (timeline, replayed))));
-        }
-    }
     let sealed = report.sealed.and_then(|sealed| sealed.position);
     let is_primary = record.primary == Some(id);
     let is_returning = report.end.is_some() && report.sealed.is_none() && !postgres.running;
     let end = if is_returning && !is_primary { report.end } else { sealed };
-    let positions = reached.into_iter().filter_map(|(node, (timeline, lsn))| {
-        Some((node, record.lineage.position_on(timeline, lsn)?))
-    });
-    for (node, position) in positions.chain(end.map(|end| (id, end))).collect::<Vec<_>>() {
+    let own = own.and_then(|(timeline, lsn)| record.lineage.position_on(timeline, lsn));
+    let mut reached: Vec<_> = own.into_iter().chain(end).map(|at| (id, at)).collect();
+    if is_primary {
+        // A standby confirms commits also while its keeper does not report, and while its replay stands still (C79).
+        for (standby, at) in ends_of_standbys(view, record, id) {
+            reached.extend([(id, at), (standby, at)]);
+        }
+    }
+    for (node, position) in reached {
         let known = view.reached.entry(node).or_insert(position);
         *known = position.max(*known);
     }
@@ -63,6 +64,38 @@ pub(super) fn record_positions(
         view.missing = find_missing(record, view, id);
         view.awaits_standbys = is_returning && expects_standbys(record, view, now);
     }
+}
+
+/// Complete records that the standbys have on disk, by the primary's report.
+fn ends_of_standbys(
+    view: &mut GroupView,
+    record: &GroupRecord,
+    primary: NodeId,
+) -> Vec<(NodeId, LogPosition)> {
+    let Some(report) = view.report(primary) else { return Vec::new() };
+    let position = |lsn: Option<Lsn>| record.lineage.position_on(report.postgres.timeline?, lsn?);
+    let written = position(report.postgres.lsn).filter(ends_record);
+    let ends = |row: &ReplicaRow| (row.node, position(row.replayed), position(row.flushed));
+    let rows: Vec<_> = report.replicas.iter().map(ends).collect();
+    let mut found = Vec::new();
+    for (id, replayed, flushed) in rows {
+        let mut complete = flushed.filter(ends_record);
+        if let Some((flushed, evidence)) = flushed.zip(view.nodes.get_mut(&id)) {
+            // A standby that lags gets whole pages, so it may never stop at the end of a record.
+            let awaited = evidence.awaited_end.take().filter(|end| end.epoch == flushed.epoch);
+            if complete.is_none() {
+                complete = awaited.filter(|end| *end <= flushed);
+                evidence.awaited_end = awaited.filter(|end| *end > flushed).or(written);
+            }
+        }
+        found.extend(replayed.max(complete).map(|end| (id, end)));
+    }
+    found
+}
+
+/// Whether a flush position is certain to be the end of a record.
+fn ends_record(flushed: &LogPosition) -> bool {
+    !flushed.lsn.0.is_multiple_of(LEAST_PAGE_BYTES)
 }
 
 /// Whether a standby has had no time yet to report what it received while this monitor was not watching.
@@ -115,7 +148,7 @@ pub fn min_position(record: &GroupRecord, view: &GroupView, id: NodeId) -> Optio
 }
 
 /// The expected end of a node's log: the end by its last report, or a later one that other nodes have observed, if
-/// the node served or streamed by that report, or has replayed more since.
+/// the node served or streamed by that report, or has received more since.
 pub(super) fn expected_end(
     record: &GroupRecord,
     view: &GroupView,
@@ -126,27 +159,29 @@ pub(super) fn expected_end(
     let end = record.lineage.position_on(postgres.timeline?, postgres.lsn?)?;
     let grows = report.streaming || postgres.running && postgres.in_recovery == Some(false);
     let seen = min_position(record, view, id).max(seen_by_primary(record, view, id));
-    let has_grown = || replayed_since_report(record, view, id) > Some(end);
+    let has_grown = || received_since_report(record, view, id) > Some(end);
     if grows || has_grown() { seen.max(Some(end)) } else { Some(end) }
 }
 
-/// What a standby has replayed by the primary's report, unless its own report is later.
-fn replayed_since_report(
+/// What a standby has received by the primary's report, unless its own report is much later. A keeper that receives
+/// WAL itself reports an end that it has read a moment before.
+fn received_since_report(
     record: &GroupRecord,
     view: &GroupView,
     id: NodeId,
 ) -> Option<LogPosition> {
     let (own, primary) = (view.nodes.get(&id)?, view.nodes.get(&record.primary?)?);
-    let report = primary.report.as_ref().filter(|_| primary.reported_at >= own.reported_at)?;
-    let row = report.replicas.iter().find(|row| row.node == id)?;
-    record.lineage.position_on(report.postgres.timeline?, row.replayed?)
+    if own.reported_at.since(primary.reported_at) >= record.settings.node_timeout_ms {
+        return None;
+    }
+    seen_by_primary(record, view, id)
 }
 
 /// The end of a standby's log as the primary last saw it.
 fn seen_by_primary(record: &GroupRecord, view: &GroupView, id: NodeId) -> Option<LogPosition> {
     let report = view.report(record.primary?)?;
     let row = report.replicas.iter().find(|row| row.node == id)?;
-    record.lineage.position_on(report.postgres.timeline?, row.flushed?)
+    record.lineage.position_on(report.postgres.timeline?, row.flushed.max(row.replayed)?)
 }
 
 /// Whether a log that ends at this position lacks WAL that its node is known to have had.
@@ -192,7 +227,7 @@ pub(super) fn find_missing(
     let others = record.nodes.keys().filter(|id| **id != primary);
     let reached = others.filter_map(|id| Some((min_position(record, view, *id)?, *id)));
     let mut furthest = reached.max();
-    // It has reported what its standbys had replayed, also if their keepers were down.
+    // It has reported what its standbys had flushed, also if their keepers were down.
     let own = min_position(record, view, primary);
     if record.nodes.len() > 1 && own > furthest.map(|(reached, _)| reached) {
         furthest = own.zip(Some(primary));

@@ -115,9 +115,9 @@ pub struct GroupRecord {
     #[serde(default)]
     pub skipped: Vec<SkippedNumbers>,
     /// Two standbys have been available at once. If no number is configured, each commit then waits for one standby,
-    /// even if none is left. Earlier releases used the number of nodes.
-    #[serde(default = "yes")]
-    pub demands_standby: bool,
+    /// even if none is available. `None` in a record of a release that used the number of nodes.
+    #[serde(default)]
+    pub demands_standby: Option<bool>,
     /// The nodes that report to another monitor and have not reported to this one since.
     #[serde(default)]
     pub other_monitors: BTreeMap<NodeId, OtherMonitor>,
@@ -147,10 +147,6 @@ pub struct GroupRecord {
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_zero(number: &u64) -> bool {
     *number == 0
-}
-
-fn yes() -> bool {
-    true
 }
 
 /// Automatic failover is switched off.
@@ -227,7 +223,7 @@ impl GroupRecord {
             paused: None,
             earlier_lease_ms: 0,
             skipped: Vec::new(),
-            demands_standby: false,
+            demands_standby: Some(false),
             other_monitors: BTreeMap::new(),
             site: None,
             archive: None,

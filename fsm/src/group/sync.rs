@@ -35,7 +35,7 @@ impl<'a> GroupSnapshot<'a> {
             && self.is_reporting(primary)
             && is_running
             && streaming >= spec.required
-            && !self.readiness(primary).is_some_and(|it| it.lacks_adopted_standbys)
+            && !self.readiness(primary).is_some_and(|it| it.lacks_adopted_standbys || it.is_closed)
             && self.slowness(primary).is_none()
             && self.service_fault().is_none()
     }

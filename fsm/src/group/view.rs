@@ -104,6 +104,9 @@ pub struct NodeEvidence {
     pub contact: Option<MonitorContact>,
     /// For a standby: since when the primary's reports have not listed it as streaming.
     pub absent_since: Option<Millis>,
+    /// For a standby whose flush position may be within a record: the end of a record that it has not flushed yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited_end: Option<LogPosition>,
     /// Since when its own reports have said that it streams.
     #[serde(default)]
     pub streaming_since: Option<Millis>,

@@ -376,6 +376,13 @@ impl PrimaryLease {
         earlier(Some(until.plus(timers.node_timeout_ms)), self.turn.fence_at())
     }
 
+    /// Whether a suspended primary may run again for a clean shutdown: a commit that is under way then still needs a standby.
+    pub fn may_end_cleanly(&self, in_force: Option<&SyncSpec>, now: Millis) -> bool {
+        needs_standbys(in_force)
+            && !self.is_replaced()
+            && self.turn.fence_at().is_none_or(|at| now < at)
+    }
+
     /// Whether the standbys prove now that no other node can have been elected.
     pub fn is_proven(&self, in_force: Option<&SyncSpec>, lease_ms: u64, now: Millis) -> bool {
         self.is_in_turn(now) && now < self.proof_until(in_force, lease_ms)

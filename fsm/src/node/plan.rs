@@ -49,8 +49,14 @@ impl ServerFault {
             Self::SkippedTimeline | Self::ReplacedPrograms => {
                 (follows || matches!(goal, NodeGoal::FastForward { .. }), PlanStep::StopFast)
             }
-            Self::BrokenSessions => {
+            Self::BrokenSessions | Self::WithoutLibrary => {
                 (follows || matches!(goal, NodeGoal::Primary { .. }), PlanStep::StopFast)
+            }
+            Self::AllCommitsWait => (matches!(goal, NodeGoal::Primary { .. }), PlanStep::StopFast),
+            Self::WrongListening => {
+                let is_left_alone =
+                    matches!(goal, NodeGoal::Wait | NodeGoal::Maintenance | NodeGoal::Dropped);
+                (!is_left_alone, PlanStep::StopFast)
             }
             Self::ReplacedTablespace => (*goal != NodeGoal::Maintenance, PlanStep::StopImmediate),
             // A sealed node would only start it again.
@@ -194,10 +200,7 @@ fn drop_out(view: &LocalView) -> NodePlan {
 
 /// Rule 3. The seal was already persisted together with the assignment.
 fn seal(view: &LocalView, persisted: &PersistedState, drain: bool) -> NodePlan {
-    let is_old_primary = persisted.promoted.as_ref().is_some_and(|promoted| {
-        Some(promoted.epoch) >= persisted.log.admitted().map(|admitted| admitted.epoch)
-    });
-    let (done, doing) = if is_old_primary {
+    let (done, doing) = if persisted.was_primary() {
         (NodeState::Demoted, if drain { NodeState::Draining } else { NodeState::Demoted })
     } else {
         (NodeState::ReportLsn, NodeState::ReportLsn)

@@ -1,5 +1,6 @@
 //! Where readers may go if no standby is close, and how long their open sessions may stay.
 
+use super::access::ClientAccess;
 use super::step::{NextAction, PlanStep};
 use super::view::{LocalData, LocalView, ManagedFile, PersistedState, PostmasterState};
 use super::word::StoredAssignment;
@@ -17,6 +18,8 @@ pub(super) const LEASE: &str = "a lease from the monitor";
 pub struct ReadService {
     /// New sessions may come if no primary and no streaming standby is left.
     pub takes_stale_reads: bool,
+    /// Whether applications can log in at all.
+    pub access: ClientAccess,
     /// When it last followed its upstream.
     pub followed_at: Option<Millis>,
 }

@@ -282,6 +282,12 @@ pub enum ServerFault {
     ReplacedPrograms,
     /// Each new session ends with an error.
     BrokenSessions,
+    /// Commits that wait for a standby hold all connections, and its keeper needs one.
+    AllCommitsWait,
+    /// The server listens on the network although it has to be hidden, or the reverse (rule 35).
+    WrongListening,
+    /// The server has subscriptions, and was started by hand, without the library that holds commits (rule 34).
+    WithoutLibrary,
     /// A standby would replay into an empty directory in the place of a tablespace.
     ReplacedTablespace,
     /// The WAL of a standby without an upstream ends before it is consistent.

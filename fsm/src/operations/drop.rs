@@ -39,6 +39,7 @@ impl RequestContext<'_> {
     fn drop_by_force(&self, name: &NodeName) -> Result<RequestReply, ApiError> {
         let (id, _) = self.named(name)?;
         let permit = self.group.permit(WantedWork::ForcedDrop(id))?;
+        self.keeps_number_if(id, |node| node.dropping = true)?;
         let next = without_node(&permit.begin(OperationKind::Drop, Some(id)), id);
         let note =
             EventNote::new(EventKind::Node, "operator", format!("{name} is dropped by force"))
@@ -57,6 +58,7 @@ impl RequestContext<'_> {
         } else {
             WantedWork::Drop
         })?;
+        self.keeps_number_if(id, |node| node.dropping = true)?;
         if self.group.is_dead(id) {
             let kept = if node.kept.is_some() {
                 ", and may have the only copy of acknowledged commits"

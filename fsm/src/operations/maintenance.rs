@@ -34,6 +34,7 @@ impl RequestContext<'_> {
         } else {
             WantedWork::NodeChange
         })?;
+        self.keeps_number_if(id, |node| node.maintenance = true)?;
         let mut next = permit.begin(kind, Some(id));
         if is_primary {
             if !allow_failover {

@@ -1,11 +1,32 @@
 //! Refuses requests that would leave commits without the standbys for which they wait.
 
 use super::context::RequestContext;
-use crate::group::{GroupRecord, GroupSnapshot};
+use crate::group::{GroupRecord, GroupSnapshot, NodeRecord};
 use shared::api::{ApiError, ErrorReason};
 use shared::ids::{NodeId, NodeName};
 
 impl RequestContext<'_> {
+    /// Refuses a change after which commits could not wait for `number-sync-standbys`. Only an operator lowers that.
+    pub(crate) fn keeps_number(&self, next: &GroupRecord) -> Result<(), ApiError> {
+        let Some(left) = self.group.record.too_few_standbys_in(next) else { return Ok(()) };
+        let message = format!(
+            "number-sync-standbys is {}, and {left} standbys would be left for commits to wait for; first add a node, or accept fewer copies with `pgtandem set formation number-sync-standbys {left}`",
+            next.wanted_standbys()
+        );
+        Err(ApiError::new(ErrorReason::TooFewStandbys, message))
+    }
+
+    /// Checks a change of one node in the same way.
+    pub(crate) fn keeps_number_if(
+        &self,
+        id: NodeId,
+        change: impl FnOnce(&mut NodeRecord),
+    ) -> Result<(), ApiError> {
+        let mut next = self.group.record.clone();
+        next.nodes.entry(id).and_modify(change);
+        self.keeps_number(&next)
+    }
+
     /// Refuses to make a standby unavailable for a while if `number_sync_standbys` needs it.
     pub(crate) fn keeps_enough(&self, id: NodeId, name: &NodeName) -> Result<(), ApiError> {
         let demanded = self.group.record.number_sync_standbys();

@@ -5,6 +5,7 @@
 //! `wal_sync_method` is not included: on Linux each of its values flushes to disk.
 
 use super::value::{bool_of, unquoted};
+use shared::goal::{Assignment, NodeGoal};
 
 /// A setting, its unsafe values with the effect of each, and the alternative to setting it for the whole cluster.
 struct UnsafeSetting {
@@ -68,6 +69,16 @@ pub fn harm(name: &str, value: &str) -> Option<&'static str> {
 /// Whether a value has no effect on a standby until it is promoted.
 pub fn counts_on_primary_only(name: &str) -> bool {
     ["synchronous_commit", "full_page_writes"].contains(&name)
+}
+
+/// Whether this node has to give each subscription a safe `synchronous_commit`. That includes a time without a standby,
+/// so that the value is in force when one returns.
+pub fn protects_subscriptions(assignment: &Assignment) -> bool {
+    let accepts_loss =
+        assignment.backup.as_ref().is_some_and(|it| it.settings.max_data_loss.is_some());
+    matches!(assignment.goal, NodeGoal::Primary { .. })
+        && assignment.members.len() > 1
+        && !accepts_loss
 }
 
 /// Why an unsafe value is refused for a whole cluster, and what to do instead.

@@ -40,6 +40,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("config_file", PLACE),
     ("hba_file", PLACE),
     ("ident_file", PLACE),
+    ("include_if_exists", "it is no parameter: include files in postgresql.conf"),
     ("external_pid_file", PLACE),
 ];
 

@@ -13,12 +13,12 @@ pub(super) fn restore_settings(next: &mut GroupRecord, state: &RecoveredState<'_
     let Some(backup) = &state.newest.backup else {
         // An earlier monitor release sent only the timers to its keepers.
         next.settings = next.settings.with_timers(&state.newest.timers);
-        next.demands_standby = true;
+        next.demands_standby = None;
         return;
     };
     next.settings = backup.settings.clone();
     next.postgres = backup.postgres.clone();
-    next.demands_standby = backup.demands_standby;
+    next.demands_standby = Some(backup.demands_standby);
     // A change of the site that was under way is cancelled together with its operation.
     next.site = state.newest.site.as_ref().map(|site| SiteRecord {
         name: site.name.clone(),

@@ -289,7 +289,8 @@ impl<'a> RecoveredState<'a> {
     pub(super) fn highest_timeline(&self) -> TimelineId {
         let reserved = self.lineage.0.iter().map(|entry| entry.timeline);
         let seen = self.keepers.values().filter_map(|keeper| keeper.report.postgres.timeline);
-        reserved.chain(seen).fold(self.record.highest_timeline, TimelineId::max)
+        let foreign = self.assignments().filter_map(|it| it.backup.as_ref()?.foreign_timeline);
+        reserved.chain(seen).chain(foreign).fold(self.record.highest_timeline, TimelineId::max)
     }
 
     /// The longest lease that any of the keepers may have been granted.

@@ -65,8 +65,12 @@ fn last_resort(group: &GroupSnapshot<'_>, old: NodeId) -> String {
     } else {
         ""
     };
+    let first = match group.record.too_few_standbys_in(&without_node(group.record, old)) {
+        Some(_) => "`pgtandem set formation number-sync-standbys 0` and ",
+        None => "",
+    };
     format!(
-        "; if all disks are lost, {backups}begin an empty cluster with `pgtandem drop node {} --force`",
+        "; if all disks are lost, {backups}begin an empty cluster with {first}`pgtandem drop node {} --force`",
         group.record.name_of(old)
     )
 }

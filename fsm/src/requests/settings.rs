@@ -37,6 +37,7 @@ impl RequestContext<'_> {
         let not_yet = not_yet.map(|why| format!("; {why}")).unwrap_or_default();
         let mut next = self.group.record.clone();
         next.nodes.insert(id, changed);
+        self.keeps_number(&next)?;
         self.keeps_writing(&next, "set number-sync-standbys lower first")?;
         let reason = format!("{key} of {name} is now {value}{not_yet}");
         let note =
@@ -55,17 +56,10 @@ impl RequestContext<'_> {
         match key {
             NodeKey::CandidatePriority
             | NodeKey::ReplayDelay
+            | NodeKey::ReplicationQuorum
             | NodeKey::WarmCache
             | NodeKey::Zone => {
                 values::set_preference(&mut changed.preferences, key, value)?;
-            }
-            NodeKey::ReplicationQuorum => {
-                values::set_preference(&mut changed.preferences, key, value)?;
-                if !changed.preferences.replication_quorum
-                    && self.group.record.settings.number_sync_standbys.is_some()
-                {
-                    self.keeps_enough(id, &node.name)?;
-                }
             }
             NodeKey::ReplicateFrom => {
                 let upstream = self.parse_upstream(id, node, value)?;
@@ -157,6 +151,7 @@ impl RequestContext<'_> {
             return Err(ApiError::new(ErrorReason::BadValue, message));
         }
         let next = self.with_settings(settings);
+        self.keeps_number(&next)?;
         if !force {
             self.keeps_writing(
                 &next,

@@ -40,14 +40,14 @@ pub(super) fn forgotten(context: &RuleContext<'_>) -> Option<RuleChange> {
     let (id, why) = group.ids().find_map(|id| {
         let why = surplus(group, id).or_else(|| long_dead(group, id))?;
         let is_expected_back = group.node(id)?.maintenance;
-        (!is_expected_back && group.why_needed(id).is_none()).then_some((id, why))
+        let is_spare = record.too_few_standbys_in(&without_node(record, id)).is_none();
+        (!is_expected_back && is_spare && group.why_needed(id).is_none()).then_some((id, why))
     })?;
     let reason = format!("{} is forgotten: {why}", record.name_of(id));
     let notes = vec![context.note(EventKind::Node, reason).about(id)];
     Some(RuleChange { next: without_node(record, id), notes })
 }
 
-/// The operator has chosen the size of the group, so the default of `number-sync-standbys` may follow it.
 fn surplus(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
     let count = group.record.settings.platform.node_count?;
     let stays = |it: &NodeId| {
@@ -56,7 +56,7 @@ fn surplus(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
             && !group.may_have_only_copy(*it)
     };
     let is_surplus = group.is_dead(id) && group.ids().filter(stays).count() >= count;
-    (is_surplus && leaves_enough(group, id, 0))
+    is_surplus
         .then(|| format!("it is dead, and the group has its node-count of {count} without it"))
 }
 
@@ -64,19 +64,7 @@ fn surplus(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
 fn long_dead(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
     let record = group.record;
     let limit_ms = record.settings.platform.forget_after_ms?;
-    // With fewer than two standbys, the default falls to 0.
-    let by_default = if record.demands_standby { 2 } else { 0 };
     let is_due = group.silence(id)? >= limit_ms && group.is_dead(id) && !record.is_sync_member(id);
     let has_others = group.ids().any(|other| group.is_reporting(other));
-    (is_due && has_others && leaves_enough(group, id, by_default))
-        .then(|| format!("it has been dead for over {}", format_ms(limit_ms)))
-}
-
-/// Whether commits can wait for as many standbys as before. `by_default` is what an unset `number-sync-standbys` needs.
-fn leaves_enough(group: &GroupSnapshot<'_>, id: NodeId, by_default: usize) -> bool {
-    let record = group.record;
-    let standbys: Vec<_> = record.eligible_standbys_below(record.primary).collect();
-    let is_set = record.settings.number_sync_standbys.is_some();
-    let needed = if is_set { record.number_sync_standbys() } else { by_default };
-    record.is_following() || !standbys.contains(&id) || standbys.len() > needed
+    (is_due && has_others).then(|| format!("it has been dead for over {}", format_ms(limit_ms)))
 }

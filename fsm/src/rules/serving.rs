@@ -4,7 +4,7 @@ use super::primary_change::without_keeper;
 use super::{RuleChange, RuleContext};
 use crate::group::GroupSnapshot;
 use crate::group::detector::NodeHealth;
-use crate::group::eligibility::{NodeJob, has_data};
+use crate::group::eligibility::NodeJob;
 use crate::group::positions::missing_from_primary;
 use crate::group::record::{ElectionState, GroupPhase, GroupRecord};
 use crate::group::transitions::{begin, begin_draining};
@@ -63,7 +63,9 @@ fn founder(group: &GroupSnapshot<'_>) -> Option<GroupFounder> {
     let has_cluster = |id: NodeId| {
         group.report(id).is_some_and(|report| matches!(report.data, DataState::Present { .. }))
     };
-    let is_new = group.record.system_identifier.is_none() && !group.ids().any(has_cluster);
+    let is_new = group.record.system_identifier.is_none()
+        && !group.ids().any(has_cluster)
+        && Some(group.record.nodes.len()) >= group.record.settings.platform.first_nodes;
     let candidates = group.record.nodes.iter().filter(|(_, node)| node.is_in_service());
     let ranked = candidates.filter_map(|(id, node)| {
         let report = group.report(*id)?;
@@ -201,39 +203,19 @@ pub(super) fn sync_confirmed(context: &RuleContext<'_>) -> Option<RuleChange> {
     Some(RuleChange { next, notes: vec![note] })
 }
 
-/// A standby is not required if it is new, or if it was the only one and is dead: writes that continue without it
-/// would stop.
+/// A standby that is new or dead does not count: writes that continue without it would stop.
 pub(super) fn two_standbys(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;
     let record = group.record;
-    let (primary, report) = context.group.fresh_primary()?;
-    let available = group.available_standbys();
-    let listed: Vec<_> = record
-        .nodes
-        .iter()
-        .filter(|(id, node)| {
-            **id != primary && node.preferences.replication_quorum && !node.dropping
-        })
-        .map(|(id, _)| *id)
-        .collect();
-    // A node that returns to the primary from another standby is unavailable for a moment.
-    let comes = |id: NodeId| !group.is_dead(id) && group.report(id).is_some_and(has_data);
-    let demands_standby = match (record.demands_standby, listed.as_slice()) {
-        _ if record.settings.max_data_loss.is_some() => return None,
-        (false, _) => available.len() >= 2,
-        (true, []) => false,
-        (true, [one]) => !available.contains(one) && comes(*one),
-        (true, _) => true,
-    };
-    if demands_standby == record.demands_standby || !report.postgres.running {
+    if record.demands_standby == Some(true) || record.settings.max_data_loss.is_some() {
         return None;
     }
-    let next = GroupRecord { demands_standby, ..record.clone() };
-    let reason = if demands_standby {
-        "two standbys are available: from now on commits wait for one of them, also while both are away"
-    } else {
-        "fewer than two standbys are left: commits wait for one only while it is available"
-    };
+    let (_, report) = group.fresh_primary()?;
+    if group.available_standbys().len() < 2 || !report.postgres.running {
+        return None;
+    }
+    let next = GroupRecord { demands_standby: Some(true), ..record.clone() };
+    let reason = "two standbys are available: from now on commits wait for one of them, also while both are away";
     Some(RuleChange { next, notes: vec![context.note(EventKind::Sync, reason)] })
 }
 

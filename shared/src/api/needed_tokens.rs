@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// Which clients of a monitor need a token.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NeededTokens {
@@ -11,4 +11,7 @@ pub struct NeededTokens {
     pub operators: bool,
     /// New nodes of the formation.
     pub nodes: bool,
+    /// The IDs of the tokens that were revoked last, among those that monitors without data could begin with.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub revoked: Vec<String>,
 }

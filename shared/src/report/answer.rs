@@ -1,6 +1,6 @@
 //! The monitor's answer to a report.
 
-use super::{ArchivedLog, Lease, MonitorRank};
+use super::{ArchivedLog, Lease, MonitorRank, OwnArchiver};
 use crate::api::{NeededTokens, RolePasswords};
 use crate::goal::Assignment;
 use crate::ids::{NodeId, Revision};
@@ -52,6 +52,9 @@ pub struct ReportAnswer<A = Arc<Assignment>> {
     /// What the primary has archived: the other nodes need not retain it.
     #[serde(default)]
     pub archived: ArchivedLog,
+    /// The same for the operator's own `archive_command`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archiver: Option<OwnArchiver>,
     /// While the node streams, it should report at the stretched interval.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stretches: bool,
@@ -101,6 +104,7 @@ impl<A> ReportAnswer<A> {
             archived: self.archived,
             stretches: self.stretches,
             slots: self.slots,
+            archiver: self.archiver,
             check: self.check,
             monitor_rank: self.monitor_rank,
             needed_tokens: self.needed_tokens,

@@ -37,6 +37,8 @@ named! {
         Manager => "manager",
         /// Its keeper can take the virtual IP.
         VirtualIp => "virtual-ip",
+        /// The sessions of applications load the library that holds commits.
+        Commits => "commits",
     }
 }
 
@@ -61,6 +63,7 @@ impl ReadyCondition {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent findings")]
 pub struct NodeReadiness {
     /// What it can determine alone.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -74,6 +77,9 @@ pub struct NodeReadiness {
     /// The replication slots of other programs; `None` until the server has answered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slots: Option<Vec<ForeignSlot>>,
+    /// The progress of the operator's own `archive_command` on a primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archiver: Option<OwnArchiver>,
     /// Another program streams WAL from it without a slot.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_streamed: bool,
@@ -98,6 +104,9 @@ pub struct NodeReadiness {
     /// Fewer than these stream.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_adopted_standbys: bool,
+    /// PostgreSQL rejects applications until its log is confirmed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_closed: bool,
     /// PostgreSQL refuses writes to avoid a wraparound.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_transaction_ids: bool,
@@ -107,6 +116,18 @@ pub struct NodeReadiness {
     /// The outside primary that it follows, or is to follow.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outside: Option<super::OutsideReport>,
+}
+
+/// How far the operator's own `archive_command` has come. The locations are the starts of segments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct OwnArchiver {
+    /// The oldest segment that is not archived.
+    pub next: Lsn,
+    /// Where the newest backup has begun.
+    pub backup: Option<Lsn>,
+    /// The newest segment of a former primary that the command has rejected, as if the archive had it.
+    pub skipped: Option<Lsn>,
 }
 
 /// When load balancers have checked a node, counted from the sending of the report.

@@ -20,6 +20,9 @@ pub struct PlatformSettings {
     pub forget_after_ms: Option<u64>,
     /// How many nodes the platform runs.
     pub node_count: Option<usize>,
+    /// How many nodes must have joined before an empty cluster is created. A missing one may have the data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_nodes: Option<usize>,
     /// Commits wait for standbys outside the primary's zone.
     pub cross_zone_sync: bool,
     /// The zone that elections prefer.
@@ -40,6 +43,7 @@ impl PlatformSettings {
         let values = [
             (FormationKey::ForgetAfter, self.forget_after_ms.map(in_largest_unit), "never"),
             (FormationKey::NodeCount, self.node_count.map(|count| count.to_string()), "none"),
+            (FormationKey::FirstNodes, self.first_nodes.map(|count| count.to_string()), "1"),
             (FormationKey::CrossZoneSync, Some(self.cross_zone_sync.to_string()), "false"),
             (FormationKey::PrimaryZone, self.primary_zone.clone(), "none"),
             (FormationKey::CertificateNames, names, "none"),
@@ -55,6 +59,8 @@ impl PlatformSettings {
             self.forget_after_ms = time.map(parse_absence).transpose()?;
         } else if key == FormationKey::NodeCount {
             self.node_count = text.map(parse_count).transpose()?;
+        } else if key == FormationKey::FirstNodes {
+            self.first_nodes = text.map(parse_count).transpose()?.filter(|count| *count > 1);
         } else if key == FormationKey::CrossZoneSync {
             let text = text.unwrap_or("false");
             self.cross_zone_sync =
@@ -110,8 +116,10 @@ mod tests {
         for (key, good, bad) in [
             (FormationKey::ForgetAfter, "90min", "0s"),
             (FormationKey::NodeCount, "3", "0"),
+            (FormationKey::FirstNodes, "3", "0"),
             (FormationKey::MaxDataLoss, "16MB", "0"),
             (FormationKey::KeeperReceiver, "false", "none"),
+            (FormationKey::HoldCommits, "false", "off"),
             (FormationKey::CrossZoneSync, "true", "a"),
             (FormationKey::PrimaryZone, "eu-west-1a", "a\nb"),
             (FormationKey::CertificateNames, "db-rw,10.0.0.1", "db:5432"),

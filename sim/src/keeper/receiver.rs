@@ -19,7 +19,8 @@ impl SimWorld {
         let (flushed, replied) = (machine.log.end(), machine.wall(now));
         if let Some(upstream) = self.machines.get_mut(admitted.upstream) {
             let (slot, moved) = (admitted.admission, upstream.time(now));
-            upstream.server.rows.insert(id, SenderRow { slot, flushed, moved, replied, lag: None });
+            let row = SenderRow { slot, flushed, replayed: None, moved, replied, lag: None };
+            upstream.server.rows.insert(id, row);
         }
     }
 

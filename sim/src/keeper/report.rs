@@ -207,7 +207,7 @@ impl SimMachine {
             state: "streaming".to_owned(),
             slot: Some(node.admission_slot(row.slot)),
             flushed: Some(row.flushed),
-            replayed: Some(row.flushed),
+            replayed: row.replayed.or(Some(row.flushed)),
             sync_state: String::new(),
             stalled_ms: if row.flushed >= self.log.end() { 0 } else { now - row.moved.min(now) },
             replay_lag_ms: None,

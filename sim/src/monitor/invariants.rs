@@ -97,7 +97,12 @@ pub fn check(before: &GroupRecord, decision: &GroupDecision) -> Result<(), Strin
     check_pause(before, decision)?;
     check_way_back(before, after).map_err(|why| format!("{why} {}", because()))?;
     check_remains(after).map_err(|why| format!("{why} {}", because()))?;
-    if rules.contains(&"replaced") && after.number_sync_standbys() < before.number_sync_standbys() {
+    let is_comparable = after.settings == before.settings
+        && !before.quarantined
+        && after.primary.is_some_and(|primary| before.primary == Some(primary));
+    if (is_comparable || rules.contains(&"replaced"))
+        && after.number_sync_standbys() < before.number_sync_standbys()
+    {
         return Err(format!("number-sync-standbys was lowered {}", because()));
     }
     let kept = before.specs.iter().all(|spec| after.specs.contains(spec));

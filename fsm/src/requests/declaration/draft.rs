@@ -233,6 +233,12 @@ impl<'a> RecordDraft<'a> {
                 "number-sync-standbys becomes {number} if this is repeated once so many standbys are in the sync set"
             ));
         }
+        let mut left = self.next.clone();
+        // A node that replaces a leaving one may join before the drop.
+        for id in leaving.iter().skip(awaited) {
+            left.nodes.remove(id);
+        }
+        self.request.keeps_number(&left)?;
         self.request.keeps_writing(&self.next, "repeat this when `pgtandem status` shows them")
     }
 

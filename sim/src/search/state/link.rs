@@ -46,6 +46,7 @@ impl SearchState {
             wants_catalogue: false,
             stretches: false,
             slots: None,
+            archiver: None,
             check: None,
             monitor_rank: None,
             needed_tokens: None,
