@@ -227,6 +227,7 @@ impl KeeperAgent {
         let acknowledged =
             self.channels.link.borrow().answer.as_ref().and_then(|it| it.acknowledged);
         self.node.store_findings(&observed.view, acknowledged);
+        self.node.decide_access(&mut observed.view);
         self.exchange_words(&mut observed.view);
         observed.view.returning = self.is_returning(&observed.view);
         observed.view.hook = self.hooks.asked(&observed.view, self.node.persisted());
@@ -252,6 +253,7 @@ impl KeeperAgent {
         if let Some(own) = self.node.persisted() {
             self.channels.reads.send_modify(|reads| {
                 reads.observe(&observed.view, own, plan.state, observed.began);
+                reads.access = self.node.pgconfig().access();
             });
         }
         if observed.view.process != PostmasterState::Stopped {

@@ -15,6 +15,7 @@ mod fetched;
 mod final_wal;
 pub mod gate;
 mod history_files;
+pub mod own_command;
 mod probe;
 pub mod protocol;
 pub mod queue;

@@ -13,6 +13,7 @@ mod collations;
 mod role_repair;
 mod survey;
 
+use crate::archive::own_command::OwnArchiveWatch;
 use crate::clock;
 use crate::lifecycle::skipped::maintain_skipped_timelines;
 use crate::member::LocalMember;
@@ -40,6 +41,7 @@ const CATALOG_MS: u64 = 10_000;
 
 #[derive(Debug)]
 pub struct ReadinessChecks {
+    pub own_archive: OwnArchiveWatch,
     roles: role_repair::RoleWatch,
     survey: ScopedValue<survey::SurveyWatch>,
     catalog_at: ScopedValue<Option<Millis>>,
@@ -52,6 +54,7 @@ pub struct ReadinessChecks {
 impl ReadinessChecks {
     pub fn new(scopes: &ServerScopes) -> Self {
         Self {
+            own_archive: OwnArchiveWatch::default(),
             roles: role_repair::RoleWatch::new(&scopes.run),
             survey: scopes.data.value(),
             catalog_at: scopes.data.value(),
@@ -80,6 +83,7 @@ impl ReadinessChecks {
             logins: self.survey.failed_logins(now),
             is_streamed: self.streamed_at.is_some_and(|at| now.since(at) < STREAMED_MS),
             checked: self.survey.checked,
+            archiver: self.own_archive.progress(),
             ..NodeReadiness::default()
         }
     }

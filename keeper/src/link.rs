@@ -300,11 +300,9 @@ impl MonitorLink {
                 if let Some(passwords) = answer.passwords.as_deref() {
                     Arc::make_mut(&mut self.join).passwords = Some(passwords.clone());
                 }
-                if answer
-                    .needed_tokens
-                    .is_some_and(|needed| self.join.needed_tokens != Some(needed))
+                if answer.needed_tokens.is_some() && answer.needed_tokens != self.join.needed_tokens
                 {
-                    Arc::make_mut(&mut self.join).needed_tokens = answer.needed_tokens;
+                    Arc::make_mut(&mut self.join).needed_tokens.clone_from(&answer.needed_tokens);
                 }
                 self.lease.update(|lease| lease.grant(answer.lease, answer.assignment.order, sent));
                 let listed = if answer.monitors.is_empty() {

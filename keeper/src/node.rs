@@ -24,6 +24,7 @@ use crate::pgconfig::ServerConfiguration;
 use crate::pgconfig::archiving::check_archiving;
 use crate::pgconfig::managed::read_managed;
 use crate::replication::compare::ComparisonProgress;
+use crate::replication::connections::ConnectionWatch;
 use crate::replication::fetching::ArchiveReplay;
 use crate::replication::logins::EarlyLogins;
 use crate::replication::receiver::KeeperReceiver;
@@ -51,6 +52,7 @@ pub struct LocalNode {
     checks: ReadinessChecks,
     backoff: Backoff,
     sync: ScopedValue<SyncChange>,
+    connections: ScopedValue<ConnectionWatch>,
     slots: SlotKeeper,
     replicas: ScopedValue<ReplicaWatch>,
     upstream: ScopedValue<UpstreamWatch>,
@@ -82,6 +84,7 @@ impl LocalNode {
             checks: ReadinessChecks::new(scopes),
             backoff: Backoff::default(),
             sync: scopes.run.value(),
+            connections: scopes.run.value(),
             slots: SlotKeeper::new(scopes),
             replicas: scopes.run.value(),
             upstream: scopes.run.value(),
@@ -226,8 +229,26 @@ impl LocalNode {
     pub async fn keep_in_force(&mut self, observed: &NodeObservation, check: Option<u64>) {
         let Self { local, server, pgconfig, .. } = self;
         local.follow_passwords(observed.overview.as_ref().and(server.open_session())).await;
+        if let Err(error) = self.connections.make_room(local, server, observed).await {
+            tracing::debug!("cannot free connections for a standby: {error}");
+        }
         self.checks.request(check);
         self.checks.run_due(local, server, pgconfig, observed).await;
+    }
+
+    /// `of_primary` is from the monitor's last answer.
+    pub async fn maintain_own_archive(
+        &mut self,
+        observed: &NodeObservation,
+        of_primary: Option<shared::report::OwnArchiver>,
+    ) {
+        let Some(features) = self.pgconfig.features() else { return };
+        let (local, server) = (&mut self.local, &mut self.server);
+        if features.archives && local.config().archive.is_none() {
+            self.checks.own_archive.maintain(local, server, observed, of_primary).await;
+        } else {
+            self.checks.own_archive.end(local);
+        }
     }
 
     /// The postmaster with this process ID ends each new session with an error.

@@ -27,6 +27,9 @@ pub const LONGEST_ANSWER: u64 = 16 * 1024;
 /// The parameter of `/liveness` with the address of a primary that needs a promise.
 pub const PROMISE_FOR: &str = "promise_for";
 
+/// The field of `/liveness` that is true while the upstream has no connection left for the keeper.
+pub const LOCKED_OUT: &str = "locked_out";
+
 /// The field `cluster` of `/liveness`. Keepers up to 0.4.0 omit it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ClusterEpoch {

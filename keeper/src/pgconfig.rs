@@ -1,10 +1,12 @@
 //! The configuration of the local PostgreSQL: the managed file, the access rules, the operator's settings, and TLS.
 
+mod access;
 mod addresses;
 pub mod archiving;
 pub(crate) mod encryption;
 pub mod files;
 mod given;
+pub(crate) mod hold;
 pub(crate) mod inherited;
 pub(crate) mod managed;
 pub(crate) mod settings;
@@ -16,17 +18,23 @@ use crate::scope::ScopedValue;
 use crate::server::observe::ServerFacts;
 use crate::server::{LocalServer, ServerScopes};
 use fsm::Millis;
+use fsm::node::access::ClientAccess;
 use fsm::node::{LocalData, ManagedFile, PostmasterState};
 use given::GivenSettings;
 use managed::FileSources;
 use postgres::config::ManagedConfig;
 use postgres::session::overview::ServerRole;
+use shared::goal::NodeGoal;
 use shared::report::ServerFeatures;
 
 #[derive(Debug)]
 pub struct ServerConfiguration {
     /// The HBA rules that were last written.
     hba: Option<Vec<String>>,
+    /// The access in the managed file, or the one that is to be written there.
+    access: ClientAccess,
+    start: ScopedValue<access::StartAccess>,
+    hold: hold::CommitHold,
     settings: settings::SettingsApplier,
     encryption: encryption::ServerEncryption,
     files: ScopedValue<files::FileWatch>,
@@ -42,6 +50,9 @@ impl ServerConfiguration {
     pub fn new(scopes: &ServerScopes) -> Self {
         Self {
             hba: None,
+            access: ClientAccess::Open,
+            start: scopes.run.value(),
+            hold: hold::CommitHold::new(&scopes.run),
             settings: settings::SettingsApplier::new(&scopes.run),
             encryption: encryption::ServerEncryption::default(),
             files: scopes.data.value(),
@@ -85,7 +96,7 @@ impl ServerConfiguration {
     pub async fn observe(
         &mut self,
         local: &LocalMember,
-        server: &LocalServer,
+        server: &mut LocalServer,
         managed: Option<&ManagedConfig>,
         found: &ServerFacts,
     ) -> ManagedFile {
@@ -97,8 +108,10 @@ impl ServerConfiguration {
             self.read_settings_from_files(local, server).await;
         }
         self.encryption.observe(local, server, managed, found.state.is_some()).await;
-        if managed.is_some() {
+        self.access = managed.map(access::read).unwrap_or_default();
+        if let Some(managed) = managed {
             self.ensure_own_settings(server);
+            self.maintain_hold(local, server, managed, found).await;
         }
         let lacks_stream = match found.answers.overview.as_ref().map(|overview| &overview.role) {
             Some(ServerRole::Standby(standby)) => standby.receiver.is_none(),
@@ -109,12 +122,35 @@ impl ServerConfiguration {
         self.file_in(local, server, managed)
     }
 
+    async fn maintain_hold(
+        &mut self,
+        local: &LocalMember,
+        server: &mut LocalServer,
+        managed: &ManagedConfig,
+        found: &ServerFacts,
+    ) {
+        let is_left_alone =
+            matches!(local.goal(), None | Some(NodeGoal::Maintenance | NodeGoal::Dropped));
+        let has_data = matches!(found.data, LocalData::Present { .. }) && !local.state().rebuilding;
+        if is_left_alone || !has_data {
+            return;
+        }
+        let given = GivenSettings::read(managed);
+        // A library that the operator has taken out of an included file may be why no login succeeds.
+        if found.state.is_none() && !hold::own_libraries(&given, &self.files.own).is_empty() {
+            self.read_own_settings(server);
+        }
+        let own = hold::own_libraries(&given, &self.files.own);
+        self.hold.maintain(local, server, found.process, &own).await;
+    }
+
     fn sources<'a>(&'a self, local: &'a LocalMember, server: &'a LocalServer) -> FileSources<'a> {
         FileSources {
             local,
             instance: server.instance(),
             encryption: &self.encryption,
             own: &self.files.own,
+            access: self.access,
         }
     }
 
@@ -133,7 +169,8 @@ impl ServerConfiguration {
                 self.settings_to_write(server, &persisted.assignment, &GivenSettings::read(found));
             managed::render(self.sources(local, server), &persisted.assignment, &file, &given)
                 == *found
-                && self.hba == Some(managed::hba_rules(local, persisted, &given))
+                && self.hba
+                    == Some(managed::hba_rules(self.sources(local, server), persisted, &given))
         });
         ManagedFile { current, ..file }
     }

@@ -3,6 +3,7 @@
 pub mod admission;
 pub mod compare;
 pub mod confirm;
+pub mod connections;
 pub mod fetching;
 pub mod logins;
 pub mod receiver;

@@ -58,6 +58,8 @@ use tokio::sync::watch;
 pub struct RestInterface {
     pub id: NodeId,
     pub name: String,
+    /// See [`crate::state::KeeperState::rest_key`].
+    pub key: String,
     pub serves_reads: bool,
     /// The newest report.
     pub report: watch::Receiver<Option<NodeReport>>,
@@ -92,6 +94,7 @@ impl RestInterface {
         NodeSnapshot {
             id: self.id,
             name: self.name.clone(),
+            key: self.key.clone(),
             serves_reads: self.serves_reads,
             has_server: latest(&self.postmaster).as_ref().is_some_and(Postmaster::is_alive),
             is_unhealthy: latest(&self.health).failure.is_some(),
@@ -104,6 +107,7 @@ impl RestInterface {
             certificate: latest(&self.certificate),
             step_limit_ms: step.as_ref().and_then(|step| step.view.limit_ms),
             defers_connections: step.is_some_and(|step| step.is_announced_stop)
+                || latest(&self.reads).access != fsm::node::access::ClientAccess::Open
                 || self
                     .lease
                     .status()
@@ -195,7 +199,7 @@ fn routes(source: SnapshotSource) -> Router {
     });
     roles
         .route("/liveness", all(|snapshot, query, _| alive(snapshot, query)))
-        .route("/node", all(|snapshot, _, _| show::node(snapshot)))
+        .route("/node", all(|snapshot, query, _| show::node(snapshot, query.get("key"))))
         .route("/patroni", all(|snapshot, _, _| show::for_patroni(snapshot)))
         .route("/cluster", all(|snapshot, _, _| show::cluster(snapshot)))
         .route("/metrics", all(|snapshot, _, _| metrics::metrics(snapshot)))
@@ -263,6 +267,7 @@ fn alive(snapshot: &NodeSnapshot, query: &QueryParameters) -> Response {
     let body = json!({
         "look_age_ms": snapshot.look_age_ms(),
         "monitor": show::monitor(snapshot),
+        crate::peer::LOCKED_OUT: show::is_locked_out(snapshot),
         "cluster": show::cluster_epoch(snapshot, query.get(crate::peer::PROMISE_FOR).map(String::as_str)),
     });
     (status(snapshot.is_alive()), Json(body)).into_response()

@@ -5,7 +5,9 @@
 //! here: standbys that are made from a backup (`copies`).
 
 mod dropped;
+mod end;
 mod install;
+mod neighbours;
 mod origin;
 mod replay;
 mod scratch;
@@ -120,13 +122,13 @@ impl RestoreJob<'_> {
 
     async fn try_backups(&self, course: &ReplayCourse) -> Result<RestoredCopy, RestoreError> {
         if self.source.command.is_some() {
-            return self.begin_with(&StoredBackup::default()).await;
+            return self.begin_with(&StoredBackup::default(), course).await;
         }
         let (archive, owner) = (&self.source.archive, &self.node().owner);
         let mut backups = self.candidates(course, catalog::read(archive, owner).await?)?;
         let (mut first, mut unusable) = (None, Vec::new());
         while let Some(backup) = &backups.pop() {
-            let error = match self.begin_with(backup).await {
+            let error = match self.begin_with(backup, course).await {
                 // A verification is there to find that.
                 Err(error @ (RestoreError::Unusable(_) | RestoreError::NotReached(..)))
                     if self.copy.purpose == CopyPurpose::Verify =>
@@ -177,7 +179,11 @@ impl RestoreJob<'_> {
         Ok(backups.into_iter().cloned().collect())
     }
 
-    async fn begin_with(&self, backup: &StoredBackup) -> Result<RestoredCopy, RestoreError> {
+    async fn begin_with(
+        &self,
+        backup: &StoredBackup,
+        course: &ReplayCourse,
+    ) -> Result<RestoredCopy, RestoreError> {
         let began = Instant::now();
         let name = backup
             .label
@@ -215,7 +221,7 @@ impl RestoreJob<'_> {
                 (self.show)(format!("restoring {name}, {percent}%"));
             }
         }
-        let (history, last_commit) = self.replay().await?;
+        let (history, last_commit) = self.replay(course).await?;
         let (end, seconds) = (history.start(), began.elapsed().as_secs());
         if let Some(first) = self.history.and_then(|group| group.beginning())
             && end <= first.lsn

@@ -28,7 +28,7 @@ use fsm::node::ServerFault;
 use postgres::control::ControlData;
 use postgres::durable::FileVersion;
 use postgres::instance::ServerInstance;
-use postgres::postmaster::Postmaster;
+use postgres::postmaster::{LifeSign, Postmaster};
 use postgres::programs::ServerVersion;
 use postgres::session::PostgresSession;
 use replay::ReplayWatch;
@@ -92,6 +92,10 @@ struct ServerRun {
     promoting: bool,
     /// The name of its host has another address than at its start.
     has_moved: bool,
+    /// Set while the processes of the server must not outlive their postmaster for even a moment.
+    life_sign: Option<LifeSign>,
+    /// The server does not listen on the network.
+    is_hidden: bool,
     /// Cached until a process may have changed it.
     control: Option<ControlData>,
     /// The `server_version` parameter.
@@ -161,6 +165,10 @@ impl LocalServer {
 
     pub fn is_promoting(&self) -> bool {
         self.run.promoting
+    }
+
+    pub fn is_hidden(&self) -> bool {
+        self.run.is_hidden
     }
 
     pub fn fault(&self) -> Option<ServerFault> {

@@ -123,6 +123,12 @@ pub struct KeeperState {
     /// The data are a copy of an outside primary, and have not got the roles of pgtandem yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_roles: bool,
+    /// From where the operator's own `archive_command` may not have stored the WAL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unarchived_from: Option<shared::lsn::Lsn>,
+    /// The newest segment that the archive of that command lacks, until a backup has begun after it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unarchived_gap: Option<String>,
 }
 
 /// Options that are also stored at the monitor, where an operator may change them. The latest change takes
@@ -143,6 +149,13 @@ impl KeeperState {
         if let Some(persisted) = &mut self.persisted {
             persisted.record(event);
         }
+    }
+
+    /// Lets a command on this host read the whole report at `/node`. It reveals nothing of the node's secret.
+    pub fn rest_key(&self) -> String {
+        let secret = self.identity.as_ref().map(NodeIdentity::as_token).unwrap_or_default();
+        let hash = net::token::hash(&format!("rest {secret}"));
+        hash.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
     }
 
     /// The newest first.

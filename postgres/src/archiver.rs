@@ -16,8 +16,7 @@ use crate::process::{self, ProcessHandle};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The time for an archive command, including its time before the stop. No other node archives this segment: a
-/// standby that has streamed it treats it as archived, and a former primary does not archive as a standby.
+/// The time for an archive command, including its time before the stop. The next primary archives that segment again.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// After this time, the archive command and the server should have ended.

@@ -16,6 +16,9 @@ use crate::transfer::{RunningTransfer, TransferError, parse_progress};
 use std::path::PathBuf;
 use tokio::process::Command;
 
+/// Distinguishes a clone from a backup of the operator.
+pub const CLONE_LABEL: &str = "pgtandem clone";
+
 /// The options for a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupOptions {
@@ -72,6 +75,7 @@ pub fn command(instance: &ServerInstance, conninfo: &str, options: &BackupOption
     command.arg("-D").arg(instance.data_dir.path());
     command.arg("--dbname").arg(conninfo);
     command.args(["--wal-method=stream", "--checkpoint=fast", "--progress", "--verbose"]);
+    command.args(["--label", CLONE_LABEL]);
     // The caller syncs the whole file system before the cluster is started.
     command.args(["--no-password", "--no-sync"]);
     if let Some(slot) = &options.slot {

@@ -74,12 +74,25 @@ impl ServerChild {
 
     /// Ends the process like `pg_terminate_backend`.
     pub fn terminate(&self) {
+        self.signal(Signal::TERM);
+    }
+
+    /// Lets the archiver look at its queue. By itself it does that once a minute, or after a new segment.
+    pub async fn wake_archiver(postmaster: i32) {
+        for child in Self::all(postmaster).await {
+            if child.role == ChildRole::Archiver {
+                child.signal(Signal::USR1);
+            }
+        }
+    }
+
+    fn signal(&self, signal: Signal) {
         // Checked with the pidfd open, since the process ID may have been reused.
         if let Ok(Some(process)) = ProcessHandle::open(self.pid)
             && process::parent(self.pid) == Some(self.postmaster)
-            && let Err(error) = process.signal(Signal::TERM)
+            && let Err(error) = process.signal(signal)
         {
-            tracing::warn!(pid = self.pid, %error, "cannot terminate process {}", self.pid);
+            tracing::warn!(pid = self.pid, %error, "cannot signal process {}", self.pid);
         }
     }
 

@@ -9,6 +9,9 @@ use crate::owner::SystemUser;
 use std::path::PathBuf;
 use std::{fs, io};
 
+/// The comment after each rule that keeps applications out for a while.
+pub const WHILE_CLOSED: &str = "# pgtandem: until the log of this node is confirmed";
+
 const BEGIN: &str = "# pgtandem: begin of managed rules, changes between these lines are lost";
 const END: &str = "# pgtandem: end of managed rules";
 

@@ -23,6 +23,7 @@ pub mod durable;
 pub mod embedded;
 pub mod hba;
 pub mod hedged_request;
+pub mod hold;
 pub mod instance;
 pub mod layout;
 pub mod log_file;

@@ -33,6 +33,8 @@ pub struct PidFile {
     pub port: Option<u16>,
     /// The directory of its first socket.
     pub socket_dir: Option<PathBuf>,
+    /// The server listens on the network. Known only together with the status.
+    pub listens: bool,
     /// `None` immediately after the start.
     pub status: Option<PidStatus>,
 }
@@ -48,15 +50,16 @@ impl PidFile {
         // The server resolves a relative one in its data directory.
         let socket_dir =
             lines.next().filter(|line| !line.is_empty()).map(|line| data_dir.join(line));
-        // The skipped lines are the first listen address and the shared memory key.
-        let status = lines.nth(2).and_then(|line| match line {
+        let listens = lines.next().is_some_and(|address| !address.is_empty());
+        // The skipped line is the shared memory key.
+        let status = lines.nth(1).and_then(|line| match line {
             "starting" => Some(PidStatus::Starting),
             "stopping" => Some(PidStatus::Stopping),
             "ready" => Some(PidStatus::Ready),
             "standby" => Some(PidStatus::Standby),
             _ => None,
         });
-        Some(Self { pid, data_dir, started_at, port, socket_dir, status })
+        Some(Self { pid, data_dir, started_at, port, socket_dir, listens, status })
     }
 
     /// Reads the file of a data directory; `None` if it does not exist or is still empty. Blocks on the disk.

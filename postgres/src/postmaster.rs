@@ -7,13 +7,16 @@
 
 mod cause;
 pub mod collected;
+mod life_sign;
 mod phrases;
 mod stop;
 mod suspend;
 
 pub use cause::CrashCause;
+pub use life_sign::LifeSign;
 pub use suspend::ServerSuspension;
 
+use crate::hold;
 use crate::instance::ServerInstance;
 use crate::log_file;
 use crate::pidfile::{PidFile, PidStatus};
@@ -28,6 +31,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -181,11 +185,41 @@ impl Postmaster {
         settings: Vec<String>,
     ) -> Result<Self, PostmasterError> {
         let instance = instance.clone();
-        blocking(move || Self::start_blocking(&instance, &settings)).await
+        blocking(move || Self::start_blocking(&instance, None, &settings)).await
+    }
+
+    /// Starts a server whose background workers inherit the library that holds commits, if its program can load that.
+    pub async fn start_holding(
+        instance: &ServerInstance,
+        settings: Vec<String>,
+    ) -> Result<Self, PostmasterError> {
+        let instance = instance.clone();
+        blocking(move || {
+            let command = hold::server_command(&instance).inspect_err(|error| {
+                tracing::warn!("PostgreSQL starts without the library that holds commits: {error}");
+            });
+            Self::start_blocking(&instance, command.ok(), &settings)
+        })
+        .await
+    }
+
+    /// Whether the background workers of this server inherit the library that holds commits.
+    pub fn is_holding(&self) -> bool {
+        process::has_mapped(self.pid(), hold::PREFIX)
+    }
+
+    /// The time since its start, if another program has started it while this one was running.
+    pub fn age_if_started_by_hand(&self) -> Option<Duration> {
+        if self.exit.is_some() {
+            return None;
+        }
+        let own = process::age(rustix::process::getpid().as_raw_nonzero().get())?;
+        process::age(self.pid()).filter(|age| *age < own)
     }
 
     fn start_blocking(
         instance: &ServerInstance,
+        command: Option<Command>,
         settings: &[String],
     ) -> Result<Self, PostmasterError> {
         let (log, log_start) = open_log(instance)?;
@@ -193,7 +227,7 @@ impl Postmaster {
         let before = pid_file_written(instance);
         let log_error = |source| PostmasterError::Log { path: instance.log_path.clone(), source };
         let program = instance.programs.path(PostgresProgram::Postgres);
-        let mut command = instance.owner.server_command(&program);
+        let mut command = command.unwrap_or_else(|| instance.owner.server_command(&program));
         command.arg("-D").arg(instance.data_dir.path());
         for setting in settings {
             command.args(["-c", setting]);

@@ -150,6 +150,13 @@ fn as_its_user(proc: &Path, read: impl Fn() -> io::Result<bool> + Sync) -> io::R
     }
 }
 
+/// Whether a process has mapped a file with this text in its path.
+pub(crate) fn has_mapped(pid: i32, part: &str) -> bool {
+    let proc = PathBuf::from(format!("/proc/{pid}"));
+    let read = || Ok(String::from_utf8_lossy(&fs::read(proc.join("maps"))?).contains(part));
+    as_its_user(&proc, read).unwrap_or(false)
+}
+
 /// Whether this is a server process that has ended and was not reaped by its parent yet.
 pub fn is_dead_postgres(pid: i32) -> bool {
     let proc = PathBuf::from(format!("/proc/{pid}"));

@@ -27,6 +27,7 @@ mod admission;
 pub mod application;
 mod bandwidth;
 pub mod buffers;
+pub mod clients;
 pub mod conditions;
 pub mod files;
 pub mod former_primary;
@@ -37,6 +38,7 @@ pub mod retention;
 pub mod settings;
 pub mod slots;
 pub mod standby;
+pub mod subscriptions;
 pub mod upgrade;
 mod verified;
 mod wal_hash;
@@ -136,6 +138,12 @@ impl SessionError {
         matches!(class, Some("58" | "XX")) && !self.is_missing_locale()
     }
 
+    /// Whether the server has rejected a library, or cannot find or map it.
+    pub fn is_failed_load(&self) -> bool {
+        let Self::Query { source, .. } = self else { return false };
+        source.as_db_error().and_then(DbError::file).is_some_and(|file| file.ends_with("dfmgr.c"))
+    }
+
     /// Whether the host lacks the locale of a database or a collation. PostgreSQL has no code for that.
     pub fn is_missing_locale(&self) -> bool {
         let (Self::Connect { source, .. } | Self::Query { source, .. }) = self else {
@@ -176,6 +184,7 @@ pub struct SessionTarget {
     passwords: Vec<String>,
     dbname: String,
     verified: Option<VerifiedServer>,
+    has_preloads: bool,
 }
 
 #[derive(Clone)]
@@ -194,6 +203,7 @@ impl SessionTarget {
             passwords: Vec::new(),
             dbname: dbname.to_owned(),
             verified: None,
+            has_preloads: true,
         }
     }
 
@@ -206,6 +216,7 @@ impl SessionTarget {
             passwords: Vec::new(),
             dbname: dbname.to_owned(),
             verified: None,
+            has_preloads: true,
         }
     }
 
@@ -213,6 +224,13 @@ impl SessionTarget {
     #[must_use]
     pub fn verified(mut self, config: &Arc<ClientConfig>, name: String) -> Self {
         self.verified = Some(VerifiedServer::new(config, name));
+        self
+    }
+
+    /// Loads none of the `session_preload_libraries`. The role must be a superuser.
+    #[must_use]
+    pub fn without_preloads(mut self) -> Self {
+        self.has_preloads = false;
         self
     }
 
@@ -249,7 +267,8 @@ impl SessionTarget {
         let mut config = Config::new();
         config.user(&self.user).dbname(&self.dbname).port(self.port);
         config.application_name(APPLICATION_NAME).connect_timeout(limit);
-        config.options(OPTIONS);
+        let preloads = if self.has_preloads { "" } else { " -c session_preload_libraries=" };
+        config.options(format!("{OPTIONS}{preloads}"));
         match &self.host {
             SessionHost::Socket(dir) => config.host_path(dir),
             // Detects a dead peer both on an idle connection and during a transfer.

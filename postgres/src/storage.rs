@@ -208,6 +208,15 @@ fn entries(
     }
 }
 
+/// Whether a database has a file with an init fork. Blocks on the disk.
+pub fn has_unlogged_relations(dir: &DataDir) -> bool {
+    let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
+    let versions = tablespace_links(dir).into_iter().flat_map(entries).map(|it| it.path());
+    let databases = versions.chain([dir.join("base")]).flat_map(entries);
+    let mut files = databases.flat_map(|database| entries(database.path()));
+    files.any(|file| file.file_name().as_encoded_bytes().ends_with(b"_init"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

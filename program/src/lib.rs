@@ -14,6 +14,7 @@ pub mod logging;
 pub mod manual;
 pub mod names;
 pub mod notify;
+pub mod output;
 pub mod pid1;
 pub mod thread;
 pub mod unit;

@@ -118,6 +118,8 @@ impl KeeperAgent {
         let (check, broken) =
             (self.channels.link.borrow().check(), self.channels.health.borrow().broken.clone());
         self.node.keep_in_force(observed, check).await;
+        let archiver = self.channels.link.borrow().archiver();
+        self.node.maintain_own_archive(observed, archiver).await;
         if let Some((pid, why)) = broken {
             self.node.record_broken_sessions(pid, &why);
         }

@@ -26,8 +26,13 @@ impl KeeperAgent {
         let listed = self.channels.link.borrow().listed.clone();
         let rank =
             self.channels.link.borrow().answer.as_ref().and_then(|answer| answer.monitor_rank);
-        let needed_tokens =
-            self.channels.link.borrow().answer.as_ref().and_then(|answer| answer.needed_tokens);
+        let needed_tokens = self
+            .channels
+            .link
+            .borrow()
+            .answer
+            .as_ref()
+            .and_then(|answer| answer.needed_tokens.clone());
         let is_proven = self.lease.is_proven();
         let stored = self.node.local_mut().persist(|state| {
             state.suspended = suspended;
@@ -35,7 +40,7 @@ impl KeeperAgent {
             state.are_others_fenced =
                 suspended && !is_proven && (state.are_others_fenced || is_new);
             state.fenced_at = attachment.fenced;
-            state.needed_tokens = needed_tokens.or(state.needed_tokens);
+            state.needed_tokens = needed_tokens.or(state.needed_tokens.take());
             state.apply_attachment(&attachment, &given);
             if let Some(urls) = listed.of(&attachment) {
                 state.monitors = urls.to_vec();

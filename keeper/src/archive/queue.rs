@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The suffixes of PostgreSQL's status files.
-const READY: &str = "ready";
-const DONE: &str = "done";
+pub(super) const READY: &str = "ready";
+pub(super) const DONE: &str = "done";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ArchiveQueue {
@@ -129,7 +129,23 @@ pub fn ask_about_unmarked(
     Ok(())
 }
 
-fn status_dir(dir: &DataDir) -> PathBuf {
+/// The name and the suffix of each status file, in order. Blocks on the disk.
+pub(super) fn marks(dir: &DataDir) -> io::Result<Vec<(String, String)>> {
+    let mut marks = Vec::new();
+    for entry in fs::read_dir(status_dir(dir))? {
+        let name = entry?.file_name();
+        let parts = name.to_str().and_then(|name| name.rsplit_once('.'));
+        marks.extend(parts.map(|(file, mark)| (file.to_owned(), mark.to_owned())));
+    }
+    marks.sort();
+    Ok(marks)
+}
+
+pub(super) fn mark_path(dir: &DataDir, file: &str, mark: &str) -> PathBuf {
+    status_dir(dir).join(format!("{file}.{mark}"))
+}
+
+pub(super) fn status_dir(dir: &DataDir) -> PathBuf {
     dir.wal_dir().join("archive_status")
 }
 

@@ -135,7 +135,7 @@ async fn taken_up(local: &LocalOptions, wanted: &MonitorAttachment) -> bool {
     let address = local.rest_listen.replace("0.0.0.0", "127.0.0.1");
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
-        let Some(node) = live(&address).await.filter(|node| at(node, "/node_id") == own) else {
+        let Some(node) = live(&address, "").await.filter(|node| at(node, "/node_id") == own) else {
             return true;
         };
         // An older keeper does not report this field.

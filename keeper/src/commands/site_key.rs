@@ -4,7 +4,6 @@ use crate::failure::KeeperFailure;
 use crate::options::LocalOptions;
 use crate::output::say;
 use crate::state;
-use rustix::fs::{FileType, Mode, fchmod, fstat};
 use serde_json::json;
 use shared::api::{ApiError, SiteKey};
 use shared::site::{SiteNumber, SiteTerms};
@@ -33,16 +32,7 @@ pub(crate) fn print(local: &LocalOptions, site: Option<String>) -> Result<ExitCo
     };
     let declared = declared.map(|declared| declared.name);
     let site = site.or(declared).unwrap_or_else(|| identity.formation.to_string());
-    protect_output();
+    program::output::protect();
     say(&json!(SiteKey { site, number, terms, system_identifier, passwords }).to_string());
     Ok(ExitCode::SUCCESS)
-}
-
-/// The shell has created the file, usually readable by all.
-fn protect_output() {
-    let output = std::io::stdout();
-    if fstat(&output).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file()) {
-        // Under sudo the file may belong to another user.
-        let _ = fchmod(&output, Mode::RUSR | Mode::WUSR);
-    }
 }

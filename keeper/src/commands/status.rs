@@ -30,11 +30,12 @@ pub(crate) fn at(document: &Value, pointer: &str) -> Value {
 }
 
 /// The response of a running keeper to `/node`.
-pub(crate) async fn live(address: &str) -> Option<Value> {
+pub(crate) async fn live(address: &str, key: &str) -> Option<Value> {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let ask = async {
         let mut stream = tokio::net::TcpStream::connect(address).await.ok()?;
-        stream.write_all(b"GET /node HTTP/1.0\r\nHost: keeper\r\n\r\n").await.ok()?;
+        let request = format!("GET /node?key={key} HTTP/1.0\r\nHost: keeper\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.ok()?;
         let mut text = String::new();
         stream.read_to_string(&mut text).await.ok()?;
         let (_, body) = text.split_once("\r\n\r\n")?;
@@ -49,7 +50,7 @@ pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiE
     let attachment = MonitorAttachment::load(&local.state_dir)
         .map_err(|error| KeeperFailure::StateDirectory.error(error.to_string()))?;
     let address = local.rest_listen.replace("0.0.0.0", "127.0.0.1");
-    let live = block_on(live(&address))?;
+    let live = block_on(live(&address, &state.rest_key()))?;
     let own = state.identity.as_ref().map(|identity| identity.node_id);
     let live = live.filter(|live| at(live, "/node_id") == json!(own));
     let pid = if live.is_some() {

@@ -16,7 +16,7 @@
 use super::aside::{self, ReplacementPermit};
 use super::disk_space::{
     check_space_to_rewind, claim_tablespaces, claim_wal_dir, fits_twice, is_copy_faster,
-    needs_own_space, outside_wal_dir, own_tablespaces,
+    needs_own_space, no_room_beside, outside_wal_dir, own_tablespaces,
 };
 use super::error::CopyError;
 use super::job::{BackgroundJob, JobResult, begin_job};
@@ -30,6 +30,7 @@ use crate::member::LocalMember;
 use crate::options::create::{CopyMethod, CopyRequest, MakesCopies as _};
 use crate::pgconfig::ServerConfiguration;
 use crate::replication::confirm::confirm_upstream;
+use crate::roles::streaming;
 use crate::server::LocalServer;
 use crate::task::{self, OwnedTask};
 use crate::upgrade::programs_of;
@@ -64,6 +65,10 @@ pub async fn begin_clone(
     let own = || disk(|| super::disk_space::tree_size(&server.instance().data_dir.join("base")));
     let bytes = upstream.data_size().await?.unwrap_or_else(own);
     let in_place = needs_own_space(local, server, &upstream, bytes, &tablespaces).await?;
+    let is_last_copy = is_last_other_copy(local, server, &upstream).await?;
+    if in_place && is_last_copy {
+        return Err(no_room_beside(&local.config().name));
+    }
     claim_tablespaces(local, server, &tablespaces)?;
     discarded::keep(local, server)?;
     server.stop_for_new_data().await?;
@@ -75,6 +80,11 @@ pub async fn begin_clone(
     if own_major.is_some_and(|own| own != major) {
         ways.retain(|way| *way != CopyMethod::Basebackup);
         ways.insert(0, CopyMethod::Basebackup);
+    }
+    // Only that method can leave such files in their places until its copy is complete.
+    let has_places = !tablespaces.is_empty() || outside_wal_dir(local, server).is_some();
+    if is_last_copy && has_places && !ways.contains(&CopyMethod::Basebackup) {
+        ways.push(CopyMethod::Basebackup);
     }
     // The local PostgreSQL has ended, so it has acknowledged nothing beyond this position (rule 11).
     let end = LogPosition { epoch: local.assignment()?.epoch, lsn: upstream.flush_lsn().await? };
@@ -103,6 +113,7 @@ pub async fn begin_clone(
         primary: Some(primary.subscribe()),
         bytes,
         in_place,
+        last_copy_of: is_last_copy.then(|| local.config().name.clone()),
         permit,
         max_wait: local.config().create_replica_timeout,
         bin_dir: local.config().bin_dir.clone(),
@@ -116,6 +127,21 @@ pub async fn begin_clone(
         begin_job(local, PlanStep::Clone { from }, CopyOrigin::Node(from), progress, task)?;
     (job.source, job.replacement) = (Some(primary), replacement);
     Ok(job)
+}
+
+/// Whether the node has whole data that no operator has given up, and no other standby streams.
+async fn is_last_other_copy(
+    local: &LocalMember,
+    server: &LocalServer,
+    upstream: &PostgresSession,
+) -> Result<bool, StepError> {
+    let is_aside = local.persisted().is_some_and(|it| it.aside.is_some());
+    let has_data = disk(|| server.instance().data_dir.major()) == Some(major_version(server)?);
+    let is_ordered = local.assignment()?.orders.copy > local.state().done.copy;
+    if !has_data || is_ordered || local.state().rebuilding && !is_aside {
+        return Ok(false);
+    }
+    Ok(streaming(&upstream.replication().await?).all(|(id, _)| id == local.id()))
 }
 
 /// Restores the newest backup of the cluster that this one follows, or copies its outside primary.
@@ -152,6 +178,7 @@ pub async fn begin_restore(
         primary: None,
         bytes: 0,
         in_place: !disk(|| fits_twice(&server.instance().data_dir)),
+        last_copy_of: None,
         permit: ReplacementPermit::default(),
         max_wait: local.config().create_replica_timeout,
         bin_dir: local.config().bin_dir.clone(),

@@ -38,6 +38,12 @@ pub(super) async fn needs_own_space(
         .map(|()| true)
 }
 
+pub(super) fn no_room_beside(node: &shared::ids::NodeName) -> StepError {
+    StepError::NotSo(format!(
+        "it needs a new copy, which does not fit beside its data, and no other standby has one: free some space, or delete its data with `pgtandem reinit {node}`"
+    ))
+}
+
 /// Blocks on the disk.
 pub(super) fn fits_twice(dir: &DataDir) -> bool {
     dir.free_bytes().ok().is_none_or(|free| free >= tree_size(&dir.join("base")) + MARGIN)

@@ -57,6 +57,8 @@ pub(super) struct CopyTask {
     pub(super) bytes: u64,
     /// The disk has no room for both copies.
     pub(super) in_place: bool,
+    /// The node, if its old data must not be deleted to make room.
+    pub(super) last_copy_of: Option<shared::ids::NodeName>,
     pub(super) permit: ReplacementPermit,
     /// How long a method may make no progress.
     pub(super) max_wait: Duration,
@@ -170,6 +172,9 @@ impl CopyTask {
         }
         let (old, request) = (self.data_dir.clone(), self.request.clone());
         if empty || staging::places(&request.options).next().is_some() {
+            if let Some(node) = &self.last_copy_of {
+                return Err(super::disk_space::no_room_beside(node).into());
+            }
             self.permit.obtain(ReplacementCause::MakeRoom).await?;
         }
         Ok(disk_in_task(move || make_way(&old, &request)).await?)

@@ -85,9 +85,10 @@ pub fn begin_from_origin(
         ScratchCopy::new(CopyPurpose::NewGroup, server.instance(), &local.config().state_dir);
     let pause = if local.notices().warning("rebuild").is_some() { RETRY } else { Duration::ZERO };
     let wal_dir = outside_wal_dir(local, server);
+    let notices = local.notices().clone();
     let task = task::spawn(async move {
         tokio::time::sleep(pause).await;
-        let made = make(&origin, &copy, wal_dir).await;
+        let made = make(&origin, &copy, wal_dir).await.map(|text| notices.repaired(text));
         made.and(copy.remove().await.map_err(CopyError::from)).map(|()| JobResult::OfNewGroup)
     });
     begin_job(local, PlanStep::Restore, CopyOrigin::Archive, watch::channel(None).1, task)
@@ -140,11 +141,12 @@ async fn give_own_files(
     carry_over(local, server, copy).await.map_err(|error| StepError::NotSo(error.to_string()))
 }
 
+/// Returns what was restored, for an event.
 async fn make(
     origin: &GroupOrigin,
     copy: &ScratchCopy,
     wal_dir: Option<PathBuf>,
-) -> Result<(), CopyError> {
+) -> Result<String, CopyError> {
     let last = watch::Sender::new(String::new());
     let show = |step: String| {
         if last.send_replace(step.clone()) != step {
@@ -168,11 +170,11 @@ async fn make(
         found_damage: &|_| (),
     };
     let restored = job.run().await?;
-    tracing::info!("{}", restored.text);
     inherited::disown(&copy.instance)?;
     inherited::end_archiving(&copy.instance)?;
     let task = crate::identity::process();
     copy.mark(task.to_owned(), restored).await?;
     let complete = copy.of_task(task).await.ok_or(CopyError::Removed)?;
-    Ok(copy.install(&complete, wal_dir).await?)
+    copy.install(&complete, wal_dir).await?;
+    Ok(complete.result.text)
 }

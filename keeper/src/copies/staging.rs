@@ -34,10 +34,7 @@ pub(super) fn prepare(
         let on_disk = needed.entry(fs::metadata(dir)?.dev()).or_insert(MARGIN);
         *on_disk += bytes;
         if *on_disk > storage::free_space_in(dir.to_owned())?.free {
-            tracing::warn!(
-                "{} has no space for two copies, so the old one is removed first",
-                dir.display()
-            );
+            tracing::warn!("{} has no space for two copies", dir.display());
             return Ok(false);
         }
     }

@@ -14,16 +14,21 @@
 //! same. To suspend a primary that may commit alone needs a postmaster in a session of its own (`setsid`). The
 //! kernel would let another one continue if its keeper died.
 //!
+//! *Unlogged tables* survive only a clean shutdown. So a suspended primary that has some, and whose commits wait for standbys,
+//! gets a fast one unless it is known to be replaced. Its sessions and walsenders have their signal before they run again.
+//!
 //! *A session that waits for a hanging disk* ends by no signal. The keeper closes its connection, so that the client
 //! looks for the new primary. That needs the right to trace the process, which most containers lack. HAProxy closes it
 //! in any case.
 
 use crate::clock;
+use crate::limits::FAST_TIMEOUT;
 use crate::link::state::LinkState;
 use fsm::Millis;
 use fsm::node::lease::{PrimaryLease, needs_standbys};
 use fsm::node::virtual_ip::longest_suspension_ms;
 use postgres::postmaster::{Postmaster, ServerSignal};
+use postgres::storage;
 use shared::goal::NodeGoal;
 use shared::ids::{Epoch, NodeId};
 use shared::settings::GroupTimers;
@@ -304,7 +309,12 @@ pub async fn run(
                         continue;
                     }
                     lease.fenced.send_replace(Some(running.pid()));
-                    fence(&running, lease.why_over()).await;
+                    if may_end_cleanly(&lease, &link, &running).await {
+                        end_cleanly(&running, lease.why_over()).await;
+                    }
+                    if running.is_alive() {
+                        fence(&running, lease.why_over()).await;
+                    }
                     lease.count_fence();
                 }
                 changed.await;
@@ -381,16 +391,7 @@ async fn outlasts(
     } else {
         Millis(u64::MAX)
     };
-    // The agent may wait for a disk, and not see that the primary is replaced.
-    let may_continue = || {
-        let is_wanted = link.borrow().answer.as_ref().is_none_or(|answer| {
-            matches!(
-                answer.assignment.goal,
-                NodeGoal::Primary { .. } | NodeGoal::Seal { drain: true }
-            )
-        });
-        is_wanted && clock::now() < latest && lease.may_stay_suspended()
-    };
+    let may_continue = || is_wanted(link) && clock::now() < latest && lease.may_stay_suspended();
     let record_overload = || {
         if is_overloaded {
             lease.update(|lease| lease.record_overload(clock::now()));
@@ -411,6 +412,41 @@ async fn outlasts(
         log_aside(move || tracing::info!(pid, "the lease was renewed: PostgreSQL continues"));
     }
     continues
+}
+
+/// The agent may wait for a disk, and not see that the primary is replaced.
+fn is_wanted(link: &watch::Receiver<LinkState>) -> bool {
+    link.borrow().answer.as_ref().is_none_or(|answer| {
+        matches!(answer.assignment.goal, NodeGoal::Primary { .. } | NodeGoal::Seal { drain: true })
+    })
+}
+
+async fn may_end_cleanly(
+    lease: &LeaseGuard,
+    link: &watch::Receiver<LinkState>,
+    postmaster: &Postmaster,
+) -> bool {
+    let status = lease.status().unwrap_or_default();
+    let is_allowed = is_wanted(link)
+        && !status.is_overridden
+        && lease.lock().may_end_cleanly(status.in_force.as_ref(), clock::now());
+    if !is_allowed || !crate::overload::is_stopped(postmaster.pid()) {
+        return false;
+    }
+    let dir = postmaster.instance().data_dir.clone();
+    let search = tokio::task::spawn_blocking(move || storage::has_unlogged_relations(&dir));
+    // A server with very many files may have some.
+    !matches!(tokio::time::timeout(TIMEOUT, search).await, Ok(Ok(false)))
+}
+
+async fn end_cleanly(postmaster: &Postmaster, why: &'static str) {
+    let pid = postmaster.pid();
+    log_aside(move || {
+        tracing::error!(pid, "{why}: stopping PostgreSQL cleanly, for its unlogged tables");
+    });
+    if let Err(error) = postmaster.stop_suspended(FAST_TIMEOUT).await {
+        log_aside(move || tracing::warn!(pid, "cannot stop PostgreSQL cleanly: {error}"));
+    }
 }
 
 /// The disk of the log may hang.

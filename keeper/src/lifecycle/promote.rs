@@ -2,7 +2,7 @@
 
 use super::checkpoint::NO_LIMIT;
 use super::skipped::archive_skipped;
-use crate::archive::queue;
+use crate::archive::{own_command, queue};
 use crate::disk::{disk, disk_in_task};
 use crate::error::StepError;
 use crate::member::LocalMember;
@@ -151,6 +151,7 @@ pub async fn confirm_promotion(
     }
     crate::roles::stand_in::create_roles(local, server).await?;
     archive_skipped(local, server, &history).await?;
+    own_command::inherit(local, server, &history).await?;
     local.persist(|state| {
         if let Some(persisted) = &mut state.persisted {
             let assignment = &persisted.assignment;

@@ -9,7 +9,9 @@ use crate::member::LocalMember;
 use crate::pgconfig::managed::{self, has_no_connection_info, read_managed};
 use crate::pgconfig::settings::{allow_slots, lacking_settings, lower_than_required};
 use crate::server::LocalServer;
+use fsm::node::access::ClientAccess;
 use postgres::control::{ClusterState, ControlData};
+use postgres::instance::ServerInstance;
 use postgres::postmaster::{PostmasterError, end_children};
 use postgres::timelines::skipped::SkippedTimelines;
 use postgres::wal::WalFiles;
@@ -35,6 +37,7 @@ pub async fn start(
     server: &mut LocalServer,
     continuity: &mut ContinuityWatch,
     standby: bool,
+    access: ClientAccess,
 ) -> Result<(), StepError> {
     if server.running().is_some() {
         return Ok(());
@@ -90,6 +93,10 @@ pub async fn start(
     if standby && has_no_connection_info(server) {
         settings.extend(TO_THE_END.iter().map(|setting| (*setting).to_owned()));
     }
+    if access == ClientAccess::Hidden {
+        settings.push("listen_addresses=".to_owned());
+        settings.push(own_timeline(&instance, &control)?);
+    }
     // The log of a standby that gets no WAL cannot grow, so its end stays known.
     let file = read_managed(server).as_ref().map(managed::read);
     if standby && file.is_some_and(|file| managed::is_sealed_standby(local, &file)) {
@@ -99,7 +106,16 @@ pub async fn start(
     }
     let file = server.instance().data_dir.join(config::START_FILE);
     settings.push(format!("config_file={}", file.display()));
-    server.spawn(settings).await
+    server.spawn(local, settings).await
+}
+
+/// A node may have fetched the history file of a timeline that leaves out the end of its log. It would not start with that one.
+fn own_timeline(instance: &ServerInstance, control: &ControlData) -> Result<String, StepError> {
+    let own = disk(|| timelines::own_history(&instance.data_dir, control))?;
+    // A number needs its history file, which an adopted server may lack.
+    let target =
+        if own.ancestors.is_empty() { "current".to_owned() } else { own.timeline.to_string() };
+    Ok(format!("recovery_target_timeline={target}"))
 }
 
 /// Rule 29: what a crashed standby can read is not known to be on its disk. Blocks on the disk.

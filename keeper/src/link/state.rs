@@ -44,6 +44,10 @@ impl LinkState {
         SlotPositions { flushed: answer.flushed.clone(), shared: answer.slots.clone() }
     }
 
+    pub fn archiver(&self) -> Option<shared::report::OwnArchiver> {
+        self.answer.as_ref()?.archiver
+    }
+
     /// The number of the newest requested check.
     pub fn check(&self) -> Option<u64> {
         self.answer.as_ref()?.check

@@ -58,6 +58,7 @@ fn answer() -> Result<ReportAnswer> {
         wants_catalogue: false,
         stretches: false,
         slots: None,
+        archiver: None,
         check: None,
         monitor_rank: None,
         needed_tokens: None,

@@ -74,6 +74,14 @@ impl LocalMember {
         }
     }
 
+    /// An older value on disk only makes a promotion archive more.
+    pub fn record_unarchived(&mut self, from: Option<shared::lsn::Lsn>) {
+        let has_changed = std::mem::replace(&mut self.state.unarchived_from, from) != from;
+        if has_changed && self.store.may_save_in_background() {
+            self.store.save_in_background(self.state.clone());
+        }
+    }
+
     /// Called when the node streams: the method by which its data was made has worked.
     pub fn mark_copy_method_ok(&mut self) {
         if self.state.made_by.is_some()

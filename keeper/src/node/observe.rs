@@ -9,6 +9,7 @@ use crate::pgconfig::managed::{self, read_managed};
 use crate::server::LocalServer;
 use crate::server::facts::NodeObservation;
 use crate::server::observe::{ServerAnswers, ServerExpectation};
+use fsm::node::access::ClientAccess;
 use fsm::node::receiver::FAR_BYTES;
 use fsm::node::view::PendingCommand;
 use fsm::node::{HookAnswer, LocalView, LogEnd};
@@ -140,6 +141,13 @@ impl LocalNode {
         self.local.record_progress(view, acknowledged, landmark);
     }
 
+    /// Decides whether applications may log in, from the stored findings.
+    pub fn decide_access(&mut self, view: &mut LocalView) {
+        if self.upgrade.held().is_none() {
+            self.pgconfig.decide_access(&self.local, &mut self.server, view);
+        }
+    }
+
     /// The queries may be slow, so they follow after the lease has its proofs.
     pub async fn observe_statistics(&mut self) {
         if let Err(error) =
@@ -165,6 +173,7 @@ impl LocalNode {
             lacks_adopted_standbys: local
                 .adopted_sync()
                 .is_some_and(|it| !it.is_met_by(&observed.walsenders)),
+            is_closed: pgconfig.access() != ClientAccess::Open,
             lacks_transaction_ids: self.wraparound.is_exhausted(),
             machine: local.config().machine.clone(),
             outside: self.outside.report(),

@@ -69,8 +69,10 @@ impl LocalNode {
                 target_timeline::before_fetch(local, server, file).await?;
                 pgconfig.configure(local, server, file).await
             }
-            PlanStep::StartStandby => start(local, server, &mut self.continuity, true).await,
-            PlanStep::StartPrimary => start(local, server, &mut self.continuity, false).await,
+            PlanStep::StartStandby | PlanStep::StartPrimary => {
+                let is_standby = *step == PlanStep::StartStandby;
+                start(local, server, &mut self.continuity, is_standby, pgconfig.access()).await
+            }
             PlanStep::StopFast => server.stop_fast(local).await,
             PlanStep::StopImmediate => server.stop_immediately().await,
             PlanStep::Restart => server.stop_to_restart(local).await,
@@ -126,6 +128,7 @@ impl LocalNode {
             }
             PlanStep::Promote { timeline } => {
                 target_timeline::before_promotion(server).await?;
+                pgconfig.end_clients_if_closed(server).await?;
                 retain_first_wal(local, server).await;
                 promote(local, server, &mut self.checkpoint, *timeline).await
             }

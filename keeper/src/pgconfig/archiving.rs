@@ -32,7 +32,7 @@ pub async fn check_own_command(local: &LocalMember, server: &mut LocalServer) {
         Some(file) => local.notices().warn(
             SUBJECT,
             format!(
-                "archive_command fails for {file}, so WAL piles up, and a change of the primary would leave a gap in the archive: see the log of PostgreSQL"
+                "archive_command fails for {file}, so WAL piles up on all nodes: see the log of PostgreSQL"
             ),
         ),
         None => local.notices().clear(SUBJECT),

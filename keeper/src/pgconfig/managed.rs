@@ -7,6 +7,7 @@ mod neighbours;
 
 pub use neighbours::STANDBY_SLOTS;
 
+use super::access;
 use super::encryption::ServerEncryption;
 use super::given::GivenSettings;
 use crate::disk::disk;
@@ -14,9 +15,11 @@ use crate::member::LocalMember;
 use crate::options::config::HbaOptions;
 use crate::roles::{KEEPER, MONITOR, REPLICATOR, stand_in};
 use crate::server::LocalServer;
+use fsm::node::access::ClientAccess;
 use fsm::node::view::PersistedState;
 use fsm::node::{ConfiguredUpstream, ManagedFile};
 use postgres::config::ManagedConfig;
+use postgres::hold::{self, HoldFiles};
 use postgres::instance::ServerInstance;
 use postgres::layout::OwnSettings;
 use postgres::session::identify::NODE_SETTING;
@@ -80,11 +83,12 @@ pub struct FileSources<'a> {
     pub encryption: &'a ServerEncryption,
     /// The settings in the operator's files.
     pub own: &'a OwnSettings,
+    pub access: ClientAccess,
 }
 
 /// The complete file, including the operator's settings.
 pub fn render(
-    FileSources { local, instance, encryption, own }: FileSources<'_>,
+    FileSources { local, instance, encryption, own, access }: FileSources<'_>,
     assignment: &Assignment,
     file: &ManagedFile,
     given: &GivenSettings,
@@ -155,6 +159,10 @@ pub fn render(
     if let Some(ms) = assignment.replay_delay_ms {
         config.set(DELAY, ms.to_string());
     }
+    access::write(&mut config, access, is_primary(local));
+    // Last, since it adds to the operator's libraries.
+    let files = HoldFiles::new(instance, &local.config().state_dir);
+    config.set(hold::INCLUDE, files.switch().display().to_string());
     config
 }
 
@@ -278,14 +286,19 @@ fn upstream_settings(
 
 /// The managed block: pgtandem's rules, and then those that the operator has set for all nodes.
 pub fn hba_rules(
-    local: &LocalMember,
+    sources: FileSources<'_>,
     known: &PersistedState,
     given: &GivenSettings,
 ) -> Vec<String> {
-    let needs_stand_in = local.state().lacks_roles && local.config().hba != HbaOptions::Skip;
-    let stand_in =
-        Vec::from_iter(needs_stand_in.then(|| stand_in::rule(&local.config().superuser)));
-    [stand_in, own_rules(local.config().hba, known, local.id()), given.hba.clone()].concat()
+    let local = sources.local;
+    if local.config().hba == HbaOptions::Skip {
+        return given.hba.clone();
+    }
+    let stand_in = Vec::from_iter(
+        local.state().lacks_roles.then(|| stand_in::rule(&local.config().superuser)),
+    );
+    let own = own_rules(local.config().hba, known, local.id());
+    [stand_in, own, access::rules(sources), given.hba.clone()].concat()
 }
 
 pub fn keeper_rule() -> String {

@@ -5,6 +5,7 @@
 //! file keeps the earlier ones, and the values are not tried again until the operator changes something.
 
 mod durability;
+mod subscriptions;
 mod tls;
 
 use super::ServerConfiguration;
@@ -35,6 +36,7 @@ use shared::pgsettings::{
     SettingsReport,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use subscriptions::SubscriptionWatch;
 use tls::tls_fault;
 
 /// How often the server is queried if it has not reloaded its files. Changed files may contain settings that need a
@@ -64,6 +66,7 @@ struct RunSettings {
     /// The minimum values that the control file of a standby requires, read later than [`LocalServer::control`].
     demanded: Option<BTreeMap<&'static str, u64>>,
     catalogue: Option<Box<SettingCatalogue>>,
+    subscriptions: SubscriptionWatch,
 }
 
 #[derive(Debug, Default)]
@@ -218,6 +221,7 @@ impl ServerConfiguration {
             }
             self.observe_demands(local, server).await;
         }
+        self.settings.run.subscriptions.maintain(local, server, overview).await;
         self.settings.watch.observe(local, server, overview).await;
         if wants_catalogue && self.settings.run.catalogue.is_none() {
             let asked = async { server.session().await?.catalogue().await };

@@ -1,11 +1,12 @@
 //! Whether the server could reload its configuration and start again. It shows that within milliseconds.
 
-use super::ServerConfiguration;
+use super::{ServerConfiguration, hold};
 use crate::clock;
 use crate::disk::disk;
 use crate::member::LocalMember;
 use crate::server::LocalServer;
 use fsm::Millis;
+use fsm::node::access::ClientAccess;
 use postgres::programs::PostgresProgram;
 use postgres::session::SessionError;
 use postgres::session::overview::ServerOverview;
@@ -28,13 +29,15 @@ impl ServerConfiguration {
         is_requested: bool,
     ) {
         let now = clock::now();
-        let pause = if local.notices().is_failing(CHECK) { RETRY_MS } else { CHECK_MS };
+        let has_finding = local.notices().is_failing(CHECK)
+            || local.notices().warning(hold::OLDER_SESSIONS).is_some();
+        let pause = if has_finding { RETRY_MS } else { CHECK_MS };
         let is_known =
             |(at, loaded): &(Millis, String)| *loaded == overview.loaded && now.since(*at) < pause;
         if is_requested || !self.checked.as_ref().is_some_and(is_known) {
             *self.checked = Some((now, overview.loaded.clone()));
             self.read_own_settings(server);
-            match self.check_files(server).await {
+            match self.check_files(local, server).await {
                 Ok(failed) => local.notices().set_failed(CHECK, failed),
                 Err(error) => tracing::debug!("cannot check the configuration: {error}"),
             }
@@ -43,6 +46,7 @@ impl ServerConfiguration {
 
     async fn check_files(
         &mut self,
+        local: &LocalMember,
         server: &mut LocalServer,
     ) -> Result<Vec<FailedCondition>, SessionError> {
         let own_rules = server.instance().data_dir.join("pg_hba.conf");
@@ -78,7 +82,11 @@ impl ServerConfiguration {
             let managers = postgres::managers::of(&dir);
             failed.extend(managers.first().map(|it| ReadyCondition::Manager.fails(it.to_string())));
         });
-        *self.features = Some(features);
+        failed.extend(hold::check_sessions(local, server).await?);
+        // The rules that close a server are not to be compared with those of other nodes.
+        if self.access == ClientAccess::Open {
+            *self.features = Some(features);
+        }
         Ok(failed)
     }
 }

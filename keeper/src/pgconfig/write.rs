@@ -68,7 +68,7 @@ impl ServerConfiguration {
     ) -> Result<bool, StepError> {
         let known = local.persisted().ok_or(StepError::NotYet("an assignment"))?;
         let config = managed::render(self.sources(local, server), &known.assignment, file, given);
-        let rules = managed::hba_rules(local, known, given);
+        let rules = managed::hba_rules(self.sources(local, server), known, given);
         let (dir, owner) = (&server.instance().data_dir, &server.instance().owner);
         let is_sealed = managed::is_sealed_standby(local, file);
         let overrides =
@@ -76,7 +76,9 @@ impl ServerConfiguration {
         let changed = disk(|| -> Result<bool, StepError> {
             local.write_passfile()?;
             config::write_start_file(dir, owner)?;
-            if local.state().lacks_roles {
+            if local.state().lacks_roles
+                || super::access::needs_map(local, server.instance(), self.access)
+            {
                 crate::roles::stand_in::write_map(server.instance(), &local.config().superuser)?;
             }
             let written = [

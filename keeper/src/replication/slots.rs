@@ -165,8 +165,14 @@ pub async fn retain_first_wal(local: &LocalMember, server: &LocalServer) {
     }
 }
 
-/// The slots of a primary also keep its landmark, however much it writes while no keeper runs (rule 19).
+/// The slots of a primary also keep its landmark, however much it writes while no keeper runs (rule 19). Those of a
+/// standby keep what the operator's own `archive_command` has not stored yet.
 fn retention_limit(local: &LocalMember, server: &LocalServer) -> Option<Lsn> {
+    if !local.is_primary()
+        && let Some(from) = local.state().unarchived_from
+    {
+        return Some(from);
+    }
     let NodeGoal::Primary { .. } = local.goal()? else { return None };
     Some(local.state().landmark.as_ref()?.kept_until(server.control()?.wal_segment_size))
 }

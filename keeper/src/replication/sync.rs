@@ -29,13 +29,13 @@
 
 use super::slots::end_old_admissions;
 use crate::error::StepError;
+use crate::limits::SQL_LIMIT;
 use crate::member::LocalMember;
 use crate::pgconfig::ServerConfiguration;
 use crate::pgconfig::managed::{self, read_managed};
+use crate::roles;
 use crate::server::LocalServer;
 use crate::task::{self, OwnedTask};
-use crate::{clock, roles};
-use fsm::Millis;
 use fsm::node::{ManagedFile, SyncProgress};
 use postgres::session::primary::{ProbeCommit, SYNC_WAIT, WalsenderRow};
 use postgres::session::{PostgresSession, SessionError};
@@ -54,8 +54,6 @@ const WALSENDER_TIMEOUT: Duration = Duration::from_millis(700);
 const POLL: Duration = Duration::from_millis(2);
 /// The wait for the barrier is interrupted this often, so that a new goal is accepted meanwhile.
 const BARRIER_SLICE: Duration = Duration::from_millis(100);
-/// How often connections are freed for a standby. Clients may take them first.
-const FREE_AGAIN_MS: u64 = 500;
 /// A probe may wait indefinitely for a standby that is gone; it ends with its backend.
 const PROBE_LIMIT: Duration = Duration::from_hours(24 * 365);
 
@@ -67,8 +65,6 @@ pub struct SyncChange {
     settled: bool,
     /// The barrier of a generation.
     barrier: Option<(Gen, Lsn)>,
-    /// When connections were last freed for the admission of a standby.
-    freed_at: Option<Millis>,
     probe: Option<ProbeTask>,
     /// The spec was set with the standbys from before the adoption.
     has_adopted_standbys: bool,
@@ -211,49 +207,19 @@ impl SyncChange {
                 {
                     server.reload();
                 }
-                return Ok(());
+                return pgconfig.open_to_clients(local, server).await;
             }
             if Instant::now() > deadline {
-                self.free_connections(local, server, spec).await?;
+                pgconfig.stay_closed(local, server).await?;
                 return Err(StepError::NotYet("the barrier: standbys of the new sync spec"));
             }
             tokio::time::sleep(POLL).await;
         }
     }
 
-    /// The keeper of a standby needs a connection for its admission. Clients whose commits wait for that standby may
-    /// hold all connections, and would wait for ever.
-    async fn free_connections(
-        &mut self,
-        local: &LocalMember,
-        server: &mut LocalServer,
-        spec: &SyncSpec,
-    ) -> Result<(), StepError> {
-        let now = clock::now();
-        if self.freed_at.is_some_and(|at| now.since(at) < FREE_AGAIN_MS) {
-            return Ok(());
-        }
-        self.freed_at = Some(now);
-        let assignment = local.assignment()?;
-        let members = spec.standbys.iter().filter_map(|id| assignment.member(*id));
-        let wanted: Vec<_> = members.map(|it| it.id.admission_slot(it.admission)).collect();
-        let session = server.session().await?;
-        let slots = session.slots().await?;
-        if slots.iter().filter(|slot| wanted.contains(&slot.name)).count() >= spec.required {
-            return Ok(());
-        }
-        let ended = session.free_connections().await?;
-        if ended > 0 {
-            tracing::warn!(
-                "commits wait for a standby, and max_connections leaves no connection for its keeper: terminated {ended} sessions"
-            );
-        }
-        Ok(())
-    }
-
     /// A waiting probe commit shows that the checkpointer has updated its flag too.
     async fn begin_probe(&mut self, server: &mut LocalServer) -> Result<(), StepError> {
-        let session = server.connect().await?;
+        let session = connect_probe(server).await?;
         let pid = session.backend_pid().await?;
         let task = task::spawn(probe(session));
         let probe = ProbeTask { pid, task };
@@ -282,7 +248,7 @@ impl SyncChange {
         let mut probe = if let Some(probe) = self.probe.take() {
             probe
         } else {
-            let session = server.connect().await?;
+            let session = connect_probe(server).await?;
             ProbeTask { pid: session.backend_pid().await?, task: task::spawn(probe(session)) }
         };
         match tokio::time::timeout(SIGNS_LIMIT, &mut probe.task).await {
@@ -349,6 +315,11 @@ async fn await_signs(
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// The library that holds commits would keep a terminated probe waiting.
+async fn connect_probe(server: &LocalServer) -> Result<PostgresSession, SessionError> {
+    PostgresSession::connect(&server.target().without_preloads(), SQL_LIMIT).await
 }
 
 /// Returns whether a probe commit was released.

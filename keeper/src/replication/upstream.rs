@@ -29,6 +29,9 @@ const TIMEOUT_MS: u64 = 1000;
 /// A standby that does not accept connections yet may replay for a long time without its upstream.
 const STARTING_TIMEOUT_MS: u64 = 5000;
 
+/// The subject of the warning from which a full primary learns that it has to make room.
+const FULL: &str = "full upstream";
+
 /// A query to an upstream that sends no WAL.
 #[derive(Debug)]
 struct UpstreamQuestion {
@@ -83,6 +86,9 @@ impl UpstreamWatch {
         file: &ManagedFile,
         facts: &ServerFacts,
     ) -> Option<UpstreamMissing> {
+        if self.question.is_none() {
+            local.notices().clear(FULL);
+        }
         let (process, state) = (facts.process, facts.state.as_ref());
         let end = state.filter(|state| state.in_recovery).and_then(|state| state.end);
         let starts = state.is_none() && process != PostmasterState::Stopped;
@@ -181,12 +187,18 @@ fn ask_upstream(
     let member = local.persisted()?.assignment.member(node)?;
     let target = local.replicator_at(member);
     let (instance, name) = (server.instance().clone(), local.id().application_name());
+    let notices = local.notices().clone();
     Some(task::spawn(async move {
         let end = match end {
             Some(end) => end,
             None => first_missing(&instance).await?,
         };
-        let session = PostgresSession::connect(&target, SQL_LIMIT).await.ok()?;
+        let login = PostgresSession::connect(&target, SQL_LIMIT).await;
+        match &login {
+            Err(error) if error.is_full() => notices.warn(FULL, error.to_string()),
+            Ok(_) | Err(_) => notices.clear(FULL),
+        }
+        let session = login.ok()?;
         if !session.keeps_wal_from(end).await.ok()? {
             return Some(Some(UpstreamMissing::Wal));
         }

@@ -6,10 +6,11 @@ use crate::state::attachment::MonitorAttachment;
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
+use net::token::hash;
 use serde_json::{Value, json};
 use shared::goal::GroupMember;
 use shared::ids::NodeId;
-use shared::report::DataState;
+use shared::report::{DataState, NodeReport};
 
 /// The body of an answer about a role. It contains the epoch, so that two answers can be ordered.
 pub(super) fn role(snapshot: &NodeSnapshot) -> Value {
@@ -50,8 +51,44 @@ pub(super) fn for_patroni(snapshot: &NodeSnapshot) -> Response {
         .into_response()
 }
 
-/// `/node`: the complete state of the keeper.
-pub(super) fn node(snapshot: &NodeSnapshot) -> Response {
+/// The fields of a report that any host may read. Others have the values of parameters, or texts that can quote one.
+const PUBLIC: &[&str] = &[
+    "protocol",
+    "keeper",
+    "seq",
+    "accepted",
+    "revision",
+    "state",
+    "sealed",
+    "in_force",
+    "promoted",
+    "data",
+    "postgres",
+    "replicas",
+    "streaming",
+    "silent_ms",
+    "leaving",
+    "room",
+    "keeper_version",
+];
+
+/// A program can still read the result as a report.
+fn public_part(report: &NodeReport) -> Value {
+    let mut fields = serde_json::Map::from_iter([
+        ("nonce".to_owned(), json!(0)),
+        ("warnings".to_owned(), json!([])),
+    ]);
+    if let Value::Object(all) = json!(report) {
+        fields.extend(all.into_iter().filter(|(name, _)| PUBLIC.contains(&name.as_str())));
+    }
+    fields.into()
+}
+
+/// `/node`: the state of the keeper. Only a client with the `key` from its state directory gets the whole report.
+pub(super) fn node(snapshot: &NodeSnapshot, key: Option<&String>) -> Response {
+    let is_owner = key.is_some_and(|key| hash(key) == hash(&snapshot.key));
+    let report =
+        snapshot.report.as_ref().map(|it| if is_owner { json!(it) } else { public_part(it) });
     let link_state = &snapshot.link_state;
     let contact = link_state.at.map(|at| snapshot.now.since(at));
     let reachable = link_state.unreachable.is_none() && link_state.answer.is_some();
@@ -60,7 +97,7 @@ pub(super) fn node(snapshot: &NodeSnapshot) -> Response {
         "node_id": snapshot.id,
         "role": word(snapshot),
         "epoch": snapshot.epoch(),
-        "report": snapshot.report,
+        "report": report,
         "look_age_ms": snapshot.look_age_ms(),
         "lag_bytes": if snapshot.is_replica() { snapshot.lag(LagOrigin::Apply) } else { None },
         "goal_state": snapshot.assignment().map(|assigned| assigned.goal_state),
@@ -86,6 +123,11 @@ pub(super) fn monitor(snapshot: &NodeSnapshot) -> Option<Value> {
         "attached": attached,
         "epoch": snapshot.epoch(),
     }))
+}
+
+/// Whether a warning has the code `too_many_connections`.
+pub(super) fn is_locked_out(snapshot: &NodeSnapshot) -> bool {
+    snapshot.report.iter().flat_map(|report| &report.warnings).any(|it| it.contains("(53300)"))
 }
 
 /// For a primary that may have been replaced.

@@ -39,6 +39,7 @@ const PROOF_MS: u64 = 500;
 pub(super) struct NodeSnapshot {
     pub(super) id: NodeId,
     pub(super) name: String,
+    pub(super) key: String,
     /// Load balancers may send reads to it as a standby.
     pub(super) serves_reads: bool,
     /// The epoch in which this node is the primary, if its lease is valid and its server accepts sessions.
@@ -69,7 +70,7 @@ pub(super) struct NodeSnapshot {
     /// When the agent started its last observation.
     pub(super) observed_at: Millis,
     pub(super) now: Millis,
-    /// PostgreSQL is about to stop, or a new primary lets its standbys in first.
+    /// PostgreSQL is about to stop or rejects applications, or a new primary lets its standbys in first.
     pub(super) defers_connections: bool,
     pub(super) word: tokio::sync::watch::Sender<OwnWord>,
     pub(super) reads: ReadService,

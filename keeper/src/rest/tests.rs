@@ -59,6 +59,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         wants_catalogue: false,
         stretches: false,
         slots: None,
+        archiver: None,
         check: None,
         monitor_rank: None,
         needed_tokens: None,
@@ -68,6 +69,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
     let link_state = LinkState { answer: Some(answer), at: Some(NOW), ..LinkState::default() };
     let report = NodeReport { state: goal_state, postgres, ..NodeReport::of_new_node("") };
     Ok(NodeSnapshot {
+        key: "secret".to_owned(),
         balancer_checks: tokio::sync::watch::Sender::default(),
         word: tokio::sync::watch::Sender::default(),
         reads: fsm::node::readers::ReadService::default(),

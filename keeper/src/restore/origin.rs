@@ -23,7 +23,7 @@ pub(super) struct ReplayCourse {
     /// `None`: the newest in the archive.
     pub(super) timeline: Option<TimelineId>,
     /// From the history file of that timeline, if a new group can read it.
-    history: Option<ServerHistory>,
+    pub(super) history: Option<ServerHistory>,
 }
 
 impl ReplayCourse {
@@ -141,7 +141,7 @@ impl RestoreJob<'_> {
 }
 
 /// Its repository is the one that is listed.
-fn newest_backup(files: &StanzaFiles<'_>) -> Option<StoredBackup> {
+pub(super) fn newest_backup(files: &StanzaFiles<'_>) -> Option<StoredBackup> {
     files.info.backups(&[].into()).pop()
 }
 

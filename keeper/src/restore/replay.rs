@@ -1,12 +1,12 @@
 //! Replays archived WAL in a restored copy, promotes it at its target, and stops it.
 
+use super::origin::ReplayCourse;
 use super::server::CopyServer;
 use super::{CopyPurpose, RestoreError, RestoreJob};
 use crate::auto_conf;
 use crate::disk::disk_in_task;
 use crate::engine::{self, ArchiveCall, quoted};
 use crate::limits::LONGEST_STOP;
-use crate::roles::{self, superuser};
 use postgres::datadir::DirectoryContents;
 use postgres::instance::ServerInstance;
 use postgres::postmaster::ServerSignal;
@@ -44,8 +44,11 @@ const MISSING_FILES: [(&str, &str); 3] =
 const LIMITS: [&str; 3] = ["max_connections", "max_wal_senders", "max_locks_per_transaction"];
 
 impl RestoreJob<'_> {
-    /// Returns the history of the copy, and a clause with the time of its last commit.
-    pub(super) async fn replay(&self) -> Result<(ServerHistory, String), RestoreError> {
+    /// Returns the history of the copy, and clauses with the time of its last commit and with what was turned off.
+    pub(super) async fn replay(
+        &self,
+        course: &ReplayCourse,
+    ) -> Result<(ServerHistory, String), RestoreError> {
         let copy = &self.copy.instance;
         self.check_files()?;
         self.prepare_files().map_err(RestoreError::of)?;
@@ -57,31 +60,23 @@ impl RestoreJob<'_> {
         self.copy
             .allow_tablespaces(self.copy.purpose == CopyPurpose::NewGroup)
             .map_err(RestoreError::of)?;
+        let archived = self.archived_end(course).await?;
         let (server, mut last_commit) = self.promoted_server().await?;
-        if let Some(sql) = &self.sql
-            && let Err(error) = superuser::run(copy, roles::KEEPER, "postgres", sql).await
-        {
-            // Data from before the adoption lack that role. initdb names its superuser after the owner.
-            let as_owner = superuser::run(copy, &copy.owner.name, "postgres", sql).await;
-            as_owner.map_err(|_| RestoreError::of(error))?;
+        if let Some(sql) = &self.sql {
+            self.ask("postgres", sql).await?;
         }
+        let turned_off = self.turn_off_neighbours().await?;
         let invalid = self.invalid_databases().await;
         server.0.stop(&[(ServerSignal::FastStop, LONGEST_STOP)]).await.map_err(RestoreError::of)?;
         let control = copy.control_data().await.map_err(RestoreError::of)?;
         let written = timelines::own_history(&copy.data_dir, &control).map_err(RestoreError::of)?;
         let history = fsm::backups::up_to_fork(&written);
-        // PostgreSQL takes a missing segment for the end of the archive.
-        let is_short =
-            |end: &_| Lsn::bytes_since(*end, history.start()) >= control.wal_segment_size;
-        if let Some(end) = self.archived.filter(is_short)
-            && *self.target == RestoreTarget::Latest
-        {
-            let rest = format!(": the replay has ended at {}{last_commit}", history.start());
-            return Err(RestoreError::NotReached(RestoreTarget::Lsn(end), rest));
+        if let Some(end) = self.missed_end(archived, &written, control.wal_segment_size).await? {
+            return Err(self.short_of(end, history.start(), &last_commit, &server.log().await));
         }
         let checked = self.check_drops(&invalid, &history, control.wal_segment_size).await;
         self.remove_spool().await?;
-        last_commit += &checked?;
+        last_commit += &(checked? + &turned_off);
         // An adoption would take the access rules of this server from there.
         durable::remove(&copy.data_dir.join("postmaster.opts")).map_err(RestoreError::of)?;
         write_history(copy, &history).map_err(RestoreError::of)?;
@@ -126,8 +121,11 @@ impl RestoreJob<'_> {
         Err(server.failure().await)
     }
 
-    /// Whether a replay whose last record begins here has all commits up to the target time.
+    /// Whether a replay whose last record begins here has all commits up to the target.
     async fn is_complete(&self, record: Lsn) -> bool {
+        if *self.target == RestoreTarget::Lsn(Lsn(record.0 + 1)) {
+            return true;
+        }
         let RestoreTarget::Time(time) = self.target else { return false };
         let Ok(control) = self.copy.instance.control_data().await else { return false };
         let size = control.wal_segment_size;

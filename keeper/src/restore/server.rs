@@ -13,6 +13,7 @@ const ISOLATED: &[&str] = &[
     "archive_cleanup_command=",
     "recovery_end_command=",
     "synchronous_standby_names=",
+    "session_preload_libraries=",
     // Subscriptions and schedulers would act on other servers.
     "max_worker_processes=0",
     "max_logical_replication_workers=0",

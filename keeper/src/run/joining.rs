@@ -71,7 +71,7 @@ pub async fn join_request(
         replaces: None,
         answers_there: false,
         monitor_rank: state.monitor_rank,
-        needed_tokens: state.needed_tokens,
+        needed_tokens: state.needed_tokens.clone(),
         takes_place: config.replaces,
         systems: state
             .persisted

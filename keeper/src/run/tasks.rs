@@ -295,6 +295,7 @@ fn rest_interface(
         serves_reads: local.config().serves_reads,
         id: local.id(),
         name: local.config().name.to_string(),
+        key: local.state().rest_key(),
         report: channels.outgoing.subscribe(),
         observed_at: channels.observed_at.subscribe(),
         step: channels.step.subscribe(),

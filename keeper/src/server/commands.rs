@@ -5,6 +5,7 @@ use crate::clock;
 use crate::error::StepError;
 use crate::limits::{FAST_TIMEOUT, IMMEDIATE_TIMEOUT, KILL_TIMEOUT};
 use crate::member::LocalMember;
+use crate::pgconfig::hold;
 use postgres::postmaster::{Postmaster, ServerSignal};
 use shared::goal::Assignment;
 use std::time::Duration;
@@ -25,8 +26,16 @@ impl LocalServer {
         self.crashes.record_start(clock::now());
     }
 
-    pub async fn spawn(&mut self, settings: Vec<String>) -> Result<(), StepError> {
-        let postmaster = Postmaster::start_with(&self.instance, settings).await?;
+    pub async fn spawn(
+        &mut self,
+        local: &LocalMember,
+        settings: Vec<String>,
+    ) -> Result<(), StepError> {
+        let postmaster = if hold::is_wanted(local) {
+            Postmaster::start_holding(&self.instance, settings).await?
+        } else {
+            Postmaster::start_with(&self.instance, settings).await?
+        };
         self.postmaster.send_replace(Some(postmaster));
         Ok(())
     }

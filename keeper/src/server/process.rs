@@ -9,6 +9,8 @@ use fsm::node::crashes::{RESTARTS, is_broken};
 use fsm::node::{PlanStep, PostmasterState};
 use postgres::pidfile::PidStatus;
 use postgres::postmaster::Postmaster;
+use postgres::process::end_postgres_in;
+use std::time::Duration;
 
 impl LocalServer {
     /// Finds the postmaster, and records a crash if it has ended by itself. It is no crash if the guard stopped it
@@ -24,6 +26,9 @@ impl LocalServer {
         let ended = self.postmaster.borrow().clone();
         if let Some(ended) = ended {
             self.postmaster.send_replace(None);
+            if self.run.life_sign.is_some() {
+                end_postgres_in(&self.instance.data_dir.canonical(), Duration::ZERO).await;
+            }
             self.forget_server();
             if fenced == Some(ended.pid()) {
                 self.crashes.record_fence();
@@ -47,6 +52,10 @@ impl LocalServer {
                 self.forget_server();
                 self.written = None;
                 self.postmaster.send_replace(Some(found.clone()));
+                // It may have read the files just before the keeper wrote them for its own start.
+                if found.age_if_started_by_hand().is_some() {
+                    self.reload();
+                }
                 Some(found)
             }
             Ok(None) => None,
@@ -60,12 +69,22 @@ impl LocalServer {
         }
     }
 
+    /// If the postmaster dies, the keeper then kills its children before they notice that, so that no worker of a
+    /// subscription confirms a commit that still waits.
+    pub fn set_life_sign(&mut self, is_needed: bool) {
+        if is_needed != self.run.life_sign.is_some() {
+            let postmaster = if is_needed { self.running() } else { None };
+            self.run.life_sign = postmaster.map(|it| it.life_sign());
+        }
+    }
+
     /// Reads the state of the postmaster, and the port that it has taken, from its lock file.
-    pub(super) async fn read_state(&self, postmaster: &Postmaster) -> PostmasterState {
+    pub(super) async fn read_state(&mut self, postmaster: &Postmaster) -> PostmasterState {
         let Ok(Some(file)) = postmaster.pid_file().await else { return PostmasterState::Starting };
         if let Some(port) = file.port.filter(|port| *port != postmaster.instance().port) {
             self.postmaster.send_replace(Some(postmaster.with_port(port)));
         }
+        self.run.is_hidden = !file.listens && !self.instance.listen_addresses.is_empty();
         match file.status {
             Some(PidStatus::Ready | PidStatus::Standby) => PostmasterState::Running,
             Some(PidStatus::Starting | PidStatus::Stopping) | None => PostmasterState::Starting,

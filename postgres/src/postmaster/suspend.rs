@@ -1,10 +1,12 @@
-//! Suspends all processes of a server. Nothing here waits for the disk or for the server.
+//! Suspends all processes of a server. Only a clean stop waits for the disk or for the server.
 
-use super::Postmaster;
+use super::{Postmaster, PostmasterError, ServerSignal};
+use crate::children::{ChildRole, ServerChild};
 use crate::process::{self, ProcessHandle};
 use rustix::process::Signal;
 use std::io::PipeWriter;
 use std::process::Stdio;
+use std::time::Duration;
 use std::{fs, io};
 
 /// Gets the postmaster and its children as arguments, and waits for the end of its input. A postmaster that stays
@@ -73,6 +75,21 @@ impl Postmaster {
         self.signal_children(Signal::QUIT)?;
         self.process.signal(Signal::QUIT)?;
         self.resume()
+    }
+
+    /// Shuts a suspended server down cleanly, unless that makes no progress for `max_wait`. No session begins another statement.
+    pub async fn stop_suspended(&self, max_wait: Duration) -> Result<(), PostmasterError> {
+        // The postmaster would let the walsenders wait for standbys that are out of reach.
+        for child in ServerChild::all(self.pid()).await {
+            if matches!(child.role, ChildRole::Session { .. } | ChildRole::Walsender { .. }) {
+                child.terminate();
+            }
+        }
+        self.signal(ServerSignal::FastStop)?;
+        let failed =
+            |source| PostmasterError::Process { action: "resume", pid: self.pid(), source };
+        self.resume().map_err(failed)?;
+        self.stop(&[(ServerSignal::FastStop, max_wait)]).await.map(drop)
     }
 
     /// Whether a signal has suspended any of its processes.

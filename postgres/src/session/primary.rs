@@ -103,12 +103,6 @@ impl PostgresSession {
         column(&row, 0, "exists")
     }
 
-    /// Ends some sessions of other programs if only superusers can still log in: idle ones, or else those whose commit
-    /// waits for a standby. Returns their number.
-    pub async fn free_connections(&self) -> Result<i64, SessionError> {
-        column(&self.one("free some connections", FREE_CONNECTIONS, &[]).await?, 0, "count")
-    }
-
     /// `pg_current_wal_flush_lsn()`; an error on a standby.
     pub async fn flush_lsn(&self) -> Result<Lsn, SessionError> {
         let row = self.one("ask for the end of the log", FLUSH_LSN, &[]);
@@ -258,16 +252,6 @@ const AWAITED_STANDBYS: &str = "\
            (SELECT count(*) FROM pg_stat_replication WHERE sync_priority > 0 AND state = 'streaming')";
 
 /// `reserved_connections` exists from PostgreSQL 16 on.
-const FREE_CONNECTIONS: &str = "\
-    WITH clients AS (SELECT * FROM pg_stat_activity WHERE backend_type = 'client backend') \
-    SELECT count(pg_terminate_backend(pid)) FROM ( \
-      SELECT pid FROM clients \
-       WHERE NOT starts_with(usename, 'pgtandem_') AND (state = 'idle' OR wait_event = 'SyncRep') \
-         AND (SELECT count(*) FROM clients) >= current_setting('max_connections')::int \
-               - current_setting('superuser_reserved_connections')::int \
-               - coalesce(current_setting('reserved_connections', true)::int, 0) \
-       ORDER BY state = 'idle' DESC, state_change LIMIT 8) AS chosen";
-
 const DATA_SIZE: &str = "\
     SELECT CASE WHEN $1 THEN pg_tablespace_size(dattablespace) END \
       FROM pg_database WHERE datname = current_database()";

@@ -24,6 +24,7 @@ const ISOLATED: &[&str] = &[
     "archive_command=",
     "archive_library=",
     "synchronous_standby_names=",
+    "session_preload_libraries=",
     "max_worker_processes=0",
     "max_logical_replication_workers=0",
     "ssl=off",

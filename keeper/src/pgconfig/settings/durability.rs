@@ -146,9 +146,8 @@ fn warn_of_sessions(local: &LocalMember, found: &[SessionValue]) {
         local.notices().clear(MORE_SESSIONS);
         return;
     }
-    let text = format!(
-        "{more} more databases, roles or subscriptions have such settings: pg_db_role_setting and pg_subscription list them"
-    );
+    let text =
+        format!("{more} more databases or roles have such settings: pg_db_role_setting lists them");
     local.notices().warn(MORE_SESSIONS, text);
 }
 
@@ -202,13 +201,8 @@ fn of_server(found: &ServerValue, side: ReplicationSide, node: &str) -> Option<S
 
 /// The warning about a value for a database, a role or both. It may be intended.
 fn of_session(found: &SessionValue) -> Option<String> {
-    let SessionValue { name, value, database, role, subscription } = found;
+    let SessionValue { name, value, database, role } = found;
     let harm = harm(name, value)?;
-    if let Some((subscription, database)) = subscription.as_ref().zip(database.as_ref()) {
-        return Some(format!(
-            "{name} is {value} for subscription {subscription} in database {database}: it confirms rows to its publisher before a standby has them, so a failover can lose them; run `ALTER SUBSCRIPTION {subscription} SET ({name} = on)`"
-        ));
-    }
     let (whose, statement) = match (role, database) {
         (Some(role), Some(database)) => (
             format!("role {role} in database {database}"),
@@ -265,7 +259,7 @@ mod tests {
         let warning = |database: Option<&str>, role: Option<&str>| {
             let (name, value) = ("synchronous_commit".to_owned(), "off".to_owned());
             let (database, role) = (database.map(str::to_owned), role.map(str::to_owned));
-            of_session(&SessionValue { name, value, database, role, subscription: None }).unwrap()
+            of_session(&SessionValue { name, value, database, role }).unwrap()
         };
         for (text, expected) in [
             (warning(None, Some("\"Load\"")), "`ALTER ROLE \"Load\" RESET synchronous_commit`"),

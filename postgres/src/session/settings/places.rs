@@ -42,8 +42,6 @@ pub struct SessionValue {
     pub database: Option<String>,
     /// The role, quoted for SQL.
     pub role: Option<String>,
-    /// The subscription in that database, quoted for SQL, if the value is its own.
-    pub subscription: Option<String>,
 }
 
 impl PostgresSession {
@@ -58,7 +56,7 @@ impl PostgresSession {
         Ok(places)
     }
 
-    /// The values that override them for new sessions of a database or a role, and for subscriptions.
+    /// The values that override them for new sessions of a database or a role.
     pub async fn session_values(&self, names: &[&str]) -> Result<Vec<SessionValue>, SessionError> {
         let rows = self.rows("ask for settings of roles", SESSION_VALUES, &[&names]).await?;
         rows.iter().map(session_value).collect()
@@ -82,7 +80,6 @@ fn session_value(row: &Row) -> Result<SessionValue, SessionError> {
         value: column(row, 1, "setting")?,
         database: column(row, 2, "datname")?,
         role: column(row, 3, "rolname")?,
-        subscription: column(row, 4, "subname")?,
     })
 }
 
@@ -104,12 +101,8 @@ const PLACES: &str = "\
 
 const SESSION_VALUES: &str = "\
     SELECT split_part(c, '=', 1), substr(c, strpos(c, '=') + 1), \
-           quote_ident(d.datname), quote_ident(r.rolname), NULL \
+           quote_ident(d.datname), quote_ident(r.rolname) \
       FROM pg_db_role_setting g CROSS JOIN unnest(g.setconfig) AS c \
       LEFT JOIN pg_database d ON d.oid = g.setdatabase LEFT JOIN pg_roles r ON r.oid = g.setrole \
      WHERE split_part(c, '=', 1) = ANY ($1) \
-     UNION ALL \
-    SELECT 'synchronous_commit', s.subsynccommit, quote_ident(d.datname), NULL, quote_ident(s.subname) \
-      FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid \
-     WHERE s.subenabled AND 'synchronous_commit' = ANY ($1) \
-     ORDER BY 5, 1, 3 NULLS FIRST, 4 NULLS FIRST";
+     ORDER BY 1, 3 NULLS FIRST, 4 NULLS FIRST";
