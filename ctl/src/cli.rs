@@ -5,6 +5,7 @@ use crate::config::CommonArgs;
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
+use crate::target::TypedTarget;
 use crate::{help, other_tools, output, version};
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
@@ -39,8 +40,9 @@ pub fn definition() -> clap::Command {
 fn run(args: impl Iterator<Item = OsString>) -> CommandExit {
     let args: Vec<OsString> = args.collect();
     let matches = help::arranged(PgtandemCli::command()).try_get_matches_from(&args);
-    let cli = match matches.and_then(|matches| PgtandemCli::from_arg_matches(&matches)) {
-        Ok(cli) => cli,
+    let parsed = matches.and_then(|it| Ok((PgtandemCli::from_arg_matches(&it)?, it)));
+    let (cli, matches) = match parsed {
+        Ok(parsed) => parsed,
         Err(error) => {
             let as_json = args.iter().any(|arg| arg == "--json");
             return match other_tools::equivalent(&definition(), &error, &args) {
@@ -55,7 +57,10 @@ fn run(args: impl Iterator<Item = OsString>) -> CommandExit {
     let mut as_json = cli.common.json;
     let result = match cli.command {
         _ if cli.version => version::print(as_json).map(|()| CommandExit::Done),
-        Some(command) => CommandContext::new(cli.common).and_then(|context| {
+        Some(command) => TypedTarget::of(&matches).and_then(|target| {
+            let mut context = CommandContext::new(cli.common)?;
+            output::set_target(target.for_advice(&context.formation));
+            context.target = target;
             as_json = context.json;
             run_command(command, &context).map_err(|failure| context.with_remedy(failure))
         }),

@@ -4,6 +4,7 @@ use crate::config::{CommandFile, CommonArgs, StoredNode};
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::login::{StoredLogin, StoredLogins};
+use crate::target::TypedTarget;
 use client::{ClientCredentials, ClientError, ClientOptions, MonitorClient, MonitorUrl};
 use program::logging::LogFormat;
 use shared::api::{ErrorReason, MonitorList, NodeIdentity};
@@ -19,6 +20,7 @@ pub struct CommandContext {
     pub monitors: Vec<MonitorUrl>,
     /// The formation.
     pub formation: FormationId,
+    pub target: TypedTarget,
     /// Whether to print JSON.
     pub json: bool,
     /// Whether to print all events of an operation.
@@ -99,6 +101,7 @@ impl CommandContext {
         Ok(Self {
             monitors,
             formation,
+            target: TypedTarget::default(),
             json: args.json || file.common.json,
             verbose: args.verbose || file.common.verbose,
             log_format: args.log_format.or(file.common.log_format).unwrap_or_default(),
@@ -113,9 +116,9 @@ impl CommandContext {
         })
     }
 
-    /// The arguments with which another `pgtandem` addresses the same formation.
-    pub fn target_arguments(&self) -> Vec<OsString> {
-        let mut all = vec![format!("--formation={}", self.formation).into()];
+    /// The arguments with which another `pgtandem` addresses the same monitors.
+    pub fn monitor_arguments(&self) -> Vec<OsString> {
+        let mut all = Vec::new();
         if self.is_named {
             all.extend(self.monitors.iter().map(|url| format!("--monitor={url}").into()));
         }

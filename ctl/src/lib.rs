@@ -18,6 +18,7 @@ mod other_tools;
 mod output;
 mod prediction;
 mod setup;
+mod target;
 mod text;
 mod user_file;
 mod version;

@@ -1,14 +1,29 @@
 //! All output to standard output and standard error.
 //!
-//! Control characters in the monitor's texts are never written to the terminal.
+//! Control characters in the monitor's texts are never written to the terminal. Each advised command names its cluster.
 
 use crate::failure::CommandFailure;
 use serde::Serialize;
+use serde::de::IgnoredAny;
+use shared::advice::AdviceTarget;
 use shared::api::ApiError;
 use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
+use std::sync::OnceLock;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
+
+static TARGET: OnceLock<AdviceTarget> = OnceLock::new();
+
+/// Sets the cluster that all further output is about.
+pub fn set_target(target: AdviceTarget) {
+    TARGET.get_or_init(|| target);
+}
+
+/// Completes the commands that a text advises.
+pub fn targeted(text: &str) -> String {
+    TARGET.get().map_or_else(|| text.to_owned(), |target| target.complete(text))
+}
 
 /// Prints a result as text.
 pub fn text(text: &str) -> Result<(), CommandFailure> {
@@ -17,7 +32,10 @@ pub fn text(text: &str) -> Result<(), CommandFailure> {
 
 /// Prints a result as JSON: one object on one line.
 pub fn json(value: &impl Serialize) -> Result<(), CommandFailure> {
-    let line = serde_json::to_string(value)?;
+    let plain = serde_json::to_string(value)?;
+    // The path of `--config` may have a character that JSON would escape.
+    let is_valid = |line: &String| serde_json::from_str::<IgnoredAny>(line).is_ok();
+    let line = Some(targeted(&plain)).filter(is_valid).unwrap_or(plain);
     write_out(&format!("{line}\n"))
 }
 
@@ -82,5 +100,5 @@ fn write_out(text: &str) -> Result<(), CommandFailure> {
 }
 
 fn printable(text: &str) -> String {
-    text.replace(|c: char| c.is_control() && c != '\n', "?")
+    targeted(text).replace(|c: char| c.is_control() && c != '\n', "?")
 }

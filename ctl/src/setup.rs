@@ -9,6 +9,7 @@ mod auto_failover;
 mod cluster;
 mod cluster_file;
 mod declare;
+mod git;
 pub mod host_files;
 mod leftovers;
 mod patroni;
@@ -64,6 +65,7 @@ struct NewOptions {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["hosts", "adopt", "pgdata", "pgbackrest"])]
     from_patroni: Option<PathBuf>,
     /// Writes the secrets into this second file, with the keys of pgBackRest, so that the first one can be shared
+    /// [default: in a work tree of git FILE.secrets, which .gitignore then names; else none]
     #[arg(long, value_name = "FILE")]
     secrets: Option<PathBuf>,
     #[command(flatten)]
@@ -108,7 +110,13 @@ impl NewOptions {
         let path = self.from_patroni.as_deref();
         let takeover = path.map(|path| patroni::describe(path, &mut self.cluster)).transpose()?;
         let takeover = takeover.unwrap_or_default();
+        if self.secrets.is_none() && git::may_track(&self.file) {
+            self.secrets = Some(self.file.with_added_extension("secrets"));
+        }
         self.cluster.create(&self.file, self.secrets.as_deref(), &takeover.lines)?;
+        if let Some(secrets) = self.secrets.as_deref().filter(|it| git::may_track(it)) {
+            git::ignore(secrets)?;
+        }
         let file = self.file.display().to_string();
         let how = if self.cluster.adopt { "on all of them at the same time" } else { "there" };
         let (files, them) = match &self.secrets {

@@ -7,7 +7,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Formation {{ $labels.formation }} accepts no writes: see pgtandem explain."
+          summary: "Formation {{ $labels.formation }} accepts no writes: see pgtandem explain --formation {{ $labels.formation }}."
       - alert: PgtandemNoLeader
         expr: absent(pgtandem_monitor_leader == 1)
         for: 1m
@@ -36,7 +36,7 @@ groups:
         expr: pgtandem_node_report_age_seconds > 60 unless on (formation, node) pgtandem_node_state{goal="maintenance"}
         labels: {severity: warning}
         annotations:
-          summary: "The keeper of {{ $labels.node }} of {{ $labels.formation }} does not report: see pgtandem status."
+          summary: "The keeper of {{ $labels.node }} of {{ $labels.formation }} does not report: see pgtandem status --formation {{ $labels.formation }}."
       - alert: PgtandemKeeperCutOff
         expr: pgtandem_keeper_monitor_reachable == 0
         for: 2m
@@ -47,48 +47,48 @@ groups:
         expr: changes((max by (formation) (pgtandem_group_epoch > 0))[10m:1m]) > 0
         labels: {severity: info}
         annotations:
-          summary: "Formation {{ $labels.formation }} has elected a primary: see pgtandem events."
+          summary: "Formation {{ $labels.formation }} has elected a primary: see pgtandem events --formation {{ $labels.formation }}."
       - alert: PgtandemPromotionRejected
         expr: max by (formation) (delta(pgtandem_group_rejected_promotions[1h])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "A promotion in {{ $labels.formation }} has left out WAL, and was rejected: see pgtandem events."
+          summary: "A promotion in {{ $labels.formation }} has left out WAL, and was rejected: see pgtandem events --formation {{ $labels.formation }}."
       - alert: PgtandemDataKept
         expr: max by (formation, node) (pgtandem_node_data_kept) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }} of {{ $labels.formation }} may have commits that the primary lacks: see pgtandem status."
+          summary: "{{ $labels.node }} of {{ $labels.formation }} may have commits that the primary lacks: see pgtandem status --formation {{ $labels.formation }}."
       - alert: PgtandemPaused
         expr: pgtandem_group_paused == 1
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "Formation {{ $labels.formation }} has no automatic failover: run pgtandem resume."
+          summary: "Formation {{ $labels.formation }} has no automatic failover: run pgtandem resume --formation {{ $labels.formation }}."
       - alert: PgtandemDataAtRisk
         expr: pgtandem_group_at_risk_bytes > 16 * 2^20
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Formation {{ $labels.formation }} would lose commits with its primary: see pgtandem explain."
+          summary: "Formation {{ $labels.formation }} would lose commits with its primary: see pgtandem explain --formation {{ $labels.formation }}."
       - alert: PgtandemNodeNotReady
         expr: pgtandem_node_failed_conditions > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} of {{ $labels.formation }} lacks what a failover needs: see pgtandem check."
+          summary: "{{ $labels.node }} of {{ $labels.formation }} lacks what a failover needs: see pgtandem check --formation {{ $labels.formation }}."
       - alert: PgtandemStandbyLags
         expr: pgtandem_node_lag_seconds > 60 or pgtandem_node_lag_bytes > 2^30
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Standby {{ $labels.node }} of {{ $labels.formation }} is far behind: see pgtandem status."
+          summary: "Standby {{ $labels.node }} of {{ $labels.formation }} is far behind: see pgtandem status --formation {{ $labels.formation }}."
       - alert: PgtandemReplayBehind
         expr: pgtandem_node_replay_backlog_seconds > 30 or pgtandem_node_replay_backlog_bytes > 4 * 2^30
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} of {{ $labels.formation }} has much WAL to replay, which can delay a failover: see pgtandem explain."
+          summary: "{{ $labels.node }} of {{ $labels.formation }} has much WAL to replay, which can delay a failover: see pgtandem explain --formation {{ $labels.formation }}."
       - alert: PgtandemDiskFilling
         expr: pgtandem_node_disk_free_bytes / pgtandem_node_disk_size_bytes < 0.1
         for: 5m
@@ -106,49 +106,49 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "WAL on {{ $labels.node }} of {{ $labels.formation }} is not archived: see pgtandem status."
+          summary: "WAL on {{ $labels.node }} of {{ $labels.formation }} is not archived: see pgtandem status --formation {{ $labels.formation }}."
       - alert: PgtandemCommitsNotArchived
         expr: pgtandem_node_unarchived_commit_seconds > 300
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A loss of all hosts of {{ $labels.formation }} would lose over five minutes of commits: see pgtandem status."
+          summary: "A loss of all hosts of {{ $labels.formation }} would lose over five minutes of commits: see pgtandem status --formation {{ $labels.formation }}."
       - alert: PgtandemNotRestorable
         expr: pgtandem_group_backup_timestamp_seconds != 0 unless pgtandem_group_restorable_from_timestamp_seconds
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.formation }} has backups, but none can be restored: see pgtandem backup list."
+          summary: "{{ $labels.formation }} has backups, but none can be restored: see pgtandem backup list --formation {{ $labels.formation }}."
       - alert: PgtandemBackupOld
         expr: time() - pgtandem_group_backup_timestamp_seconds > 8 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.formation }} has no backup of the last eight days: see pgtandem backup list."
+          summary: "{{ $labels.formation }} has no backup of the last eight days: see pgtandem backup list --formation {{ $labels.formation }}."
       - alert: PgtandemBackupFailed
         expr: pgtandem_group_backup_failed == 1 or pgtandem_group_backup_verify_failed == 1
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "A backup of {{ $labels.formation }} or its test has failed: see pgtandem backup list."
+          summary: "A backup of {{ $labels.formation }} or its test has failed: see pgtandem backup list --formation {{ $labels.formation }}."
       - alert: PgtandemBackupOverdue
         expr: time() - pgtandem_group_backup_next_timestamp_seconds > 6 * 3600
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A scheduled backup of {{ $labels.formation }} has not begun: see pgtandem status."
+          summary: "A scheduled backup of {{ $labels.formation }} has not begun: see pgtandem status --formation {{ $labels.formation }}."
       - alert: PgtandemSiteBehind
         expr: pgtandem_group_site_lag_bytes > 2^30
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The standby site of {{ $labels.formation }} lacks more than 1 GB of WAL: see pgtandem status there."
+          summary: "The standby site of {{ $labels.formation }} lacks more than 1 GB of WAL: see pgtandem status --formation {{ $labels.formation }} there."
       - alert: PgtandemSiteSilent
         expr: pgtandem_group_site_silent_seconds > 600
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The other site of {{ $labels.formation }} has written no beat for ten minutes: see pgtandem site status."
+          summary: "The other site of {{ $labels.formation }} has written no beat for ten minutes: see pgtandem site status --formation {{ $labels.formation }}."
       - alert: PgtandemCertificateEnding
         expr: (pgtandem_node_certificate_end_timestamp_seconds or pgtandem_certificate_end_timestamp_seconds) - time() < 7 * 86400
         for: 1h

@@ -1,7 +1,7 @@
 //! Who may request what: the tokens of keepers, operators and programs.
 //!
-//! A monitor with an `https://` address requires tokens from its start. Any other one is open, as long as there is no
-//! token for operators. All tokens are in memory, so a request costs no query.
+//! A monitor requires tokens from its start, unless it advertises an `http://` address or listens only on loopback. Those are
+//! open, as long as there is no token for operators. All tokens are in memory, so a request costs no query.
 
 mod inherited;
 
@@ -55,11 +55,14 @@ impl PlainHttp {
 
 /// What the monitor requires of its clients.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct AccessPolicy {
     /// What requests over plain HTTP may do, if an operator has set that.
     pub plain_http: Option<PlainHttp>,
     /// Tokens are required from the start.
     pub needs_tokens: bool,
+    /// The monitor advertises an `https://` address.
+    pub is_secure: bool,
     /// `/metrics` needs no token.
     pub open_metrics: bool,
     /// Other hosts can reach the API.
@@ -122,6 +125,8 @@ pub struct NewToken {
 pub struct AccessControl {
     policy: AccessPolicy,
     tokens: Mutex<Vec<StoredToken>>,
+    /// The IDs of the tokens that were revoked here because a lost monitor had revoked them.
+    inherited: Mutex<Vec<String>>,
     failures: Mutex<BTreeMap<IpAddr, Instant>>,
     /// Notified when a use of a token is to be stored.
     used: Notify,
@@ -131,7 +136,7 @@ impl AccessControl {
     /// Knows no tokens yet.
     pub fn new(policy: AccessPolicy) -> Self {
         let (tokens, failures) = (Mutex::default(), Mutex::default());
-        Self { policy, tokens, failures, used: Notify::new() }
+        Self { policy, tokens, inherited: Mutex::default(), failures, used: Notify::new() }
     }
 
     /// What the monitor requires of its clients.

@@ -178,7 +178,8 @@ impl MonitorOptions {
         };
         let monitors = monitors(self.advertise.as_deref(), &listen)?;
         let several = self.several.check(&monitors, &database)?;
-        let access = self.access.policy(&monitors, &listen);
+        let advertised = if self.advertise.is_some() { &monitors[..] } else { &[] };
+        let access = self.access.policy(advertised, &listen);
         let certificate = self.access.certificate()?;
         let settings = self.first.settings();
         settings.validate().map_err(|error| MonitorConfigError::Value(error.to_string()))?;
@@ -230,7 +231,7 @@ fn monitors(advertise: Option<&str>, listen: &str) -> Result<Vec<String>, Monito
     let urls: Vec<_> = urls.filter(|url| !url.is_empty()).collect();
     match urls.iter().find(|url| !url.starts_with("http://") && !url.starts_with("https://")) {
         Some(url) => Err(MonitorConfigError::Value(format!(
-            "--advertise takes URLs such as http://monitor:7432, not '{url}'"
+            "--advertise takes URLs such as https://monitor:7432, not '{url}'"
         ))),
         None => Ok(urls.iter().map(|url| with_port(url)).collect()),
     }

@@ -221,7 +221,7 @@ async fn open(
             if config.adopt {
                 prepare::check_lost(&store, config).await?;
                 service.open(store.clone(), None).await?;
-                if config.access.needs_tokens && config.several.secrets.is_none() {
+                if config.access.is_secure && config.several.secrets.is_none() {
                     tracing::warn!(
                         "this monitor has a new CA: before you attach a keeper, add the output of `pgtandem tls root` to the root.crt of all clients that verify PostgreSQL"
                     );

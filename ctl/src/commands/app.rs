@@ -98,6 +98,9 @@ impl AppCommand {
             result =
                 until_applied(context, &client, result.clone(), deadline).await.unwrap_or(result);
         }
+        if password.is_some() {
+            program::output::protect();
+        }
         if context.json {
             output::json(&json!({
                 "formation": formation, "outcome": result.outcome, "reason": result.reason,

@@ -5,16 +5,18 @@
 mod cluster;
 mod writer;
 
-use self::cluster::DemoCluster;
+use self::cluster::{APPLICATION, DemoCluster};
 use self::writer::DemoWriter;
+use crate::config::CommonArgs;
 use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
-use crate::output;
+use crate::{operation, output};
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use client::{ClientCredentials, ClientOptions, MonitorClient, parse_monitor_urls};
 use serde_json::json;
-use shared::api::{CreateToken, GroupStatus, TokenRole};
+use shared::api::{CreateToken, GroupStatus, OperationOutcome, OperatorAction, TokenRole};
+use shared::application::{ApplicationLogin, SqlName};
 use shared::ids::{FormationId, NodeName};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -53,6 +55,13 @@ struct DemoResult {
 
 impl DemoCommand {
     pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
+        // The environment may name another cluster.
+        let context = &CommandContext::new(CommonArgs {
+            formation: Some(formation()?),
+            json: context.json,
+            verbose: context.verbose,
+            ..CommonArgs::default()
+        })?;
         let mut cluster = DemoCluster::new(self.bin_dir.clone())?;
         let outcome = tokio::select! {
             outcome = self.play(context, &mut cluster) => outcome,
@@ -125,6 +134,7 @@ impl DemoCommand {
         demo_run
             .until(cluster, "primary with synchronous standbys", |it| self.is_complete(it))
             .await?;
+        demo_run.create_application(context, &cluster.password).await?;
         Ok(demo_run)
     }
 
@@ -139,7 +149,9 @@ impl DemoCommand {
         cluster: &mut DemoCluster,
     ) -> Result<DemoResult, CommandFailure> {
         let demo_run = self.start(context, cluster).await?;
-        let mut writer = DemoWriter::start(cluster.addresses()).await.map_err(|e| fault(&e))?;
+        let mut writer = DemoWriter::start(writer::login(&cluster.addresses(), &cluster.password))
+            .await
+            .map_err(|e| fault(&e))?;
         tokio::time::sleep(CALM).await;
         let before = demo_run.status().await?;
         let old = before.primary.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -170,7 +182,9 @@ impl DemoCommand {
         let ledger = writer.stop().await;
         let primary =
             cluster.address_of(&new).ok_or_else(|| fault("the new primary has no address"))?;
-        let lost = writer::lost(&primary, &ledger).await.map_err(|e| fault(&e))?;
+        let lost = writer::lost(&writer::login(&[primary], &cluster.password), &ledger)
+            .await
+            .map_err(|e| fault(&e))?;
         Ok(DemoResult {
             outage: ledger.outage(killed),
             acknowledged: ledger.len(),
@@ -189,7 +203,9 @@ fn fault(text: &str) -> CommandFailure {
 fn client(cluster: &DemoCluster) -> Result<MonitorClient, CommandFailure> {
     let urls = parse_monitor_urls(&cluster.monitor_url());
     let urls = urls.map_err(|_| fault("the monitor has no address"))?;
-    Ok(MonitorClient::new(urls, ClientOptions::default(), ClientCredentials::default())?)
+    let admin =
+        ClientCredentials::default().with_token(&cluster.secrets.admin_token.to_string())?;
+    Ok(MonitorClient::new(urls, ClientOptions::default(), admin)?)
 }
 
 fn formation() -> Result<FormationId, CommandFailure> {
@@ -213,6 +229,28 @@ struct DemoRun {
 }
 
 impl DemoRun {
+    async fn create_application(
+        &self,
+        context: &CommandContext,
+        password: &str,
+    ) -> Result<(), CommandFailure> {
+        let name: SqlName = APPLICATION.parse().map_err(|_| fault("no name"))?;
+        let login = Box::new(ApplicationLogin {
+            user: name.clone(),
+            database: name,
+            verifier: postgres::scram::verifier_of_any(password),
+            replaces_password: false,
+            must_exist: false,
+        });
+        let action = OperatorAction::CreateApplication { login, from: Vec::new() };
+        let deadline = operation::deadline_after(TIMEOUT.as_secs());
+        let result = operation::result_of(&self.client, &self.formation, &action, deadline).await?;
+        if result.outcome != OperationOutcome::Done {
+            return Err(fault(&result.reason));
+        }
+        super::config::until_applied(context, &self.client, result, deadline).await.map(drop)
+    }
+
     async fn status(&self) -> Result<GroupStatus, CommandFailure> {
         Ok(self.client.status(&self.formation, None, 0).await?)
     }

@@ -43,6 +43,11 @@ impl TokenCommand {
         let (client, formation) = (context.client()?, &context.formation);
         match self.what {
             TokenAction::Create { role, expires } => {
+                if role != TokenRole::Join {
+                    context.target.refuse_formation(
+                        "only a join token is for one cluster: this one would be valid for all",
+                    )?;
+                }
                 let expires_in_s = expires.map(|ms| ms.div_ceil(1000));
                 let wanted = CreateToken { role, expires_in_s };
                 let created = client.create_token(formation, &wanted).await?;
@@ -50,6 +55,9 @@ impl TokenCommand {
                     client.revoke_token(formation, &created.id).await?;
                     let message = "this monitor has no tokens for operators: upgrade it first";
                     return Err(CommandFailure::new(CommandExit::Refused, "protocol", message));
+                }
+                if role != TokenRole::Join && formation.as_str() != "default" {
+                    output::note("note: this token is valid for all clusters of these monitors");
                 }
                 show_created(context, &created)?;
             }
@@ -69,6 +77,7 @@ impl TokenCommand {
 
 /// Prints only the token, so that scripts can use the output.
 fn show_created(context: &CommandContext, created: &AccessToken) -> Result<(), CommandFailure> {
+    program::output::protect();
     match (&created.token, context.json) {
         (_, true) => output::json(created),
         (Some(token), false) => output::text(token),

@@ -132,6 +132,9 @@ impl UriCommand {
                 self.client.check(&self.login, &self.options)?;
                 let status = monitors.status(&context.formation, None, 0).await?;
                 let settings = monitors.settings(&context.formation).await?;
+                if !status.nodes.is_empty() && status.nodes.iter().all(|node| node.certified) {
+                    self.options.tls.require_by_default();
+                }
                 let route = self.route(server, &status, &settings).await;
                 self.strings(server, route, &status, &settings)?
             }

@@ -90,6 +90,7 @@ impl<'a> LiveCluster<'a> {
         Ok(ClusterFacts {
             primary: status.primary.clone(),
             is_writable: status.writable,
+            is_forming: status.phase == shared::api::PhaseKind::Forming,
             nodes: status.nodes.iter().map(|node| member(&status, node)).collect(),
             monitors: monitors.collect(),
             parameters: client.postgres_settings(&self.formation).await?.nodes,

@@ -328,6 +328,20 @@ impl FileSecrets {
         Some(is_first(&self.join_token, &first.join_token)? && admin)
     }
 
+    /// What monitors begin with. It names the present tokens, so that monitors which lose their data accept no former one.
+    pub fn of_monitors(&self) -> String {
+        let with_present_tokens = || {
+            let mut secrets = MonitorSecrets::parse(self.monitor_secrets.as_bytes())?;
+            secrets.join_token = (&self.join_token.parse::<TokenText>().ok()?).into();
+            if let Some(token) = &self.admin_token {
+                secrets.admin_token = (&token.parse::<TokenText>().ok()?).into();
+            }
+            serde_json::to_string(&secrets).ok()
+        };
+        let changed = if self.first_tokens() == Some(false) { with_present_tokens() } else { None };
+        changed.unwrap_or_else(|| self.monitor_secrets.clone())
+    }
+
     /// The join token, and that of the admin.
     pub fn tokens(&self) -> Vec<TokenText> {
         let texts = [&self.join_token].into_iter().chain(&self.admin_token);

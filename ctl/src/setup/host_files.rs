@@ -150,11 +150,7 @@ pub fn of(cluster: &ClusterFile, host: &str) -> Result<Vec<HostFile>, String> {
         }
     }
     if options.monitor_hosts().contains(&host) {
-        files.push(HostFile::new(
-            SECRETS,
-            MONITOR,
-            format!("{}\n", cluster.secrets.monitor_secrets),
-        ));
+        files.push(HostFile::new(SECRETS, MONITOR, format!("{}\n", cluster.secrets.of_monitors())));
         files.push(monitor(cluster, host, node.as_deref()));
         files.extend(
             cluster.secrets.site_key.clone().map(|key| HostFile::new(SITE_KEY, MONITOR, key)),
@@ -237,7 +233,9 @@ fn monitor(cluster: &ClusterFile, host: &str, node: Option<&str>) -> HostFile {
         .push(line("site-key", cluster.secrets.site_key.is_some().then(|| format!("/{SITE_KEY}"))));
     let given: BTreeMap<_, _> = options.settings.iter().cloned().collect();
     let given = given.into_iter().filter(|(_, value)| value != "default");
-    let first_start = verify.into_iter().chain(given).map(|given| setting(&given)).collect();
+    let mut first = BTreeMap::from([(FormationKey::FirstNodes, options.hosts.len().to_string())]);
+    first.extend(verify.into_iter().chain(given));
+    let first_start = first.into_iter().map(|given| setting(&given)).collect();
     let mut own = options.table_on(OptionTable::Monitor, host);
     if let Some(names) = own.get_mut("tls-name") {
         names.extend(options.balancer.iter().map(|balancer| balancer.host.clone()));

@@ -1,8 +1,13 @@
 use super::*;
 
 fn control(needs_tokens: bool) -> AccessControl {
-    let policy =
-        AccessPolicy { plain_http: None, needs_tokens, open_metrics: false, is_reachable: true };
+    let policy = AccessPolicy {
+        plain_http: None,
+        needs_tokens,
+        is_secure: needs_tokens,
+        open_metrics: false,
+        is_reachable: true,
+    };
     AccessControl::new(policy)
 }
 

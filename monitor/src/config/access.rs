@@ -76,15 +76,17 @@ impl AccessOptions {
         }
     }
 
-    /// What clients may do, given the monitor's URLs and the address that it listens on.
-    pub fn policy(&self, monitors: &[String], listen: &str) -> AccessPolicy {
-        let is_secure = monitors.iter().any(|url| url.starts_with("https://"));
+    /// What clients may do, given the URLs of `--advertise` and the address that the monitor listens on.
+    pub fn policy(&self, advertised: &[String], listen: &str) -> AccessPolicy {
+        let is_secure = advertised.iter().any(|url| url.starts_with("https://"));
         let address: Option<SocketAddr> = listen.parse().ok();
+        let is_local = address.map_or(listen.starts_with("localhost:"), |it| it.ip().is_loopback());
         AccessPolicy {
             plain_http: self.plain_http,
-            needs_tokens: is_secure,
+            needs_tokens: is_secure || advertised.is_empty() && !is_local,
+            is_secure,
             open_metrics: self.metrics_open.unwrap_or(false),
-            is_reachable: address.is_none_or(|address| !address.ip().is_loopback()),
+            is_reachable: !is_local,
         }
     }
 
@@ -113,6 +115,15 @@ mod tests {
         let (old, new) = (policy("http://m:7432", "0.0.0.0:7432"), policy("https://m:7432", "::"));
         assert!(!old.needs_tokens && old.is_reachable && new.needs_tokens);
         assert!(!policy("http://127.0.0.1:1", "127.0.0.1:1").is_reachable);
+    }
+
+    #[test]
+    fn a_monitor_that_advertises_nothing_is_closed_to_other_hosts() {
+        let needs_tokens = |listen| AccessOptions::default().policy(&[], listen).needs_tokens;
+        assert!(
+            ["0.0.0.0:7432", "[::]:7432", "10.0.0.1:7432", "db:7432"].into_iter().all(needs_tokens)
+        );
+        assert!(!["127.0.0.1:7432", "[::1]:7432", "localhost:7432"].into_iter().any(needs_tokens));
     }
 
     #[test]

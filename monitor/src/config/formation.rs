@@ -6,14 +6,16 @@ use shared::settings::{FormationKey, GroupSettings, parse_duration};
 use std::collections::BTreeMap;
 
 /// For `--help`.
-const VALUE_NAMES: [(FormationKey, &str); 9] = [
+const VALUE_NAMES: [(FormationKey, &str); 11] = [
     (FormationKey::KeeperReceiver, "BOOL"),
+    (FormationKey::HoldCommits, "BOOL"),
     (FormationKey::MaxDataLoss, "SIZE"),
     (FormationKey::BackupRetention, "N"),
     (FormationKey::Balancer, "HOST[:PORT]"),
     (FormationKey::CertificateNames, "NAME[,NAME]"),
     (FormationKey::ForgetAfter, "TIME"),
     (FormationKey::NodeCount, "N"),
+    (FormationKey::FirstNodes, "N"),
     (FormationKey::CrossZoneSync, "BOOL"),
     (FormationKey::PrimaryZone, "ZONE"),
 ];

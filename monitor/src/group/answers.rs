@@ -250,6 +250,7 @@ impl HeldAnswers {
             wants_catalogue: self.requests_catalogue
                 && report.is_some_and(|it| view.wants_catalogue(it)),
             archived: archived(record, view),
+            archiver: record.primary.and_then(|id| view.report(id)?.readiness.as_ref()?.archiver),
             stretches: contents.assignment.goal.follows().is_some()
                 && record.phase == GroupPhase::Serving
                 && record.operation.is_none(),

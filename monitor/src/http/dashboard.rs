@@ -16,6 +16,7 @@ use futures::StreamExt as _;
 use futures::stream::{iter, unfold};
 use maud::Markup;
 use serde::Deserialize;
+use shared::advice::AdviceTarget;
 use shared::api::{ApiError, TokenRole};
 use shared::ids::{FormationId, NodeName};
 use std::convert::Infallible;
@@ -141,6 +142,10 @@ impl OpenPage {
                 self.history = GroupHistory { events, changes };
             }
         }
-        Ok(page.render(&self.history, self.may_act))
+        let mut content = page.render(&self.history, self.may_act);
+        if self.service.groups()?.len() > 1 || page.status.formation.as_str() != "default" {
+            content.0 = AdviceTarget::of_formation(&page.status.formation).complete(&content.0);
+        }
+        Ok(content)
     }
 }

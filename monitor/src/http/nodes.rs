@@ -89,11 +89,16 @@ async fn admit(
         None => false,
     };
     if !is_member {
-        service.access().admit(&request.formation, request.token.as_deref())?;
+        let token = request.token.as_deref();
+        let returns =
+            request.identity.is_some() && group.inspect(|group| group.record.quarantined).await?;
+        if !(returns && service.access().admits_member(&request.formation, token)) {
+            service.access().admit(&request.formation, token)?;
+        }
         if request.identity.is_none() {
             service.access().admit_new_node(&request.formation)?;
-        } else if let Some(needed) = request.needed_tokens
-            && group.inspect(|group| group.record.quarantined).await?
+        } else if let Some(needed) = &request.needed_tokens
+            && returns
         {
             service.access().inherit(service.store()?, &request.formation, needed).await?;
         }

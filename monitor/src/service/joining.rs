@@ -190,7 +190,7 @@ impl MonitorService {
             return Err(ApiError::new(ErrorReason::Protocol, message));
         }
         // The scheme decides whether a leader requires tokens.
-        let scheme = if self.identity.access.needs_tokens { "https://" } else { "http://" };
+        let scheme = if self.identity.access.is_secure { "https://" } else { "http://" };
         let is_required = self.https.present() == HttpsUse::Required;
         let fits =
             |url: &String| url.starts_with(scheme) || (is_required && url.starts_with("https://"));

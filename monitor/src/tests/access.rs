@@ -13,8 +13,13 @@ use tokio::net::TcpStream;
 
 const STATUS: &str = "/v1/formations/default/status";
 const ACTIONS: &str = "/v1/formations/default/actions";
-pub(super) const SECURE: AccessPolicy =
-    AccessPolicy { plain_http: None, needs_tokens: true, open_metrics: false, is_reachable: true };
+pub(super) const SECURE: AccessPolicy = AccessPolicy {
+    plain_http: None,
+    needs_tokens: true,
+    is_secure: true,
+    open_metrics: false,
+    is_reachable: true,
+};
 
 fn drop_node(name: &str) -> Value {
     json!({ "action": "drop", "node": name, "force": true })

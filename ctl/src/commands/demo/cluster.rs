@@ -1,10 +1,15 @@
 //! The demo's processes and files: all in one temporary directory, on free ports.
 //!
+//! Other users of the host can reach these ports, so the demo has tokens and a password like any cluster.
+//!
 //! Signals are sent only to processes that the demo has started, after a check that the pid still belongs to the same
 //! process.
 
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
+use crate::user_file;
+use net::secrets::NewSecrets;
+use rand::distr::{Alphanumeric, SampleString as _};
 use rustix::process::{Pid, Signal, kill_process};
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt as _;
@@ -16,11 +21,16 @@ use std::time::{Duration, Instant};
 /// The time limit of a stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The role of the demo's client, and its database.
+pub(super) const APPLICATION: &str = "demo";
+
 /// The cluster.
 #[derive(Debug)]
 pub(super) struct DemoCluster {
     dir: PathBuf,
     bin_dir: Option<PathBuf>,
+    pub(super) secrets: NewSecrets,
+    pub(super) password: String,
     monitors: Vec<DemoMonitor>,
     nodes: Vec<DemoNode>,
     kept: bool,
@@ -64,7 +74,18 @@ impl DemoCluster {
         // If this process is root, PostgreSQL runs as another user, which needs access.
         std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o755))
             .map_err(|error| fault(format!("cannot set the mode of {}: {error}", dir.display())))?;
-        Ok(Self { dir, bin_dir, monitors: Vec::new(), nodes: Vec::new(), kept: false })
+        let secrets = NewSecrets::create().map_err(|error| fault(error.to_string()))?;
+        let password = Alphanumeric.sample_string(&mut rand::rng(), 32);
+        for (name, text) in [
+            ("monitor-secrets", serde_json::to_string(&secrets.monitors)?),
+            ("admin-token", secrets.admin_token.to_string()),
+            ("password", password.clone()),
+        ] {
+            user_file::create(&dir.join(name), text.as_bytes(), 0o600)
+                .map_err(|error| fault(format!("cannot write in {}: {error}", dir.display())))?;
+        }
+        let (monitors, nodes) = (Vec::new(), Vec::new());
+        Ok(Self { dir, bin_dir, secrets, password, monitors, nodes, kept: false })
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -102,8 +123,12 @@ impl DemoCluster {
         let mut command = Command::new(program("pgtandem-monitor"));
         command.arg("run").arg("--data-dir").arg(self.dir.join(&monitor.name));
         command.args(["--name", &monitor.name, "--listen", &monitor.address.to_string()]);
+        let url = format!("https://{}", monitor.address);
+        command.args(["--advertise", &url]);
         if let Some(token) = token {
             command.args(["--join", &self.monitor_url()]).env("PGTANDEM_JOIN_TOKEN", token);
+        } else if self.monitors.is_empty() {
+            command.args(["--peers", &url, "--secrets"]).arg(self.dir.join("monitor-secrets"));
         }
         self.spawn(&mut command, &format!("{}.log", monitor.name))
     }
@@ -141,7 +166,8 @@ impl DemoCluster {
         rest: SocketAddr,
     ) -> Result<Child, CommandFailure> {
         let mut command = Command::new(program("pgtandem-keeper"));
-        command.args(["run", "--name", name, "--auth", "trust"]);
+        command.args(["run", "--name", name, "--postgres-tls", "off"]);
+        command.env("PGTANDEM_JOIN_TOKEN", self.secrets.join_token.to_string());
         command.arg("--monitor").arg(self.monitor_url());
         command.arg("--host").arg(address.ip().to_string());
         command.arg("--port").arg(address.port().to_string());
@@ -159,7 +185,7 @@ impl DemoCluster {
 
     pub(super) fn monitor_url(&self) -> String {
         let urls: Vec<_> =
-            self.monitors.iter().map(|it| format!("http://{}", it.address)).collect();
+            self.monitors.iter().map(|it| format!("https://{}", it.address)).collect();
         urls.join(",")
     }
 
@@ -253,7 +279,7 @@ impl DemoCluster {
         let hosts: Vec<_> = self.nodes.iter().map(|node| node.address.to_string()).collect();
         let pids: Vec<_> = self.pids().iter().map(ToString::to_string).collect();
         format!(
-            "\nthe cluster keeps running in {dir}:\n  export PGTANDEM_MONITOR={url}\n  pgtandem status\n  psql 'postgres://postgres@{hosts}/postgres?target_session_attrs=read-write'\nto stop it:\n  kill -INT {pids}; rm -rf {dir}\n",
+            "\nthe cluster keeps running in {dir}:\n  export PGTANDEM_MONITOR={url} PGTANDEM_TOKEN=$(cat {dir}/admin-token) PGPASSWORD=$(cat {dir}/password)\n  pgtandem status\n  psql 'postgres://{APPLICATION}@{hosts}/{APPLICATION}?target_session_attrs=read-write'\nto stop it:\n  kill -INT {pids}; rm -rf {dir}\n",
             dir = self.dir.display(),
             url = self.monitor_url(),
             hosts = hosts.join(","),

@@ -1,6 +1,7 @@
 //! The demo's client. It inserts rows through a connection string with all hosts, as an application would, and
 //! records the acknowledged ones.
 
+use super::cluster::APPLICATION;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -44,13 +45,18 @@ pub(super) struct DemoWriter {
     task: JoinHandle<()>,
 }
 
-async fn connect(addresses: &[SocketAddr], attrs: TargetSessionAttrs) -> Result<Client, String> {
+/// Finds the primary among these servers.
+pub(super) fn login(addresses: &[SocketAddr], password: &str) -> Config {
     let mut config = Config::new();
     for address in addresses {
         config.host(address.ip().to_string()).port(address.port());
     }
-    config.user("postgres").dbname("postgres").connect_timeout(WRITE_LIMIT);
-    config.target_session_attrs(attrs);
+    config.user(APPLICATION).password(password).dbname(APPLICATION);
+    config.connect_timeout(WRITE_LIMIT).target_session_attrs(TargetSessionAttrs::ReadWrite);
+    config
+}
+
+async fn connect(config: &Config) -> Result<Client, String> {
     let connected = tokio::time::timeout(WRITE_LIMIT * 2, config.connect(NoTls)).await;
     let (client, connection) =
         connected.map_err(|_| "no answer".to_owned())?.map_err(|error| error.to_string())?;
@@ -59,14 +65,14 @@ async fn connect(addresses: &[SocketAddr], attrs: TargetSessionAttrs) -> Result<
 }
 
 impl DemoWriter {
-    pub(super) async fn start(addresses: Vec<SocketAddr>) -> Result<Self, String> {
-        let client = connect(&addresses, TargetSessionAttrs::ReadWrite).await?;
+    pub(super) async fn start(login: Config) -> Result<Self, String> {
+        let client = connect(&login).await?;
         client
             .batch_execute("CREATE TABLE demo_ledger (id bigint PRIMARY KEY)")
             .await
             .map_err(|error| error.to_string())?;
         let ledger = Arc::new(Mutex::new(DemoLedger::default()));
-        let task = tokio::spawn(write(addresses, client, Arc::clone(&ledger)));
+        let task = tokio::spawn(write(login, client, Arc::clone(&ledger)));
         Ok(Self { ledger, task })
     }
 
@@ -98,11 +104,11 @@ impl DemoWriter {
     }
 }
 
-async fn write(addresses: Vec<SocketAddr>, first: Client, ledger: Arc<Mutex<DemoLedger>>) {
+async fn write(login: Config, first: Client, ledger: Arc<Mutex<DemoLedger>>) {
     let mut client = Some(first);
     for id in 1_i64.. {
         let Some(connected) = &client else {
-            client = connect(&addresses, TargetSessionAttrs::ReadWrite).await.ok();
+            client = connect(&login).await.ok();
             if client.is_none() {
                 tokio::time::sleep(RETRY).await;
             }
@@ -121,8 +127,8 @@ async fn write(addresses: Vec<SocketAddr>, first: Client, ledger: Arc<Mutex<Demo
 }
 
 /// How many acknowledged rows are not on `primary`.
-pub(super) async fn lost(primary: &SocketAddr, ledger: &DemoLedger) -> Result<usize, String> {
-    let client = connect(&[*primary], TargetSessionAttrs::Any).await?;
+pub(super) async fn lost(primary: &Config, ledger: &DemoLedger) -> Result<usize, String> {
+    let client = connect(primary).await?;
     let rows =
         client.query("SELECT id FROM demo_ledger", &[]).await.map_err(|error| error.to_string())?;
     let there: std::collections::BTreeSet<i64> =

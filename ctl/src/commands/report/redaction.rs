@@ -24,6 +24,11 @@ const PRIVATE_OPTIONS: [&str; 10] = [
 /// The beginnings of our own names with a dot. Others are parameters of an extension or an application.
 const OWN_FIELDS: [&str; 7] =
     ["formation", "group", "node", "event", "monitor", "operation", "pgtandem"];
+/// How the names of settings end whose texts are paths, addresses, names or modes.
+const HARMLESS_TEXTS: &str = "_file _directory _directories _addresses _libraries _library _level _mode _method _type \
+    _encryption _compression _destination _statement _messages _target_timeline _slot_name _standby_names _standby_slots \
+    synchronous_commit huge_pages timezone datestyle cluster_name log_line_prefix log_filename lc_time lc_numeric lc_monetary \
+    include include_dir include_if_exists pgtandem.node -path -type -host -region -style -level-console -level-file";
 /// What follows these in a line is private.
 const QUOTATIONS: [&str; 6] =
     ["STATEMENT:", "DETAIL:", "CONTEXT:", "SCRAM-SHA-256$", "Bearer ", "invalid value '"];
@@ -41,6 +46,8 @@ pub(super) enum PartFormat {
     Toml,
     /// Lines with comments, as PostgreSQL and pgBackRest have them.
     Settings,
+    /// `pg_hba.conf`.
+    AccessRules,
     /// An environment. Only its names stay.
     Variables,
     Journal,
@@ -72,12 +79,18 @@ impl ReportSecrets {
             PartFormat::Toml => file::entries(text).ok().map(|all| self.options(all)),
             PartFormat::Text => return Ok(of_text(text)),
             PartFormat::Settings => {
-                let hides = |name: &str| name.matches('.').count() > 1 || is_private(name);
-                return kept(records(text, &[]), &mut |line| self.setting(line, hides));
+                return kept(records(text, &[]), &mut |line| {
+                    self.setting(line, |name, value| !is_harmless(name, value))
+                });
+            }
+            PartFormat::AccessRules => {
+                return kept(records(text, &[]), &mut |line| {
+                    self.setting(line, |_, _| false).map(|rule| without_options(&rule))
+                });
             }
             PartFormat::Variables => {
                 return kept(records(text, &['"', '\'']), &mut |line| {
-                    self.setting(line, |_| true).filter(|kept| kept.ends_with(MARK))
+                    self.setting(line, |_, _| true).filter(|kept| kept.ends_with(MARK))
                 });
             }
             PartFormat::Journal => return kept(text.lines().collect(), &mut of_journal),
@@ -110,10 +123,15 @@ impl ReportSecrets {
         entries.into_iter().map(option).collect()
     }
 
-    fn setting(&mut self, line: &str, hides: fn(&str) -> bool) -> Option<String> {
+    fn setting(&mut self, line: &str, hides: fn(&str, &str) -> bool) -> Option<String> {
         let (name, value) = line.trim().split_once(['=', ' ', '\t']).unwrap_or((line, ""));
-        if !name.starts_with('#') && hides(name) && !value.is_empty() {
-            self.remember(value.trim_matches(['=', ' ', '\'', '"']));
+        let plain =
+            value.split(" #").next().unwrap_or_default().trim_matches(['=', ' ', '\t', '\'', '"']);
+        if !name.starts_with('#') && !value.is_empty() && hides(name, plain) {
+            // Other texts of PostgreSQL, such as `pg_catalog.english`, are only not known to be harmless.
+            if is_private(name) || is_of_extension(name) || hides("", "") {
+                self.remember(plain);
+            }
             return Some(format!("{name} = {MARK}"));
         }
         let kept = line.split('#').next()?.trim();
@@ -132,7 +150,7 @@ impl ReportSecrets {
                     !is_cut || !["from", "to", "evidence"].contains(&name.as_str())
                 });
                 for (name, field) in fields {
-                    self.walk(field, hides || is_private(name));
+                    self.walk(field, hides || is_private(name) || is_of_extension(name));
                 }
             }
             Value::Array(items) => items.iter_mut().for_each(|item| self.walk(item, hides)),
@@ -172,6 +190,28 @@ fn records<'a>(text: &'a str, quotes: &[char]) -> Vec<&'a str> {
     text.split(ends).collect()
 }
 
+/// A parameter of an extension or an application, if the name is that of a field.
+fn is_of_extension(name: &str) -> bool {
+    name.starts_with(char::is_alphabetic) && name.contains('.') && !name.starts_with("pgtandem.")
+}
+
+/// Whether the value of a setting may stay: a quantity or a switch of PostgreSQL or pgBackRest, or one of the known texts.
+fn is_harmless(name: &str, value: &str) -> bool {
+    let unit = value.trim_start_matches(|c: char| c.is_ascii_digit() || "-. ".contains(c));
+    let is_quantity = unit.len() <= 3 && (unit.len() < value.len() || value.is_empty());
+    let is_switch = ["on", "off", "true", "false", "yes", "no", "y", "n"].contains(&value);
+    let name = name.to_ascii_lowercase();
+    let is_known = HARMLESS_TEXTS.split(' ').any(|end| name.ends_with(end));
+    !is_private(&name) && !is_of_extension(&name) && (is_quantity || is_switch || is_known)
+}
+
+/// The options of a method have the passwords for LDAP and RADIUS.
+fn without_options(rule: &str) -> String {
+    let start =
+        rule.split_once('=').and_then(|(before, _)| before.rsplit_once(char::is_whitespace));
+    start.map_or_else(|| rule.to_owned(), |(kept, _)| format!("{kept} {MARK}"))
+}
+
 fn is_private(name: &str) -> bool {
     let name = name.trim_start_matches('-').to_ascii_lowercase();
     let is_custom = name.split_once('.').is_some_and(|(owner, rest)| {
@@ -207,6 +247,7 @@ pub(super) fn of_text(text: &str) -> String {
         login,
         text.find("-----BEGIN"),
         private_word(text),
+        quoted_value(text),
         hook_output(text),
         error_in_file(text),
         server_log::unknown_quotation(text),
@@ -215,6 +256,12 @@ pub(super) fn of_text(text: &str) -> String {
         Some(at) => format!("{} {MARK}", text.split_at(at).0.trim_end()),
         None => text.to_owned(),
     }
+}
+
+/// Events and errors put the value of a parameter in single quotes. They do the same with a command that they advise.
+fn quoted_value(text: &str) -> Option<usize> {
+    let mut starts = text.match_indices(" '").map(|(at, _)| at);
+    starts.find(|at| !text.split_at(*at).1.starts_with(" 'pgtandem"))
 }
 
 /// A warning or a veto ends with what its hook has printed.
@@ -258,7 +305,7 @@ fn private_word(text: &str) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use PartFormat::{Journal, Json, Settings, Toml, Variables};
+    use PartFormat::{AccessRules, Journal, Json, Settings, Toml, Variables};
 
     #[test]
     fn secrets_go_and_the_rest_stays() {
@@ -274,7 +321,16 @@ mod tests {
             (Settings, "[stays]\nrepo1-cipher-pass=planted\nrepo1-s3-key=planted\n#old=planted"),
             (Settings, "stays = 1 # planted\napp.salt 'planted'\narchive_command = 'put planted'"),
             (Toml, "zone = stays\n[environment]\nURL = 'https://example.org/planted'"),
-            (Settings, "stays radius radiussecrets=\"a,\\\r\nplanted\"\napp.stripe.sk = 'planted'"),
+            (AccessRules, "stays radius radiussecrets=\"a,\\\r\nplanted\"\nhost ldap new=planted"),
+            (
+                Settings,
+                "app.stripe.sk = 'planted'\nof_next_year = 'planted'\nlog_directory = stays",
+            ),
+            (Json, r#"{"stays": {"group.code": "planted", "a.b.c": "planted"}}"#),
+            (
+                Json,
+                r#"{"stays": 1, "reason": "app.w of all nodes was 'planted'", "evidence": "planted"}"#,
+            ),
             (Variables, "stays=\"planted\nplanted\""),
             (Variables, "# the keeper's\nstays = 'a\nplanted==\nb'"),
             (Toml, "zone = 'stays'\narchive_push = 'curl -u me:planted'"),

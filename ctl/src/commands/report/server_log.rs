@@ -28,6 +28,22 @@ const KNOWN_ERRORS: &str = "requested timeline|requested WAL segment|requested s
     invalid page in|could not write to file|could not write to log file|could not fsync |could not fdatasync |could not extend file|could not read block|\
     could not open file \"|database is not accepting commands|terminating connection |canceling wait for synchronous|canceling the wait for synchronous|out of memory";
 
+/// The other words of these messages, and of the system's errors. Applications can raise a message that begins like one, and
+/// `COPY` names their files.
+const WORDS: &str = "a abort aborted access active added address administrator after already an and any apart archive are argument \
+    at available avoid backup be because been before beyond block broken buffer buffers by bytes cause checkpoint client code command commit \
+    complete completed configuration conflict connect connection connections consistent contains context could crash current data database \
+    denied descriptor device directory disk distance does done down due elapsed end end-of-recovery ended entry error errors estimate exceeded \
+    exception exist exists exit exited failed failure fault file files flush flush-all for force forked frequently from full got has history \
+    idle idle-in-transaction idle-session immediate in input/output interrupted invalid ipv4 ipv6 is its kb killed known last least left length \
+    location log longest lsn many max_slot_wal_keep_size memory mode ms new no not now obsolete of off offset on only open operation or other \
+    out output pages peer permission permitted pid pipe point port position postmaster primary priority process processes promote quit quorum \
+    quota reached read read-only ready accept record recovery recycled redo refused relation reloading removed replication request reset \
+    restart restart_lsn route host s seconds segment segmentation server shut shutdown signal size slot slru socket space standby start \
+    started starting startup state stream streaming such sync synchronous system terminated termination the this time timed timeline \
+    timeout to too total transaction transactions unaffected unexpected unexpectedly unix up usage user utc was wait wal wanted \
+    average changes applied cpu while with without wraparound write writing written wrote xlog yet 64-bit linux";
+
 const SEVERITIES: [&str; 5] = ["LOG", "WARNING", "ERROR", "FATAL", "PANIC"];
 
 /// How many of its first lines and of its last lines a message keeps in each hour.
@@ -42,7 +58,7 @@ struct PublicLine<'a> {
     beginning: Option<&'static str>,
     time: &'a str,
     severity: &'static str,
-    message: &'a str,
+    message: String,
 }
 
 impl<'a> PublicLine<'a> {
@@ -109,9 +125,41 @@ fn public_part((place, line): (usize, &str)) -> Option<PublicLine<'_>> {
     let time =
         time.split_inclusive(']').next().unwrap_or_default().trim_end_matches(severity).trim();
     let beginning = known_beginning(severity, message);
-    let message = if beginning.is_some() { message } else { MARK };
+    let message = match beginning {
+        None => MARK.to_owned(),
+        // No application raises these. A name that has failed to log in may be a password.
+        Some(_) if ["FATAL", "PANIC"].contains(&severity) && !message.contains("user \"") => {
+            message.to_owned()
+        }
+        Some(beginning) => known_words(message, beginning),
+    };
     let line = PublicLine { place, beginning, time, severity, message };
     (beginning.is_some() || severity != "LOG").then_some(line)
+}
+
+/// A message up to the first word after its beginning that is not known to be harmless.
+fn known_words(message: &str, beginning: &str) -> String {
+    let mut end = message.find(beginning).map_or(0, |at| at + beginning.len());
+    let is_separator = |c: char| " \"(),;:=%".contains(c);
+    for piece in message.split_at(end).1.split_inclusive(is_separator) {
+        if !is_harmless(piece.trim_end_matches(is_separator)) {
+            return format!("{} {MARK}", message.split_at(end).0.trim_end());
+        }
+        end += piece.len();
+    }
+    message.to_owned()
+}
+
+/// A known word, a figure, an address, or a name that PostgreSQL or pgtandem has chosen.
+fn is_harmless(word: &str) -> bool {
+    let is_figure = |text: &str| {
+        text.chars().all(|c| matches!(c, '0'..='9' | 'A'..='F' | '.' | '/' | '-' | '+'))
+    };
+    let own = ["base/", "global/", "pg_tblspc/", "pg_wal/", "pg_xact/", "pgtandem_"];
+    let word = word.trim_end_matches(".history").trim_end_matches('.');
+    is_figure(word)
+        || own.iter().any(|start| word.starts_with(start))
+        || WORDS.split_whitespace().any(|known| known.eq_ignore_ascii_case(word))
 }
 
 /// `log_line_prefix` can have a process or a host before the date. Without a date, it is all of the prefix.
@@ -160,6 +208,10 @@ mod tests {
 03:04:05 UTC [4] WARNING:  shutting down account alice
 03:04:05 UTC [4] ERROR:  could not write to alice
 03:04:05 UTC [4] FATAL:  could not load pg_hba.conf
+03:04:05 UTC [4] ERROR:  could not open file \"/srv/alice.csv\" for reading
+03:04:05 UTC [4] ERROR:  could not open file \"base/5/16384.1\": Permission denied
+03:04:05 UTC [4] LOG:  shutting down the account of alice
+03:04:05 UTC [4] FATAL:  password authentication failed for user \"alice\"
 time=03:04:05 UTC, pid=5 LOG:  00000: redo done
 03:04:05 UTC [2] DETAIL:  redo starts alice
 03:04:05 UTC [2] LOG:  statement: select 'LOG:  redo starts alice
@@ -174,6 +226,10 @@ time=03:04:05 UTC, pid=5 LOG:  00000: redo done
                 "03:04:05 UTC [4] WARNING [removed]",
                 "03:04:05 UTC [4] ERROR [removed]",
                 "03:04:05 UTC [4] FATAL could not load pg_hba.conf",
+                "03:04:05 UTC [4] ERROR could not open file \" [removed]",
+                "03:04:05 UTC [4] ERROR could not open file \"base/5/16384.1\": Permission denied",
+                "03:04:05 UTC [4] LOG shutting down the [removed]",
+                "03:04:05 UTC [4] FATAL password authentication failed for user \" [removed]",
                 "03:04:05 UTC LOG 00000: redo done",
             ]
         );

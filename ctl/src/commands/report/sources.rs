@@ -39,7 +39,9 @@ pub(super) async fn read(context: &CommandContext) -> Vec<ReportPart> {
     let mut add = |name: &str, format, command| all.push((name.to_owned(), format, command));
     for question in QUESTIONS {
         let mut command = command(&own, &format!("--json {question}"));
-        command.args(context.target_arguments());
+        command
+            .args(context.monitor_arguments())
+            .env("PGTANDEM_FORMATION", context.formation.as_str());
         add(
             &format!("{}.json", question.split(' ').next().unwrap_or(question)),
             PartFormat::Json,
@@ -66,9 +68,10 @@ pub(super) async fn read(context: &CommandContext) -> Vec<ReportPart> {
         let mut status = command(&own.with_file_name(KEEPER), "status --json");
         status.args(options.first().into_iter().flat_map(|file| [Path::new("--config"), file]));
         add("keeper-status.json", PartFormat::Json, status);
-        for name in ["postgresql.conf", "postgresql.auto.conf", "pgtandem.conf", "pg_hba.conf"] {
+        for name in ["postgresql.conf", "postgresql.auto.conf", "pgtandem.conf"] {
             add(name, PartFormat::Settings, tail(&pgdata.join(name)));
         }
+        add("pg_hba.conf", PartFormat::AccessRules, tail(&pgdata.join("pg_hba.conf")));
     }
     if let Some(dir) = &places.state_dir {
         add("keeper.json", PartFormat::Json, tail(&dir.join("keeper.json")));

@@ -10,7 +10,7 @@ const SYSTEM: &str = "system";
 /// Files are looked for on the client's host.
 #[derive(Debug, Default, clap::Args)]
 pub struct TlsOptions {
-    /// The TLS mode [default: the client's own]
+    /// The TLS mode [default: require if all nodes have certificates, or else the client's own]
     #[arg(long, value_enum)]
     sslmode: Option<SslMode>,
     /// The certificates of trusted CAs, or `system`
@@ -88,6 +88,11 @@ impl TlsOptions {
     /// For a client whose program verifies the server.
     pub fn encrypting() -> Self {
         Self { sslmode: Some(SslMode::Require), ..Self::default() }
+    }
+
+    /// With their own defaults, clients continue without TLS if the other end asks for that.
+    pub(super) fn require_by_default(&mut self) {
+        self.sslmode.get_or_insert(SslMode::Require);
     }
 
     /// The mode, if TLS options are given.

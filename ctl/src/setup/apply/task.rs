@@ -50,7 +50,8 @@ impl SetupTask for ApplyTask<'_> {
         }
         let mut agenda = apply::agenda(self.cluster.file, &facts, taken);
         if !self.given.dry_run {
-            self.done.works = facts.cluster.is_ok() && !facts.services.is_empty();
+            self.done.works =
+                facts.cluster.as_ref().is_ok_and(|it| !it.is_forming) && !facts.services.is_empty();
         } else if matches!(agenda.items.first(), Some(AgendaItem::Do(step)) if *step != ApplyStep::CheckHost)
         {
             for item in std::mem::take(&mut agenda.items) {

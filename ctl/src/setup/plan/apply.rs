@@ -99,6 +99,9 @@ impl ApplyPlanner<'_> {
             }
         }
         let Ok(cluster) = &facts.cluster else { return self.without_cluster() };
+        if self.awaits_other_hosts(cluster) {
+            return;
+        }
         // The new values or options may be what repairs this host.
         let is_repair = !facts.has_new_service() && facts.stage != HostStage::Adopting;
         if is_repair {
@@ -168,6 +171,26 @@ impl ApplyPlanner<'_> {
             cluster.node(&node).is_some() || cluster.monitor_on(host).is_some()
         });
         if has_predecessor { JoinMark::Replacing } else { JoinMark::Adding }
+    }
+
+    /// No empty cluster is created before each data host has joined: one that is off may have the data of an earlier one.
+    fn awaits_other_hosts(&mut self, cluster: &ClusterFacts) -> bool {
+        let members = self.file.options.members().into_iter();
+        let absent = members.filter(|(name, _)| cluster.node(name).is_none());
+        let absent: Vec<_> = absent.map(|(_, host)| host.to_owned()).collect();
+        if !cluster.is_forming
+            || self.file.options.adopt
+            || absent.is_empty()
+            || absent.contains(&self.facts.host)
+        {
+            return false;
+        }
+        let hosts = absent.join(" and ");
+        self.agenda.linger(Awaited::Founders(absent));
+        self.agenda.notes.push(format!(
+            "the cluster forms once the file is applied on {hosts}; if it has existed before, rebuild its monitor instead (docs/guides/cluster-file.md)"
+        ));
+        true
     }
 
     fn without_cluster(&mut self) {

@@ -105,6 +105,8 @@ pub struct NoCluster {
 pub struct ClusterFacts {
     pub primary: Option<NodeName>,
     pub is_writable: bool,
+    /// The cluster has never had a primary.
+    pub is_forming: bool,
     pub nodes: Vec<MemberFacts>,
     pub monitors: Vec<MonitorFacts>,
     pub parameters: Vec<NodeConfig>,

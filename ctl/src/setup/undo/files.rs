@@ -30,7 +30,7 @@ pub fn release(file: &ClusterFile, host: &str, dir: &DataDir) -> Result<(), Comm
     let plain = |(name, value): (&str, &str)| {
         let value = match name {
             "synchronous_standby_names" if dir.is_standby() => return None,
-            "restart_after_crash" | "restore_command" => return None,
+            "restart_after_crash" | "restore_command" | postgres::hold::INCLUDE => return None,
             _ if name.starts_with("pgtandem.") || name.starts_with("recovery_target") => {
                 return None;
             }
@@ -45,8 +45,10 @@ pub fn release(file: &ClusterFile, host: &str, dir: &DataDir) -> Result<(), Comm
     let lines =
         format!("\n{HEADING}\n{}", managed.settings().filter_map(plain).collect::<String>());
     let is_own = |line: &[u8]| {
-        !line.starts_with(b"# pgtandem: ")
-            && !String::from_utf8_lossy(line).contains(&format!("'{}'", config::FILE))
+        let text = String::from_utf8_lossy(line);
+        !text.starts_with("# pgtandem: ")
+            && !text.contains(&format!("'{}'", config::FILE))
+            && !text.contains(postgres::hba::WHILE_CLOSED)
     };
     leftovers::edit(dir, "postgresql.conf", is_own, &lines)?;
     leftovers::edit(dir, "pg_hba.conf", is_own, "")?;

@@ -90,7 +90,7 @@ pub fn notes(picture: &GroupPicture, theme: ScreenTheme, cells: usize) -> Vec<Li
     let Some(status) = &picture.status else { return Vec::new() };
     let mut lines = Vec::new();
     let mut note = |text: &str, indent: usize, style: Style| {
-        let pieces = wrap(text, cells.saturating_sub(indent)).into_iter();
+        let pieces = wrap(&crate::output::targeted(text), cells.saturating_sub(indent)).into_iter();
         let indent = " ".repeat(indent);
         lines.extend(pieces.map(|piece| Line::styled(format!("{indent}{piece}"), style)));
     };

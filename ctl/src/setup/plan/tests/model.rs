@@ -187,6 +187,7 @@ impl ModelCluster {
         ClusterFacts {
             primary: self.hosts[0].keeper.state.runs().then(|| "a".parse().unwrap()),
             is_writable: true,
+            is_forming: false,
             nodes: nodes.collect(),
             monitors: monitors.collect(),
             parameters: Vec::new(),
