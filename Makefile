@@ -113,7 +113,7 @@ test-on: nextest build ## Run the cluster tests of the gate on another PostgreSQ
 	PATH=/opt/pgtandem-test/pgbackrest/newest:$$PATH PGTANDEM_TEST_BIN_DIR=/opt/pgtandem-test/$(POSTGRES)/bin \
 	  $(NEXTEST) --profile gate -E 'binary(suite) - test(/::first_hour::/)'
 
-test-drivers: nextest build ## Run pgjdbc, pgx and SQLAlchemy through a failover; installs Java and Go
+test-drivers: nextest build ## Run drivers for Java, Go and Python through a failover, also with query timeouts; installs Java and Go
 	@.ci/setup drivers
 	$(NEXTEST) --run-ignored only -E 'test(/^applications::drivers::/)'
 

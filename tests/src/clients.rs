@@ -154,7 +154,11 @@ pub async fn uris_of(
     further: &[&str],
 ) -> Result<Vec<String>> {
     let arguments = ["uri", "--user", user, "--client", client.kind()];
-    let arguments = [&arguments[..], further].concat();
+    let mut arguments = [&arguments[..], further].concat();
+    // Without a root certificate, that client has no TLS connector.
+    if client.kind() == "tokio-postgres" && !further.contains(&"--sslmode") {
+        arguments.extend(["--sslmode", "prefer"]);
+    }
     let answer = cluster.pgtandem(&arguments).await?;
     ensure!(answer.code == 0, "pgtandem {arguments:?}: {answer:?}");
     let uris = answer.json.get("uris").context("no URIs")?;

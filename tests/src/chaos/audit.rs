@@ -1,12 +1,13 @@
-//! The checks after each disturbance: no two primaries at a time (P2), and no loss but that of `max-data-loss` (P1).
+//! The checks after each disturbance: no two primaries at a time (P2), and no loss but that of `max-data-loss` (P1),
+//! also of what applications have stored without an acknowledgement, or have read.
 
 use super::disturbance::DoneAct;
 use super::episode::RECOVERY;
 use super::plan::ChaosAct;
 use super::setup::{ChaosSetup, MonitorLayout};
 use crate::harness::verdict::losses::{LossAllowance, RecordedLoss, lost_rows};
-use crate::harness::verdict::read_rows;
 use crate::harness::verdict::reigns::{self, ReignOrder};
+use crate::harness::verdict::{orders, read_orders, read_rows};
 use crate::harness::wait::eventually;
 use crate::harness::{TestCluster, WorkloadHistory};
 use anyhow::{Result, ensure};
@@ -75,15 +76,20 @@ impl CommitAudit {
         let read = async || {
             let sql = cluster.primary().await?.sql().await?;
             ensure!(!sql.value::<bool>("select pg_is_in_recovery()", &[]).await?, "not promoted");
-            Ok((read_rows(&sql).await?, cluster.monitor().events(0).await?))
+            Ok((
+                read_rows(&sql).await?,
+                read_orders(&sql).await?,
+                cluster.monitor().events(0).await?,
+            ))
         };
         // A slow machine may cause another failover.
-        let (rows, events) = eventually("the rows of the primary", RECOVERY, async || {
+        let (rows, stored, events) = eventually("the rows of the primary", RECOVERY, async || {
             Ok(read().await.map_err(|error| format!("{error:#}")))
         })
         .await?;
         let recorded: Vec<_> = events.iter().filter_map(RecordedLoss::of).collect();
-        let wrong = self.allowance.check(history, &rows, &recorded);
+        let mut wrong = self.allowance.check(history, &rows, &recorded);
+        wrong.extend(orders::check(history.orders(), &stored, &recorded));
         ensure!(wrong.is_empty(), "lost commits: {}", wrong.join("; "));
         Ok(lost_rows(history, &rows).values().map(Vec::len).sum())
     }

@@ -177,7 +177,7 @@ impl ChaosSetup {
 
     /// Starts the clients. Registers and lists are linearizable only if commits are synchronous.
     pub(super) async fn workload(&self, site: &NetworkSite<'_>) -> Result<ClientWorkload> {
-        let workload = if self.max_data_loss.is_none() {
+        let mut workload = if self.max_data_loss.is_none() {
             site.workload().await?
         } else {
             let mut workload = site.cluster().workload().await?;
@@ -186,10 +186,13 @@ impl ChaosSetup {
             }
             workload
         };
+        let primary = site.cluster().primary().await?;
+        let nodes =
+            site.cluster().nodes().iter().map(|node| Ok((&**host_of(node)?, node.address())));
+        workload.start_orders(primary.address(), &nodes.collect::<Result<Vec<_>>>()?).await?;
         // Otherwise their attempts to log in slow down each recovery.
         workload.relax();
         if matches!(self.storage, ChaosStorage::Disks(_) | ChaosStorage::FaultyDisks(_)) {
-            let primary = site.cluster().primary().await?;
             primary.create_tablespace().await?;
             primary.sql().await?.run("alter table ledger set tablespace space").await?;
         }

@@ -3,6 +3,9 @@
 use crate::harness::WorkloadHistory;
 use crate::harness::distribution::TimeDistribution;
 use crate::harness::history::InsertOutcome;
+use crate::harness::history::orders::{
+    OrderAttempt, OrderEvidence, OrderHistory, StatementInterrupt,
+};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -20,6 +23,34 @@ pub struct ChaosTally {
     lost: usize,
     /// Changes of the primary.
     changes: u64,
+    orders: OrderTally,
+}
+
+#[derive(Clone, Debug, Default)]
+struct OrderTally {
+    stored: usize,
+    retried: usize,
+    read: usize,
+    cancelled: usize,
+    terminated: usize,
+}
+
+impl OrderTally {
+    fn add(&mut self, history: &OrderHistory) {
+        for answer in history.answers.keys() {
+            match answer.evidence {
+                OrderEvidence::Success(OrderAttempt(1)) => self.stored += 1,
+                OrderEvidence::Success(_) => self.retried += 1,
+                OrderEvidence::Read(_) => self.read += 1,
+            }
+        }
+        for (how, count) in &history.interrupts {
+            match how {
+                StatementInterrupt::Cancel => self.cancelled += count,
+                StatementInterrupt::Terminate => self.terminated += count,
+            }
+        }
+    }
 }
 
 impl ChaosTally {
@@ -38,6 +69,7 @@ impl ChaosTally {
     pub fn passed(&mut self, history: &WorkloadHistory, changes: u64) {
         self.episodes += 1;
         self.changes += changes;
+        self.orders.add(history.orders());
         for attempt in history.attempts() {
             match attempt.outcome {
                 InsertOutcome::Acknowledged(_) => self.acknowledged += 1,
@@ -69,6 +101,11 @@ impl fmt::Display for ChaosTally {
             writeln!(f, "{}", row(kind, *count, outages))?;
         }
         writeln!(f, "{}", row("several at a time", self.several.0.len(), &self.several))?;
+        let OrderTally { stored, retried, read, cancelled, terminated } = self.orders;
+        writeln!(
+            f,
+            "orders: {stored} stored at once, {retried} by a retry, {read} read; {cancelled} statements cancelled, {terminated} terminated"
+        )?;
         write!(
             f,
             "{} faults in {} episodes, {} changes of the primary; writes: {} acknowledged, {} refused, {} unknown; {} lost as max-data-loss allows",

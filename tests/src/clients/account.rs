@@ -100,6 +100,11 @@ impl ClientAccount {
         self.0.iter().any(warned)
     }
 
+    /// Whether the result of a commit was unknown to the client.
+    pub fn has_unknown(&self) -> bool {
+        self.0.iter().any(|attempt| attempt.outcome == AttemptOutcome::Unknown)
+    }
+
     /// The newest attempt, for a message.
     pub fn last(&self) -> String {
         self.0.last().map_or_else(|| "nothing yet".to_owned(), |attempt| format!("{attempt:?}"))

@@ -24,7 +24,24 @@ pub const PROGRAMS: [(&str, &str); 6] = [
     ),
 ];
 
-/// Runs a script of [`PROGRAMS`], which may compile its program to `built`.
+/// The same for programs with a query timeout of a second. Each inserts the numbers from 1 on into `orders`, and repeats
+/// one with `ON CONFLICT DO NOTHING` until that succeeds. It prints `stored` or `failed` with the number for each
+/// statement, and ends if it cannot connect. All accept a URI with one host.
+pub const RETRYING: [(&str, &str); 7] = [
+    ("jdbc", r#"exec java -cp /usr/share/java/postgresql.jar JdbcOrders.java "jdbc:$1""#),
+    ("jdbc_newest", r#"exec java -cp "$NEWEST/pgjdbc/postgresql.jar" JdbcOrders.java "jdbc:$1""#),
+    ("pq", r#"GOPATH=/usr/share/gocode go build -o "$0" pq_orders.go && exec "$0" "$1""#),
+    ("pgx", r#"GOPATH=/usr/share/gocode go build -o "$0" pgx_orders.go && exec "$0" "$1""#),
+    (
+        "pgx_newest",
+        r#"sed s,pgx/v4,pgx/v5, pgx_orders.go >"$0.go" &&
+           GOPATH="$NEWEST/pgx/share/gocode" "$NEWEST"/pgx/lib/go-*/bin/go build -o "$0" "$0.go" && exec "$0" "$1""#,
+    ),
+    ("psycopg", r#"PYTHONPATH="$NEWEST/clients/python" exec python3 async_orders.py psycopg "$1""#),
+    ("asyncpg", r#"exec /usr/bin/python3 async_orders.py asyncpg "$1""#),
+];
+
+/// Runs a script of [`PROGRAMS`] or [`RETRYING`], which may compile its program to `built`.
 pub fn command(script: &str, built: &Path, uri: &str) -> Command {
     let mut program = Command::new("sh");
     program.args(["-c", script]).arg(built).arg(uri);

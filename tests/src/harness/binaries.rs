@@ -36,8 +36,8 @@ pub enum ProgramBuild {
 }
 
 impl ProgramBuild {
-    /// 0.4.0.
-    pub const LAST_RELEASE: Self = Self::Released("54a57cda");
+    /// 0.5.0.
+    pub const LAST_RELEASE: Self = Self::Released("529b6513");
 
     /// A command that runs a program of this build. Another protocol version exists only for monitor and keeper.
     pub fn command(self, program: &str) -> Result<Command> {

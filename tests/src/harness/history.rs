@@ -1,11 +1,14 @@
 //! The attempts of the writers and their outcomes. Pure, so the verdict's tests can construct histories.
 //!
-//! Writers insert rows, one [`InsertAttempt`] for each; callers share registers and lists ([`operations`]).
+//! Writers insert rows, one [`InsertAttempt`] for each; callers share registers and lists ([`operations`]); buyers and
+//! readers share [`orders`].
 
 pub mod operations;
+pub mod orders;
 
 use anyhow::{Result, ensure};
 use operations::ClientOperation;
+use orders::OrderHistory;
 use shared::lsn::Lsn;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -78,6 +81,7 @@ impl InsertAttempt {
 pub struct WorkloadHistory {
     attempts: Vec<InsertAttempt>,
     operations: Vec<ClientOperation>,
+    orders: OrderHistory,
     ended: Instant,
 }
 
@@ -85,7 +89,7 @@ impl WorkloadHistory {
     /// Creates a history from attempts in any order that were made until `ended`.
     pub fn new(mut attempts: Vec<InsertAttempt>, ended: Instant) -> Self {
         attempts.sort_by_key(|attempt| attempt.ended);
-        Self { attempts, operations: Vec::new(), ended }
+        Self { attempts, operations: Vec::new(), orders: OrderHistory::default(), ended }
     }
 
     /// Adds the callers' operations, in any order.
@@ -94,6 +98,17 @@ impl WorkloadHistory {
         operations.sort_by_key(|operation| operation.started);
         self.operations = operations;
         self
+    }
+
+    /// Adds the record of the buyers and readers.
+    #[must_use]
+    pub fn with_orders(self, orders: OrderHistory) -> Self {
+        Self { orders, ..self }
+    }
+
+    /// The record of the buyers and readers.
+    pub fn orders(&self) -> &OrderHistory {
+        &self.orders
     }
 
     /// The callers' operations, by the time at which they were sent.

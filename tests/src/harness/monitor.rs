@@ -231,10 +231,13 @@ impl ClusterMonitor {
         command.arg("--listen").arg(self.address().to_string());
         self.access.set_log_level(&mut command);
         prefer_quick_initdb(&mut command)?;
-        if self.access.is_secure() {
+        let arguments = self.arguments.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_unnamed =
+            !self.address().ip().is_loopback() && !arguments.iter().any(|it| it == "--advertise");
+        if self.access.is_secure() || is_unnamed {
             command.args(["--advertise", &self.url()]);
         }
-        command.args(&*self.arguments.lock().unwrap_or_else(PoisonError::into_inner));
+        command.args(&*arguments);
         if let Some(trace) = &self.trace {
             command.env(TRACE, trace);
         }

@@ -450,6 +450,22 @@ impl ClusterNode {
         SqlSession::connect(self.address()).await.with_context(|| self.name.clone())
     }
 
+    /// The answer that the owner of the data gets on its host, also from a server that is closed to applications.
+    pub async fn ask_as_owner(&self, query: &str) -> Result<String> {
+        let mut psql = command("setpriv".as_ref());
+        psql.args(["--reuid=postgres", "--regid=postgres", "--clear-groups", "--reset-env"]);
+        psql.arg(binaries::postgres("psql")?).args([
+            "-XAtc",
+            query,
+            "-p",
+            &self.port().to_string(),
+        ]);
+        psql.arg("-h").arg(self.socket_dir()).current_dir("/");
+        let output = tokio::process::Command::from(psql).kill_on_drop(true).output().await?;
+        anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    }
+
     /// Waits until it has replayed the WAL that the primary has flushed so far.
     pub async fn catches_up_with(&self, primary: &Self) -> Result<()> {
         let end = "select pg_current_wal_flush_lsn()::text";

@@ -44,7 +44,7 @@ impl TestCluster {
         let mut command = command(&binaries::ours("pgtandem")?);
         self.monitor().access().of_operator(&mut command);
         let mut command = Command::from(command);
-        command.args(["--monitor", &self.monitor().url()]).args(arguments);
+        command.env("PGTANDEM_MONITOR", self.monitor().url()).args(arguments);
         command.kill_on_drop(true);
         let output = tokio::time::timeout(LIMIT, command.output()).await;
         let output = output.with_context(|| format!("pgtandem {arguments:?} does not end"))??;

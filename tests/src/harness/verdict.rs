@@ -14,6 +14,7 @@ pub mod linearizable;
 pub mod lists;
 pub mod logs;
 pub mod losses;
+pub mod orders;
 pub mod registers;
 pub mod reigns;
 pub mod rows;
@@ -22,6 +23,7 @@ pub mod states;
 use super::cluster::{TestCluster, node_of, summary};
 use super::history::WorkloadHistory;
 use super::history::operations::{ListKey, RegisterKey};
+use super::history::orders::{OrderAttempt, OrderKey};
 use super::node::ClusterNode;
 use super::sql::SqlSession;
 use super::wait::eventually;
@@ -216,6 +218,12 @@ pub async fn read_registers(sql: &SqlSession) -> Result<registers::FinalRegister
 pub async fn read_lists(sql: &SqlSession) -> Result<lists::FinalLists> {
     let rows = sql.query("select key, items from lists", &[]).await?;
     rows.iter().map(|row| Ok((ListKey(row.try_get(0)?), row.try_get(1)?))).collect()
+}
+
+/// The orders of the buyers.
+pub async fn read_orders(sql: &SqlSession) -> Result<orders::StoredOrders> {
+    let rows = sql.query("select key, attempt from orders", &[]).await?;
+    rows.iter().map(|row| Ok((OrderKey(row.try_get(0)?), OrderAttempt(row.try_get(1)?)))).collect()
 }
 
 /// How often each row exists.

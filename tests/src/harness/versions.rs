@@ -124,12 +124,13 @@ async fn compare_ready(cluster: &TestCluster, to: u32, after: u64) -> Result<Opt
     let mut contents = Vec::new();
     for node in cluster.nodes().iter().filter(|node| decision.reason.contains(node.name())) {
         let read = async || {
-            ensure!(node.major().await? == to, "it has the old version");
-            let sql = node.sql().await?;
+            // The former primary is closed to applications.
+            let number: u32 = node.ask_as_owner("show server_version_num").await?.parse()?;
+            ensure!(number / 10_000 == to, "it has the old version");
             let is_sealed =
                 "select pg_is_in_recovery() and not exists (select from pg_stat_wal_receiver)";
-            ensure!(sql.value::<bool>(is_sealed, &[]).await?, "it is not sealed");
-            sql.value::<String>(CONTENT, &[]).await
+            ensure!(node.ask_as_owner(is_sealed).await? == "t", "it is not sealed");
+            node.ask_as_owner(CONTENT).await
         };
         let what = format!("the rows of {}", node.name());
         let content = eventually(&what, DEADLINE, async || {

@@ -1,17 +1,19 @@
 //! The clients of a test. One writer is connected to each node, whatever its role, and another one finds the primary
 //! by a list of hosts, as an application would. A job changes batches of a larger table. Some tests also have callers,
-//! which share registers and lists.
+//! which share registers and lists. Chaos also has buyers and readers of orders.
 //!
 //! The writers on the nodes write to every server that accepts writes, so a second primary is detected. On a standby
 //! they only check its role repeatedly.
 
 mod batches;
 mod caller;
+mod orders;
 mod session;
 mod writer;
 
 pub use batches::check_batches;
 
+use super::history::orders::OrderEvidence;
 use super::history::{InsertAttempt, WorkloadHistory};
 use super::marks;
 use super::sql::SqlSession;
@@ -20,12 +22,14 @@ use crate::network::NetworkHost;
 use anyhow::{Context as _, Result};
 use batches::BatchJob;
 use caller::{OperationCaller, SharedCalls};
+use orders::{OrderBuyer, OrderReader, SharedOrders};
 use session::{ATTEMPT_LIMIT, LEISURELY_PACE, PaceWatch, SessionWork, WorkloadPace, to_nodes};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
+use tokio_postgres::Config;
 use writer::RowInserter;
 
 /// The table of the writers. It has no key, so that duplicate rows are detected.
@@ -41,6 +45,7 @@ pub struct ClientWorkload {
     nodes: Vec<SocketAddr>,
     ledger: AttemptLedger,
     shared: Arc<SharedCalls>,
+    orders: Arc<SharedOrders>,
     pace: watch::Sender<WorkloadPace>,
     clients: JoinSet<()>,
 }
@@ -54,6 +59,7 @@ impl ClientWorkload {
             nodes: nodes.to_vec(),
             ledger: AttemptLedger::default(),
             shared: Arc::default(),
+            orders: Arc::default(),
             pace: watch::Sender::new(WorkloadPace::Leisurely),
             clients: JoinSet::new(),
         };
@@ -108,6 +114,35 @@ impl ClientWorkload {
         self.spawn_on(host, self.client(&[node], caller))
     }
 
+    /// Creates the table of orders, and starts a buyer and a reader on the host of each node. Returns when an order was
+    /// stored and read.
+    pub async fn start_orders(
+        &mut self,
+        primary: SocketAddr,
+        nodes: &[(&NetworkHost, SocketAddr)],
+    ) -> Result<()> {
+        SqlSession::connect(primary).await?.run(&orders::tables()).await?;
+        for (host, node) in nodes {
+            let mut login = to_nodes(&[*node]);
+            login.user(orders::ROLE);
+            let buyer = OrderBuyer::new(*node, Arc::clone(&self.orders));
+            self.spawn_on(host, self.client_with(login.clone(), buyer))?;
+            self.spawn_on(host, self.client_with(login, OrderReader(Arc::clone(&self.orders))))?;
+        }
+        eventually("an order that was stored and read", DEADLINE, async || {
+            let answers = &self.orders.history().answers;
+            let is_read = |evidence| matches!(evidence, OrderEvidence::Read(_));
+            let reads = answers.keys().filter(|answer| is_read(answer.evidence)).count();
+            let stored = answers.len() - reads;
+            Ok(if stored > 0 && reads > 0 {
+                Ok(())
+            } else {
+                Err(format!("{stored} stored, {reads} read"))
+            })
+        })
+        .await
+    }
+
     /// The number of the next client.
     fn next_number(&self) -> i32 {
         i32::try_from(self.clients.len()).unwrap_or(i32::MAX).saturating_add(1)
@@ -134,8 +169,16 @@ impl ClientWorkload {
         nodes: &[SocketAddr],
         work: W,
     ) -> impl Future<Output = ()> + use<W> {
+        self.client_with(to_nodes(nodes), work)
+    }
+
+    fn client_with<W: SessionWork + 'static>(
+        &self,
+        login: Config,
+        work: W,
+    ) -> impl Future<Output = ()> + use<W> {
         let mut pace = self.pace.subscribe();
-        let working = session::run(to_nodes(nodes), work, PaceWatch(pace.clone()));
+        let working = session::run(login, work, PaceWatch(pace.clone()));
         async move {
             tokio::select! {
                 () = working => {}
@@ -204,7 +247,10 @@ impl ClientWorkload {
     /// The history so far.
     pub fn so_far(&self) -> WorkloadHistory {
         let operations = self.shared.operations().clone();
-        WorkloadHistory::new(self.ledger().clone(), Instant::now()).with_operations(operations)
+        let orders = self.orders.history().clone();
+        WorkloadHistory::new(self.ledger().clone(), Instant::now())
+            .with_operations(operations)
+            .with_orders(orders)
     }
 
     /// Stops the clients.

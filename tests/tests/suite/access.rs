@@ -5,3 +5,4 @@ pub mod https;
 pub mod identity;
 pub mod passwords;
 pub mod refusals;
+mod secrets;

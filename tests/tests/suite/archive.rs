@@ -7,6 +7,7 @@ pub mod dead_archive;
 pub mod hanging_archive;
 pub mod random_histories;
 pub mod replicas;
+mod restored_copies;
 pub mod restores;
 pub mod small_disks;
 pub mod targets;

@@ -54,6 +54,17 @@ impl RecordedLoss {
         })
     }
 
+    /// The location after which accepted losses have given up the log of a reign.
+    pub fn first_fork(reign: ServerReign, recorded: &[Self]) -> Option<Lsn> {
+        Self::after(reign, recorded).map(|loss| loss.fork).min()
+    }
+
+    /// Those that may have given up commits of a reign.
+    fn after(reign: ServerReign, recorded: &[Self]) -> impl Iterator<Item = Self> {
+        let later = recorded.iter().filter(move |loss| loss.timeline > reign.timeline);
+        later.map(move |loss| loss.against(reign, recorded))
+    }
+
     /// With the place where its log parts from that of the reign. A former primary that is elected again has nothing of
     /// its successor, however far its own log goes.
     fn against(self, reign: ServerReign, recorded: &[Self]) -> Self {
@@ -81,10 +92,10 @@ impl LossAllowance {
         let ends: BTreeMap<_, _> =
             history.acknowledged().map(|(row, reign)| (reign, row.started)).collect();
         for (reign, lost) in lost_rows(history, rows) {
-            let later = recorded.iter().filter(|loss| loss.timeline > reign.timeline);
-            let later: Vec<_> = later.map(|loss| loss.against(reign, recorded)).collect();
+            let later: Vec<_> = RecordedLoss::after(reign, recorded).collect();
             let count = lost.len();
-            if !are_after_a_fork(&lost, &later) {
+            if RecordedLoss::first_fork(reign, recorded).is_none_or(|fork| !are_after(&lost, fork))
+            {
                 wrong.push(format!(
                     "{count} rows that {reign:?} acknowledged are lost, and no event has that loss"
                 ));
@@ -134,14 +145,24 @@ pub fn lost_rows<'a>(
 }
 
 /// A fork can lie between the location and the commit of one row of each writer.
-fn are_after_a_fork(lost: &[&InsertAttempt], later: &[RecordedLoss]) -> bool {
-    let Some(fork) = later.iter().map(|loss| loss.fork).min() else { return false };
+fn are_after(lost: &[&InsertAttempt], fork: Lsn) -> bool {
     let mut writers = BTreeSet::new();
     lost.iter().filter(|row| row.lsn <= Some(fork)).all(|row| writers.insert(row.writer))
 }
 
 #[cfg(test)]
+pub(super) mod made_up {
+    use super::*;
+
+    /// The election of timeline 2.
+    pub(crate) fn loss(fork: u64, bytes: u64) -> RecordedLoss {
+        RecordedLoss { timeline: 2, epoch: 2, parent: 1, fork: Lsn(fork), bytes: Some(bytes) }
+    }
+}
+
+#[cfg(test)]
 mod tests {
+    use super::made_up::loss;
     use super::*;
     use crate::harness::history::made_up::AttemptLog;
 
@@ -151,10 +172,6 @@ mod tests {
             unreported: Duration::from_millis(250),
             unfenced: BTreeSet::new(),
         }
-    }
-
-    fn loss(fork: u64, bytes: u64) -> RecordedLoss {
-        RecordedLoss { timeline: 2, epoch: 2, parent: 1, fork: Lsn(fork), bytes: Some(bytes) }
     }
 
     /// Rows are written at 100, 200, ... 900, and those from 400 on are lost. 600 had to be reported.

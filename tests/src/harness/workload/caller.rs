@@ -7,15 +7,15 @@
 //! - An operation is one statement, and so one transaction, on one row. Read committed is enough: a change waits for
 //!   the row lock and applies to the newest version of the row, a read has one snapshot, and PostgreSQL acknowledges
 //!   a commit only after it is visible to other snapshots.
-//! - Every operation commits a change. Reads do so too, with a logical message in the WAL. A bare SELECT proves
-//!   nothing: a primary that is cut off may answer it with stale data until its lease ends, and a restarted one shows
-//!   commits that never reached a standby. An acknowledged commit is proof: it is in the WAL with which any later
-//!   primary was promoted (docs/internals/safety.md, P2), and so is everything that its snapshot showed. The snapshot
-//!   is older than the commit, so no other node had been promoted when it was taken.
+//! - Every operation commits a change. Reads do so too, with a logical message in the WAL. A bare SELECT has no
+//!   such moment: a primary that is cut off may answer it with stale data until its lease ends. An acknowledged
+//!   commit is proof: it is in the WAL with which any later primary was promoted (docs/internals/safety.md, P2), and
+//!   so is everything that its snapshot showed. The snapshot is older than the commit, so no other node had been
+//!   promoted when it was taken.
 //! - For the same reason, a compare-and-set that does not match still updates the row, with its present value: an
 //!   UPDATE of no row would be a bare read. This way the answer also has the present value.
 
-use super::session::{SessionWork, WorkloadSession, reign};
+use super::session::{SessionWork, WHO, WorkloadSession, reign};
 use crate::harness::history::InsertOutcome;
 use crate::harness::history::operations::{
     ClientOperation, FoundValue, INITIAL, ListKey, OperationCall, OperationReply, RegisterKey,
@@ -44,9 +44,6 @@ const LENGTH: i64 = 64;
 
 /// Makes the values of each caller unique.
 const PER_CALLER: UniqueValue = 1_000_000_000;
-
-/// The server and timeline, as in a writer's statement.
-const WHO: &str = "inet_server_port(), substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)";
 
 /// Turns a read into a change, so that its commit waits for the standbys like any other.
 const TOUCH: &str = "pg_logical_emit_message(true, 'pgtandem-test', '')";

@@ -5,6 +5,7 @@
 use crate::harness::history::{InsertOutcome, ServerReign};
 use crate::harness::marks;
 use crate::harness::sql::config;
+use anyhow::Result;
 use postgres_types::ToSql;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,6 +30,10 @@ const PACE: Duration = Duration::from_millis(4);
 /// Both are longer by this factor, except around a fault or if the workload hurries.
 const LEISURE: u32 = 5;
 pub(super) const LEISURELY_PACE: Duration = PACE.saturating_mul(LEISURE);
+
+/// The columns that [`reign`] reads. They fail on a server in recovery.
+pub(super) const WHO: &str =
+    "inet_server_port(), substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)";
 
 /// How the clients are to work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,6 +139,16 @@ impl WorkloadSession {
         self.client.prepare(statement).await.ok()
     }
 
+    /// The id of its server process. `None`: the session is lost.
+    pub(super) async fn pid(&self) -> Option<i32> {
+        self.client.query_one("select pg_backend_pid()", &[]).await.ok()?.try_get(0).ok()
+    }
+
+    /// Sends a cancel request.
+    pub(super) async fn cancel(&self) -> Result<()> {
+        Ok(self.client.cancel_token().cancel_query(NoTls).await?)
+    }
+
     /// Runs a statement in its own transaction that returns one row.
     pub(super) async fn ask(
         &self,
@@ -141,12 +156,22 @@ impl WorkloadSession {
         parameters: &[&(dyn ToSql + Sync)],
     ) -> InsertOutcome<Row> {
         self.warned.store(false, Ordering::SeqCst);
+        let outcome = self.ask_ignoring_warnings(statement, parameters).await;
+        if self.warned.load(Ordering::SeqCst) {
+            return InsertOutcome::Unknown("committed here, but not waited for".to_owned());
+        }
+        outcome
+    }
+
+    /// The same as most drivers do it: a commit whose wait for the standbys was cancelled counts as acknowledged.
+    pub(super) async fn ask_ignoring_warnings(
+        &self,
+        statement: &Statement,
+        parameters: &[&(dyn ToSql + Sync)],
+    ) -> InsertOutcome<Row> {
         // This waits for the end of the transaction, not only for the row.
         match timeout(ATTEMPT_LIMIT, self.client.query_one(statement, parameters)).await {
             Err(_) => InsertOutcome::Unknown(format!("no answer within {ATTEMPT_LIMIT:?}")),
-            Ok(_) if self.warned.load(Ordering::SeqCst) => {
-                InsertOutcome::Unknown("committed here, but not waited for".to_owned())
-            }
             Ok(Ok(row)) => InsertOutcome::Acknowledged(row),
             Ok(Err(error)) => failure(&error),
         }

@@ -31,50 +31,8 @@ async fn a_failover_by_https_alone() -> Result<()> {
     cluster.settled().await?;
     let switched = cluster.pgtandem(&["switchover"]).await?;
     ensure!(switched.code == 0, "{switched:?}");
-    shows_no_secrets(&cluster).await?;
+    super::secrets::none_is_shown(&cluster).await?;
     cluster.verdict(workload).await?;
-    Ok(())
-}
-
-/// Searches for the tokens, and for all secrets of the keepers' state, where others may read.
-async fn shows_no_secrets(cluster: &TestCluster) -> Result<()> {
-    let mut secrets = cluster.monitor().access().secrets();
-    for node in cluster.nodes() {
-        let state = fs::read_to_string(node.state_dir().join("keeper.json"))?;
-        let state: Value = serde_json::from_str(&state)?;
-        let passwords = state.get("passwords").and_then(Value::as_object);
-        let secret = state.pointer("/identity/secret").context("no secret")?;
-        let all = passwords.context("no passwords")?.values().chain([secret]);
-        secrets.extend(all.filter_map(|secret| secret.as_str().map(ToOwned::to_owned)));
-        let key = fs::read_to_string(node.state_dir().join("node.pem"))?;
-        secrets.push(key.lines().nth(1).context("no key")?.to_owned());
-    }
-    ensure!(secrets.len() > 5, "too few secrets are known");
-    let mut shown = Vec::new();
-    let log = cluster.primary().await?.keeper_log()?;
-    ensure!(log.contains("TRACE"), "not everything is logged");
-    for arguments in
-        [&["status"][..], &["events", "--count", "500"], &["explain"], &["config", "show"]]
-    {
-        let answer = cluster.pgtandem(arguments).await?;
-        shown.push((arguments.join(" "), answer.stdout));
-    }
-    for process in fs::read_dir("/proc")?.flatten() {
-        // A process may have ended.
-        let command = fs::read(process.path().join("cmdline")).unwrap_or_default();
-        shown.push(("a process".to_owned(), String::from_utf8_lossy(&command).into_owned()));
-    }
-    // The logs of all levels are large, so they are searched by a program.
-    let (patterns, found) = (cluster.sandbox().dir("canary")?.join("secrets"), "shows a secret");
-    fs::write(&patterns, secrets.join("\n"))?;
-    let mut grep = tokio::process::Command::new("grep");
-    grep.arg("--files-with-matches").arg("--fixed-strings").arg("--file").arg(&patterns);
-    let output = grep.args(cluster.sandbox().logs()).output().await?;
-    let places = String::from_utf8_lossy(&output.stdout).into_owned();
-    ensure!(output.status.code() == Some(1), "{places} {found}");
-    for (place, text) in &shown {
-        ensure!(!secrets.iter().any(|secret| text.contains(secret)), "{place} {found}");
-    }
     Ok(())
 }
 

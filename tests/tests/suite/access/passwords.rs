@@ -47,6 +47,7 @@ async fn no_stream_ends_and_a_late_standby_stays_usable() -> Result<()> {
     late.kill_keeper()?;
     late.start_keeper()?;
     cluster.settled().await?;
+    cluster.perform(&["set", "formation", "number-sync-standbys", "0"]).await?;
     cluster.perform(&["set", "node", other.name(), "replication-quorum", "false"]).await?;
     cluster.perform(&["set", "node", other.name(), "replicate-from", late.name()]).await?;
     let streaming = "select exists (select from pg_stat_replication where state = 'streaming')";

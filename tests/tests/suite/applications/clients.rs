@@ -11,8 +11,8 @@ use tests::harness::sandbox::give_to_postgres;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, TestCluster};
 
-/// All acknowledgements are true, every client that lost its server got an error, and a warning does not count as
-/// success.
+/// All acknowledgements are true, every client that lost its server got an error, and a cancelled commit counts as
+/// unknown.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn find_the_new_primary() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
@@ -21,7 +21,15 @@ async fn find_the_new_primary() -> Result<()> {
         standbys.push((client, uris(&cluster, client, &["--role", "standby"]).await?));
     }
     let clients = ClientFleet::start(&cluster).await?;
-    waits_are_cancelled(&cluster, &clients).await?;
+    let thaw = cancel_commits(&cluster).await?;
+    eventually("an unknown result for each client", DEADLINE, async || {
+        let other = clients.accounts()?.into_iter().find(|(_, account)| !account.has_unknown());
+        Ok(other.map_or(Ok(()), |(client, it)| Err(format!("{}: {}", client.name(), it.last()))))
+    })
+    .await?;
+    thaw();
+    clients.go_on().await?;
+    cluster.settled().await?;
 
     let (old, workload) = (cluster.primary().await?, cluster.workload().await?);
     // psql connects for each row, and would not notice a failover between two of them.
@@ -57,9 +65,26 @@ async fn find_the_new_primary() -> Result<()> {
     cluster.verdict(workload).await.map(drop)
 }
 
-/// Commits that wait for a standby are cancelled: the server answers COMMIT after a warning. sqlx does not pass the
-/// warning to the program.
-async fn waits_are_cancelled(cluster: &TestCluster, clients: &ClientFleet) -> Result<()> {
+/// Without the library, the server answers COMMIT after a warning. sqlx does not pass the warning to the program.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn read_the_warning_of_a_cancelled_commit() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    cluster.perform(&["set", "formation", "hold-commits", "false"]).await?;
+    let sql = cluster.primary().await?.sql().await?;
+    sql.wait_until("select current_setting('session_preload_libraries') = ''").await?;
+    let clients = ClientFleet::start(&cluster).await?;
+    cancel_commits(&cluster).await?();
+    clients.go_on().await?;
+    for (client, account) in clients.accounts()? {
+        let is_notified = client != ClientKind::Sqlx;
+        ensure!(account.was_warned() == is_notified, "{}: {}", client.name(), account.last());
+    }
+    are_true(&cluster, &clients.finish().await?).await?;
+    cluster.checks().without_workload().await
+}
+
+/// Freezes the standbys, and cancels a commit of each client. Returns the function that lets the standbys continue.
+async fn cancel_commits(cluster: &TestCluster) -> Result<impl FnOnce()> {
     const WAIT: &str = "from pg_stat_activity \
         where wait_event = 'SyncRep' and query like 'insert into client_rows%'";
     let standbys = cluster.standbys().await?;
@@ -73,22 +98,12 @@ async fn waits_are_cancelled(cluster: &TestCluster, clients: &ClientFleet) -> Re
     let since: String = sql.value("select clock_timestamp()::text", &[]).await?;
     sql.column::<bool>(&format!("select pg_cancel_backend(pid) {WAIT}")).await?;
     // If the standby continued too early, it would confirm the commits that are to be cancelled.
-    let old = format!("select count(*) {WAIT} and query_start < '{since}'");
-    eventually("all waits to be over", DEADLINE, async || {
-        let count: i64 = sql.value(&old, &[]).await?;
-        Ok(if count == 0 { Ok(()) } else { Err(format!("{count} wait")) })
-    })
+    let held = "current_setting('session_preload_libraries') <> ''";
+    sql.wait_until(&format!(
+        "select {held} or not exists (select {WAIT} and query_start < '{since}')"
+    ))
     .await?;
-    for standby in standbys {
-        standby.thaw_postgres();
-    }
-    clients.go_on().await?;
-    for (client, account) in clients.accounts()? {
-        let is_notified = client != ClientKind::Sqlx;
-        ensure!(account.was_warned() == is_notified, "{}: {}", client.name(), account.last());
-    }
-    cluster.settled().await?;
-    Ok(())
+    Ok(move || standbys.iter().for_each(|standby| standby.thaw_postgres()))
 }
 
 /// One node is enough to test the parameters of the connection string.

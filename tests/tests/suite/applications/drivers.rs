@@ -1,14 +1,20 @@
-//! Drivers for Java, Go and Python with the strings of `pgtandem app create`, through a failover and a switchover.
+//! Drivers for Java, Go and Python with the strings of `pgtandem app create`, through a failover and a switchover,
+//! and with query timeouts while commits wait.
 
 use anyhow::{Result, ensure};
 use std::fs::{self, File};
-use tests::clients::drivers::{self, NEWEST, PROGRAMS};
+use std::path::Path;
+use tests::clients::drivers::{self, NEWEST, PROGRAMS, RETRYING};
 use tests::harness::ClusterBuilder;
 use tests::harness::TestCluster;
 use tests::harness::site::{NetworkSite, host_of};
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::network::{PacketMatch, TestNetwork, WireQuality};
 use tokio::process::Command;
+
+/// The table of the programs of [`RETRYING`], each of which has its own role.
+const ORDERS: &str = "create table orders (id int, driver name default current_user, primary key (id, driver)); \
+    grant insert on orders to public";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Java and Go: make test-drivers"]
@@ -60,6 +66,85 @@ async fn write_to_each_primary() -> Result<()> {
         );
     }
     cluster.verdict(workload).await.map(drop)
+}
+
+#[test]
+#[ignore = "needs Java and Go: make test-drivers"]
+fn timeouts_and_retries_lose_no_row() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let site =
+            NetworkSite::start(&network, TestCluster::builder(), 3, ClusterBuilder::on).await?;
+        let (cluster, workload) = (site.cluster(), site.cluster().workload().await?);
+        let (old, standbys) = (cluster.primary().await?, cluster.standbys().await?);
+        let (sql, dir) = (old.sql().await?, cluster.sandbox().dir("drivers")?);
+        // The commits have to wait until each driver has retried, however slow the machine is.
+        cluster.perform(&["pause"]).await?;
+        sql.run(ORDERS).await?;
+        let mut running = Vec::new();
+        for (name, script) in RETRYING {
+            sql.run(&format!("create role {name} login")).await?;
+            let uri =
+                format!("postgresql://{}/postgres?user={name}&sslmode=disable", old.address());
+            let built = dir.join(format!("{name}-program"));
+            let mut program = Command::from(drivers::command(script, &built, &uri));
+            program.stdout(File::create(dir.join(name))?).kill_on_drop(true);
+            running.push(program.spawn()?);
+            more_answers(&dir, &[name], 1).await?;
+        }
+        site.cut_between(old, &standbys)?;
+        let names = RETRYING.map(|(name, _)| name);
+        // A commit that was confirmed before the cut, one that times out, and its retry.
+        more_answers(&dir, &names, 3).await?;
+        for program in &mut running {
+            program.kill().await?;
+        }
+        old.kill_all()?;
+        cluster.perform(&["resume"]).await?;
+        cluster.settled().await?;
+        let new = cluster.primary().await?.sql().await?;
+        let mut wrong = Vec::new();
+        for name in names {
+            let query = format!("select 'stored ' || id from orders where driver = '{name}'");
+            let kept: Vec<String> = new.column(&query).await?;
+            let answers = answers(&dir, name)?;
+            let (stored, failed): (Vec<_>, Vec<_>) =
+                answers.iter().partition(|answer| answer.starts_with("stored "));
+            let lost = stored.iter().filter(|answer| !kept.contains(answer)).count();
+            // Without both kinds of answers, the driver was not tested.
+            if lost > 0 || stored.is_empty() || failed.len() < 2 {
+                let stored = stored.len();
+                wrong.push(format!("{name}: {lost} of {stored} rows are lost; errors: {failed:?}"));
+            }
+        }
+        ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+        site.heal_between(old, &standbys)?;
+        old.start_keeper()?;
+        cluster.verdict(workload).await.map(drop)
+    })
+}
+
+/// The complete lines that a program of [`RETRYING`] has printed.
+fn answers(dir: &Path, name: &str) -> Result<Vec<String>> {
+    let text = fs::read_to_string(dir.join(name))?;
+    Ok(text
+        .split_inclusive('\n')
+        .filter_map(|line| line.strip_suffix('\n'))
+        .map(str::to_owned)
+        .collect())
+}
+
+/// Waits until each of these programs has printed this number of further answers.
+async fn more_answers(dir: &Path, names: &[&str], more: usize) -> Result<()> {
+    let wanted = names.iter().map(|name| Ok((name, answers(dir, name)?.len() + more)));
+    for (name, wanted) in wanted.collect::<Result<Vec<_>>>()? {
+        eventually(&format!("{more} answers of {name}"), 3 * DEADLINE, async || {
+            let answers = answers(dir, name)?;
+            Ok(if answers.len() >= wanted { Ok(()) } else { Err(format!("{:?}", answers.last())) })
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 /// After a silent host, it has a millisecond for each further one, which is enough on loopback.

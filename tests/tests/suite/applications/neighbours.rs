@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 use tests::harness::process::TestDaemon;
 use tests::harness::scratch::{as_postgres, program_as_postgres, run};
+use tests::harness::sql::SqlSession;
 use tests::harness::wait::{DEADLINE, eventually, eventually_every};
 use tests::harness::{ClusterNode, NodeOptions, TestCluster};
 
@@ -37,7 +38,7 @@ pub fn conninfo(cluster: &TestCluster) -> String {
 }
 
 /// Writes 100 rows, and returns the segment that has them.
-async fn write(cluster: &TestCluster) -> Result<String> {
+pub async fn write(cluster: &TestCluster) -> Result<String> {
     let sql = cluster.primary().await?.sql().await?;
     sql.run("create table if not exists t (a int); insert into t select generate_series(1, 100)")
         .await?;
@@ -61,12 +62,12 @@ async fn change_twice(
     is_stored(&write(cluster).await?).await
 }
 
-async fn exists(path: &Path) -> Result<()> {
+pub async fn exists(path: &Path) -> Result<()> {
     let look = async || Ok(path.exists().then_some(()).ok_or_else(String::new));
     eventually(&path.display().to_string(), DEADLINE, look).await
 }
 
-fn back_up(from: &ClusterNode, to: &ClusterNode) -> Result<()> {
+pub fn back_up(from: &ClusterNode, to: &ClusterNode) -> Result<()> {
     let mut backup = as_postgres("pg_basebackup")?;
     backup.args(["-h", "127.0.0.1", "-U", "postgres", "-c", "fast", "-N", "-p"]);
     backup.arg(from.port().to_string()).arg("-D").arg(to.pgdata());
@@ -74,7 +75,7 @@ fn back_up(from: &ClusterNode, to: &ClusterNode) -> Result<()> {
 }
 
 /// Recovers the data directory of a node without a keeper, and checks that it has the rows of [`change_twice`].
-async fn restores(node: &ClusterNode, settings: &str) -> Result<()> {
+pub async fn restores(node: &ClusterNode, settings: &str) -> Result<()> {
     let (port, sockets) = (node.port(), node.socket_dir());
     let auto = node.pgdata().join("postgresql.auto.conf");
     let own = format!(
@@ -402,14 +403,6 @@ async fn subscribers_keep_their_timeouts_and_their_risks_are_named() -> Result<(
         };
         cluster.wait_for_node(old.name(), text, holds).await.map(drop)
     };
-    let remedy = "ALTER SUBSCRIPTION orders SET (synchronous_commit = on)";
-    sql.run("create subscription orders connection 'port=1' publication p with (connect = false)")
-        .await?;
-    sql.run("alter subscription orders enable").await?;
-    warns(remedy, true).await?;
-    sql.run(remedy).await?;
-    warns(remedy, false).await?;
-
     sql.run("select pg_create_logical_replication_slot('cdc', 'pgoutput')").await?;
     eventually("a warning in the prediction", DEADLINE, async || {
         let foreseen = cluster.pgtandem(&["switchover", "--dry-run"]).await?.stdout;
@@ -419,5 +412,48 @@ async fn subscribers_keep_their_timeouts_and_their_risks_are_named() -> Result<(
     let done = cluster.pgtandem(&["switchover"]).await?;
     ensure!(done.code == 0 && done.stderr.contains("slot cdc would not follow"), "{done:?}");
     warns("slot cdc stayed here", true).await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
+/// Each subscription confirms only what a standby has: in any database, also a disabled one, and after a later change.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn subscriptions_wait_for_standbys() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    let (primary, workload) = (cluster.primary().await?, cluster.workload().await?);
+    let sql = primary.sql().await?;
+    sql.run("create database \"My Shop\"").await?;
+    let shop = SqlSession::connect_to_database(primary.address(), "My Shop").await?;
+    let create = |name: &str, options: &str| {
+        format!(
+            "create subscription {name} connection 'dbname=none' publication p with (connect = false{options})"
+        )
+    };
+    let values = "select string_agg(subsynccommit, ' ' order by subname) from pg_subscription";
+    let are =
+        async |expected: &str| sql.wait_until(&format!("select ({values}) = '{expected}'")).await;
+    shop.run(&create("\"A b\"", "")).await?;
+    sql.run(&create("c", ", synchronous_commit = remote_apply")).await?;
+    sql.run(&create("d", ", synchronous_commit = remote_write")).await?;
+    are("on remote_apply on").await?;
+    has_event(&cluster, "in database My Shop (was off)").await?;
+
+    // The keeper warns of what it cannot change, and tries again.
+    let warns = async |is_there: bool| {
+        let holds = |node: &shared::api::NodeStatus| {
+            node.warnings.concat().contains("ALTER SUBSCRIPTION \"A b\" SET") == is_there
+        };
+        cluster.wait_for_node(primary.name(), "the warning", holds).await.map(drop)
+    };
+    sql.run("alter database \"My Shop\" allow_connections false").await?;
+    shop.run("alter subscription \"A b\" set (synchronous_commit = local)").await?;
+    warns(true).await?;
+    sql.run("alter database \"My Shop\" allow_connections true").await?;
+    are("on remote_apply on").await?;
+    warns(false).await?;
+
+    // A lock on the catalog does not hold up the keeper.
+    shop.run("begin; lock table pg_subscription").await?;
+    cluster.perform(&["config", "set", "work_mem=9MB"]).await?;
+    shop.run("commit").await?;
     cluster.verdict(workload).await.map(drop)
 }

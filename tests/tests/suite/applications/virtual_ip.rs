@@ -31,7 +31,7 @@ fn follows_a_switchover_and_a_lost_host() -> Result<()> {
         cluster.settled().await?;
         let printed = uris(cluster, ClientKind::Sqlx, &[]).await?;
         ensure!(
-            printed == [format!("postgres://postgres@{VIRTUAL_IP}:5432/postgres")],
+            printed == [format!("postgres://postgres@{VIRTUAL_IP}:5432/postgres?sslmode=require")],
             "{printed:?}"
         );
         check_says(cluster, &format!("set formation certificate-names {VIRTUAL_IP}`")).await?;

@@ -3,6 +3,7 @@
 use crate::archive::backup_commands::fails;
 use crate::archive::complete_archive::fill;
 use crate::archive::restores::rows_and_time;
+use crate::data::set_back::warns;
 use crate::two_sites::site_turns::write;
 use crate::two_sites::sites::have_rows;
 use anyhow::{Result, ensure};
@@ -89,8 +90,33 @@ async fn the_only_node_is_restored_in_place() -> Result<()> {
     node.kill_all()?;
     std::fs::remove_dir_all(node.pgdata())?;
     node.start_keeper()?;
-    crate::data::set_back::warns(cluster.monitor(), "--to-latest").await?;
+    warns(cluster.monitor(), "--to-latest").await?;
     cluster.perform(&["restore", "--to-latest", "--in-place", "--yes"]).await?;
     have_rows(&cluster, 10).await?;
     cluster.checks().without_workload().await
+}
+
+/// The standby of a pair was away until the primary had removed its WAL.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_other_copy_is_deleted_only_by_a_command() -> Result<()> {
+    let builder = TestCluster::builder().untraced().nodes(2).on_volume(600);
+    let cluster = builder.starting(&[1, 2]).start().await?;
+    let (primary, standby) = (cluster.node("node1")?, cluster.node("node2")?);
+    cluster.perform(&["config", "set", "max_slot_wal_keep_size=0", "wal_keep_size=0"]).await?;
+    let sql = primary.sql().await?;
+    sql.run("create table large as select repeat('x', 500) from generate_series(1, 100000)")
+        .await?;
+    standby.catches_up_with(primary).await?;
+    standby.stop_keeper().await?;
+    for _ in 0..3 {
+        fill(primary, 1).await?;
+        sql.run("checkpoint").await?;
+    }
+    standby.volume()?.fill_but(100 << 20)?;
+    standby.start_keeper()?;
+    warns(cluster.monitor(), "does not fit beside its data").await?;
+    ensure!(standby.ask_as_owner("select count(*) from large").await? == "100000");
+    cluster.perform(&["reinit", "node2"]).await?;
+    cluster.settled().await?;
+    cluster.pass()
 }

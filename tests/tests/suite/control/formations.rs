@@ -103,6 +103,16 @@ async fn two_side_by_side() -> Result<()> {
     let another =
         |status: &GroupStatus| status.primary.as_ref().is_some_and(|name| *name != primary);
     serves(&cluster, OTHER, 0, another).await?;
+    let advice = cluster.pgtandem_as_text(&["status", "--formation", OTHER]).await?.stdout;
+    ensure!(advice.contains(&format!(" --force --formation {OTHER}`")), "{advice}");
+    for ignores in [&["token", "create", "--role", "operator"][..], &["monitors"], &["tls", "root"]]
+    {
+        let refusal = cluster.pgtandem(&[&["--formation", OTHER], ignores].concat()).await?;
+        ensure!(
+            refusal.code == 1 && refusal.stdout.contains("leave out --formation"),
+            "{refusal:?}"
+        );
+    }
     cluster.node(machine)?.start_keeper()?;
     serves(&cluster, OTHER, 1, another).await?;
     let now = status(&cluster, "default").await?;

@@ -306,3 +306,32 @@ async fn detached_an_asynchronous_primary_goes_on() -> Result<()> {
     cluster.verdict(workload).await?;
     Ok(())
 }
+
+/// The monitor begins with the same secrets again, in which that token is valid.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revoked_token_of_the_secrets_does_not_return() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(2).untraced().prepare()?;
+    let (monitor, secrets) = (cluster.monitor(), net::secrets::NewSecrets::create()?);
+    let file = cluster.sandbox().dir("secrets")?.join("monitor-secrets");
+    std::fs::write(&file, serde_json::to_vec(&secrets.monitors)?)?;
+    monitor.takes(&[format!("--secrets={}", file.display()), format!("--peers={}", monitor.url())]);
+    monitor.access().use_tokens(secrets.join_token.to_string(), secrets.admin_token.to_string());
+    monitor.start()?;
+    cluster.start_nodes().await?;
+    let id = &secrets.admin_token.id;
+    for id in [&secrets.join_token.id, id] {
+        ensure!(cluster.pgtandem(&["token", "revoke", id]).await?.code == 0);
+    }
+    for node in cluster.nodes() {
+        eventually("the keeper's note of it", DEADLINE, async || {
+            let state = std::fs::read_to_string(node.state_dir().join("keeper.json"))?;
+            Ok(if state.contains(id) { Ok(()) } else { Err(state) })
+        })
+        .await?;
+    }
+    monitor.lose()?;
+    monitor.start()?;
+    cluster.settled().await?;
+    ensure!(cluster.refused(&["token", "list"]).await? == "bad_token");
+    cluster.pass()
+}

@@ -4,6 +4,7 @@ use crate::archive::backup_commands::fails;
 use anyhow::{Context as _, Result, ensure};
 use shared::api::NodeStatus;
 use tests::harness::sandbox::give_to_postgres;
+use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, NodeOptions, TestCluster};
 use tests::network::TestNetwork;
 
@@ -212,7 +213,7 @@ async fn a_standby_that_was_promoted_at_the_same_position_is_kept() -> Result<()
     second.stop_by_hand()?;
     second.start_keeper()?;
     cluster.wait_for_node("node3", "the wait for an operator", waits).await?;
-    second.sql().await?.run("table own").await?;
+    shows_its_owner(second, "own").await?;
     cluster.pass()
 }
 
@@ -243,7 +244,7 @@ async fn a_second_node_with_the_accepted_number_is_kept() -> Result<()> {
     cluster.perform(&["accept", "timeline", "2", "--reason", "it is newer"]).await?;
     second.start_keeper()?;
     cluster.wait_for_node("node3", "the wait for an operator", waits).await?;
-    second.sql().await?.run("table own").await?;
+    shows_its_owner(second, "own").await?;
     cluster.pass()
 }
 
@@ -251,7 +252,7 @@ async fn a_second_node_with_the_accepted_number_is_kept() -> Result<()> {
 async fn a_former_primary_with_commits_after_the_fork_is_kept() -> Result<()> {
     let cluster = with_kept_former_primary().await?;
     let former = cluster.node("node1")?;
-    former.sql().await?.run("table late").await?;
+    shows_its_owner(former, "late").await?;
     fails(&cluster, &["drop", "node", "node1", "--destroy"], "only copy").await?;
     fails(&cluster, &["reinit", "--all"], "no standby").await?;
     fails(&cluster, &["restart", "node1"], "only copy").await?;
@@ -407,4 +408,14 @@ async fn that_lets_no_superuser_in_is_left_alone() -> Result<()> {
     ensure!(code == 2 && found["hindrances"].to_string().contains("--superuser"), "{found}");
     ensure!(node.has_postgres(), "its server was stopped");
     node.stop_by_hand()
+}
+
+/// A node whose data are kept restarts without listening on the network.
+async fn shows_its_owner(node: &ClusterNode, table: &str) -> Result<()> {
+    let query = format!("select current_setting('listen_addresses'), count(*) >= 0 from {table}");
+    eventually("its rows", DEADLINE, async || {
+        let answer = node.ask_as_owner(&query).await;
+        Ok(if matches!(answer.as_deref(), Ok("|t")) { Ok(()) } else { Err(format!("{answer:?}")) })
+    })
+    .await
 }

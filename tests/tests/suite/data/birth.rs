@@ -83,3 +83,18 @@ async fn nodes_join_under_load() -> Result<()> {
     cluster.verdict(workload).await?;
     Ok(())
 }
+
+/// The node that is missing may be one that is off, and has the data of a cluster whose monitor was lost.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_empty_cluster_begins_before_the_first_nodes_have_joined() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(2).starting(&[]).start().await?;
+    cluster.perform(&["set", "formation", "first-nodes", "2"]).await?;
+    cluster.node("node1")?.start_keeper()?;
+    let reports = |node: &shared::api::NodeStatus| node.health == shared::api::HealthLevel::Ok;
+    cluster.wait_for_node("node1", "its report", reports).await?;
+    let said = cluster.pgtandem_as_text(&["status"]).await?.stdout;
+    ensure!(said.contains("`pgtandem set formation first-nodes 1`"), "{said}");
+    cluster.node("node2")?.start_keeper()?;
+    ensure!(cluster.settled().await?.writable);
+    cluster.checks().without_workload().await
+}

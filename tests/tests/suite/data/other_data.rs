@@ -22,8 +22,10 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
+/// A node whose data are kept restarts, and shows them only to their owner.
 async fn rows(node: &ClusterNode) -> Result<String> {
-    node.sql().await?.value(ROWS, &[]).await
+    let read = async || Ok(node.ask_as_owner(ROWS).await.map_err(|error| error.to_string()));
+    eventually("its rows", DEADLINE, read).await
 }
 
 async fn all_have_the_row(cluster: &TestCluster) -> Result<()> {
@@ -83,10 +85,7 @@ async fn a_written_copy_waits(is_wal_removed: bool, warning: &str) -> Result<()>
     let (code, refusal) = drop_here(second, &["--destroy"]).await?;
     ensure!(code != 0 && refusal.contains("only copy"), "{refusal}");
     second.start_keeper()?;
-    eventually("its rows", DEADLINE, async || {
-        Ok(rows(second).await.map_err(|error| error.to_string()))
-    })
-    .await?;
+    rows(second).await?;
     cluster.wait_for_node("node2", warning, waits).await?;
     ensure!(rows(second).await? == "both,node2", "{}", rows(second).await?);
     cluster.perform(&["reinit", "node2"]).await?;

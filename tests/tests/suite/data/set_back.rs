@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use tests::harness::access::MonitorAccess;
 use tests::harness::faults::DiskSnapshot;
 use tests::harness::monitor::{ClusterMonitor, SOCKET};
-use tests::harness::process::command;
+use tests::harness::process::{command, kill_all_in};
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, ProcessPlace, TestCluster, binaries};
 
@@ -26,8 +26,11 @@ pub async fn warns(monitor: &ClusterMonitor, text: &str) -> Result<()> {
     .await
 }
 
+/// A node whose data are kept restarts, and shows them only to their owner.
 async fn rows(node: &ClusterNode) -> Result<String> {
-    node.sql().await?.value("select coalesce(string_agg(x, ',' order by x), '') from t", &[]).await
+    let query = "select coalesce(string_agg(x, ',' order by x), '') from t";
+    let read = async || Ok(node.ask_as_owner(query).await.map_err(|error| error.to_string()));
+    eventually("its rows", DEADLINE, read).await
 }
 
 /// The keepers have its URL in their options, and call it first after each start.
@@ -248,8 +251,7 @@ async fn a_primary_that_a_restored_standby_has_replaced_keeps_its_data() -> Resu
     standby.sql().await?.run("insert into t values ('restored')").await?;
     primary.start_keeper()?;
     warns(monitor, "may have the only copy").await?;
-    let read = async || Ok(rows(primary).await.map_err(|error| error.to_string()));
-    ensure!(eventually("its rows", DEADLINE, read).await? == "day");
+    ensure!(rows(primary).await? == "day");
 
     ensure!(
         cluster.pgtandem(&["drop", "node", standby.name(), "--force", "--no-wait"]).await?.code
@@ -287,4 +289,42 @@ async fn a_restored_monitor_hears_the_standby_before_the_primary_starts() -> Res
     standby.start_keeper()?;
     becomes_primary(&cluster, standby).await?;
     cluster.verdict(workload).await.map(drop)
+}
+
+/// C79: only the primary's reports show what the standby has confirmed, and it has not replayed that.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_that_lost_what_it_had_only_flushed_is_not_promoted() -> Result<()> {
+    let cluster = TestCluster::timed().nodes(2).untraced().start().await?;
+    cluster.perform(&["set", "formation", "number-sync-standbys", "1"]).await?;
+    let primary = cluster.primary().await?;
+    let standby = *cluster.standbys().await?.first().context("no standby")?;
+    let (session, replay) = (primary.sql().await?, standby.sql().await?);
+    session.run("create table t (x text)").await?;
+    standby.kill_keeper()?;
+    replay.run("select pg_wal_replay_pause()").await?;
+    replay.wait_until("select pg_get_wal_replay_pause_state() = 'paused'").await?;
+    let snapshot = DiskSnapshot::of_running(standby.dir())?;
+    // The end of one commit may be that of a page.
+    for _ in 0..2 {
+        session.run("insert into t values ('day')").await?;
+        let written: String = session.value("select pg_current_wal_flush_lsn()::text", &[]).await?;
+        let written = Some(written.parse::<Lsn>()?);
+        cluster.wait_for_node(primary.name(), "its report", |it| it.lsn >= written).await?;
+    }
+    primary.kill_all()?;
+    kill_all_in(standby.dir());
+    snapshot.restore()?;
+    standby.start_keeper()?;
+    eventually("the verdict", DEADLINE, async || {
+        let status = cluster.monitor().status().await?;
+        let is_promoted = status.primary.is_some_and(|it| it.as_str() == standby.name());
+        ensure!(!is_promoted, "it was promoted without its commits");
+        let explained = cluster.pgtandem(&["explain"]).await?.stdout;
+        Ok(explained.contains("set back to an older state").then_some(()).ok_or(explained))
+    })
+    .await?;
+    primary.start_keeper()?;
+    cluster.settled().await?;
+    ensure!(rows(cluster.primary().await?).await? == "day,day");
+    cluster.checks().logs_only()
 }

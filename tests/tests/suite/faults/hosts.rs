@@ -101,6 +101,34 @@ fn a_primary_that_the_monitor_does_not_hear_is_replaced() -> Result<()> {
     })
 }
 
+#[test]
+fn a_long_loss_of_the_network_keeps_the_unlogged_tables() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let site = site(&network, 3).await?;
+        let cluster = site.cluster();
+        let primary = cluster.primary().await?;
+        primary.sql().await?.run("create unlogged table sessions as select 1").await?;
+        let workload = cluster.workload().await?;
+        let hosts: Vec<_> = cluster.nodes().iter().map(host_of).collect::<Result<_>>()?;
+        hosts.iter().try_for_each(|host| site.isolate(host))?;
+        eventually("the stop", DEADLINE, async || {
+            let log = primary.keeper_log()?;
+            Ok(if log.contains("exited: ") { Ok(()) } else { Err(log) })
+        })
+        .await?;
+        // The primary returns first, so that no election begins.
+        site.join(host_of(primary)?)?;
+        cluster.wait_for_node(primary.name(), "its start", |node| node.pg_running).await?;
+        hosts.iter().try_for_each(|host| site.join(host))?;
+        workload.goes_on().await?;
+        cluster.settled().await?;
+        ensure!(primary.sql().await?.column::<i32>("table sessions").await? == [1]);
+        let checks = cluster.checks().expecting("the lease has expired", "it is cut off");
+        checks.of(workload).await.map(drop)
+    })
+}
+
 /// The second time, its keeper is replaced during the suspension.
 #[test]
 fn a_short_loss_of_the_network_costs_no_recovery() -> Result<()> {

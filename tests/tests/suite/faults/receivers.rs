@@ -144,7 +144,8 @@ fn a_promotion_waits_for_the_timeline_that_the_keeper_has_received() -> Result<(
         .await?;
         cluster.node("node2")?.kill_all()?;
         eventually("a promotion, or a restart of the replay", DEADLINE, async || {
-            if held.pgdata().join("promote").exists() {
+            // A restarted server has its socket before its promotion.
+            if held.pgdata().join("promote").exists() && !socket.exists() {
                 fs::rename(&hidden, &socket)?;
                 signal(startup, Signal::CONT)?;
             }

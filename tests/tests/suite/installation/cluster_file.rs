@@ -236,3 +236,38 @@ async fn a_declaration_is_in_force_whole_or_not_at_all() -> Result<()> {
     ensure!(declare(&[]).await?.stdout.trim() == "reset parameter work_mem");
     cluster.pass()
 }
+
+#[test]
+fn secrets_stay_out_of_git() -> Result<()> {
+    let temp = tempfile::tempdir()?;
+    let dir = temp.path();
+    let git =
+        |arguments: &[&str]| command("git".as_ref()).current_dir(dir).args(arguments).output();
+    git(&["init"])?;
+    ensure!(run(dir, "setup new cluster.toml --hosts 192.0.2.1,192.0.2.2,192.0.2.3")?.0 == 0);
+    git(&["add", "."])?;
+    ensure!(git(&["ls-files"])?.stdout == b".gitignore\ncluster.toml\n");
+    ensure!(git(&["grep", "--cached", "-e", "pgt1", "-e", "PRIVATE"])?.stdout.is_empty());
+    ensure!(run(dir, APPLY)?.0 == 0);
+    Ok(())
+}
+
+/// Monitors that lose their data begin with that file.
+#[test]
+fn the_secrets_of_the_monitors_follow_new_tokens() -> Result<()> {
+    let temp = tempfile::tempdir()?;
+    let dir = temp.path();
+    ensure!(run(dir, "setup new cluster.toml --hosts 192.0.2.1,192.0.2.2,192.0.2.3")?.0 == 0);
+    ensure!(run(dir, APPLY)?.0 == 0);
+    let monitor = fs::read_to_string(dir.join("etc/pgtandem/monitor.toml"))?;
+    ensure!(monitor.contains("first-nodes = 3"), "{monitor}");
+    let file = fs::read_to_string(dir.join("cluster.toml"))?;
+    let former = file.lines().find_map(|line| line.strip_prefix("admin-token = "));
+    let former: net::token::TokenText = former.unwrap_or_default().trim_matches('"').parse()?;
+    let new = net::token::TokenText::create(former.authority);
+    edit(&dir.join("cluster.toml"), &former.to_string(), &new.to_string())?;
+    ensure!(run(dir, APPLY)?.0 == 0);
+    let secrets = fs::read_to_string(dir.join("etc/pgtandem/monitor-secrets"))?;
+    ensure!(secrets.contains(&new.id) && !secrets.contains(&former.id));
+    Ok(())
+}

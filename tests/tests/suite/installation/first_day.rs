@@ -101,6 +101,7 @@ async fn certificates_have_the_balancer(cluster: &TestCluster, dir: &str) -> Res
     );
     let printed = cluster.pgtandem(&["uri", "--user", "postgres"]).await?;
     ensure!(printed.text("uri").contains(&format!("@{address}/")), "{printed:?}");
+    ensure!(printed.text("uri").ends_with("&sslmode=require"), "{printed:?}");
     let uri = format!(
         "{}&hostaddr=127.0.0.1&sslmode=verify-full&sslrootcert={dir}/root.crt",
         printed.text("uri")

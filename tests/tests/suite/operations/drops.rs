@@ -43,6 +43,32 @@ async fn dead_nodes() -> Result<()> {
     cluster.verdict(workload).await.map(drop)
 }
 
+/// The pair that is left keeps two copies of each commit, until the operator accepts one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keep_commits_synchronous() -> Result<()> {
+    let cluster = TestCluster::timed().nodes(3).start().await?;
+    let workload = cluster.workload().await?;
+    a_dead_standby(&cluster, &workload).await?;
+    let status = cluster.settled().await?;
+    ensure!(status.number_sync_standbys == 1, "{status:?}");
+    let shown = cluster.pgtandem(&["status"]).await?.stdout;
+    ensure!(shown.contains("set formation number-sync-standbys 0"), "{shown}");
+    let checked = cluster.pgtandem(&["check"]).await?;
+    ensure!(checked.code == 0, "{checked:?}");
+
+    let last = *cluster.standbys().await?.first().context("no standby")?;
+    last.kill_all()?;
+    cluster.wait_for_node(last.name(), "dead", |node| node.health == HealthLevel::Bad).await?;
+    let by_force = ["drop", "node", last.name(), "--force"];
+    ensure!(cluster.refused(&by_force).await? == "too_few_standbys");
+    let status = cluster.monitor().status().await?;
+    ensure!(!status.writable && status.sync.required == 1, "{status:?}");
+    cluster.perform(&["set", "formation", "number-sync-standbys", "0"]).await?;
+    cluster.perform(&by_force).await?;
+    workload.goes_on().await?;
+    cluster.verdict(workload).await.map(drop)
+}
+
 async fn a_standby(cluster: &TestCluster, workload: &ClientWorkload) -> Result<()> {
     let begin = std::time::Instant::now();
     for node in cluster.standbys().await?.into_iter().take(1) {
@@ -165,6 +191,7 @@ async fn from_the_node_itself() -> Result<()> {
     primary.start_keeper()?;
     let known = |node: &NodeStatus| node.health == HealthLevel::Bad;
     cluster.wait_for_node(second.name(), "known as it was last", known).await?;
+    cluster.perform(&["set", "formation", "number-sync-standbys", "0"]).await?;
     cluster.perform(&["drop", "node", second.name(), "--force"]).await?;
     cluster.settled().await?;
     cluster.checks().without_workload().await

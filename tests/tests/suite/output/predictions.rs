@@ -83,6 +83,7 @@ async fn take_turn(
         cluster.perform(&["set", "node", node.name(), "replication-quorum", "true"]).await?;
         cluster.perform(&["maintenance", "off", node.name()]).await?;
     }
+    cluster.perform(&["set", "formation", "number-sync-standbys", "default", "--force"]).await?;
     Ok(())
 }
 
@@ -114,6 +115,7 @@ async fn bring_about(
             cluster.perform(&["maintenance", "on", standby.name()]).await?;
         }
         ClusterSituation::Asynchronous => {
+            cluster.perform(&["set", "formation", "number-sync-standbys", "0"]).await?;
             for node in cluster.standbys().await? {
                 let name = node.name();
                 cluster.perform(&["set", "node", name, "replication-quorum", "false"]).await?;

@@ -11,7 +11,7 @@ async fn has_no_secret_and_no_data_with_and_without_the_monitor() -> Result<()> 
     let node = cluster.primary().await?;
     for command in [
         "config set log_statement=all app.salt=planted1 ssl_passphrase_command=planted2",
-        "config set app.salt=planted3 app.pepper=planted4",
+        "config set app.salt=planted3 app.pepper=planted4 app.word=planted",
         "config unset app.pepper",
     ] {
         let answer = cluster.pgtandem(&command.split(' ').collect::<Vec<_>>()).await?;
@@ -20,6 +20,8 @@ async fn has_no_secret_and_no_data_with_and_without_the_monitor() -> Result<()> 
     let sql = node.sql().await?;
     sql.run("create role a password 'planted5'; create table cards (number text unique)").await?;
     ensure!(sql.run("insert into cards values ('planted6'),\n('planted6')").await.is_err());
+    ensure!(sql.run("copy cards from '/planted10.csv'").await.is_err());
+    sql.run("do $$ begin raise log 'shutting down planted11'; end $$").await?;
     let stored = |name| fs::read_to_string(node.state_dir().join(name));
     ensure!(stored("postgres.log")?.contains("planted6"));
     // The start of the server is in a rotated log, before many statements.

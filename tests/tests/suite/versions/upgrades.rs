@@ -92,7 +92,7 @@ async fn from_the_programs_of_the_last_release() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_the_programs_before_the_last_release() -> Result<()> {
+async fn from_the_programs_of_an_earlier_release() -> Result<()> {
     from_the_programs_of(ProgramBuild::Released("c8672615")).await
 }
 

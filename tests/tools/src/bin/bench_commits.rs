@@ -1,19 +1,20 @@
 //! Measures what a commit pays for its standby: `make bench-commits`.
 //!
 //! One session inserts single rows on the primary of three nodes with TLS. Synchronous and local commits take turns, since
-//! the speed of a machine drifts.
+//! the speed of a machine drifts. So do runs of pgbench with and without the library that holds commits.
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use std::io::Write as _;
 use std::time::{Duration, Instant};
-use tests::harness::ClusterBuilder;
 use tests::harness::site::{NetworkSite, host_of};
 use tests::harness::sql::SqlSession;
+use tests::harness::{ClusterBuilder, TestCluster};
 use tests::network::{SlowWire, TestNetwork, WireQuality};
 
 const ROUND_TRIPS_MS: [u32; 2] = [0, 10];
 const TURNS: usize = 10;
 const COMMITS_PER_TURN: usize = 50;
+const PGBENCH_PAIRS: u32 = 100;
 
 fn main() -> Result<()> {
     let network = TestNetwork::new()?;
@@ -38,8 +39,34 @@ fn main() -> Result<()> {
             let (local, synchronous) = (median_ms(local), median_ms(synchronous));
             say(&format!("| {round_trip} ms | {local:.1} ms | {synchronous:.1} ms |"))?;
         }
+        cost_of_library(cluster).await?;
         cluster.pass()
     })
+}
+
+/// Prints the mean ratio of the rates within a pair of runs, and its standard error.
+async fn cost_of_library(cluster: &TestCluster) -> Result<()> {
+    cluster.create_pgbench_tables(10).await?;
+    let primary = cluster.primary().await?;
+    let sql = primary.sql().await?;
+    let rate = async |has_library| {
+        let change =
+            if has_library { "reset all" } else { "set session_preload_libraries = plpgsql" };
+        sql.run(&format!("alter role postgres {change}")).await?;
+        let output = primary.pgbench(&["--no-vacuum", "--client=4", "--transactions=250"]).await?;
+        let rate = output.split("tps = ").nth(1).and_then(|rest| rest.split(' ').next());
+        anyhow::Ok(rate.context("no rate")?.parse::<f64>()?)
+    };
+    let mut logs = Vec::new();
+    for pair in 0..PGBENCH_PAIRS {
+        let begins_with_library = pair % 2 == 0;
+        let ratio = rate(begins_with_library).await? / rate(!begins_with_library).await?;
+        logs.push(if begins_with_library { ratio.ln() } else { -ratio.ln() });
+    }
+    let count = f64::from(PGBENCH_PAIRS);
+    let mean = logs.iter().sum::<f64>() / count;
+    let error = logs.iter().map(|log| (log - mean).powi(2)).sum::<f64>().sqrt() / count;
+    say(&format!("\npgbench with the library: {:.3} ± {error:.3} of its rate without", mean.exp()))
 }
 
 async fn commit_times(sql: &SqlSession, mode: &str) -> Result<Vec<Duration>> {
