@@ -8,7 +8,7 @@ mod dropped;
 mod end;
 mod install;
 mod neighbours;
-mod origin;
+pub(crate) mod origin;
 mod replay;
 mod scratch;
 mod server;

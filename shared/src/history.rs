@@ -110,6 +110,9 @@ pub struct LineageEntry {
     /// Its timeline did, so the monitor has rejected the promotion.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rejected: bool,
+    /// The epoch was of another cluster, and this one has taken over without its last commits.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cut_short: bool,
 }
 
 impl LineageEntry {
@@ -124,6 +127,7 @@ impl LineageEntry {
             accepts_loss: false,
             elected_at: None,
             is_rejected: false,
+            is_cut_short: false,
         }
     }
 }
@@ -154,6 +158,13 @@ impl Lineage {
     /// from a manual `pg_promote`.
     pub fn epoch_of(&self, timeline: TimelineId) -> Option<Epoch> {
         self.0.iter().find(|entry| entry.timeline == timeline).map(|entry| entry.epoch)
+    }
+
+    /// Records whether a takeover gives up the last commits on the other cluster's timeline.
+    pub fn take_over(&mut self, timeline: TimelineId, with_loss: bool) {
+        for entry in self.0.iter_mut().filter(|entry| entry.timeline >= timeline) {
+            entry.is_cut_short = with_loss;
+        }
     }
 
     /// The position of a log that ends at `lsn` on this history; `None` if the last record is on a timeline that

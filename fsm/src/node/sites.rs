@@ -151,6 +151,16 @@ impl DeclaredTimeline {
     }
 }
 
+/// The site whose beats name the timeline for this one. A read-only site follows whichever has the newest turn.
+pub fn followed_site(site: &SiteAssignment, terms: &SiteTerms) -> SiteNumber {
+    let rank = |number| {
+        let term = terms.of(number)?.term;
+        Some((terms.open_turn(number).is_some(), term))
+    };
+    let (own, other) = (site.number, site.number.other());
+    if site.read_only && rank(own) > rank(other) { own } else { other }
+}
+
 /// The limit on timelines for a node without a [`DeclaredTimeline`]. `lacks_beats`: it has found none that shows one.
 pub fn limit_by_terms(
     other: SiteNumber,

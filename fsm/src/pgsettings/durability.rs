@@ -6,6 +6,7 @@
 
 use super::value::{bool_of, unquoted};
 use shared::goal::{Assignment, NodeGoal};
+use shared::ids::TimelineId;
 
 /// A setting, its unsafe values with the effect of each, and the alternative to setting it for the whole cluster.
 struct UnsafeSetting {
@@ -74,11 +75,23 @@ pub fn counts_on_primary_only(name: &str) -> bool {
 /// Whether this node has to give each subscription a safe `synchronous_commit`. That includes a time without a standby,
 /// so that the value is in force when one returns.
 pub fn protects_subscriptions(assignment: &Assignment) -> bool {
-    let accepts_loss =
-        assignment.backup.as_ref().is_some_and(|it| it.settings.max_data_loss.is_some());
     matches!(assignment.goal, NodeGoal::Primary { .. })
         && assignment.members.len() > 1
-        && !accepts_loss
+        && !is_asynchronous(assignment)
+}
+
+/// Whether a promotion from this timeline gives up commits. A publisher does not send their rows again, so each
+/// subscription would continue behind a gap. Under `max-data-loss`, the operator has chosen that for each failover.
+pub fn ends_subscriptions(assignment: &Assignment, from: TimelineId) -> bool {
+    let Some(parent) = assignment.lineage.epoch_of(from) else { return false };
+    assignment.lineage.0.iter().any(|entry| {
+        entry.epoch == parent && entry.is_cut_short
+            || entry.epoch > parent && entry.accepts_loss && !is_asynchronous(assignment)
+    })
+}
+
+fn is_asynchronous(assignment: &Assignment) -> bool {
+    assignment.backup.as_ref().is_some_and(|it| it.settings.max_data_loss.is_some())
 }
 
 /// Why an unsafe value is refused for a whole cluster, and what to do instead.

@@ -75,6 +75,7 @@ pub(super) fn taken_over(context: &RuleContext<'_>) -> Option<RuleChange> {
     let cannot_fetch = group.ids().collect();
     let mut next =
         begin(record, ElectionState { cannot_fetch, ..ElectionState::because(context.rule) });
+    next.lineage.take_over(end.timeline, doubt.is_some());
     next.specs = vec![spec_of_replayed(group, id, end)];
     next.next_generation = next.next_generation.next();
     let (name, of) = (record.name_of(id), &cluster.of);

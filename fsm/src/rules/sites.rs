@@ -356,6 +356,7 @@ pub(super) fn turn_begun(context: &RuleContext<'_>) -> Option<RuleChange> {
     if takeover.loss {
         next.highest_timeline.0 = next.highest_timeline.0.saturating_add(UNSEEN_TIMELINES);
     }
+    next.lineage.take_over(end.timeline, takeover.loss);
     next.specs = vec![spec_of_replayed(group, leader, end)];
     next.next_generation = next.next_generation.next();
     let name = record.name_of(leader);

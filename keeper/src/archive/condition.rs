@@ -56,8 +56,8 @@ pub struct ArchiveMemory {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ArchiveCondition {
     pub known: ArchiveMemory,
-    /// The last reading found no beat of the other site that had replaced an earlier one.
-    pub lacks_beats: bool,
+    /// The last reading found no beat of the other site that had replaced an earlier one; `None` before the first reading.
+    pub lacks_beats: Option<bool>,
     /// The files that wait to be archived.
     pub queue: ArchiveQueue,
     /// Set if the last file could not be stored.
@@ -105,6 +105,8 @@ pub struct ArchiveCondition {
     pub is_unreadable: bool,
     /// The highest timeline in the archive, if that is of another server.
     pub highest_timeline: Option<TimelineId>,
+    /// Timelines after that of this site's primary, which have no mark. The other site may have begun them.
+    pub unmarked_timelines: Vec<TimelineId>,
     /// The segments that were stored before PostgreSQL has requested that.
     pub stored_ahead: Vec<String>,
     /// The newest restore points in the segments that this process has stored.

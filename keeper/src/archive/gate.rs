@@ -37,7 +37,7 @@ use fsm::node::archive::{
     ArchiveContext, ArchiveGet, ArchivePush, SegmentRange, WalFile, is_confirmed_primary, may_get,
     may_push, on_conflict,
 };
-use fsm::node::sites::limit_by_terms;
+use fsm::node::sites::{followed_site, limit_by_terms};
 use fsm::node::view::PersistedState;
 use postgres::datadir::DataDir;
 use postgres::durable;
@@ -330,6 +330,9 @@ impl ArchiveGate {
                 ArchiveGet::Fetch if self.has_given(&question.file, &facts) => {
                     (no("this server has it already"), true)
                 }
+                ArchiveGet::Fetch if self.awaits_beat(&facts) && !is_segment(&question.file) => {
+                    (no("the beat of the other site is not read yet"), false)
+                }
                 ArchiveGet::Fetch if !self.is_declared(file, &facts) => {
                     (no("the other site has not declared this timeline"), true)
                 }
@@ -357,14 +360,24 @@ impl ArchiveGate {
         declared.is_none_or(|declared| timeline <= declared) || known.any(|known| timeline <= known)
     }
 
+    /// Whether a new node of a standby cluster has still to learn which timeline it may follow.
+    pub(super) fn awaits_beat(&self, facts: &GateFacts) -> bool {
+        let (assignment, condition) = (&facts.persisted.assignment, self.condition.borrow());
+        assignment.site.is_some()
+            && matches!(assignment.goal, NodeGoal::FollowArchive { .. })
+            && condition.known.declared_timeline.is_none()
+            && condition.lacks_beats.is_none()
+    }
+
     /// See [`fsm::node::sites::DeclaredTimeline::limit`].
     pub(super) fn timeline_limit(&self) -> Option<TimelineId> {
-        let mut site = self.persisted()?.assignment.site.filter(|site| !site.read_only)?;
-        let (condition, other) = (self.condition.borrow(), site.number.other());
+        let mut site = self.persisted()?.assignment.site?;
+        let condition = self.condition.borrow();
         site.terms.merge(&condition.known.terms);
+        let other = followed_site(&site, &site.terms);
         match condition.known.declared_timeline {
             Some(declared) => Some(declared.limit(other, &site.terms)),
-            None => limit_by_terms(other, &site.terms, condition.lacks_beats),
+            None => limit_by_terms(other, &site.terms, condition.lacks_beats == Some(true)),
         }
     }
 

@@ -126,14 +126,24 @@ async fn check_timelines(
     if !gate.condition.borrow().owner.admits(&facts.persisted) {
         return Ok(());
     }
-    // A later timeline may be that of the other site.
-    if facts.persisted.assignment.site.is_none() {
-        for timeline in later.filter(|it| !wal.foreign.contains(it)) {
-            direct::store(gate, &format!("{FOREIGN_TIMELINE}{timeline}"), b"\n".to_vec()).await?;
-        }
+    let unmarked = later.filter(|it| !wal.foreign.contains(it)).collect();
+    if facts.persisted.assignment.site.is_some() {
+        gate.condition.send_modify(|it| it.unmarked_timelines = unmarked);
+    } else {
+        mark_foreign(gate, unmarked).await?;
     }
     let oldest = backups.iter().filter_map(|it| Some(it.end?.timeline)).min().unwrap_or(own);
     history_files::store_lost(gate, &facts, oldest, &wal.stored.histories).await
+}
+
+pub(super) async fn mark_foreign(
+    gate: &ArchiveGate,
+    timelines: Vec<TimelineId>,
+) -> Result<(), ArchiveError> {
+    for timeline in timelines {
+        direct::store(gate, &format!("{FOREIGN_TIMELINE}{timeline}"), b"\n".to_vec()).await?;
+    }
+    Ok(())
 }
 
 /// A new group has no record of its source, and reads these from the archive. Those of the other site stay.

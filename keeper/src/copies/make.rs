@@ -16,6 +16,7 @@ use crate::disk::disk_in_task;
 use crate::engine::catalog;
 use crate::limits::SQL_LIMIT;
 use crate::options::create::{CopyMethod, CopyRequest, MakesCopies as _};
+use crate::restore::origin::newest_own_backup;
 use fsm::backups::GroupHistory;
 use postgres::backup::BackupOptions;
 use postgres::datadir::beside;
@@ -132,7 +133,7 @@ impl CopyTask {
         self.prepare_places(may_stage, empty).await?;
         tracing::info!("making a copy by {}", way.name());
         if *way == CopyMethod::PgBackRest {
-            self.request.backup = self.newest_backup().await.unwrap_or_default();
+            self.request.backup = self.newest_backup().await?.unwrap_or_default();
         }
         let mut link = None;
         if let (CopyMethod::Basebackup, Some(primary)) = (way, self.primary()) {
@@ -195,15 +196,17 @@ impl CopyTask {
         }
     }
 
-    /// The archive's newest backup may be of data that were given up, or of another cluster. A standby cluster may know
-    /// no history yet.
-    async fn newest_backup(&self) -> Option<StoredBackup> {
-        let history = GroupHistory {
-            lineage: &self.lineage,
-            timeline: self.lineage.entry(self.epoch)?.timeline,
+    /// The archive's newest backup may be of data that were given up, or of another server.
+    async fn newest_backup(&self) -> Result<Option<StoredBackup>, CopyError> {
+        let (Some(archive), owner) = (&self.request.archive, &self.request.copy.owner) else {
+            return Ok(None);
         };
-        let listed = catalog::read(self.request.archive.as_ref()?, &self.request.copy.owner).await;
-        listed.ok()?.into_iter().rfind(|backup| history.has(backup))
+        let Some(entry) = self.lineage.entry(self.epoch) else {
+            return Ok(Some(newest_own_backup(archive, owner).await?));
+        };
+        let history = GroupHistory { lineage: &self.lineage, timeline: entry.timeline };
+        let listed = catalog::read(archive, owner).await.unwrap_or_default();
+        Ok(listed.into_iter().rfind(|backup| history.has(backup)))
     }
 
     /// Runs the program as long as it makes progress.

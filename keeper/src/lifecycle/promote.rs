@@ -6,6 +6,7 @@ use crate::archive::{own_command, queue};
 use crate::disk::{disk, disk_in_task};
 use crate::error::StepError;
 use crate::member::LocalMember;
+use crate::pgconfig::settings::subscriptions;
 use crate::server::LocalServer;
 use fsm::node::LogEnd;
 use fsm::node::primary::promotion;
@@ -149,6 +150,7 @@ pub async fn confirm_promotion(
     {
         return Err(StepError::NotSo("the promotion has left out WAL".to_owned()));
     }
+    subscriptions::disable_after_loss(local, server, &history).await;
     crate::roles::stand_in::create_roles(local, server).await?;
     archive_skipped(local, server, &history).await?;
     own_command::inherit(local, server, &history).await?;

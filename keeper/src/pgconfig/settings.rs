@@ -5,7 +5,7 @@
 //! file keeps the earlier ones, and the values are not tried again until the operator changes something.
 
 mod durability;
-mod subscriptions;
+pub(crate) mod subscriptions;
 mod tls;
 
 use super::ServerConfiguration;

@@ -4,8 +4,9 @@ use super::{RestoreError, RestoreJob};
 use crate::engine::call::ArchiveOutcome;
 use crate::engine::error::ArchiveError;
 use crate::engine::files::{HISTORY_ENDS, ListedWal, StanzaFiles};
-use crate::engine::{self, call};
+use crate::engine::{self, ArchiveConfig, call};
 use fsm::backups::timeline_left_after;
+use postgres::owner::SystemUser;
 use postgres::timelines::history_file;
 use shared::Timestamp;
 use shared::backup::{BackupDefect, PastRestore, RestoreTarget, StoredBackup};
@@ -27,6 +28,32 @@ pub(super) struct ReplayCourse {
 }
 
 impl ReplayCourse {
+    /// `chosen` gets the text of [`HISTORY_ENDS`]. If it names no timeline, that is the newest one without the mark of
+    /// another server.
+    async fn listed(
+        files: &StanzaFiles<'_>,
+        chosen: impl FnOnce(Option<String>) -> Result<Option<TimelineId>, RestoreError>,
+    ) -> Result<Self, RestoreError> {
+        let Some(repository) = newest_backup(files).and_then(|it| it.repository) else {
+            return Ok(Self { timeline: chosen(None)?, history: None });
+        };
+        let wal = files.wal(repository, SMALLEST_SEGMENT).await?;
+        let read = async |path: Option<String>| match path {
+            Some(path) => files.text(repository, &path).await.map(Some),
+            None => Ok(None),
+        };
+        let timeline = chosen(read(wal.paths.get(HISTORY_ENDS).cloned()).await?)?
+            .or_else(|| newest_own(&wal))
+            .or_else(|| newest_beyond_gap(&wal.stored.histories, &files.info.backups(&[].into())));
+        let Some(last) = timeline.or(wal.stored.histories.last().copied()) else {
+            return Ok(Self { timeline: None, history: None });
+        };
+        // Only a timeline that is named may be of another version.
+        let own = || wal.paths.get(&history_file(last)).cloned();
+        let text = read(timeline.map_or_else(own, |it| wal.history_path(it))).await?;
+        Ok(Self { timeline, history: text.and_then(|it| ServerHistory::parse(last, &it).ok()) })
+    }
+
     /// Whether the replay can begin with this backup. Otherwise that shows only after its transfer.
     pub(super) fn continues(&self, backup: &StoredBackup) -> bool {
         backup.end.is_none_or(|end| match &self.history {
@@ -52,33 +79,8 @@ impl RestoreJob<'_> {
             return unlisted(self.left_by_source(self.fetch_history_ends().await?)?);
         }
         let files = StanzaFiles::open(archive, &self.node().owner).await?;
-        let Some(repository) = newest_backup(&files).and_then(|it| it.repository) else {
-            return unlisted(given);
-        };
-        let wal = files.wal(repository, SMALLEST_SEGMENT).await?;
-        let read = async |path: Option<String>| match path {
-            Some(path) => files.text(repository, &path).await.map(Some),
-            None => Ok(None),
-        };
-        let timeline = match given {
-            Some(_) => given,
-            None => self
-                .left_by_source(read(wal.paths.get(HISTORY_ENDS).cloned()).await?)?
-                .or_else(|| newest_own(&wal))
-                .or_else(|| {
-                    newest_beyond_gap(&wal.stored.histories, &files.info.backups(&[].into()))
-                }),
-        };
-        let Some(last) = timeline.or(wal.stored.histories.last().copied()) else {
-            return unlisted(None);
-        };
-        // Only a timeline that is named may be of another version.
-        let own = || wal.paths.get(&history_file(last)).cloned();
-        let text = read(timeline.map_or_else(own, |it| wal.history_path(it))).await?;
-        Ok(ReplayCourse {
-            timeline,
-            history: text.and_then(|it| ServerHistory::parse(last, &it).ok()),
-        })
+        let chosen = |ends| if given.is_some() { Ok(given) } else { self.left_by_source(ends) };
+        ReplayCourse::listed(&files, chosen).await
     }
 
     fn left_by_source(&self, ends: Option<String>) -> Result<Option<TimelineId>, RestoreError> {
@@ -138,6 +140,17 @@ impl RestoreJob<'_> {
             .rfind(|(it, _)| self.timeline.is_none_or(|last| *it <= last))?;
         (Some(time) <= wal.stored_at.max(Some(newest.finished_at))).then_some(*end)
     }
+}
+
+/// The newest backup from which a new site reaches the end of the archive's own history.
+pub(crate) async fn newest_own_backup(
+    archive: &ArchiveConfig,
+    owner: &SystemUser,
+) -> Result<StoredBackup, RestoreError> {
+    let files = StanzaFiles::open(archive, owner).await?;
+    let course = ReplayCourse::listed(&files, |_| Ok(None)).await?;
+    let own = files.info.backups(&[].into()).into_iter().rfind(|it| course.continues(it));
+    own.ok_or_else(|| RestoreError::Other("the archive has no backup of this history".to_owned()))
 }
 
 /// Its repository is the one that is listed.

@@ -20,8 +20,21 @@ pub struct SubscriptionRow {
 impl PostgresSession {
     /// Queries the subscriptions of all databases, also the disabled ones.
     pub async fn subscriptions(&self) -> Result<Vec<SubscriptionRow>, SessionError> {
-        let query = self.client.simple_query(SUBSCRIPTIONS);
-        let messages = self.limited("ask for subscriptions", self.limit, query).await?;
+        self.subscription_rows("ask for subscriptions", SUBSCRIPTIONS).await
+    }
+
+    /// Disables the subscriptions of all databases. Returns those that were enabled.
+    pub async fn disable_subscriptions(&self) -> Result<Vec<SubscriptionRow>, SessionError> {
+        self.subscription_rows("disable the subscriptions", DISABLE).await
+    }
+
+    async fn subscription_rows(
+        &self,
+        what: &'static str,
+        sql: &str,
+    ) -> Result<Vec<SubscriptionRow>, SessionError> {
+        let query = self.client.simple_query(sql);
+        let messages = self.limited(what, self.limit, query).await?;
         let rows = messages.iter().filter_map(|message| {
             if let SimpleQueryMessage::Row(row) = message { Some(subscription(row)) } else { None }
         });
@@ -48,3 +61,9 @@ const SUBSCRIPTIONS: &str = "\
     SET LOCAL lock_timeout = '10ms'; \
     SELECT quote_ident(s.subname), d.datname, s.subsynccommit \
       FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid ORDER BY 2, 1";
+
+/// `ALTER SUBSCRIPTION` would need a session in each database.
+const DISABLE: &str = "\
+    SET LOCAL lock_timeout = '1s'; \
+    UPDATE pg_subscription s SET subenabled = false FROM pg_database d WHERE d.oid = s.subdbid AND s.subenabled \
+    RETURNING quote_ident(s.subname), d.datname, s.subsynccommit";

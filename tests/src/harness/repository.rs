@@ -262,11 +262,27 @@ impl BackupRepository {
             &[&path, &format!("--set={label}"), "--archive-mode=off", "restore"],
         )?;
         let restored = RestoredServer { dir, sockets: self.dir.path().join("lock") };
-        let options =
-            format!("-p {PORT} -k {} -c listen_addresses= -c ssl=off", restored.sockets.display());
-        let log = restored.dir.join("restored.out");
-        restored.pg_ctl(&["start", "-w", "-o", &options, "-l", &log.display().to_string()])?;
+        restored.start("")?;
         Ok(restored)
+    }
+
+    /// A restore by hand that runs a statement, and then stores its timeline 2 and a backup in this repository.
+    pub async fn add_foreign_backup(&self, node: &ClusterNode, statement: &str) -> Result<()> {
+        let restored = self.restored(node)?;
+        restored.sql().await?.wait_until("select not pg_is_in_recovery()").await?;
+        restored.pg_ctl(&["stop"])?;
+        let path = format!("--pg1-path={}", restored.dir.display());
+        let push = format!("{} {path} archive-push %p", self.command_line(node.name()).join(" "));
+        restored.start(&format!(
+            "-c archive_mode=on -c 'archive_command={push}' -c synchronous_standby_names="
+        ))?;
+        restored.sql().await?.run(statement).await?;
+        let history = restored.dir.join("pg_wal/00000002.history").display().to_string();
+        self.pgbackrest(node, &[&path, "archive-push", &history])?;
+        let port = format!("--pg1-port={PORT}");
+        let socket = format!("--pg1-socket-path={}", restored.sockets.display());
+        let backup = ["--type=full", "--start-fast", "--no-expire-auto", "backup"];
+        self.pgbackrest(node, &[&[path.as_str(), &port, &socket], &backup[..]].concat()).map(drop)
     }
 
     fn backup_label(&self, node: &ClusterNode) -> Result<String> {
@@ -326,6 +342,13 @@ impl RestoredServer {
     /// A session with the server.
     pub async fn sql(&self) -> Result<SqlSession> {
         SqlSession::connect_locally(&self.sockets, PORT).await
+    }
+
+    fn start(&self, more: &str) -> Result<()> {
+        let sockets = self.sockets.display();
+        let options = format!("-p {PORT} -k {sockets} -c listen_addresses= -c ssl=off {more}");
+        let log = self.dir.join("restored.out");
+        self.pg_ctl(&["start", "-w", "-o", &options, "-l", &log.display().to_string()])
     }
 
     fn pg_ctl(&self, arguments: &[&str]) -> Result<()> {

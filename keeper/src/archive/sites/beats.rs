@@ -7,7 +7,7 @@ use super::SiteKeeper;
 use crate::archive::direct;
 use crate::clock;
 use crate::engine::error::ArchiveError;
-use fsm::node::sites::{BeatWatch, DeclaredTimeline};
+use fsm::node::sites::{BeatWatch, DeclaredTimeline, followed_site};
 use postgres::segment;
 use shared::site::{LogEnd, SiteBeat, SiteHost, SiteNumber};
 
@@ -123,21 +123,25 @@ impl SiteKeeper<'_> {
     }
 
     async fn record_declared(&self, other: SiteNumber, beat: Option<&SiteBeat>) {
-        // A read-only site reads the beats of one site only, which may be the lost one.
-        let site = self.gate.persisted().and_then(|known| known.assignment.site);
-        if site.is_none_or(|site| site.read_only) {
+        if self.followed() != Some(other) {
             return;
         }
-        let lacks = beat.is_none_or(|beat| beat.is_first);
-        self.gate
-            .condition
-            .send_if_modified(|it| std::mem::replace(&mut it.lacks_beats, lacks) != lacks);
         let read = DeclaredTimeline::read(other, &self.terms(), beat);
         if read > self.gate.condition.borrow().known.declared_timeline {
             self.gate
                 .remember(|known| known.declared_timeline = known.declared_timeline.max(read))
                 .await;
         }
+        let lacks = Some(beat.is_none_or(|beat| beat.is_first));
+        self.gate
+            .condition
+            .send_if_modified(|it| std::mem::replace(&mut it.lacks_beats, lacks) != lacks);
+    }
+
+    /// See [`followed_site`].
+    pub(super) fn followed(&self) -> Option<SiteNumber> {
+        let site = self.gate.persisted()?.assignment.site?;
+        Some(followed_site(&site, &self.terms()))
     }
 
     /// If the archive was asked for the next segment after the other site had reported a later one, the segment has

@@ -1,8 +1,8 @@
 //! What the sites tell each other while nothing changes: the beats, and the timelines that a standby cluster follows.
 
 use super::{SiteKeeper, SiteWork, interval, lease_ms};
-use crate::archive::direct;
 use crate::archive::gate::GateFacts;
+use crate::archive::{direct, survey};
 use crate::clock;
 use crate::engine::error::ArchiveError;
 use fsm::node::archive::is_confirmed_primary;
@@ -61,6 +61,7 @@ impl SiteWork for HeartbeatWork {
 impl HeartbeatWork {
     async fn exchange(&self, keeper: &SiteKeeper<'_>) -> Result<(), ArchiveError> {
         if self.follows {
+            keeper.read_first_beat(self.number).await?;
             keeper.read_timelines(self).await?;
         } else {
             keeper.record_unreachable(None);
@@ -77,11 +78,39 @@ impl HeartbeatWork {
             keeper.write_beat(self.lease_ms).await?;
             keeper.watch_beat(self.number.other()).await?;
         }
-        Ok(())
+        keeper.mark_foreign_timelines(self.number).await
     }
 }
 
 impl SiteKeeper<'_> {
+    /// PostgreSQL selects its timeline when it starts, and the gate lets it wait for this.
+    async fn read_first_beat(&self, own: SiteNumber) -> Result<(), ArchiveError> {
+        if self.gate.facts.borrow().as_ref().is_some_and(|facts| self.gate.awaits_beat(facts)) {
+            self.read_terms(own).await?;
+            self.watch_beat(self.followed().unwrap_or(own.other())).await?;
+        }
+        Ok(())
+    }
+
+    /// A site declares its turn before it archives a timeline. So one that was listed before a reading that finds no
+    /// such turn is of another server.
+    async fn mark_foreign_timelines(&self, own: SiteNumber) -> Result<(), ArchiveError> {
+        let mut listed = Vec::new();
+        self.gate.condition.send_if_modified(|condition| {
+            listed = std::mem::take(&mut condition.unmarked_timelines);
+            false
+        });
+        if listed.is_empty() {
+            return Ok(());
+        }
+        self.read_terms(own).await?;
+        if self.terms().is_active(own) {
+            survey::mark_foreign(self.gate, listed).await
+        } else {
+            Ok(())
+        }
+    }
+
     /// Finds the later timelines in the archive like PostgreSQL: by counting up until a history file is missing.
     async fn timelines_after(
         &self,
@@ -103,7 +132,8 @@ impl SiteKeeper<'_> {
         timeline: TimelineId,
         work: &HeartbeatWork,
     ) -> Result<Option<ServerHistory>, ArchiveError> {
-        let (mut found, other) = (self.timelines_after(timeline).await?, work.number.other());
+        let mut found = self.timelines_after(timeline).await?;
+        let other = self.followed().unwrap_or(work.number.other());
         if found.is_empty() {
             return Ok(None);
         }

@@ -1,4 +1,4 @@
-//! The primary's keeper turns on `synchronous_commit` for each subscription.
+//! The primary's keeper turns on `synchronous_commit` for each subscription, and disables it after an accepted loss.
 //!
 //! A subscription has its own value, by default `off`. It then confirms to its publisher what only this node has, and
 //! the publisher does not send that to the next primary.
@@ -9,10 +9,11 @@ use crate::member::LocalMember;
 use crate::notices::NodeNotices;
 use crate::server::LocalServer;
 use crate::task::{self, OwnedTask};
-use fsm::pgsettings::durability::{harm, protects_subscriptions};
+use fsm::pgsettings::durability::{ends_subscriptions, harm, protects_subscriptions};
 use postgres::session::overview::{ServerOverview, ServerRole};
 use postgres::session::subscriptions::SubscriptionRow;
 use postgres::session::{PostgresSession, SessionTarget};
+use shared::history::ServerHistory;
 use std::time::Duration;
 
 const SUBJECT: &str = "subscriptions";
@@ -55,6 +56,30 @@ impl SubscriptionWatch {
         }
         self.repair = Some(task::spawn(repair(server.target(), found, local.notices().clone())));
     }
+}
+
+/// Part of a promotion, which must not fail for it. `history` is that of the new timeline.
+pub(crate) async fn disable_after_loss(
+    local: &LocalMember,
+    server: &mut LocalServer,
+    history: &ServerHistory,
+) {
+    let from = history.ancestors.last().zip(local.assignment().ok());
+    if !from.is_some_and(|(from, assignment)| ends_subscriptions(assignment, from.timeline)) {
+        return;
+    }
+    let what = match async { server.session().await?.disable_subscriptions().await }.await {
+        Ok(found) if found.is_empty() => return,
+        Ok(found) => {
+            let which = found.iter().map(|it| format!("{} in database {}", it.name, it.database));
+            let which = which.collect::<Vec<_>>().join(", ");
+            format!("these subscriptions stay off until you turn them on: {which}")
+        }
+        Err(error) => format!("disable the subscriptions, which the keeper could not: {error}"),
+    };
+    local.notices().repaired(format!(
+        "a publisher does not send again the rows that were given up (docs/guides/restore.md), so {what}"
+    ));
 }
 
 async fn repair(target: SessionTarget, found: Vec<SubscriptionRow>, notices: NodeNotices) {

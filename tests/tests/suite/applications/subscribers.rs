@@ -4,6 +4,7 @@ use super::closed_servers::is_closed;
 use super::held_commits::{CANCEL, TERMINATE, check_says, pair, pg_ctl, roles, waits};
 use crate::operations::in_force::has_event;
 use anyhow::{Result, ensure};
+use shared::api::{GroupStatus, HealthLevel};
 use tests::harness::TestCluster;
 use tests::harness::sql::SqlSession;
 
@@ -111,6 +112,33 @@ async fn a_restarted_subscriber_confirms_nothing_too_early() -> Result<()> {
     ensure!(!published.value::<bool>(&is_confirmed(&applied), &[]).await?, "it is confirmed");
     standby.start_keeper()?;
     published.wait_until(&is_confirmed(&end)).await?;
+    publisher.pass()?;
+    cluster.pass()
+}
+
+/// The publisher does not send the first row again, so the second one would follow a gap.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_accepted_loss_ends_the_subscription() -> Result<()> {
+    let (cluster, publisher, published) = subscribed().await?;
+    let (primary, standby) = roles(&cluster).await?;
+    cluster.perform(&["set", "formation", "number-sync-standbys", "0"]).await?;
+    standby.kill_all()?;
+    cluster.wait_until("asynchronous commits", |status| status.sync.required == 0).await?;
+    published.run(INSERT).await?;
+    let end: String = published.value("select pg_current_wal_flush_lsn()::text", &[]).await?;
+    published.wait_until(&is_confirmed(&end)).await?;
+    primary.kill_all()?;
+    standby.start_keeper()?;
+    let is_back = |status: &GroupStatus| {
+        let node = status.nodes.iter().find(|it| it.name.as_str() == standby.name());
+        !status.writable && node.is_some_and(|it| it.health == HealthLevel::Ok)
+    };
+    cluster.wait_until("the standby", is_back).await?;
+    cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
+    has_event(&cluster, "stay off until you turn them on: orders in database postgres").await?;
+    let sql = standby.sql().await?;
+    ensure!(!sql.value::<bool>("select subenabled from pg_subscription", &[]).await?);
+    published.wait_until(&format!("select not ({STREAMS})")).await?;
     publisher.pass()?;
     cluster.pass()
 }

@@ -5,8 +5,8 @@ use crate::two_sites::site_turns::{change, two_sites, write};
 use crate::two_sites::sites::have_rows;
 use anyhow::{Result, ensure};
 use shared::api::GroupStatus;
-use tests::harness::pair::{SharedArchive, SitePair, follow, following, monitor_of};
-use tests::harness::repository::ArchiveDirectory;
+use tests::harness::pair::{SharedArchive, SitePair, follow, following, monitor_of, start_keepers};
+use tests::harness::repository::{ArchiveDirectory, BackupRepository};
 use tests::harness::versions::programs_of;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClientWorkload, TestCluster};
@@ -61,6 +61,61 @@ async fn a_third_site_only_reads() -> Result<()> {
     ensure!(archive.calls(&format!("{} push", leader.pgdata().display()))? == 0, "it wrote");
     nara.pass()?;
     sites.verdict(osaka, workload).await
+}
+
+/// The read-only site runs when the restore begins its timeline. The second site is created after its backup.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_site_follows_a_restore_by_hand() -> Result<()> {
+    let archive = SharedArchive::Repository(BackupRepository::new()?);
+    let sites = SitePair::monitors(TestCluster::builder, archive, 1).await?;
+    let (tokyo, osaka, repository) = (&sites.tokyo, &sites.osaka, sites.archive.repository()?);
+    start_keepers(tokyo)?;
+    tokyo.settled().await?;
+    let primary = tokyo.primary().await?;
+    sites.archive.has_backup(primary).await?;
+    tokyo.perform(&["site", "init", "tokyo"]).await?;
+    let nara = monitor_of(TestCluster::builder(), |it| repository.options(20 + it), 1).await?;
+    follow(&nara, primary, &["nara", "--read-only"]).await?;
+    primary.sql().await?.run("create table t1 (id int)").await?;
+    write(tokyo, 1).await?;
+    fill(primary, 1).await?;
+    have_rows(&nara, 10).await?;
+    nara.sees_other_site().await?;
+
+    repository.add_foreign_backup(primary, "insert into t1 values (-1)").await?;
+    eventually("the mark of timeline 2", DEADLINE, async || {
+        tokyo.pgtandem(&["check"]).await?;
+        let marks = repository.find(1, "pgtandem.beat.foreign.2")?;
+        Ok(if marks.is_empty() { Err("none".to_owned()) } else { Ok(()) })
+    })
+    .await?;
+    follow(osaka, primary, &["osaka"]).await?;
+    have_rows(osaka, 10).await?;
+    write(tokyo, 11).await?;
+    fill(primary, 1).await?;
+    tokio::try_join!(have_rows(osaka, 20), have_rows(&nara, 20))?;
+    nara.pass()?;
+    sites.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_takeover_with_loss_ends_subscriptions() -> Result<()> {
+    let sites = SitePair::start(SharedArchive::Directory(ArchiveDirectory::new()?), 1).await?;
+    let (tokyo, osaka) = (&sites.tokyo, &sites.osaka);
+    let is_enabled = async |site: &TestCluster| {
+        let sql = site.primary().await?.sql().await?;
+        sql.value::<bool>("select subenabled from pg_subscription", &[]).await
+    };
+    let subscribe = "create table t1 (id int); \
+        create subscription s connection 'dbname=none' publication p with (connect = false); \
+        alter subscription s enable";
+    tokyo.primary().await?.sql().await?.run(subscribe).await?;
+    change(tokyo, osaka, 0).await?;
+    ensure!(is_enabled(osaka).await?);
+    osaka.primary().await?.kill_all()?;
+    tokyo.perform(&["site", "promote", "--allow-data-loss", "--fenced"]).await?;
+    ensure!(!is_enabled(tokyo).await?);
+    sites.pass()
 }
 
 /// A standby with a lower `max_connections` than its primary stops replaying.
