@@ -15,7 +15,6 @@ mod survey;
 
 use crate::archive::own_command::OwnArchiveWatch;
 use crate::clock;
-use crate::lifecycle::skipped::maintain_skipped_timelines;
 use crate::member::LocalMember;
 use crate::options::config::HbaOptions;
 use crate::pgconfig::ServerConfiguration;
@@ -138,7 +137,6 @@ impl ReadinessChecks {
     ) {
         *self.catalog_at = Some(clock::now());
         check_default_collations(local, server).await;
-        maintain_skipped_timelines(local, server).await;
         check_own_command(local, server).await;
         // An observation has the walsenders only of a primary.
         if matches!(overview.role, ServerRole::Standby(_))

@@ -11,6 +11,7 @@ use super::queue::{self, DONE, READY, mark_path};
 use crate::clock;
 use crate::disk::disk;
 use crate::error::StepError;
+use crate::lifecycle::skipped::{maintain_skipped_timelines, parent};
 use crate::member::LocalMember;
 use crate::roles::streaming;
 use crate::server::LocalServer;
@@ -21,7 +22,7 @@ use postgres::backup::CLONE_LABEL;
 use postgres::children::ServerChild;
 use postgres::datadir::DataDir;
 use postgres::instance::ServerInstance;
-use postgres::{durable, segment};
+use postgres::{durable, segment, timelines};
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
 use shared::report::{OwnArchiver, ReadyCondition};
@@ -78,6 +79,9 @@ impl OwnArchiveWatch {
             return;
         }
         self.due_at = clock::now().plus(INTERVAL_MS);
+        if maintain_skipped_timelines(local, server).await {
+            wake_archiver(server).await;
+        }
         let result = async {
             let size = server.known_control().await?.wal_segment_size;
             if let Some(end) = observed.postgres.lsn.filter(|_| local.is_primary()) {
@@ -180,7 +184,7 @@ struct InheritedMark {
     range: SegmentRange,
 }
 
-/// After a promotion, queues the complete segments that the former primary may not have archived.
+/// After a promotion, queues the complete segments and the history files that the former primary may not have archived.
 pub async fn inherit(
     local: &mut LocalMember,
     server: &mut LocalServer,
@@ -191,17 +195,32 @@ pub async fn inherit(
     let Some(from) = local.state().unarchived_from.filter(|_| !is_upgraded) else { return Ok(()) };
     let size = server.known_control().await?.wal_segment_size;
     let ServerInstance { data_dir, owner, .. } = server.instance();
+    let queue_again = |file: &str| {
+        if queue::is_done(data_dir, file) {
+            fs::rename(mark_path(data_dir, file, DONE), mark_path(data_dir, file, READY))
+        } else {
+            queue::ask_about(data_dir, file, owner)
+        }
+    };
     let mut missing = None;
     disk(|| {
         for number in from.0 / size..history.start().0 / size {
             let timeline = history.timeline_at(Lsn((number + 1) * size));
             let file = segment::name(timeline, Lsn(number * size), size);
-            if !data_dir.wal_dir().join(&file).exists() {
-                missing = Some(file);
-            } else if queue::is_done(data_dir, &file) {
-                fs::rename(mark_path(data_dir, &file, DONE), mark_path(data_dir, &file, READY))?;
+            if data_dir.wal_dir().join(&file).exists() {
+                queue_again(&file)?;
             } else {
-                queue::ask_about(data_dir, &file, owner)?;
+                missing = Some(file);
+            }
+        }
+        // PostgreSQL archives the history files of a promotion before the segment in which its timeline begins.
+        let earlier = std::iter::successors(parent(history), parent);
+        for promotion in earlier.take_while(|it| !it.ancestors.is_empty() && it.start() >= from) {
+            let skipped = timelines::fill_placeholders(data_dir, &promotion, owner);
+            for timeline in
+                skipped.map_err(io::Error::other)?.into_iter().chain([promotion.timeline])
+            {
+                queue_again(&timelines::history_file(timeline))?;
             }
         }
         durable::sync_dir(&queue::status_dir(data_dir)).map_err(io::Error::other)

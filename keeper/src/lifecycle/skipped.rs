@@ -43,48 +43,57 @@ pub(super) async fn archive_skipped(
 
 /// The history of the parent, if its promotion was never reported. Its placeholders may still be empty.
 fn interrupted(history: &ServerHistory, lineage: &Lineage) -> Option<ServerHistory> {
+    let parent = parent(history)?;
+    lineage.entry(lineage.epoch_of(parent.timeline)?)?.start.is_none().then_some(parent)
+}
+
+pub fn parent(history: &ServerHistory) -> Option<ServerHistory> {
     let (parent, ancestors) = history.ancestors.split_last()?;
-    let entry = lineage.entry(lineage.epoch_of(parent.timeline)?)?;
-    let parent = || ServerHistory { timeline: parent.timeline, ancestors: ancestors.to_vec() };
-    entry.start.is_none().then(parent)
+    Some(ServerHistory { timeline: parent.timeline, ancestors: ancestors.to_vec() })
 }
 
 /// A server that was promoted by hand has archived a file under the skipped number. That one closes the gap too,
 /// and a command that refuses to replace it would hold up all WAL. So a rejected file is skipped, but only if the
 /// archive works: it has taken the history file of the present timeline. PostgreSQL tries lower numbers first, so until
-/// then a rejected file steps back.
-pub async fn maintain_skipped_timelines(local: &LocalMember, server: &mut LocalServer) {
-    let primary =
-        local.persisted().filter(|known| known.is_primary() && local.config().archive.is_none());
-    let Some(promoted) = primary.and_then(|known| known.promoted.clone()) else { return };
-    let Some(first) = promoted.ancestors.first() else { return };
-    let Ok(rejected) = async { server.session().await?.archiver_fails_at().await }.await else {
-        return;
+/// then a rejected file steps back. Returns whether the queue has changed.
+pub async fn maintain_skipped_timelines(local: &LocalMember, server: &mut LocalServer) -> bool {
+    let primary = local.persisted().filter(|known| known.is_primary());
+    let Some(promoted) = primary.and_then(|known| known.promoted.clone()) else { return false };
+    let Some(first) = promoted.ancestors.first() else { return false };
+    let (dir, owner) = (server.instance().data_dir.clone(), server.instance().owner.clone());
+    let is_due = |file: &String| {
+        !queue::is_done(&dir, file)
+            && dir.wal_dir().join(file).metadata().is_ok_and(|it| it.len() > 0)
     };
-    // Also those before the parent, whose promotion may have been interrupted.
-    let skipped: Vec<_> = (first.timeline.0 + 1..promoted.timeline.0)
-        .map(TimelineId)
-        .filter(|timeline| promoted.ancestors.iter().all(|it| it.timeline != *timeline))
-        .map(timelines::history_file)
-        .collect();
-    let (dir, owner) = (&server.instance().data_dir, &server.instance().owner);
-    let works = disk(|| queue::is_done(dir, &timelines::history_file(promoted.timeline)));
-    let rejected = rejected.filter(|file| skipped.contains(file));
+    // Also those of earlier promotions, which `own_command::inherit` has queued again.
+    let earlier = (first.timeline.0 + 1..promoted.timeline.0).map(TimelineId);
+    let due: Vec<_> = disk(|| earlier.map(timelines::history_file).filter(is_due).collect());
+    if due.is_empty() {
+        return false;
+    }
+    let Ok(rejected) = async { server.session().await?.archiver_fails_at().await }.await else {
+        return false;
+    };
+    let works = disk(|| queue::is_done(&dir, &timelines::history_file(promoted.timeline)));
+    let rejected = rejected.filter(|file| due.contains(file));
+    let mut has_changed = false;
     // The next check repeats what fails here.
-    for file in &skipped {
-        if works && disk(|| dir.wal_dir().join(file).metadata().is_ok_and(|it| it.len() > 0)) {
-            drop(disk(|| queue::ask_about(dir, file, owner)));
-        } else if rejected.is_some() {
-            drop(disk(|| queue::withdraw(dir, file)));
+    for file in &due {
+        if works && disk(|| !queue::is_waiting(&dir, file)) {
+            has_changed |= disk(|| queue::ask_about(&dir, file, &owner).is_ok());
+        } else if !works && rejected.is_some() {
+            has_changed |= disk(|| queue::withdraw(&dir, file).is_ok());
         }
     }
     if let Some(file) = rejected
         && works
-        && disk(|| queue::skip(dir, &file).is_ok())
+        && disk(|| queue::skip(&dir, &file).is_ok())
     {
         local.notices().repaired(format!(
             "archive_command rejects {file}, so the keeper has skipped it: if the archive has no file of that name, copy it there from pg_wal, or a restore ends before timeline {}",
             promoted.timeline
         ));
+        return true;
     }
+    has_changed
 }

@@ -283,6 +283,7 @@ async fn a_rejected_history_file_does_not_hold_up_the_archive() -> Result<()> {
     configure(&cluster, &["archive_mode=on", &command]).await?;
     let timeline = u32::from_str_radix(write(&cluster).await?.get(..8).context("no segment")?, 16)?;
     let [file, own] = [1, 2].map(|more| format!("{:08X}.history", timeline + more));
+    super::own_archive::is_noted(&cluster).await?;
     fs::write(archive.join(&file), "1\t0/1000000\tby hand\n")?;
     // The new timeline's own file is rejected at first, so that the skipped one gets ahead of it.
     fs::write(archive.join(&own), "")?;

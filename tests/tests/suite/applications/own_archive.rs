@@ -24,17 +24,41 @@ async fn archiving(first: &str) -> Result<(TestCluster, PathBuf)> {
     back_up(cluster.primary().await?, cluster.node("node3")?)?;
     let last = write(&cluster).await?;
     exists(&archive.join(&last)).await?;
+    is_noted(&cluster).await?;
+    Ok((cluster, archive))
+}
+
+/// Waits until the standby knows that all complete segments are archived.
+pub async fn is_noted(cluster: &TestCluster) -> Result<()> {
     let standby = *cluster.standbys().await?.first().context("no standby")?;
+    let next = "select (pg_current_wal_lsn() - (pg_walfile_name_offset(pg_current_wal_lsn())).file_offset)::text";
+    let next: String = cluster.primary().await?.sql().await?.value(next, &[]).await?;
     eventually("the standby's note of it", DEADLINE, async || {
         let state = fs::read_to_string(standby.state_dir().join("keeper.json"))?;
-        Ok(if state.contains("unarchived_from") { Ok(()) } else { Err(state) })
+        let is_noted = state.contains(&format!("\"unarchived_from\": \"{next}\""));
+        Ok(if is_noted { Ok(()) } else { Err(format!("not {next}")) })
     })
-    .await?;
-    Ok((cluster, archive))
+    .await
 }
 
 fn hold(node: &ClusterNode) -> PathBuf {
     node.dir().join("hold")
+}
+
+/// Each segment that the command rejects is skipped only after it has taken another one.
+async fn drains(cluster: &TestCluster) -> Result<()> {
+    let sql = cluster.primary().await?.sql().await?;
+    let marks = async |pattern: &str| {
+        let count = "select count(*) from pg_ls_archive_statusdir() where name ~ $1";
+        sql.value::<i64>(count, &[&pattern]).await
+    };
+    eventually("an empty queue", DEADLINE, async || {
+        if marks("ready$|retried$").await? == 0 && marks("rejected$").await? > 0 {
+            sql.run("select pg_create_restore_point('more'); select pg_switch_wal()").await?;
+        }
+        Ok(if marks("(?<!done)$").await? == 0 { Ok(()) } else { Err("files wait".to_owned()) })
+    })
+    .await
 }
 
 async fn has_all_rows(cluster: &TestCluster, archive: &Path) -> Result<()> {
@@ -106,9 +130,23 @@ async fn a_segment_that_is_archived_already_holds_up_nothing() -> Result<()> {
     write(&cluster).await?;
     cluster.perform(&["switchover"]).await?;
     exists(&archive.join(write(&cluster).await?)).await?;
-    let waiting = "select not exists (select from pg_ls_archive_statusdir() where name !~ 'done$')";
-    cluster.primary().await?.sql().await?.wait_until(waiting).await?;
+    drains(&cluster).await?;
     has_all_rows(&cluster, &archive).await?;
     is_ready(&cluster).await?;
+    cluster.pass()
+}
+
+/// The second primary archives nothing. A restore would end at the first history file that is missing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_primary_archives_the_history_files() -> Result<()> {
+    let (cluster, archive) = archiving(REPLACES_NONE).await?;
+    fs::write(hold(super::held_commits::roles(&cluster).await?.1), "")?;
+    for _ in 0..2 {
+        cluster.perform(&["switchover"]).await?;
+        cluster.settled().await?;
+        write(&cluster).await?;
+    }
+    drains(&cluster).await?;
+    has_all_rows(&cluster, &archive).await?;
     cluster.pass()
 }
