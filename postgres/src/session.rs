@@ -122,6 +122,11 @@ impl SessionError {
         self.code() == Some(&SqlState::TOO_MANY_CONNECTIONS)
     }
 
+    /// Whether a statement has reached its `lock_timeout`.
+    pub fn is_locked(&self) -> bool {
+        self.code() == Some(&SqlState::LOCK_NOT_AVAILABLE)
+    }
+
     /// Whether the server works, and does not admit this role to this database or statement.
     pub fn is_rejection(&self) -> bool {
         self.code().is_some_and(|code| {

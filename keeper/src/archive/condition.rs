@@ -16,7 +16,7 @@ use shared::ids::{Epoch, TimelineId};
 use shared::report::{ArchiveFailure, ArchiveView, ArchiveWork, ArchivedLog, ArchivedUpTo};
 use shared::site::SiteTerms;
 use shared::span::format_ms;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
@@ -56,8 +56,10 @@ pub struct ArchiveMemory {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ArchiveCondition {
     pub known: ArchiveMemory,
-    /// The last reading found no beat of the other site that had replaced an earlier one; `None` before the first reading.
-    pub lacks_beats: Option<bool>,
+    /// The last reading found no beat of the other site that had replaced an earlier one.
+    pub lacks_beats: bool,
+    /// This node has looked for the declarations, and then for the beat that names its timeline.
+    pub has_read_beat: bool,
     /// The files that wait to be archived.
     pub queue: ArchiveQueue,
     /// Set if the last file could not be stored.
@@ -106,7 +108,7 @@ pub struct ArchiveCondition {
     /// The highest timeline in the archive, if that is of another server.
     pub highest_timeline: Option<TimelineId>,
     /// Timelines after that of this site's primary, which have no mark. The other site may have begun them.
-    pub unmarked_timelines: Vec<TimelineId>,
+    pub unmarked_timelines: BTreeSet<TimelineId>,
     /// The segments that were stored before PostgreSQL has requested that.
     pub stored_ahead: Vec<String>,
     /// The newest restore points in the segments that this process has stored.

@@ -366,7 +366,7 @@ impl ArchiveGate {
         assignment.site.is_some()
             && matches!(assignment.goal, NodeGoal::FollowArchive { .. })
             && condition.known.declared_timeline.is_none()
-            && condition.lacks_beats.is_none()
+            && !condition.has_read_beat
     }
 
     /// See [`fsm::node::sites::DeclaredTimeline::limit`].
@@ -377,7 +377,7 @@ impl ArchiveGate {
         let other = followed_site(&site, &site.terms);
         match condition.known.declared_timeline {
             Some(declared) => Some(declared.limit(other, &site.terms)),
-            None => limit_by_terms(other, &site.terms, condition.lacks_beats == Some(true)),
+            None => limit_by_terms(other, &site.terms, condition.lacks_beats),
         }
     }
 

@@ -13,6 +13,7 @@ use postgres::timelines::history_file;
 use shared::backup::{PastRestore, StoredBackup};
 use shared::ids::TimelineId;
 use shared::site::LogEnd;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -126,9 +127,9 @@ async fn check_timelines(
     if !gate.condition.borrow().owner.admits(&facts.persisted) {
         return Ok(());
     }
-    let unmarked = later.filter(|it| !wal.foreign.contains(it)).collect();
+    let unmarked: BTreeSet<_> = later.filter(|it| !wal.foreign.contains(it)).collect();
     if facts.persisted.assignment.site.is_some() {
-        gate.condition.send_modify(|it| it.unmarked_timelines = unmarked);
+        gate.condition.send_modify(|it| it.unmarked_timelines.extend(unmarked));
     } else {
         mark_foreign(gate, unmarked).await?;
     }
@@ -138,7 +139,7 @@ async fn check_timelines(
 
 pub(super) async fn mark_foreign(
     gate: &ArchiveGate,
-    timelines: Vec<TimelineId>,
+    timelines: BTreeSet<TimelineId>,
 ) -> Result<(), ArchiveError> {
     for timeline in timelines {
         direct::store(gate, &format!("{FOREIGN_TIMELINE}{timeline}"), b"\n".to_vec()).await?;

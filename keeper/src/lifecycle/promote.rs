@@ -150,7 +150,7 @@ pub async fn confirm_promotion(
     {
         return Err(StepError::NotSo("the promotion has left out WAL".to_owned()));
     }
-    subscriptions::disable_after_loss(local, server, &history).await;
+    subscriptions::disable_after_loss(local, server, &history).await?;
     crate::roles::stand_in::create_roles(local, server).await?;
     archive_skipped(local, server, &history).await?;
     own_command::inherit(local, server, &history).await?;

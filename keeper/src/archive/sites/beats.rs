@@ -132,7 +132,7 @@ impl SiteKeeper<'_> {
                 .remember(|known| known.declared_timeline = known.declared_timeline.max(read))
                 .await;
         }
-        let lacks = Some(beat.is_none_or(|beat| beat.is_first));
+        let lacks = beat.is_none_or(|beat| beat.is_first);
         self.gate
             .condition
             .send_if_modified(|it| std::mem::replace(&mut it.lacks_beats, lacks) != lacks);

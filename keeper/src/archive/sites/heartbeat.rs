@@ -10,7 +10,8 @@ use fsm::node::sites::{DeclaredTimeline, may_follow_beat};
 use shared::goal::{Assignment, NodeGoal};
 use shared::history::{Lineage, ServerHistory};
 use shared::ids::TimelineId;
-use shared::site::{SiteAssignment, SiteNumber};
+use shared::site::{SiteAssignment, SiteNumber, SiteTerms};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Reading and writing the beats.
@@ -85,17 +86,36 @@ impl HeartbeatWork {
 impl SiteKeeper<'_> {
     /// PostgreSQL selects its timeline when it starts, and the gate lets it wait for this.
     async fn read_first_beat(&self, own: SiteNumber) -> Result<(), ArchiveError> {
-        if self.gate.facts.borrow().as_ref().is_some_and(|facts| self.gate.awaits_beat(facts)) {
-            self.read_terms(own).await?;
-            self.watch_beat(self.followed().unwrap_or(own.other())).await?;
+        if !self.gate.facts.borrow().as_ref().is_some_and(|facts| self.gate.awaits_beat(facts)) {
+            return Ok(());
         }
+        let read = async {
+            if self
+                .gate
+                .persisted()
+                .and_then(|it| it.assignment.site)
+                .is_some_and(|it| it.read_only)
+            {
+                // Only the beat of the second site may be left to show its turn.
+                self.read_with_beat(own.other()).await?;
+            }
+            self.read_terms(own).await?;
+            self.watch_beat(self.followed().unwrap_or(own.other())).await
+        };
+        // Without declarations, the archive may be one that rejects such names.
+        if let Err(error) = read.await
+            && self.terms() != SiteTerms::default()
+        {
+            return Err(error);
+        }
+        self.gate.condition.send_modify(|condition| condition.has_read_beat = true);
         Ok(())
     }
 
     /// A site declares its turn before it archives a timeline. So one that was listed before a reading that finds no
     /// such turn is of another server.
     async fn mark_foreign_timelines(&self, own: SiteNumber) -> Result<(), ArchiveError> {
-        let mut listed = Vec::new();
+        let mut listed = BTreeSet::new();
         self.gate.condition.send_if_modified(|condition| {
             listed = std::mem::take(&mut condition.unmarked_timelines);
             false

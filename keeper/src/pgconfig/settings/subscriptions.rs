@@ -5,6 +5,7 @@
 //!
 //! What must hold: the keeper's loop waits for no lock and no standby here.
 
+use crate::error::StepError;
 use crate::member::LocalMember;
 use crate::notices::NodeNotices;
 use crate::server::LocalServer;
@@ -58,28 +59,33 @@ impl SubscriptionWatch {
     }
 }
 
-/// Part of a promotion, which must not fail for it. `history` is that of the new timeline.
+/// Part of a promotion, which repeats it after an error. `history` is that of the new timeline.
 pub(crate) async fn disable_after_loss(
     local: &LocalMember,
     server: &mut LocalServer,
     history: &ServerHistory,
-) {
-    let from = history.ancestors.last().zip(local.assignment().ok());
-    if !from.is_some_and(|(from, assignment)| ends_subscriptions(assignment, from.timeline)) {
-        return;
+) -> Result<(), StepError> {
+    let assignment = local.assignment()?;
+    if !history.ancestors.last().is_some_and(|from| ends_subscriptions(assignment, from.timeline)) {
+        return Ok(());
     }
-    let what = match async { server.session().await?.disable_subscriptions().await }.await {
-        Ok(found) if found.is_empty() => return,
+    let what = match server.session().await?.disable_subscriptions().await {
+        Ok(found) if found.is_empty() => return Ok(()),
         Ok(found) => {
             let which = found.iter().map(|it| format!("{} in database {}", it.name, it.database));
             let which = which.collect::<Vec<_>>().join(", ");
             format!("these subscriptions stay off until you turn them on: {which}")
         }
-        Err(error) => format!("disable the subscriptions, which the keeper could not: {error}"),
+        // A prepared transaction would keep its lock, and the promotion would never end.
+        Err(error) if error.is_locked() => {
+            format!("disable the subscriptions, which the keeper could not: {error}")
+        }
+        Err(error) => return Err(error.into()),
     };
     local.notices().repaired(format!(
         "a publisher does not send again the rows that were given up (docs/guides/restore.md), so {what}"
     ));
+    Ok(())
 }
 
 async fn repair(target: SessionTarget, found: Vec<SubscriptionRow>, notices: NodeNotices) {
