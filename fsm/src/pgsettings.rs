@@ -7,6 +7,7 @@
 pub mod access_rules;
 pub mod durability;
 pub mod managed;
+pub mod secrecy;
 pub mod value;
 
 use managed::{is_ours, least, why_refused};

@@ -124,6 +124,8 @@ pub struct ClusterFile {
 struct SecretsFile {
     #[arg(long, hide_env_values = true)]
     follow: Option<String>,
+    #[arg(long, value_parser = fsm::pgsettings::access_rules::check_rule)]
+    access_rules: Vec<String>,
     #[command(flatten)]
     secrets: FileSecrets,
 }
@@ -306,7 +308,12 @@ impl ClusterFile {
     }
 
     fn add_secrets(&mut self, text: &str) -> Result<(), String> {
-        let (SecretsFile { follow, secrets }, entries) = file::parse_with_tables(text)?;
+        let (SecretsFile { follow, access_rules, secrets }, entries) =
+            file::parse_with_tables(text)?;
+        if !access_rules.is_empty() && !self.options.access_rules.is_empty() {
+            return Err("both files have access-rules: move all rules into this one".to_owned());
+        }
+        self.options.access_rules.extend(access_rules);
         self.secrets = secrets;
         self.options.follow = follow.or(self.options.follow.take());
         self.options.add_entries(&entries)

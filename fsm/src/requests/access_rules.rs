@@ -3,6 +3,7 @@
 use crate::group::record::{EventNote, PendingApplication};
 use crate::operations::context::{RequestContext, RequestReply};
 use crate::pgsettings::access_rules::{MOST_RULES, application_rules, check_rule, rules_of};
+use crate::pgsettings::secrecy::shown_rule;
 use serde_json::json;
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
 use shared::application::ApplicationLogin;
@@ -103,12 +104,14 @@ pub(super) fn checked(rules: &[String]) -> Result<Vec<String>, ApiError> {
 pub(super) fn note(before: &[String], after: &[String], by: Option<&str>) -> EventNote {
     let only_in = |word: &str, one: &[String], other: &[String]| -> Vec<_> {
         let rules = one.iter().filter(|rule| !other.contains(rule));
-        rules.map(|rule| format!("{word} '{rule}'")).collect()
+        rules.map(|rule| format!("{word} '{}'", shown_rule(rule))).collect()
     };
     let changes = [only_in("added", after, before), only_in("removed", before, after)].concat();
     let changes = if changes.is_empty() { "reordered".to_owned() } else { changes.join(", ") };
     let who = by.map(|by| format!(", by {by}")).unwrap_or_default();
     let reason = format!("access rules of all nodes: {changes}{who}");
+    let [before, after] =
+        [before, after].map(|rules| rules.iter().map(|it| shown_rule(it)).collect::<Vec<_>>());
     EventNote::new(EventKind::PostgresSetting, "operator", reason)
         .evidence(json!({ "name": "hba", "by": by, "before": before, "after": after }))
 }

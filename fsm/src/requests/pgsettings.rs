@@ -2,6 +2,7 @@
 
 use crate::group::record::{EventNote, NodeRecord};
 use crate::operations::context::{RequestContext, RequestReply};
+use crate::pgsettings::secrecy::shown;
 use crate::pgsettings::{SettingRefusal, check, check_name};
 use serde_json::json;
 use shared::api::{ApiError, ErrorReason, OperationOutcome};
@@ -168,16 +169,21 @@ fn note(
     place: SettingScope<'_>,
     by: Option<&str>,
 ) -> EventNote {
+    let [before, after] = [before, after].map(|value| value.map(|it| shown(name, it)));
     let whose =
         place.map_or_else(|| "of all nodes".to_owned(), |(_, node)| format!("of {}", node.name));
     let word =
         |value: Option<&String>| value.map_or_else(|| "not set".to_owned(), |it| format!("'{it}'"));
     let who = by.map(|by| format!(", by {by}")).unwrap_or_default();
-    let reason = format!("{name} {whose} is now {}, was {}{who}", word(after), word(before));
+    let reason = format!(
+        "{name} {whose} is now {}, was {}{who}",
+        word(after.as_ref()),
+        word(before.as_ref())
+    );
     let mut note = EventNote::new(EventKind::PostgresSetting, "operator", reason).evidence(json!({
         "name": name, "by": by, "before": before, "after": after,
     }));
-    (note.from, note.to) = (before.cloned(), after.cloned());
+    (note.from, note.to) = (before, after);
     match place {
         None => note,
         Some((id, _)) => note.about(id),

@@ -2,15 +2,18 @@
 
 use super::extract::{JsonBody, PathPart, UrlParameters};
 use super::{HttpResult, HttpState, LONGEST_WAIT_MS};
+use crate::access::Requester;
 use crate::group::GroupHandle;
 use crate::service::summary;
-use axum::Json;
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use fsm::advice;
 use fsm::group::goals;
+use fsm::pgsettings::secrecy;
 use serde::Deserialize;
 use shared::api::{
     CreateFormation, FollowSite, FormationSettings, FormationSummary, GroupStatus, MemberAddresses,
+    TokenRole,
 };
 use shared::ids::Revision;
 use shared::pgsettings::PostgresConfig;
@@ -107,9 +110,15 @@ pub(super) async fn settings(
 pub(super) async fn postgres_settings(
     service: HttpState,
     path: PathPart,
+    Extension(requester): Extension<Requester>,
 ) -> HttpResult<Json<PostgresConfig>> {
     let group = service.group(&path.parse("formation")?)?;
-    Ok(Json(group.inspect(|group| group.postgres_config()).await?))
+    let mut config = group.inspect(|group| group.postgres_config()).await?;
+    // A node has these values in its own files.
+    if requester.role == TokenRole::Viewer && requester.node.is_none() {
+        secrecy::hide(&mut config);
+    }
+    Ok(Json(config))
 }
 
 /// `GET .../members`.

@@ -1,14 +1,12 @@
 //! Removes secrets from the parts of a report: by their names, by their forms, and then wherever they are repeated. Pure.
 
 use super::server_log;
+use fsm::pgsettings::secrecy::{has_private_word, is_quantity};
 use program::file::{self, TableEntry};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
 pub(super) const MARK: &str = "[removed]";
-/// The words in the name of a secret, or of a command or an address that may contain one.
-const PRIVATE_WORDS: [&str; 8] =
-    ["pass", "pwd", "secret", "token", "key", "conninfo", "_command", "credential"];
 const PRIVATE_OPTIONS: [&str; 10] = [
     "hook",
     "follow",
@@ -197,12 +195,10 @@ fn is_of_extension(name: &str) -> bool {
 
 /// Whether the value of a setting may stay: a quantity or a switch of PostgreSQL or pgBackRest, or one of the known texts.
 fn is_harmless(name: &str, value: &str) -> bool {
-    let unit = value.trim_start_matches(|c: char| c.is_ascii_digit() || "-. ".contains(c));
-    let is_quantity = unit.len() <= 3 && (unit.len() < value.len() || value.is_empty());
     let is_switch = ["on", "off", "true", "false", "yes", "no", "y", "n"].contains(&value);
     let name = name.to_ascii_lowercase();
     let is_known = HARMLESS_TEXTS.split(' ').any(|end| name.ends_with(end));
-    !is_private(&name) && !is_of_extension(&name) && (is_quantity || is_switch || is_known)
+    !is_private(&name) && !is_of_extension(&name) && (is_quantity(value) || is_switch || is_known)
 }
 
 /// The options of a method have the passwords for LDAP and RADIUS.
@@ -220,10 +216,9 @@ fn is_private(name: &str) -> bool {
             && !rest.contains('.')
             && !OWN_FIELDS.contains(&owner)
     });
-    let has_word = PRIVATE_WORDS.iter().any(|word| name.contains(word));
     is_custom
         || PRIVATE_OPTIONS.contains(&name.replace('_', "-").as_str())
-        || (has_word && !["password_encryption", "passed"].contains(&name.as_str()))
+        || has_private_word(&name)
 }
 
 /// Without forwarded lines of PostgreSQL, and without what hooks have printed.

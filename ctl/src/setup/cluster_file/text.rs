@@ -4,12 +4,35 @@ use super::{ClusterOptions, OptionTable, PGDATA};
 use crate::failure::CommandFailure;
 use crate::setup::host_files::line;
 use crate::setup::{preflight, refused, unusable};
+use fsm::pgsettings::secrecy::{is_secret, is_secret_rule};
 use net::secrets::NewSecrets;
 use std::path::Path;
 
 const SECRETS_HEADING: &str = "# These give access to all data.\n";
 /// The options of pgBackRest whose names end so are secrets.
 const SECRET_ENDINGS: [&str; 6] = ["-key", "-secret", "-pass", "-passphrase", "-token", "-account"];
+
+/// The parts of a file that may have secrets.
+struct PrivateParts<'a> {
+    rules: &'a [String],
+    parameters: Vec<(&'a str, &'a str)>,
+    pgbackrest: Vec<(&'a str, &'a str)>,
+}
+
+impl PrivateParts<'_> {
+    /// Those with secrets, and the others. The rules stay together, since their order matters.
+    fn split(self) -> (Self, Self) {
+        let has_password = self.rules.iter().any(|rule| is_secret_rule(rule));
+        let rules = self.rules.split_at(if has_password { self.rules.len() } else { 0 });
+        let parameters = self.parameters.into_iter().partition(|(name, it)| is_secret(name, it));
+        let is_key = |(key, _): &(&str, &str)| SECRET_ENDINGS.iter().any(|end| key.ends_with(end));
+        let pgbackrest = self.pgbackrest.into_iter().partition(is_key);
+        (
+            Self { rules: rules.0, parameters: parameters.0, pgbackrest: pgbackrest.0 },
+            Self { rules: rules.1, parameters: parameters.1, pgbackrest: pgbackrest.1 },
+        )
+    }
+}
 
 impl ClusterOptions {
     /// Writes a new file with `more` lines, and perhaps a second one for its secrets.
@@ -42,6 +65,13 @@ impl ClusterOptions {
         .concat();
         let pgbackrest: Vec<_> =
             self.pgbackrest.iter().filter_map(|option| option.split_once('=')).collect();
+        let values = self.declaration().unwrap_or_default();
+        let parameters: Vec<_> = values
+            .parameters
+            .iter()
+            .filter_map(|(name, value)| Some((name.as_str(), value.as_deref()?)))
+            .collect();
+        let all = PrivateParts { rules: &self.access_rules, parameters, pgbackrest };
         // Variables often have keys.
         let variables = self.entries(OptionTable::Environment);
         let variables = if variables.is_empty() {
@@ -50,30 +80,25 @@ impl ClusterOptions {
             format!("\n{}", table("environment", &variables, ""))
         };
         let Some(secrets_path) = secrets_path else {
-            return write(path, &(self.text(more, &secrets, &pgbackrest) + &variables), 0o600);
+            return write(path, &(self.text(more, &secrets, &all) + &variables), 0o600);
         };
-        let (hidden, open): (Vec<_>, Vec<_>) = pgbackrest
-            .into_iter()
-            .partition(|(key, _)| SECRET_ENDINGS.iter().any(|end| key.ends_with(end)));
+        let (hidden, open) = all.split();
         let whole = std::path::absolute(secrets_path)?;
         let name =
             whole.strip_prefix(std::path::absolute(path)?.with_file_name("")).unwrap_or(&whole);
         let reference = format!("# Keep this one out of git.\n{}", line("secrets", Some(name)));
-        let keys = table("pgbackrest", &hidden, r#"repo1-cipher-pass = "...""#);
-        write(secrets_path, &format!("{secrets}\n{keys}{variables}"), 0o600)?;
+        let rules = line("access-rules", list(hidden.rules));
+        let parameters = table("parameters", &hidden.parameters, r#""app.jwt_secret" = "...""#);
+        let keys = table("pgbackrest", &hidden.pgbackrest, r#"repo1-cipher-pass = "...""#);
+        write(secrets_path, &format!("{secrets}{rules}\n{parameters}\n{keys}{variables}"), 0o600)?;
         write(path, &self.text(more, &reference, &open), 0o644)
             .inspect_err(|_| drop(std::fs::remove_file(secrets_path)))
     }
 
-    fn text(&self, more: &str, secrets: &str, pgbackrest: &[(&str, &str)]) -> String {
+    fn text(&self, more: &str, secrets: &str, parts: &PrivateParts<'_>) -> String {
         let values = self.declaration().unwrap_or_default();
         let settings: Vec<_> =
             values.settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-        let parameters: Vec<_> = values
-            .parameters
-            .iter()
-            .filter_map(|(name, value)| Some((name.as_str(), value.as_deref()?)))
-            .collect();
         format!(
             include_str!("cluster.txt"),
             hosts = line("hosts", list(&self.hosts)),
@@ -105,15 +130,15 @@ impl ClusterOptions {
                 + &or_example("encoding", self.encoding.as_ref(), "UTF8"),
             rules = or_example(
                 "access-rules",
-                list(&self.access_rules),
+                list(parts.rules),
                 ["hostssl all all 10.0.0.0/24 scram-sha-256"]
             ),
             more = more.to_owned() + &line("waive", list(&self.waive)),
             secrets = secrets,
             settings = table("settings", &settings, r#"node-timeout = "5s""#),
-            parameters = table("parameters", &parameters, "max_connections = 300"),
+            parameters = table("parameters", &parts.parameters, "max_connections = 300"),
             nodes = self.node_tables(),
-            pgbackrest = table("pgbackrest", pgbackrest, r#"repo1-path = "/mnt/backups""#),
+            pgbackrest = table("pgbackrest", &parts.pgbackrest, r#"repo1-path = "/mnt/backups""#),
         )
     }
 

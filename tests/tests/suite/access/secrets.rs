@@ -28,7 +28,7 @@ const OF_MONITOR: [&str; 8] = [
 pub async fn none_is_shown(cluster: &TestCluster) -> Result<()> {
     ensure!(cluster.primary().await?.keeper_log()?.contains("TRACE"), "not everything is logged");
     let generated = [of_cluster(cluster)?, saved_by_redirection(cluster)?].concat();
-    // A token's holder may read these, and PostgreSQL logs a changed value.
+    // An operator may read these, and PostgreSQL logs a changed value.
     let value = format!("planted{:x}", rand::random::<u64>());
     let parameters = [format!("app.jwt={value}"), format!("ssl_passphrase_command=echo {value}")];
     cluster.perform(&["config", "set", &parameters[0], &parameters[1]]).await?;
@@ -49,6 +49,8 @@ pub async fn none_is_shown(cluster: &TestCluster) -> Result<()> {
             &[(arguments.join(" "), cluster.pgtandem(arguments).await?.stdout)],
         )?;
     }
+
+    is_in_none(&all, &[("the monitor's log".to_owned(), cluster.monitor().log()?)])?;
 
     let mut in_logs = grep(&generated);
     let output = in_logs.args(cluster.sandbox().logs()).output()?;
@@ -117,9 +119,15 @@ async fn on_open_ports(cluster: &TestCluster) -> Result<Vec<(String, String)>> {
     }
     let token: TokenText = cluster.monitor().access().admin_token().context("no token")?.parse()?;
     let client = TrustedAuthorities::from_iter([token.authority]).web_client()?.build()?;
+    let viewer = cluster.pgtandem(&["token", "create", "--role", "viewer"]).await?;
     for path in OF_MONITOR {
-        let answer = client.get(format!("{}{path}", cluster.monitor().url())).send().await?;
-        answers.push((path.to_owned(), answer.text().await?));
+        let request = || client.get(format!("{}{path}", cluster.monitor().url()));
+        answers.push((path.to_owned(), request().send().await?.text().await?));
+        if path.starts_with("/v1/") {
+            let answer = request().bearer_auth(viewer.text("token")).send().await?;
+            answers
+                .push((format!("{path} for a viewer"), answer.error_for_status()?.text().await?));
+        }
     }
     Ok(answers)
 }

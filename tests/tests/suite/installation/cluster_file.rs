@@ -244,7 +244,12 @@ fn secrets_stay_out_of_git() -> Result<()> {
     let git =
         |arguments: &[&str]| command("git".as_ref()).current_dir(dir).args(arguments).output();
     git(&["init"])?;
-    ensure!(run(dir, "setup new cluster.toml --hosts 192.0.2.1,192.0.2.2,192.0.2.3")?.0 == 0);
+    let mut new = command(&binaries::ours("pgtandem")?);
+    new.current_dir(dir)
+        .args("setup new cluster.toml --hosts 192.0.2.1,192.0.2.2,192.0.2.3".split(' '));
+    let rule = "host all all all ldap ldapserver=a ldapbasedn=b ldapbindpasswd=PRIVATE";
+    ensure!(new.args(["--parameters=app.jwt=PRIVATE", "--access-rules", rule]).status()?.success());
+    ensure!(fs::read_to_string(dir.join("cluster.toml.secrets"))?.contains(rule));
     git(&["add", "."])?;
     ensure!(git(&["ls-files"])?.stdout == b".gitignore\ncluster.toml\n");
     ensure!(git(&["grep", "--cached", "-e", "pgt1", "-e", "PRIVATE"])?.stdout.is_empty());
