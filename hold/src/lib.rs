@@ -1,5 +1,5 @@
 //! The library that holds commits (docs/internals/safety.md, rule 34). Each session of an application loads it, and
-//! [`workers`] brings it to the other processes that commit.
+//! `workers` brings it to the other processes that commit.
 //!
 //! PostgreSQL ends a commit's wait for standbys at a cancel request, at the termination of the session, and at the death
 //! of the postmaster. The transaction then becomes visible, although a failover may lose it. In the first two cases
