@@ -354,6 +354,10 @@ async fn end_all(find: impl Fn() -> Vec<i32>, max_wait: Duration) -> bool {
             let pid = process.pid();
             if !killed.contains(&pid) && find().contains(&pid) {
                 tracing::warn!(pid, "killing a left-over process of the data directory");
+                // Its client would wait for as long as a disk keeps the process from ending.
+                if let Err(error) = process.disconnect() {
+                    tracing::debug!(pid, %error, "cannot disconnect its client");
+                }
                 if let Err(error) = process.signal(Signal::KILL) {
                     tracing::warn!(pid, %error, "cannot kill the process");
                 }
@@ -473,5 +477,22 @@ mod tests {
         process.signal(Signal::KILL).unwrap();
         assert!(ProcessHandle::open(pid).unwrap().is_none());
         assert!(ProcessHandle::open(-1).unwrap().is_none());
+    }
+
+    /// The test keeps the process's end of the connection open, as a process does that waits for a disk.
+    #[tokio::test]
+    async fn the_client_of_a_left_over_process_is_disconnected() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (session, _) = listener.accept().unwrap();
+        let input = OwnedFd::from(session.try_clone().unwrap());
+        let mut child =
+            tokio::process::Command::new("sleep").arg("60").stdin(input).spawn().unwrap();
+        let process = ProcessHandle::open(child.id().unwrap().cast_signed()).unwrap().unwrap();
+        let find = || Vec::from_iter(process.is_alive().then(|| process.pid()));
+        assert!(end_all(find, Duration::ZERO).await);
+        child.wait().await.unwrap();
+        client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        assert_eq!(client.peek(&mut [0]).unwrap(), 0);
     }
 }
