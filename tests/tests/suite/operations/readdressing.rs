@@ -105,11 +105,13 @@ async fn the_primary_is_not_where_it_is_looked_for() -> Result<()> {
         node.warnings.iter().any(|text| text.contains("not reachable at 127.0.0.9"))
     };
     cluster.wait_for_node(primary.name(), "missed", is_shown).await?;
-    let explained = cluster.pgtandem(&["explain"]).await?.stdout;
-    ensure!(
-        explained.contains(&format!("`pgtandem set node {} host", primary.name())),
-        "{explained}"
-    );
+    // The advice follows once the standby has had no stream for some time.
+    let advice = format!("`pgtandem set node {} host", primary.name());
+    eventually("the advice", DEADLINE, async || {
+        let explained = cluster.pgtandem(&["explain"]).await?.stdout;
+        Ok(if explained.contains(&advice) { Ok(()) } else { Err(explained) })
+    })
+    .await?;
     set(&cluster, primary.name(), "host", "127.0.0.1").await?;
     let after = all_stream(&cluster, "the standby again", |_| true).await?;
     ensure!(after.epoch == before.epoch, "the primary was replaced");
