@@ -90,7 +90,7 @@ pub enum SearchRequest {
     Switchover(Option<NodeId>),
     /// Maintenance of a node.
     Maintenance(NodeId),
-    /// The drop of a node.
+    /// The drop of a node, after a lower `number_sync_standbys` if it needs that.
     Drop(NodeId),
     /// A change of `number_sync_standbys`.
     Number(u8),

@@ -44,6 +44,10 @@ impl SearchState {
 
     /// Makes a request, and returns whether the monitor accepted it.
     pub(super) fn ask(&mut self, request: SearchRequest) -> bool {
+        let before = self.decided();
+        if matches!(request, SearchRequest::Drop(_)) {
+            self.accept_fewer_copies();
+        }
         let name = |node| self.name(node);
         let action = match request {
             SearchRequest::Switchover(to) => {
@@ -74,7 +78,6 @@ impl SearchState {
                 return self.world.monitor.up && self.world.join(true).is_some();
             }
             SearchRequest::AcceptLoss { fenced } => {
-                let before = self.decided();
                 let old = if fenced { self.world.monitor.record.primary } else { None };
                 self.world.fail_over_with_loss(fenced);
                 if let Some(old) = old {
@@ -90,11 +93,19 @@ impl SearchState {
                 })
             }
         };
-        let before = self.decided();
         if let Some(action) = action {
             self.world.ask(&action);
         }
         self.decided() != before
+    }
+
+    /// Lowers `number-sync-standbys` to what a drop leaves. The monitor would refuse the drop, and advise this.
+    fn accept_fewer_copies(&mut self) {
+        let record = &self.world.monitor.record;
+        let left = u8::try_from(record.nodes.len().saturating_sub(2)).unwrap_or(u8::MAX);
+        if record.number_sync_standbys() > usize::from(left) {
+            self.ask(SearchRequest::Number(left));
+        }
     }
 
     /// Changes with each decision, stored or open.
