@@ -243,7 +243,8 @@ impl LocalNode {
         of_primary: Option<shared::report::OwnArchiver>,
     ) {
         let Some(features) = self.pgconfig.features() else { return };
-        let (local, server) = (&mut self.local, &mut self.server);
+        let local = &mut self.local;
+        let server = &mut self.server;
         if features.archives && local.config().archive.is_none() {
             self.checks.own_archive.maintain(local, server, observed, of_primary).await;
         } else {

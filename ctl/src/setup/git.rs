@@ -22,7 +22,8 @@ pub fn ignore(path: &Path) -> Result<(), CommandFailure> {
     }
     let opened = OpenOptions::new().create(true).append(true).open(&list);
     opened.and_then(|mut file| writeln!(file, "\n/{pattern}")).map_err(|error| {
-        let (path, list) = (path.display(), list.display());
+        let path = path.display();
+        let list = list.display();
         unusable(format!(
             "{path} was created, and cannot be added to {list}: {error}; keep it out of git"
         ))

@@ -52,7 +52,7 @@ pub struct ReportAnswer<A = Arc<Assignment>> {
     /// What the primary has archived: the other nodes need not retain it.
     #[serde(default)]
     pub archived: ArchivedLog,
-    /// The same for the operator's own `archive_command`.
+    /// What the primary has archived with the operator's own `archive_command`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archiver: Option<OwnArchiver>,
     /// While the node streams, it should report at the stretched interval.

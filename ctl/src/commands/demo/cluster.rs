@@ -84,7 +84,8 @@ impl DemoCluster {
             user_file::create(&dir.join(name), text.as_bytes(), 0o600)
                 .map_err(|error| fault(format!("cannot write in {}: {error}", dir.display())))?;
         }
-        let (monitors, nodes) = (Vec::new(), Vec::new());
+        let monitors = Vec::new();
+        let nodes = Vec::new();
         Ok(Self { dir, bin_dir, secrets, password, monitors, nodes, kept: false })
     }
 

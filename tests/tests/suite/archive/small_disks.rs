@@ -101,7 +101,8 @@ async fn the_only_node_is_restored_in_place() -> Result<()> {
 async fn the_last_other_copy_is_deleted_only_by_a_command() -> Result<()> {
     let builder = TestCluster::builder().untraced().nodes(2).on_volume(600);
     let cluster = builder.starting(&[1, 2]).start().await?;
-    let (primary, standby) = (cluster.node("node1")?, cluster.node("node2")?);
+    let primary = cluster.node("node1")?;
+    let standby = cluster.node("node2")?;
     cluster.perform(&["config", "set", "max_slot_wal_keep_size=0", "wal_keep_size=0"]).await?;
     let sql = primary.sql().await?;
     sql.run("create table large as select repeat('x', 500) from generate_series(1, 100000)")

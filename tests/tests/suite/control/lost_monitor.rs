@@ -311,7 +311,8 @@ async fn detached_an_asynchronous_primary_goes_on() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revoked_token_of_the_secrets_does_not_return() -> Result<()> {
     let cluster = TestCluster::builder().nodes(2).untraced().prepare()?;
-    let (monitor, secrets) = (cluster.monitor(), net::secrets::NewSecrets::create()?);
+    let monitor = cluster.monitor();
+    let secrets = net::secrets::NewSecrets::create()?;
     let file = cluster.sandbox().dir("secrets")?.join("monitor-secrets");
     std::fs::write(&file, serde_json::to_vec(&secrets.monitors)?)?;
     monitor.takes(&[format!("--secrets={}", file.display()), format!("--peers={}", monitor.url())]);

@@ -14,7 +14,7 @@ use tests::network::{SlowWire, TestNetwork, WireQuality};
 const ROUND_TRIPS_MS: [u32; 2] = [0, 10];
 const TURNS: usize = 10;
 const COMMITS_PER_TURN: usize = 50;
-const PGBENCH_PAIRS: u32 = 100;
+const PGBENCH_PAIRS: u32 = 400;
 
 fn main() -> Result<()> {
     let network = TestNetwork::new()?;
