@@ -56,7 +56,10 @@ pub async fn by_reload(stage: &FactStage) {
     assert!(received.is_some_and(|received| received <= position));
     meanwhile("the seal holds", async || {
         let signs = b.seal_signs().await;
-        let fine = signs.sealed_position() == Some(position) && b.received().await == received;
+        // The wait event is only a sample: the startup process leaves its wait at each attempt.
+        let has_no_upstream = signs.conninfo_empty && signs.walreceivers == 0;
+        let fine =
+            has_no_upstream && signs.position == Some(position) && b.received().await == received;
         if fine { Ok(()) } else { Err(format!("{signs:?}, sealed at {position}")) }
     })
     .await;

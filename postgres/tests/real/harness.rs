@@ -191,7 +191,7 @@ pub struct SealSigns {
     pub conninfo_empty: bool,
     pub walreceivers: i64,
     is_waiting: bool,
-    position: Option<Lsn>,
+    pub position: Option<Lsn>,
 }
 
 impl SealSigns {
