@@ -117,8 +117,13 @@ impl RepeatedWork {
 impl ClusterNode {
     /// Runs pgbench against this node, and returns what it prints.
     pub async fn pgbench(&self, arguments: &[&str]) -> Result<String> {
+        self.pgbench_as("postgres", arguments).await
+    }
+
+    /// Runs pgbench as another role.
+    pub async fn pgbench_as(&self, role: &str, arguments: &[&str]) -> Result<String> {
         let mut pgbench = tokio::process::Command::from(command(&binaries::postgres("pgbench")?));
-        pgbench.args(arguments).arg(format!("postgres://postgres@{}/postgres", self.address()));
+        pgbench.args(arguments).arg(format!("postgres://{role}@{}/postgres", self.address()));
         let output = pgbench.kill_on_drop(true).output().await?;
         ensure!(output.status.success(), "pgbench: {}", String::from_utf8_lossy(&output.stderr));
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())

@@ -1,7 +1,8 @@
 //! Measures what a commit pays for its standby: `make bench-commits`.
 //!
 //! One session inserts single rows on the primary of three nodes with TLS. Synchronous and local commits take turns, since
-//! the speed of a machine drifts. So do runs of pgbench with and without the library that holds commits.
+//! the speed of a machine drifts. For that reason, pgbench runs with and without the library that holds commits at the
+//! same time.
 
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
@@ -14,7 +15,7 @@ use tests::network::{SlowWire, TestNetwork, WireQuality};
 const ROUND_TRIPS_MS: [u32; 2] = [0, 10];
 const TURNS: usize = 10;
 const COMMITS_PER_TURN: usize = 50;
-const PGBENCH_PAIRS: u32 = 400;
+const PGBENCH_PAIRS: u32 = 60;
 
 fn main() -> Result<()> {
     let network = TestNetwork::new()?;
@@ -49,19 +50,19 @@ async fn cost_of_library(cluster: &TestCluster) -> Result<()> {
     cluster.create_pgbench_tables(10).await?;
     let primary = cluster.primary().await?;
     let sql = primary.sql().await?;
-    let rate = async |has_library| {
-        let change =
-            if has_library { "reset all" } else { "set session_preload_libraries = plpgsql" };
-        sql.run(&format!("alter role postgres {change}")).await?;
-        let output = primary.pgbench(&["--no-vacuum", "--client=4", "--transactions=250"]).await?;
+    sql.run("create role held superuser login; create role plain superuser login").await?;
+    sql.run("alter role plain set session_preload_libraries = plpgsql").await?;
+    let rate = async |role| {
+        let output = primary.pgbench_as(role, &["--no-vacuum", "--client=2", "--time=2"]).await?;
         let rate = output.split("tps = ").nth(1).and_then(|rest| rest.split(' ').next());
         anyhow::Ok(rate.context("no rate")?.parse::<f64>()?)
     };
     let mut logs = Vec::new();
     for pair in 0..PGBENCH_PAIRS {
-        let begins_with_library = pair % 2 == 0;
-        let ratio = rate(begins_with_library).await? / rate(!begins_with_library).await?;
-        logs.push(if begins_with_library { ratio.ln() } else { -ratio.ln() });
+        let is_held_first = pair % 2 == 0;
+        let [first, second] = if is_held_first { ["held", "plain"] } else { ["plain", "held"] };
+        let (first, second) = tokio::try_join!(rate(first), rate(second))?;
+        logs.push(if is_held_first { first / second } else { second / first }.ln());
     }
     let count = f64::from(PGBENCH_PAIRS);
     let mean = logs.iter().sum::<f64>() / count;
