@@ -40,6 +40,7 @@ use net::server::{
     ClientConnection, ConnectedClient, ConnectionLimits, ServerCertificate, WebServer,
 };
 use postgres::postmaster::Postmaster;
+use program::interfaces::is_own;
 use query::StandbyConditions;
 use role::RequestedRole;
 use serde_json::json;
@@ -228,8 +229,7 @@ fn record_check(snapshot: &NodeSnapshot, role: RequestedRole, client: ConnectedC
     if !matches!(role, RequestedRole::Primary | RequestedRole::Leader) {
         return;
     }
-    // Only an address of this host can be bound.
-    let is_remote = matches!(client, ConnectedClient::Network(from) if std::net::UdpSocket::bind((from.ip().to_canonical(), 0)).is_err());
+    let is_remote = matches!(client, ConnectedClient::Network(from) if !is_own(from.ip()));
     snapshot.balancer_checks.send_modify(|checks| {
         checks.record_health(snapshot.now);
         if is_remote {

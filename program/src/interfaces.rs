@@ -1,6 +1,6 @@
-//! The IPv4 addresses of this host, by the programs `ip` and `arping`. All functions block.
+//! The addresses of this host. All functions but [`is_own`] are for IPv4, run `ip` or `arping`, and block.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::process::{Command, Output, Stdio};
 
 /// An address of an interface.
@@ -22,6 +22,19 @@ impl InterfaceAddress {
     }
 }
 
+/// Whether this host has the address. It sends nothing. A `bind` alone is no proof: with `ip_nonlocal_bind`, as beside
+/// keepalived, it accepts each address.
+pub fn is_own(address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    // IPv4 finds no route from a foreign source. IPv6 does, but chooses the destination as the source only if it is local.
+    let source = if address.is_ipv4() { address } else { Ipv6Addr::UNSPECIFIED.into() };
+    let chosen = UdpSocket::bind((source, 0)).and_then(|socket| {
+        socket.connect((address, socket.local_addr()?.port()))?;
+        socket.local_addr()
+    });
+    chosen.is_ok_and(|chosen| chosen.ip() == address)
+}
+
 /// In the order of the kernel, which has the main address of an interface first.
 pub fn addresses() -> Result<Vec<InterfaceAddress>, String> {
     Ok(parse(&ip(&["-o", "-4", "address", "show"])?))
@@ -38,6 +51,23 @@ pub fn device_for(
     }
     let found = all.iter().find(|own| own.is_beside(address)).map(|own| own.device.clone());
     found.ok_or_else(|| "no interface has another address in its network: correct it, or give the keeper virtual-ip-device".to_owned())
+}
+
+/// Removes one address, and leaves the others. Linux takes the first address of a network for its main one, and by
+/// default removes the later ones with it.
+pub fn remove(all: &[InterfaceAddress], own: &InterfaceAddress) -> Result<(), String> {
+    let InterfaceAddress { device, address, prefix } = own;
+    let alike = all.iter().filter(|other| other.device == *device && other.prefix == *prefix);
+    let mut later = alike.skip_while(|other| *other != own);
+    if later.any(|other| other.is_beside(*address)) {
+        let parameter = format!("/proc/sys/net/ipv4/conf/{device}/promote_secondaries");
+        if let Err(error) = std::fs::write(&parameter, "1") {
+            tracing::warn!(
+                "{device} may lose its other addresses: cannot set {parameter}: {error}"
+            );
+        }
+    }
+    ip(&["address", "delete", &format!("{address}/{prefix}"), "dev", device]).map(drop)
 }
 
 /// Whether an interface is up and has a carrier.
@@ -58,12 +88,18 @@ pub fn ip(arguments: &[&str]) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Another program of this name has other options.
+/// Checks that an announcement would be sent. Another program of this name has other options.
 pub fn check_arping() -> Result<(), String> {
-    if String::from_utf8_lossy(&arping(&["-V"])?.stdout).contains("iputils") {
+    if !String::from_utf8_lossy(&arping(&["-V"])?.stdout).contains("iputils") {
+        return Err("arping is not that of iputils: install iputils-arping".to_owned());
+    }
+    // On the loopback interface it opens its socket, and sends nothing.
+    let trial = arping(&["-qDc1", "-w1", "-I", "lo", "127.0.0.1"])?;
+    if trial.status.success() {
         return Ok(());
     }
-    Err("arping is not that of iputils: install iputils-arping".to_owned())
+    let said = String::from_utf8_lossy(&trial.stderr);
+    Err(format!("arping fails ({}): give the keeper the capability CAP_NET_RAW", said.trim()))
 }
 
 /// Lets the neighbours send to this host. It may take a second.

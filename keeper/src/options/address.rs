@@ -17,7 +17,7 @@ use postgres::layout;
 use program::names;
 use shared::goal::GroupMember;
 use std::fs;
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 use std::path::Path;
 
 /// The value of `listen_addresses` for all addresses.
@@ -85,7 +85,7 @@ fn in_use(dir: &DataDir) -> Option<String> {
 
 /// The addresses of the name that this host has. A wrong entry in the DNS must not move a server that works.
 fn own_addresses(host: &str) -> Vec<String> {
-    let own = names::known(host).into_iter().filter(|it| UdpSocket::bind((*it, 0)).is_ok());
+    let own = names::known(host).into_iter().filter(|it| program::interfaces::is_own(*it));
     own.map(|address| address.to_string()).collect()
 }
 

@@ -2,13 +2,12 @@
 
 use super::error::HttpFailure;
 use shared::host::HostAddress;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 
 /// The host that a request came from; `None`: this host.
 pub(super) fn other_host(peer: SocketAddr) -> Option<IpAddr> {
     let peer = peer.ip().to_canonical();
-    // A socket can only be bound to an address of its own host.
-    UdpSocket::bind((peer, 0)).is_err().then_some(peer)
+    (!program::interfaces::is_own(peer)).then_some(peer)
 }
 
 /// Rejects addresses that no other host can reach. `other`: the node's host, if it is not this one.

@@ -17,8 +17,9 @@ use postgres::datadir::DataDir;
 use postgres::durable;
 use postgres::owner::SystemUser;
 use program::causes::in_full;
+use program::interfaces;
 use std::io;
-use std::net::UdpSocket;
+use std::net::ToSocketAddrs as _;
 use std::path::{Path, PathBuf};
 
 pub struct FilePlan {
@@ -310,19 +311,13 @@ fn own_host(
     options: &ClusterOptions,
     record: &AppliedRecord,
 ) -> Result<String, CommandFailure> {
-    let is_own =
-        |host: &str| given.map_or_else(|| UdpSocket::bind((host, 0)).is_ok(), |it| it == host);
+    let has_address = |host: &str| {
+        (host, 0).to_socket_addrs().is_ok_and(|mut all| all.any(|it| interfaces::is_own(it.ip())))
+    };
+    let is_own = |host: &str| given.map_or_else(|| has_address(host), |it| it == host);
     let hosts = Vec::from_iter(options.all_hosts());
-    let mut bound: Vec<_> = hosts.iter().filter(|host| is_own(host)).collect();
-    // With ip_nonlocal_bind, as beside keepalived, each address can be bound.
-    if bound.len() > 1 {
-        bound.retain(|host| {
-            UdpSocket::bind((**host, 0))
-                .and_then(|socket| socket.connect(socket.local_addr()?))
-                .is_ok()
-        });
-    }
-    match bound[..] {
+    let own: Vec<_> = hosts.iter().filter(|host| is_own(host)).collect();
+    match own[..] {
         [own] => Ok((*own).to_owned()),
         [] if !record.host.is_empty() && is_own(&record.host) => Ok(record.host.clone()),
         _ => Err(CommandFailure::bad_value(format!(
