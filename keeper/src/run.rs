@@ -62,7 +62,7 @@ pub(crate) fn run(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, Api
         .enable_all()
         .build()
         .map_err(|error| KeeperFailure::Internal.error(error.to_string()))?;
-    let outcome = runtime.block_on(start(config, until));
+    let outcome = program::tasks::run_main(&runtime, start(config, until));
     // Background work must not delay the end of the process.
     runtime.shutdown_timeout(Duration::from_millis(200));
     outcome

@@ -55,7 +55,7 @@ impl HeldAddress {
         let holder = AddressHolder { ip, device, is_for_postgres: config.listen_addresses == "*" };
         let thread = OwnThread::start("address")
             .map_err(|error| KeeperFailure::Internal.error(error.to_string()))?;
-        thread.spawn(holder.clone().run(node.clone(), health.clone()));
+        thread.spawn_lasting("virtual-ip", holder.clone().run(node.clone(), health.clone()));
         Ok(Some(Self { holder, server: node.postmaster.clone(), _thread: thread }))
     }
 }
@@ -113,13 +113,7 @@ impl AddressHolder {
                 tracing::info!("added the virtual IP {address} to {device}");
             }
             (Some(false), Some(own)) => {
-                interfaces::ip(&[
-                    "address",
-                    "delete",
-                    &format!("{address}/{}", own.prefix),
-                    "dev",
-                    &own.device,
-                ])?;
+                interfaces::remove(&all, own)?;
                 tracing::info!("removed the virtual IP {address} from {}", own.device);
             }
             _ => {}

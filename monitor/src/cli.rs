@@ -193,7 +193,7 @@ fn start(cli: MonitorCli, protocol: u32) -> Result<ExitCode, MonitorFailure> {
             if let Some(code) = program::pid1::serve()? {
                 return Ok(code);
             }
-            runtime()?.block_on(run::run(config))?;
+            program::tasks::run_main(&runtime()?, run::run(config))?;
             Ok(ExitCode::SUCCESS)
         }
         MonitorCommand::Init(given) => {

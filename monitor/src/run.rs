@@ -20,6 +20,7 @@ use error::cause;
 use export::{EXPORT_LIMIT, ExportFile};
 use net::server::{ConnectionLimits, WebServer};
 use program::notify::NotifyLine;
+use program::tasks::{named, spawn_lasting, watch_lasting};
 use program::thread::OwnThread;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use shared::backoff::RetryDelays;
@@ -76,24 +77,24 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
     let (stop, stopping) = watch::channel(false);
     let service = Arc::new(MonitorService::new(identity(&config, &stopping), certificate));
     let local = prepare::local_socket(&config);
-    tokio::spawn(Arc::clone(&service).record_lags());
-    let mut server = tokio::spawn(serve(listener, local, Arc::clone(&service), stopping));
+    spawn_lasting("lags", Arc::clone(&service).record_lags());
+    let mut server = spawn_lasting("http", serve(listener, local, Arc::clone(&service), stopping));
     let embedded = tokio::select! {
         embedded = prepare::embedded(&config) => embedded?,
         _ = signals.stop(&service) => return Ok(()),
     };
     let supervised = embedded.clone().map(|embedded| {
         service.set_embedded(&embedded);
-        tokio::spawn(async move { embedded.supervise().await })
+        spawn_lasting("postgres", async move { embedded.supervise().await })
     });
     // Heartbeats and commits must not wait behind the work of thousands of groups.
     let thread = OwnThread::start("commits")?;
     let store = thread.create(|| database::store(&config, embedded.as_deref()))?;
-    let mut peers = thread.spawn(Arc::clone(&service).run_peers_loop());
+    let mut peers = thread.spawn(named("peers", Arc::clone(&service).run_peers_loop()));
     let ended = tokio::select! {
         excluded = &mut peers => Err(excluded.map_or(MonitorRunError::Broken, Into::into)),
         ended = work(&config, &service, store.clone(), &thread, &mut line) => ended.map(|()| StopRequest::Planned),
-        ended = &mut server => ended.map(|()| StopRequest::Planned).map_err(|_| MonitorRunError::Broken),
+        never = watch_lasting() => match never {},
         stop = signals.stop(&service) => Ok(stop),
     };
     line.stopping();
@@ -186,6 +187,7 @@ async fn work(
     join::copied(service, config).await;
     tracing::info!("ready");
     line.ready("serving");
+    thread.spawn_lasting("store-check", Arc::clone(service).run_check_loop());
     let check = async {
         let mut broken = 0;
         // A formation that is being dropped may be without a task in one check.
@@ -197,7 +199,6 @@ async fn work(
     };
     tokio::select! {
         () = check => Err(MonitorRunError::Broken),
-        _ = thread.spawn(Arc::clone(service).run_check_loop()) => Err(MonitorRunError::Broken),
         () = service.run_positions_loop() => Err(MonitorRunError::Broken),
         () = service.run_access_loop() => Err(MonitorRunError::Broken),
         never = service.run_services_loop() => match never {},

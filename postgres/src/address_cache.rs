@@ -26,7 +26,7 @@ pub fn keep_in(dir: &Path, owner: SystemUser) {
         }
     };
     let mut changes = names::changes();
-    tokio::spawn(async move {
+    program::tasks::spawn_lasting("address-cache", async move {
         while changes.changed().await.is_ok() {
             drop(tokio::task::spawn_blocking(store.clone()).await);
         }

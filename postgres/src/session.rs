@@ -30,6 +30,7 @@ pub mod buffers;
 pub mod clients;
 pub mod conditions;
 pub mod files;
+mod fork_failure;
 pub mod former_primary;
 pub mod identify;
 pub mod overview;
@@ -141,6 +142,15 @@ impl SessionError {
     pub fn is_server_fault(&self) -> bool {
         let class = self.code().and_then(|code| code.code().get(..2));
         matches!(class, Some("58" | "XX")) && !self.is_missing_locale()
+    }
+
+    /// Whether a login has failed for lack of the database, or of one of its files.
+    pub fn lacks_files(&self) -> bool {
+        let Self::Connect { source, .. } = self else { return false };
+        let Some(error) = source.as_db_error() else { return false };
+        *error.code() == SqlState::INVALID_CATALOG_NAME
+            || error.routine() == Some("ValidatePgVersion")
+            || error.file().is_some_and(|file| file == "md.c" || file == "relmapper.c")
     }
 
     /// Whether the server has rejected a library, or cannot find or map it.

@@ -30,6 +30,8 @@ pub fn start(format: LogFormat, levels: &str) {
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(|| RecordWriter(io::stderr()))
+        // A failed write would be reported by `eprintln!`, which panics if it fails too.
+        .log_internal_errors(false)
         .with_ansi(false);
     let started = match format {
         LogFormat::Text => lines.with_target(false).try_init(),

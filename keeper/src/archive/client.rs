@@ -14,6 +14,7 @@ use crate::server::LocalServer;
 use crate::server::facts::NodeObservation;
 use fsm::Millis;
 use fsm::node::archive::restores_in_place;
+use program::tasks::spawn_lasting;
 use shared::backup::{BackupReport, digest};
 use shared::lsn::Lsn;
 use shared::report::{ArchiveView, NodeReadiness, ReadyCondition};
@@ -95,15 +96,15 @@ impl OpenGate {
                 writing: Mutex::default(),
             },
         });
-        tokio::spawn(Arc::clone(&gate).run(self.listener));
-        tokio::spawn(history_files::run_loop(Arc::clone(&gate)));
+        spawn_lasting("archive-gate", Arc::clone(&gate).run(self.listener));
+        spawn_lasting("archive-history-files", history_files::run_loop(Arc::clone(&gate)));
         let (known, sites) = watch::channel(SiteKnowledge::default());
-        tokio::spawn(sites::run_loop(Arc::clone(&gate), known));
-        tokio::spawn(backups::take(Arc::clone(&gate)));
-        tokio::spawn(probe::run_loop(Arc::clone(&gate)));
-        tokio::spawn(survey::run_loop(Arc::clone(&gate)));
-        tokio::spawn(backlog::run_loop(Arc::clone(&gate)));
-        tokio::spawn(accepted_gap::run_loop(Arc::clone(&gate)));
+        spawn_lasting("archive-sites", sites::run_loop(Arc::clone(&gate), known));
+        spawn_lasting("archive-backups", backups::take(Arc::clone(&gate)));
+        spawn_lasting("archive-probe", probe::run_loop(Arc::clone(&gate)));
+        spawn_lasting("archive-survey", survey::run_loop(Arc::clone(&gate)));
+        spawn_lasting("archive-backlog", backlog::run_loop(Arc::clone(&gate)));
+        spawn_lasting("archive-accepted-gap", accepted_gap::run_loop(Arc::clone(&gate)));
         tasks::spawn(&gate);
         ArchiveClient { gate, facts, condition: seen, sites, asked: None }
     }

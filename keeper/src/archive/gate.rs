@@ -47,6 +47,7 @@ use postgres::pidfile::PidStatus;
 use postgres::postmaster::Postmaster;
 use postgres::segment;
 use postgres::session::{PostgresSession, SessionError};
+use program::tasks::spawn_lasting;
 use shared::backup::ArchiveAssignment;
 use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
@@ -189,7 +190,7 @@ impl ArchiveGate {
 
     /// Runs until the keeper ends.
     pub async fn run(self: Arc<Self>, listener: UnixListener) {
-        tokio::spawn(Arc::clone(&self).follow());
+        spawn_lasting("archive-orders", Arc::clone(&self).follow());
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => {

@@ -10,6 +10,7 @@ use crate::roles;
 use fsm::backups::GroupHistory;
 use fsm::node::archive::is_confirmed_primary;
 use postgres::session::SessionError;
+use program::tasks::spawn_lasting;
 use shared::backup::{ArchiveAssignment, ArchiveTask, RestoreTarget, StoredBackup, TaskProgress};
 use shared::goal::Assignment;
 use std::sync::Arc;
@@ -42,7 +43,7 @@ pub(super) fn spawn(gate: &Arc<ArchiveGate>) {
     for purpose in
         [None, Some(CopyPurpose::Restore), Some(CopyPurpose::Verify), Some(CopyPurpose::Drill)]
     {
-        tokio::spawn(serve(Arc::clone(gate), purpose));
+        spawn_lasting("archive-tasks", serve(Arc::clone(gate), purpose));
     }
 }
 

@@ -15,6 +15,7 @@ use fsm::node::{HookAnswer, LocalView};
 use futures::future::join_all;
 use hooks::{Hook, HookNotice, RunOutcome, WebSender};
 use postgres::owner::SystemUser;
+use program::tasks::spawn_lasting;
 use serde_json::{Map, Value, json};
 use shared::ids::{Epoch, NodeId};
 use std::collections::BTreeMap;
@@ -92,8 +93,9 @@ impl HookClient {
                 fences,
                 warnings,
             };
-            tokio::spawn(watch_programs(config.hooks.clone(), runner.warnings.clone()));
-            tokio::spawn(runner.run());
+            let programs = watch_programs(config.hooks.clone(), runner.warnings.clone());
+            spawn_lasting("hook-programs", programs);
+            spawn_lasting("hooks", runner.run());
             sender
         });
         Self {

@@ -24,7 +24,8 @@ use postgres::postmaster::Postmaster;
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
 use postgres::storage::{self, FreeSpace};
 use shared::goal::NodeGoal;
-use shared::report::{FailedCondition, NodeReport, PortCheck, RoundTrip};
+use shared::ids::NodeName;
+use shared::report::{FailedCondition, NodeReport, PortCheck, ReadyCondition, RoundTrip};
 use shared::settings::GroupTimers;
 use std::io;
 use std::time::Duration;
@@ -67,6 +68,8 @@ pub struct HealthFindings {
     pub moved: Option<i32>,
     /// Why the keeper could not store an assignment.
     pub state_fault: Option<FailedCondition>,
+    /// Why the keeper cannot open a session at a server that runs.
+    pub socket_fault: Option<FailedCondition>,
     /// The virtual IP, unless PostgreSQL runs without listening there.
     pub virtual_ip: Option<std::net::Ipv4Addr>,
     /// Whether its interface is connected.
@@ -90,6 +93,7 @@ impl HealthFindings {
         report.drain_stalled_ms = self.drained_at.map(|at| now.since(at));
         if let Some(readiness) = &mut report.readiness {
             readiness.failed.extend(self.state_fault);
+            readiness.failed.extend(self.socket_fault);
             readiness.failed.extend(self.address_fault);
         }
     }
@@ -97,6 +101,7 @@ impl HealthFindings {
 
 #[derive(Debug)]
 pub struct HealthWatch {
+    pub name: NodeName,
     /// The instance whose storage is checked.
     pub instance: ServerInstance,
     /// The state directory is on the disk of the data.
@@ -127,6 +132,10 @@ struct OpenChecks {
     write: Option<JoinHandle<io::Result<()>>>,
     /// The last answer, if it was an error of the server.
     fault: Option<String>,
+    /// This server has admitted a session, and so has created its socket.
+    had_session: bool,
+    /// The last new session found no socket.
+    lacks_socket: bool,
 }
 
 /// A connection that has answered.
@@ -183,6 +192,7 @@ impl HealthWatch {
                 // continues.
                 local.postgres.succeed();
                 (asked.connection, asked.kept, asked.fault) = (None, None, None);
+                asked.had_session = false;
                 of = running;
             }
             if next.is_due(now, is_answered) {
@@ -203,6 +213,7 @@ impl HealthWatch {
             if self.lease.holds_server() {
                 local.postgres.succeed();
             }
+            self.observe_socket(&asked);
             self.publish(&local, pid(&of).zip(asked.fault.clone()), now);
             let pause = self.pause(&local, next.latest, now);
             is_answered = self.wait(&mut local, &mut asked, pause).await;
@@ -227,6 +238,23 @@ impl HealthWatch {
         }
         self.health.send_if_modified(|health| {
             health.drained_at = if drains { *self.stop_advanced.borrow() } else { None };
+            false
+        });
+    }
+
+    /// Open sessions hide a removed socket, and a promotion needs new ones.
+    fn observe_socket(&self, asked: &OpenChecks) {
+        let is_stopping = self.postmaster.borrow().is_none();
+        let is_removed = asked.had_session && asked.lacks_socket && !is_stopping;
+        let fault = is_removed.then(|| {
+            ReadyCondition::Roles.fails(format!(
+                "its keeper cannot log in, since the socket in {} is gone; keep cleaners away from that directory, and run `pgtandem restart {}`",
+                self.instance.socket_dir.display(),
+                self.name
+            ))
+        });
+        self.health.send_if_modified(|health| {
+            health.socket_fault = fault;
             false
         });
     }
@@ -278,15 +306,18 @@ impl HealthWatch {
 
     /// Waits for a result, for a new server, or for `pause` milliseconds; `true`: the link has changed instead.
     async fn wait(&mut self, local: &mut LocalHealth, asked: &mut OpenChecks, pause: u64) -> bool {
-        let OpenChecks { connection, kept, write, fault } = asked;
+        let OpenChecks { connection, kept, write, fault, had_session, lacks_socket } = asked;
         tokio::select! {
             answer = finished(connection) => {
                 let (answer, session) = answer.unwrap_or_default();
+                *had_session |= session.is_some();
                 *kept = session;
                 let error = answer.as_ref().and_then(|answer| answer.as_ref().err());
+                *lacks_socket = matches!(error, Some(SessionError::Refused { .. }));
                 *fault = error.filter(|error| error.is_server_fault()).map(ToString::to_string);
                 match answer {
-                    Some(Ok(())) => local.postgres.succeed(),
+                    // Applications do not need the socket.
+                    Some(Ok(()) | Err(SessionError::Refused { .. })) => local.postgres.succeed(),
                     Some(Err(error)) => local.postgres.fail(error.to_string()),
                     None => {}
                 }
@@ -368,8 +399,8 @@ async fn ask(
     ask_new_session(&target, pid, limit).await
 }
 
-/// An error counts as an answer if the server is starting, has too many connections, or rejects only the keeper. So does
-/// a new session that waits for a lock.
+/// An error counts as an answer if the server is starting, has too many connections or processes, or rejects only the
+/// keeper. So does a new session that waits for a lock.
 async fn ask_new_session(target: &SessionTarget, pid: i32, limit: Duration) -> ServerWord {
     let (opened, ended) = (clock::now(), ended_waits());
     let waits_for_lock = async {
@@ -390,8 +421,10 @@ async fn ask_new_session(target: &SessionTarget, pid: i32, limit: Duration) -> S
         // The agent has found the wait first, and has ended this session with its own.
         Err(_) if ended_waits() != ended => (Some(Ok(())), None),
         Err(error @ SessionError::Connect { .. }) if error.code().is_none() => {
-            (Some(Err(error)), None)
+            let is_at_limit = target.cannot_fork(limit / LOCK_ATTEMPTS).await;
+            (Some(if is_at_limit { Ok(()) } else { Err(error) }), None)
         }
+        Err(error @ SessionError::Refused { .. }) => (Some(Err(error)), None),
         Err(error) if error.is_server_fault() => (Some(Err(error)), None),
         Err(_) => (Some(Ok(())), None),
     }

@@ -30,7 +30,7 @@ pub fn beside(
     };
     let mut own = disk(&read);
     let (sender, served) = watch::channel(both(own.as_ref(), &of_node));
-    tokio::spawn(async move {
+    program::tasks::spawn_lasting("rest-certificate", async move {
         loop {
             let read = read.clone();
             let reload = async {

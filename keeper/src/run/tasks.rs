@@ -30,6 +30,7 @@ use client::MonitorClient;
 use fsm::node::balancer::BalancerChecks;
 use postgres::instance::ServerInstance;
 use postgres::storage::{FreeSpace, are_on_one_disk};
+use program::tasks::{spawn_lasting, watch_lasting};
 use program::thread::OwnThread;
 use shared::api::{ApiError, JoinRequest, NodeIdentity};
 use shared::application::ApplicationReport;
@@ -81,12 +82,9 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let guarding = own_thread("guard")?;
     let (lease, stop_advanced) = (LeaseGuard::default(), watch::Sender::new(None));
     let (channels, tasks) = connect(joined.attachment, Arc::clone(&reporting));
-    guarding.spawn(guard::run(
-        lease.clone(),
-        server.watch_postmaster(),
-        channels.link.clone(),
-        fence_method(local.config()),
-    ));
+    let method = fence_method(local.config());
+    let guard = guard::run(lease.clone(), server.watch_postmaster(), channels.link.clone(), method);
+    guarding.spawn_lasting("guard", guard);
     if let Some(watchdog) = &watchdog {
         let (postmaster, stop_advanced) = (server.watch_postmaster(), stop_advanced.subscribe());
         watchdog.attach(lease.clone(), WatchedServer { postmaster, stop_advanced });
@@ -95,6 +93,7 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let interface = rest_interface(&local, &server, &channels, &lease);
     let _address = HeldAddress::start(local.config(), &interface, &tasks.health)?;
     let health = HealthWatch {
+        name: local.config().name.clone(),
         instance: server.instance().clone(),
         has_one_disk: disk(|| are_on_one_disk(&local.config().pgdata, &local.config().state_dir)),
         passwords: local.watch_passwords(),
@@ -105,13 +104,13 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
         health: tasks.health,
         disks: tasks.disks,
     };
-    reporting.spawn(health.run());
+    reporting.spawn_lasting("health", health.run());
     let (postmaster, passwords) = (server.watch_postmaster(), local.watch_passwords());
     let application = ApplicationTask { postmaster, passwords, report: tasks.application };
-    tokio::spawn(application.run(channels.link.clone()));
+    spawn_lasting("application", application.run(channels.link.clone()));
     let _rest = serve_rest(joined.listener, interface, &certificates, &local)?;
     let login = (client.clone(), identity.clone());
-    tokio::spawn(certificates.run_renewal_loop(login, channels.link.clone()));
+    spawn_lasting("certificate", certificates.run_renewal_loop(login, channels.link.clone()));
     let link = MonitorLink {
         client,
         identity,
@@ -127,9 +126,10 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     };
     // The link outlasts the agent by the time that the hooks need.
     let _outgoing = channels.outgoing.clone();
-    reporting.spawn(link.run());
-    tokio::spawn(attachment::follow(local.config().state_dir.clone(), tasks.attachment));
-    tokio::spawn(joined.signals.forward(tasks.ending.clone(), tasks.reload));
+    reporting.spawn_lasting("link", link.run());
+    let state_dir = local.config().state_dir.clone();
+    spawn_lasting("attachment", attachment::follow(state_dir, tasks.attachment));
+    spawn_lasting("signals", joined.signals.forward(tasks.ending.clone(), tasks.reload));
     if until == RunUntil::Reached {
         tokio::spawn(end_when_reached(channels.outgoing.subscribe(), tasks.ending.clone()));
     }
@@ -146,9 +146,9 @@ fn open_server(
 ) -> LocalServer {
     let server = LocalServer::new(local, instance);
     crate::lifecycle::packages::end_outdated_registration(local, &server);
-    tokio::spawn(claimed.keep(server.watch_postmaster()));
+    spawn_lasting("claim", claimed.keep(server.watch_postmaster()));
     if local.config().forwards_postgres_log {
-        tokio::spawn(postgres_log::forward(server.instance().log_path.clone()));
+        spawn_lasting("postgres-log", postgres_log::forward(server.instance().log_path.clone()));
     }
     server
 }
@@ -182,9 +182,9 @@ fn watch_surroundings(
         balancer_checks: channels.balancer_checks.subscribe(),
         health: health.clone(),
     };
-    thread.spawn(ports.run());
+    thread.spawn_lasting("ports", ports.run());
     let (dir, owner) = (local.config().state_dir.clone(), server.instance().owner.clone());
-    thread.spawn(state_disk::watch(dir, owner, health.clone()));
+    thread.spawn_lasting("state-disk", state_disk::watch(dir, owner, health.clone()));
 }
 
 async fn run_agent(
@@ -192,7 +192,12 @@ async fn run_agent(
     ending: &watch::Sender<StopMode>,
 ) -> Result<ExitCode, ApiError> {
     let flush = agent.hooks().flush();
-    let ended = Box::pin(agent.run()).await;
+    let ended = tokio::select! {
+        // The agent's end closes its channels, which ends the other tasks.
+        biased;
+        ended = Box::pin(agent.run()) => ended,
+        never = watch_lasting() => match never {},
+    };
     let at_once = matches!(*ending.borrow(), StopMode::LeavePostgres | StopMode::Immediate);
     match ended {
         AgentEnd::Destroyed => return Ok(destroy::ended()),
@@ -217,17 +222,16 @@ async fn run_agent(
 /// It gets processor time before the sessions, if the system permits that. Its tasks must start no program, which would
 /// inherit the priority.
 fn own_thread(name: &str) -> Result<OwnThread, ApiError> {
-    let thread =
-        OwnThread::start(name).map_err(|error| KeeperFailure::Internal.error(error.to_string()))?;
-    thread.spawn(async {
+    let raise_priority = || {
         if let Err(error) = rustix::process::setpriority_process(
             Some(rustix::thread::gettid()),
             crate::overload::NICENESS,
         ) {
             tracing::debug!("cannot raise the priority of a thread: {error}");
         }
-    });
-    Ok(thread)
+    };
+    OwnThread::start_with(name, raise_priority)
+        .map_err(|error| KeeperFailure::Internal.error(error.to_string()))
 }
 
 /// Load balancers close the sessions of a node whose keeper answers late.
@@ -245,7 +249,7 @@ fn serve_rest(
         &local.config().reach,
         local.notices(),
     );
-    thread.spawn(rest::serve(listener, interface, certificate));
+    thread.spawn_lasting("rest", rest::serve(listener, interface, certificate));
     Ok(thread)
 }
 

@@ -13,10 +13,13 @@ use serde::{Deserialize, Serialize};
 use shared::Timestamp;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// In the state directory.
 const FILE: &str = "monitor.json";
+/// Without inotify, whose instances other programs of the host can use up.
+const POLL: Duration = Duration::from_secs(1);
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,10 +81,11 @@ impl MonitorAttachment {
 /// Follows changes of the file as long as there is a receiver.
 pub async fn follow(dir: PathBuf, known: watch::Sender<MonitorAttachment>) {
     if let Err(error) = watch(&dir, &known).await {
-        tracing::error!(
-            "cannot watch {} ({error}): attach and detach take effect at the next start",
-            dir.display()
-        );
+        tracing::info!("cannot watch {} ({error}): polling it instead", dir.display());
+        while !known.is_closed() {
+            take(&dir, &known).await;
+            tokio::time::sleep(POLL).await;
+        }
     }
 }
 
@@ -142,12 +146,23 @@ mod tests {
             wanted.save(temp.path(), &owner).unwrap();
             // Other files in the directory change too.
             std::fs::write(temp.path().join("other"), url).unwrap();
-            let limit = std::time::Duration::from_secs(10);
+            let limit = Duration::from_secs(10);
             let seen = taken.wait_for(|known| *known == wanted);
             assert!(tokio::time::timeout(limit, seen).await.unwrap().is_ok());
         }
         drop(taken);
         following.await.unwrap();
+    }
+
+    /// The link ends with this channel.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_directory_that_cannot_be_watched_is_polled() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("later");
+        let before = MonitorAttachment { monitors: urls("one"), ..MonitorAttachment::default() };
+        let (known, mut taken) = watch::channel(before);
+        tokio::spawn(follow(dir, known));
+        taken.wait_for(|known| known.monitors.is_empty()).await.unwrap();
     }
 
     /// A keeper ends while one of its tasks waits for the disk. The task must not go on and report that it cannot.
@@ -165,7 +180,7 @@ mod tests {
         });
         // It can be opened as soon as the task reads it.
         let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
-        runtime.shutdown_timeout(std::time::Duration::from_millis(100));
+        runtime.shutdown_timeout(Duration::from_millis(100));
         drop(file);
         assert!(ended.recv().is_err());
     }

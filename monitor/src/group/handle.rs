@@ -83,7 +83,7 @@ impl GroupHandle {
             change: None,
             record,
         };
-        drop(tokio::spawn(task.run(receiver)));
+        drop(tokio::spawn(program::tasks::named("group", task.run(receiver))));
         let (errors, rejections) = (HookErrors::default(), RejectedKeepers::default());
         Self(Arc::new(HandleParts {
             commands: sender,

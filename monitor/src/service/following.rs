@@ -167,7 +167,7 @@ impl MonitorService {
                 stopping: self.identity.stopping.clone(),
                 leadership: Arc::clone(&self.leadership),
             };
-            drop(tokio::spawn(teller.run()));
+            drop(tokio::spawn(program::tasks::named("hooks", teller.run())));
         }
         group
     }
