@@ -51,6 +51,12 @@ impl<'a> GroupSnapshot<'a> {
         self.readiness(id)?.failed.iter().find(blocks)
     }
 
+    /// What a node has lost of its databases. A copy of it would lack that too.
+    pub(crate) fn lost_files(&self, id: NodeId) -> Option<&'a FailedCondition> {
+        let failed = &self.readiness(id)?.failed;
+        failed.iter().find(|it| it.condition == ReadyCondition::Files.as_str())
+    }
+
     /// A warning about access rules that a standby has in addition to those of the primary.
     pub(crate) fn further_rule(&self, id: NodeId) -> Option<String> {
         let (primary, theirs, own) = self.features_beside_primary(id)?;

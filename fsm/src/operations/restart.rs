@@ -51,6 +51,10 @@ impl RequestContext<'_> {
                 format!("{name} is the primary: there is no other node to copy from{first}");
             return Err(ApiError::about(ErrorReason::IsPrimary, message, &[name]));
         }
+        if let Some(lost) = self.group.record.primary.and_then(|it| self.group.lost_files(it)) {
+            let message = format!("a copy of the primary would be incomplete: {}", lost.text);
+            return Err(ApiError::about(ErrorReason::WouldLoseData, message, &[name]));
+        }
         // If writes are already blocked, a new copy of a broken standby is the remedy.
         if self.has_enough() {
             self.keeps_enough(id, name)?;

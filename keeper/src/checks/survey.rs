@@ -233,6 +233,11 @@ async fn visit_databases(
                     format!("database {database}: {error}; install the locales of the primary");
                 failed.push(ReadyCondition::Collations.fails(text));
             }
+            Err(error) if error.lacks_files() && session.databases().await?.contains(&database) => {
+                failed.push(ReadyCondition::Files.fails(format!(
+                    "database {database} has lost files: {error}; if this node is the primary, run `pgtandem switchover`; then replace its data with `pgtandem reinit`, or drop that database"
+                )));
+            }
             // It was dropped or closed meanwhile.
             Err(error) if error.is_rejection() => tracing::debug!("{error}"),
             Err(error) => return Err(error),

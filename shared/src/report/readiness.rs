@@ -21,6 +21,8 @@ named! {
         State => "state",
         /// The programs of PostgreSQL are installed.
         Programs => "programs",
+        /// Each database has the files that a login needs.
+        Files => "files",
         /// The libraries and extensions that the databases use are installed.
         Libraries => "libraries",
         /// Its collations have the versions that sorted the indexes.
