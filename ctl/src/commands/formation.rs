@@ -72,13 +72,14 @@ fn say(
 }
 
 fn show(context: &CommandContext, formations: &[FormationSummary]) -> Result<(), CommandFailure> {
-    let mut table = TextTable::new(&["Name", "Nodes", "Primary", "Phase"]);
+    let mut table = TextTable::new(&["Name", "Nodes", "Primary", "Phase", "Writes"]);
     for formation in formations {
         table.row(vec![
             formation.name.to_string(),
             formation.nodes.to_string(),
             or_dash(formation.primary.as_ref()),
             formation.phase.clone(),
+            or_dash(formation.writable.map(|it| if it { "yes" } else { "no" })),
         ]);
     }
     say(context, &formations, &table.render())

@@ -40,7 +40,7 @@ pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
         paused: record.paused.is_some(),
         number_sync_standbys: u32::try_from(record.number_sync_standbys()).unwrap_or(u32::MAX),
         primary: if is_serving { record.primary_name() } else { None },
-        writable: group.takes_writes() && !group.lacks_transaction_ids(),
+        writable: group.accepts_commits(),
         standby_cluster: record.standby_cluster().map(|cluster| StandbyClusterStatus {
             of: cluster.of.clone(),
             leader: cluster.leader.map(|id| record.name_of(id)),

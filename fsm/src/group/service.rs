@@ -85,6 +85,11 @@ impl GroupSnapshot<'_> {
         self.is_writable() || self.record.primary.is_some_and(|id| self.serves_without_reports(id))
     }
 
+    /// Whether an application could commit now. Each view of a group shows this.
+    pub fn accepts_commits(&self) -> bool {
+        self.takes_writes() && !self.lacks_transaction_ids()
+    }
+
     /// No other node would do better, so this is only shown.
     pub(crate) fn lacks_transaction_ids(&self) -> bool {
         self.record

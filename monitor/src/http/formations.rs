@@ -21,7 +21,11 @@ use std::time::Duration;
 
 /// `GET /v1/formations`.
 pub(super) async fn list(service: HttpState) -> HttpResult<Json<Vec<FormationSummary>>> {
-    Ok(Json(service.inspect_all(|group| summary(group.record)).await?))
+    let summaries = service.inspect_all(|group| FormationSummary {
+        writable: Some(group.accepts_commits()),
+        ..summary(group.record)
+    });
+    Ok(Json(summaries.await?))
 }
 
 /// `POST /v1/formations`.

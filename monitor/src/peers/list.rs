@@ -32,7 +32,15 @@ impl PeersView {
             .monitors
             .iter()
             .filter(|it| it.state != MonitorState::Ok && !differs(it))
-            .map(|it| format!("monitor {} {}", it.name, it.state.description()))
+            .map(|it| {
+                // Only a leader can remove a monitor.
+                let said = it.state.description();
+                let without_advice = said.split_once(':').map_or(said, |(state, _)| state);
+                let needs_leader =
+                    matches!(it.state, MonitorState::Unreachable | MonitorState::WentBack);
+                let is_possible = list.leader.is_some() || !needs_leader;
+                format!("monitor {} {}", it.name, if is_possible { said } else { without_advice })
+            })
             .collect();
         let mut warnings = Vec::new();
         if !self.other_history.is_empty() {

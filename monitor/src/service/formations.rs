@@ -197,6 +197,7 @@ pub fn summary(record: &GroupRecord) -> FormationSummary {
         nodes: record.nodes.len(),
         primary: record.primary_name(),
         phase: record.phase.kind().as_str().to_owned(),
+        writable: None,
     }
 }
 

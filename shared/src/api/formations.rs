@@ -42,6 +42,9 @@ pub struct FormationSummary {
     pub primary: Option<NodeName>,
     /// Its phase.
     pub phase: String,
+    /// Whether it takes writes, as its status says. Only the list has this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writable: Option<bool>,
 }
 
 /// The body of `GET /readyz`.
