@@ -14,5 +14,7 @@ pub mod kills;
 pub mod lasting_faults;
 pub mod receivers;
 pub mod standbys;
+mod surroundings;
+mod tasks;
 pub mod watchdog;
 pub mod zones;

@@ -126,6 +126,15 @@ async fn two_side_by_side() -> Result<()> {
     for node in ["node3", "node4"] {
         cluster.node(node)?.stop_keeper().await?;
     }
+    eventually("a list that tells the two apart", DEADLINE, async || {
+        let list = cluster.pgtandem(&["formation", "list"]).await?.json;
+        let is = |name: &str, writable: bool| {
+            let mut all = list.as_array().into_iter().flatten();
+            all.any(|it| it["name"] == name && it["writable"] == writable)
+        };
+        Ok(if is("default", true) && is(OTHER, false) { Ok(()) } else { Err(list.to_string()) })
+    })
+    .await?;
     for node in status(&cluster, OTHER).await?.nodes {
         let name = node.name.to_string();
         let dropped = ["--formation", OTHER, "drop", "node", &name, "--force", "--no-wait"];

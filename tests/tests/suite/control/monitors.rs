@@ -125,6 +125,7 @@ async fn without_a_majority_nothing_is_decided() -> Result<()> {
         let missing = format!("monitor {} is not connected", monitor.name());
         ensure!(explained.stdout.contains(&missing), "{explained:?}");
     }
+    ensure!(!explained.stdout.contains("monitors remove"), "it needs a leader: {explained:?}");
     cluster.wait_for_monitors("one warning for one cause", |list| list.warnings.len() == 1).await?;
     workload.goes_on_for(PAST_THE_LEASE).await?;
     lost.first().context("no monitor")?.start()?;

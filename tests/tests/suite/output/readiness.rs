@@ -197,3 +197,29 @@ fn a_host_name_that_leads_elsewhere_is_found() -> Result<()> {
         cluster.verdict(workload).await.map(drop)
     })
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_socket_and_a_removed_database_are_named() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    let primary = cluster.primary().await?;
+    let standby = cluster.standbys().await?[0];
+    let sql = primary.sql().await?;
+    sql.run("create database invoices").await?;
+    sql.run("checkpoint").await?;
+    fails(&cluster, &[]).await?;
+
+    fs::remove_file(standby.socket_dir().join(format!(".s.PGSQL.{}", standby.port())))?;
+    let said = fails(&cluster, &[(standby.name(), "roles")]).await?;
+    ensure!(said.contains(&format!("`pgtandem restart {}", standby.name())), "{said}");
+    cluster.perform(&["restart", standby.name()]).await?;
+    fails(&cluster, &[]).await?;
+
+    let oid = "select oid::text from pg_database where datname = 'invoices'";
+    fs::remove_dir_all(primary.pgdata().join("base").join(sql.value::<String>(oid, &[]).await?))?;
+    ensure!(fails(&cluster, &[(primary.name(), "files")]).await?.contains("database invoices"));
+    ensure!(cluster.refused(&["reinit", standby.name()]).await? == "would_lose_data");
+    cluster.perform(&["switchover"]).await?;
+    cluster.perform(&["reinit", primary.name()]).await?;
+    fails(&cluster, &[]).await?;
+    cluster.pass()
+}
