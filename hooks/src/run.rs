@@ -45,7 +45,13 @@ pub async fn run(
     let body = Value::from(object.clone()).to_string();
     match &hook.target {
         HookTarget::Command { program, arguments } => {
-            let mut command = Command::new(program);
+            let starter = program::session::starter(program.as_ref());
+            let mut command = starter.map_or_else(|| Command::new(program), Command::new);
+            if starter.is_some() {
+                command.arg(program);
+            } else {
+                command.process_group(0);
+            }
             command.args(arguments).envs(variables(object));
             execute(command, (hook, id), body.as_bytes(), limit).await
         }
@@ -76,7 +82,7 @@ async fn execute(
 ) -> RunOutcome {
     leave_out_what_is_ours(&mut command);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    command.process_group(0).current_dir("/");
+    command.kill_on_drop(true).current_dir("/");
     let mut child = match command.spawn() {
         Ok(child) => child,
         Err(error) => return RunOutcome::Failed(format!("it could not be started: {error}")),
@@ -224,6 +230,13 @@ mod tests {
         let binary = command(r#"sh -c 'printf "the \377\033[2Jdisk\r\n" >&2; exit 3'"#);
         let shown = RunOutcome::Refused("the \u{fffd} [2Jdisk".to_owned());
         assert_eq!(run_hook(&binary, &object(), LIMIT).await, shown, "nothing steers a terminal");
+    }
+
+    /// The keeper's session has a higher priority than those of PostgreSQL.
+    #[tokio::test]
+    async fn a_command_has_a_session_of_its_own() {
+        let hook = command(r#"sh -c 'test "$(cut -d " " -f 6 /proc/$$/stat)" = $$'"#);
+        assert_eq!(run_hook(&hook, &object(), LIMIT).await, RunOutcome::Done);
     }
 
     /// A missing script does not prevent a promotion.

@@ -293,7 +293,7 @@ pub struct ArchiveCall {
 impl ArchiveCall {
     /// The command, to be run as this user.
     pub(crate) fn command(&self, user: &SystemUser) -> tokio::process::Command {
-        let mut command = user.command(&self.program);
+        let mut command = user.session_command(&self.program);
         command.args(&self.arguments).envs(self.environment.iter().cloned());
         command
     }

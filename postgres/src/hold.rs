@@ -123,7 +123,7 @@ pub(crate) fn server_command(instance: &ServerInstance) -> Result<Command, HoldE
     preload.extend(env::var_os("LD_PRELOAD"));
     let command = || {
         // The programs that change the user and the session could not load the library.
-        let mut command = instance.owner.server_command(Path::new("/usr/bin/env"));
+        let mut command = instance.owner.session_command("/usr/bin/env");
         command.arg("-C").arg(instance.data_dir.path()).arg(&preload);
         command.arg(instance.programs.path(PostgresProgram::Postgres));
         command

@@ -96,14 +96,12 @@ impl SystemUser {
         command
     }
 
-    /// The same in a session of its own, as by `pg_ctl`, if the system has the program for that.
-    pub(crate) fn server_command(&self, program: &Path) -> Command {
-        const SETSID: &str = "/usr/bin/setsid";
-        if !Path::new(SETSID).exists() || !program.exists() {
+    /// The same in a session of its own, if the system has the program for that. It does not get the keeper's priority.
+    pub fn session_command(&self, program: impl AsRef<OsStr>) -> Command {
+        let Some(starter) = program::session::starter(program.as_ref()) else {
             return self.command(program);
-        }
-        // It would fork if it led a process group.
-        let mut command = self.command_in_group(SETSID);
+        };
+        let mut command = self.command_in_group(starter);
         command.arg(program);
         command
     }

@@ -227,7 +227,7 @@ impl Postmaster {
         let before = pid_file_written(instance);
         let log_error = |source| PostmasterError::Log { path: instance.log_path.clone(), source };
         let program = instance.programs.path(PostgresProgram::Postgres);
-        let mut command = command.unwrap_or_else(|| instance.owner.server_command(&program));
+        let mut command = command.unwrap_or_else(|| instance.owner.session_command(&program));
         command.arg("-D").arg(instance.data_dir.path());
         for setting in settings {
             command.args(["-c", setting]);

@@ -130,7 +130,7 @@ impl MakesCopies for CopyMethod {
 
 /// An operator's command that fills the data directory of `copy`.
 pub(crate) fn script(text: &str, copy: &ServerInstance) -> Command {
-    let (mut command, target) = (copy.owner.command("/bin/sh"), copy.data_dir.path());
+    let (mut command, target) = (copy.owner.session_command("/bin/sh"), copy.data_dir.path());
     command
         .args(["-c", &format!("{text} \"$1\""), "sh"])
         .arg(target)
