@@ -39,7 +39,7 @@ impl ClusterAddresses {
         let ports: BTreeSet<_> = status.nodes.iter().map(|node| node.port).collect();
         if let (Some(ip), Some(&port), 1) = (status.virtual_ip(), ports.first(), ports.len()) {
             let mut host = ip.to_string();
-            let addresses = BTreeSet::from([ip.into()]);
+            let addresses = BTreeSet::from([ip]);
             let mut may_have_name = false;
             // Some drivers verify only names.
             for name in settings.shared_names().filter(|name| program::names::is_name(name)) {

@@ -6,6 +6,7 @@
 use crate::clock;
 use crate::failure::KeeperFailure;
 use crate::link::health::HealthFindings;
+use crate::link::ports::socket_for;
 use crate::options::config::KeeperConfig;
 use crate::rest::RestInterface;
 use fsm::node::virtual_ip::AddressClaim;
@@ -17,7 +18,6 @@ use shared::report::ReadyCondition;
 use shared::virtual_ip::VirtualIp;
 use std::io::ErrorKind;
 use std::time::Duration;
-use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -41,6 +41,8 @@ struct AddressHolder {
     device: Option<String>,
     /// Otherwise the address may be for a pooler.
     is_for_postgres: bool,
+    /// The result of the last announcement, which runs beside the checks.
+    announced: watch::Sender<Result<(), String>>,
 }
 
 impl HeldAddress {
@@ -52,7 +54,12 @@ impl HeldAddress {
     ) -> Result<Option<Self>, ApiError> {
         let Some(ip) = config.reach.virtual_ip else { return Ok(None) };
         let device = config.reach.virtual_ip_device.clone();
-        let holder = AddressHolder { ip, device, is_for_postgres: config.listen_addresses == "*" };
+        let holder = AddressHolder {
+            ip,
+            device,
+            is_for_postgres: config.listen_addresses == "*",
+            announced: watch::Sender::new(Ok(())),
+        };
         let thread = OwnThread::start("address")
             .map_err(|error| KeeperFailure::Internal.error(error.to_string()))?;
         thread.spawn_lasting("virtual-ip", holder.clone().run(node.clone(), health.clone()));
@@ -109,6 +116,10 @@ impl AddressHolder {
                 if own.is_some_and(|own| Some(own.prefix) != self.ip.prefix.map(u32::from)) {
                     command.push("noprefixroute");
                 }
+                // The former primary may still answer for it. A deprecated address is no source of this host's connections.
+                if address.is_ipv6() {
+                    command.extend(["nodad", "preferred_lft", "0"]);
+                }
                 interfaces::ip(&command)?;
                 tracing::info!("added the virtual IP {address} to {device}");
             }
@@ -120,12 +131,16 @@ impl AddressHolder {
         }
         let device = device?;
         if wanted == Some(true) {
-            tokio::task::spawn_blocking(move || interfaces::announce(address, &device));
+            let announced = self.announced.clone();
+            tokio::task::spawn_blocking(move || {
+                announced.send_replace(interfaces::announce(address, &device))
+            });
         }
         if !rustix::process::geteuid().is_root() {
             return Err("run the keeper as root".to_owned());
         }
-        interfaces::check_arping()
+        interfaces::check_announcements(address)?;
+        if wanted == Some(true) { self.announced.borrow().clone() } else { Ok(()) }
     }
 
     /// `None` if `ip` fails, which proves nothing. A network manager may remove the addresses of an interface without a link.
@@ -173,10 +188,11 @@ impl AddressHolder {
 
     /// Also while this host lacks the address. The socket is in the way of no listener.
     fn has_listener(&self, port: u16) -> bool {
-        let bound = TcpSocket::new_v4().and_then(|socket| {
+        let address = (self.ip.address, port).into();
+        let bound = socket_for(address).and_then(|socket| {
             rustix::net::sockopt::set_ip_freebind(&socket, true)?;
             socket.set_reuseaddr(true)?;
-            socket.bind((self.ip.address, port).into())
+            socket.bind(address)
         });
         bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
     }

@@ -1,6 +1,10 @@
-//! The addresses of this host. All functions but [`is_own`] are for IPv4, run `ip` or `arping`, and block.
+//! The addresses of this host. All functions but [`is_own`] may run `ip` or `arping`, and block.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+mod neighbours;
+
+pub use neighbours::{announce, check_announcements, other_holder};
+
+use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::process::{Command, Output, Stdio};
 
 /// An address of an interface.
@@ -9,16 +13,24 @@ pub struct InterfaceAddress {
     /// The name of the interface.
     pub device: String,
     /// The address.
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     /// The length of its prefix.
     pub prefix: u32,
 }
 
 impl InterfaceAddress {
     /// Whether that is another address of its network.
-    pub fn is_beside(&self, address: Ipv4Addr) -> bool {
-        self.address != address
-            && (self.address.to_bits() ^ address.to_bits()).leading_zeros() >= self.prefix
+    pub fn is_beside(&self, address: IpAddr) -> bool {
+        let common = match (self.address, address) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => {
+                (own.to_bits() ^ other.to_bits()).leading_zeros()
+            }
+            (IpAddr::V6(own), IpAddr::V6(other)) => {
+                (own.to_bits() ^ other.to_bits()).leading_zeros()
+            }
+            (IpAddr::V4(_) | IpAddr::V6(_), _) => return false,
+        };
+        self.address != address && common >= self.prefix
     }
 }
 
@@ -37,13 +49,13 @@ pub fn is_own(address: IpAddr) -> bool {
 
 /// In the order of the kernel, which has the main address of an interface first.
 pub fn addresses() -> Result<Vec<InterfaceAddress>, String> {
-    Ok(parse(&ip(&["-o", "-4", "address", "show"])?))
+    Ok(parse(&ip(&["-o", "address", "show"])?))
 }
 
 /// The interface for a virtual address: the given one, or that of its network.
 pub fn device_for(
     all: &[InterfaceAddress],
-    address: Ipv4Addr,
+    address: IpAddr,
     given: Option<&str>,
 ) -> Result<String, String> {
     if let Some(device) = given {
@@ -53,13 +65,13 @@ pub fn device_for(
     found.ok_or_else(|| "no interface has another address in its network: correct it, or give the keeper virtual-ip-device".to_owned())
 }
 
-/// Removes one address, and leaves the others. Linux takes the first address of a network for its main one, and by
+/// Removes one address, and leaves the others. Linux takes the first IPv4 address of a network for its main one, and by
 /// default removes the later ones with it.
 pub fn remove(all: &[InterfaceAddress], own: &InterfaceAddress) -> Result<(), String> {
     let InterfaceAddress { device, address, prefix } = own;
     let alike = all.iter().filter(|other| other.device == *device && other.prefix == *prefix);
     let mut later = alike.skip_while(|other| *other != own);
-    if later.any(|other| other.is_beside(*address)) {
+    if address.is_ipv4() && later.any(|other| other.is_beside(*address)) {
         let parameter = format!("/proc/sys/net/ipv4/conf/{device}/promote_secondaries");
         if let Err(error) = std::fs::write(&parameter, "1") {
             tracing::warn!(
@@ -86,35 +98,6 @@ pub fn ip(arguments: &[&str]) -> Result<String, String> {
         ));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-/// Checks that an announcement would be sent. Another program of this name has other options.
-pub fn check_arping() -> Result<(), String> {
-    if !String::from_utf8_lossy(&arping(&["-V"])?.stdout).contains("iputils") {
-        return Err("arping is not that of iputils: install iputils-arping".to_owned());
-    }
-    // On the loopback interface it opens its socket, and sends nothing.
-    let trial = arping(&["-qDc1", "-w1", "-I", "lo", "127.0.0.1"])?;
-    if trial.status.success() {
-        return Ok(());
-    }
-    let said = String::from_utf8_lossy(&trial.stderr);
-    Err(format!("arping fails ({}): give the keeper the capability CAP_NET_RAW", said.trim()))
-}
-
-/// Lets the neighbours send to this host. It may take a second.
-pub fn announce(address: Ipv4Addr, device: &str) -> Result<(), String> {
-    arping(&["-qUc1", "-I", device, &address.to_string()]).map(drop)
-}
-
-/// The hardware address of another machine that has this address. It takes a second if there is none.
-pub fn other_holder(address: Ipv4Addr, device: &str) -> Option<String> {
-    let said = arping(&["-Dc1", "-w1", "-I", device, &address.to_string()]).ok()?.stdout;
-    Some(String::from_utf8_lossy(&said).split_once('[')?.1.split_once(']')?.0.to_owned())
-}
-
-fn arping(arguments: &[&str]) -> Result<Output, String> {
-    run("arping", "iputils-arping", arguments)
 }
 
 fn run(program: &str, package: &str, arguments: &[&str]) -> Result<Output, String> {

@@ -314,7 +314,7 @@ pub struct NodeStatus {
     pub other_slots: Option<Vec<String>>,
     /// A further address of its PostgreSQL while it is the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub virtual_ip: Option<std::net::Ipv4Addr>,
+    pub virtual_ip: Option<std::net::IpAddr>,
     /// operator, shutdown or upgrade.
     pub maintenance_cause: Option<MaintenanceCause>,
     /// Why its data wait for an operator.

@@ -37,7 +37,7 @@ pub struct ClusterOptions {
     /// Runs HAProxy on each host, which applications reach by this name. The next port is for reads [default port: 5000]
     #[arg(long, value_name = "HOST[:PORT]")]
     pub balancer: Option<BalancerAddress>,
-    /// A free IPv4 address that moves with the primary, if all data hosts are in its network
+    /// A free address that moves with the primary, if all data hosts are in its network
     #[arg(long, value_name = "ADDRESS[/PREFIX]")]
     pub virtual_ip: Option<VirtualIp>,
     /// Takes backups with pgBackRest, with this line of its configuration, such as repo1-path=/mnt/backups; may be given

@@ -33,8 +33,9 @@ pub async fn check(
     let Some(former) = former else {
         let listened = postgres::layout::setting(&options.data_dir_on(host), "listen_addresses");
         let address = wanted.map(|ip| ip.address.to_string()).unwrap_or_default();
+        let any = if wanted.is_some_and(|ip| ip.address.is_ipv6()) { "::" } else { "0.0.0.0" };
         let is_limited = listened.is_some_and(|list| {
-            !list.split(',').any(|one| ["*", "0.0.0.0", &address].contains(&one.trim()))
+            !list.split(',').any(|one| ["*", any, &address].contains(&one.trim()))
         });
         if options.adopt && is_limited {
             return Ok(Some("warning: PostgreSQL may not listen at the virtual IP: unless that is for a pooler, add `listen-addresses = \"*\"` to [keeper], and run `pgtandem restart --all`".to_owned()));
@@ -53,7 +54,7 @@ pub async fn check(
 
 async fn check_new(options: &ClusterOptions, host: &str, ip: VirtualIp) -> Result<(), String> {
     for other in options.all_hosts() {
-        if addresses::resolve(other).await.contains(&ip.address.into()) {
+        if addresses::resolve(other).await.contains(&ip.address) {
             return Err(format!("it is the address of {other}; choose a free one"));
         }
     }
@@ -63,7 +64,7 @@ async fn check_new(options: &ClusterOptions, host: &str, ip: VirtualIp) -> Resul
         .map(|values| values.concat());
     let all = interfaces::addresses()?;
     let device = interfaces::device_for(&all, ip.address, given.as_deref())?;
-    interfaces::check_arping()?;
+    interfaces::check_announcements(ip.address)?;
     let dir = options.data_dir_on(host);
     let is_primary = dir.major().is_some() && !dir.is_standby();
     if !is_primary && all.iter().any(|own| own.address == ip.address) {
@@ -74,7 +75,7 @@ async fn check_new(options: &ClusterOptions, host: &str, ip: VirtualIp) -> Resul
     }
     // In another network than that of the members, a data host cannot be told from a stranger.
     let own = addresses::resolve(host).await;
-    if !all.iter().any(|near| near.device == device && own.contains(&near.address.into())) {
+    if !all.iter().any(|near| near.device == device && own.contains(&near.address)) {
         return Ok(());
     }
     let Some(holder) = interfaces::other_holder(ip.address, &device) else { return Ok(()) };
@@ -84,9 +85,8 @@ async fn check_new(options: &ClusterOptions, host: &str, ip: VirtualIp) -> Resul
     // The primary may have taken it. Each other data host refuses by itself.
     for (_, other) in options.members() {
         for address in addresses::resolve(other).await {
-            if let std::net::IpAddr::V4(address) = address
-                && interfaces::other_holder(address, &device).as_ref() == Some(&holder)
-            {
+            let found = interfaces::other_holder(address, &device);
+            if found.is_some_and(|found| found.eq_ignore_ascii_case(&holder)) {
                 return Ok(());
             }
         }

@@ -45,6 +45,7 @@ pub fn readiness(group: &GroupSnapshot<'_>, check: Option<u64>) -> GroupReadines
         let own = reported
             .chain(group.settings_warnings(*id))
             .chain(group.further_rule(*id))
+            .chain(group.closed_keeper(*id))
             .chain(older);
         warnings.extend(own.map(|text| format!("{name}: {text}")));
         warnings.extend(group.distance_warning(*id));

@@ -361,6 +361,7 @@ fn reported_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth)
         warnings.push("its keeper ignores the setting keeper-receiver: upgrade it".to_owned());
     }
     warnings.extend(group.closed_ports(id));
+    warnings.extend(group.closed_keeper(id));
     warnings.extend(long_replay(group, id).map(|replay| {
         format!("it has {replay} before it can take writes or follow a new primary")
     }));

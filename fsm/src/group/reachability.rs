@@ -95,6 +95,17 @@ impl GroupSnapshot<'_> {
             .then(|| format!("it cannot connect to {}: check the firewall", closed.join(", ")))
     }
 
+    /// A warning if the primary does not reach a keeper that reports.
+    pub(crate) fn closed_keeper(&self, id: NodeId) -> Option<String> {
+        let primary = self.record.primary.filter(|_| self.is_reporting(id))?;
+        let (name, rest) = (self.record.name_of(primary), &self.node(id)?.rest);
+        (self.connects(primary, id, NodePort::Keeper) == Some(false)).then(|| {
+            format!(
+                "{name} cannot connect to its keeper at {rest}, and may stop while no monitor answers: check the firewall"
+            )
+        })
+    }
+
     /// Whether to probe the address of a reporting node.
     pub fn is_address_in_doubt(&self, id: NodeId) -> bool {
         self.has_no_follower(id) || self.is_name_unproven(id) || self.needs_second_observer()

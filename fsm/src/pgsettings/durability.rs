@@ -90,7 +90,8 @@ pub fn ends_subscriptions(assignment: &Assignment, from: TimelineId) -> bool {
     })
 }
 
-fn is_asynchronous(assignment: &Assignment) -> bool {
+/// Whether the formation has `max-data-loss`.
+pub fn is_asynchronous(assignment: &Assignment) -> bool {
     assignment.backup.as_ref().is_some_and(|it| it.settings.max_data_loss.is_some())
 }
 

@@ -71,7 +71,7 @@ pub struct HealthFindings {
     /// Why the keeper cannot open a session at a server that runs.
     pub socket_fault: Option<FailedCondition>,
     /// The virtual IP, unless PostgreSQL runs without listening there.
-    pub virtual_ip: Option<std::net::Ipv4Addr>,
+    pub virtual_ip: Option<std::net::IpAddr>,
     /// Whether its interface is connected.
     pub has_address_link: Option<bool>,
     /// Why applications would not reach this node at it.

@@ -8,6 +8,7 @@ use super::health::HealthFindings;
 use super::state::LinkState;
 use crate::clock;
 use fsm::node::balancer::BalancerChecks;
+use fsm::pgsettings::durability::is_asynchronous;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use postgres::hedged_request::hedge;
@@ -61,24 +62,33 @@ impl PortWatch {
                 health.ports.extend(checks);
                 is_open != was_open
             });
-            // The check of a closed port has taken its whole limit.
-            if is_open {
+            // The check of a closed port has taken its whole limit. Only that of an upstream is urgent.
+            if is_open || upstream.is_none() {
                 self.pause().await;
             }
         }
     }
 
-    /// The port of each other member; `None` unless that of the upstream is closed.
+    /// The port of each other member; `None` unless that of the upstream is closed. An asynchronous primary checks the
+    /// other keepers, whose promises it needs without a monitor.
     async fn check_all(
         &self,
         assignment: &Assignment,
         upstream: Option<NodeId>,
         port: NodePort,
     ) -> Option<Vec<PortCheck>> {
+        let limit = Duration::from_millis(assignment.timers.fresh_report_ms());
+        if port == NodePort::Keeper
+            && assignment.goal.spec().is_some()
+            && is_asynchronous(assignment)
+        {
+            let others = assignment.members.iter().filter(|it| it.id != self.own);
+            let checks = join_all(others.map(|member| check(member, port, limit))).await;
+            return Some(checks.into_iter().flatten().filter(|it| !it.is_open).collect());
+        }
         if port == NodePort::Keeper && !self.balancer_checks.borrow().is_remote(clock::now()) {
             return None;
         }
-        let limit = Duration::from_millis(assignment.timers.fresh_report_ms());
         let closed =
             check(assignment.member(upstream?)?, port, limit).await.filter(|it| !it.is_open)?;
         let others =
@@ -167,7 +177,7 @@ pub(super) async fn knock(address: SocketAddr) -> io::Result<()> {
     socket.connect(address).await.map(drop)
 }
 
-fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
+pub(crate) fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
     if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
 }
 

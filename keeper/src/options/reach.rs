@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ReachOptions {
-    /// An IPv4 address that this host takes while its node is the primary; needs root, `ip` and `arping`.
+    /// An address that this host takes while its node is the primary; needs root, `ip`, and for IPv4 `arping`.
     #[arg(long, env = "PGTANDEM_VIRTUAL_IP", value_name = "ADDRESS[/PREFIX]")]
     pub virtual_ip: Option<VirtualIp>,
     /// Its network interface [default: the one in its network].

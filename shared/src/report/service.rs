@@ -34,7 +34,7 @@ pub struct ServiceReport {
     pub round_trips: Vec<RoundTrip>,
     /// The address that its keeper takes for the primary, unless PostgreSQL runs without listening there.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub virtual_ip: Option<std::net::Ipv4Addr>,
+    pub virtual_ip: Option<std::net::IpAddr>,
     /// Whether the interface for that address is connected; `None` without a virtual IP.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub has_address_link: Option<bool>,

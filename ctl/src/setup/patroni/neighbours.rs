@@ -166,7 +166,7 @@ impl VipManager {
         let is_usual = is_basic && key.ends_with("/leader") && !all.0.contains_key(VIP_MANAGER);
         match self.entries() {
             Some(entries) if is_usual => all.add(VIP_MANAGER, TakeoverVerdict::Carried(entries)),
-            Some(_) | None => all.in_the_way(&self.process.unit, "its address would vanish, and virtual-ip replaces only one plain IPv4 address of the leader with a netmask: give it dcs-type patroni, or move the address by a hook"),
+            Some(_) | None => all.in_the_way(&self.process.unit, "its address would vanish, and virtual-ip replaces only one plain address of the leader with a netmask: give it dcs-type patroni, or move the address by a hook"),
         }
     }
 
