@@ -147,6 +147,9 @@ pub(super) async fn back_up(
         |facts: &Option<GateFacts>| facts.as_ref().is_some_and(|it| !is_undeclared(&it.persisted));
     drop(gate.facts.clone().wait_for(is_declared).await);
     // A backup also expires earlier ones.
+    if let Some(database) = gate.session().await?.lost_database().await? {
+        return Err(ArchiveError::LostDatabase(database));
+    }
     probe::check_owner(gate).await?;
     if !gate.archive.is_pgbackrest() {
         let started_at = chrono::Utc::now();

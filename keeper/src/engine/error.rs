@@ -57,6 +57,12 @@ pub enum ArchiveError {
     NoProgram(#[source] TransferError, String),
     #[error("WAL is discarded until the archive works again, and a backup follows then")]
     OpenGap,
+    #[error(
+        "database {0} has lost files, so a backup would lack it: run `pgtandem switchover`, or drop that database"
+    )]
+    LostDatabase(String),
+    #[error(transparent)]
+    Session(#[from] postgres::session::SessionError),
     #[error("the keeper is starting")]
     Starting,
     #[error(transparent)]

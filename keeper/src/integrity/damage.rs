@@ -138,7 +138,7 @@ impl DamageWatch {
         Ok(())
     }
 
-    /// Fails if the primary lacks a tablespace that a copy or a rewind would take from it: this node may have the
+    /// Fails if the primary lacks a tablespace or a database that a copy or a rewind would take from it: this node may have the
     /// only copy. If an operator requests a new copy, the data here is given up.
     pub async fn check_source_is_sound(
         &self,
@@ -150,6 +150,11 @@ impl DamageWatch {
             return Err(StepError::NotSo(format!(
                 "the primary lacks the files of tablespace {}: mount its disk there",
                 lost.location.display()
+            )));
+        }
+        if let Some(database) = source.lost_database().await? {
+            return Err(StepError::NotSo(format!(
+                "the primary has lost files of database {database}: run `pgtandem switchover`, or drop that database"
             )));
         }
         let copy = local.persisted().map_or(0, |persisted| persisted.assignment.orders.copy);

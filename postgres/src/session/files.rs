@@ -65,7 +65,23 @@ impl PostgresSession {
         };
         rows.iter().map(read).collect()
     }
+
+    /// A database that lacks the files for a login, as after an interrupted `rm -rf`.
+    pub async fn lost_database(&self) -> Result<Option<String>, SessionError> {
+        let rows = self.rows("look for the files of the databases", LOST_DATABASES, &[]).await?;
+        rows.first().map(|row| column(row, 0, "datname")).transpose()
+    }
 }
+
+/// `DROP DATABASE` sets that limit before it removes the files.
+const LOST_DATABASES: &str = "\
+    SELECT datname::text \
+      FROM pg_database, pg_control_system(), unnest(ARRAY['PG_VERSION', 'pg_filenode.map']) AS file, \
+           format('pg_tblspc/%s/PG_%s_%s', dattablespace, \
+                  current_setting('server_version_num')::int / 10000, catalog_version_no) AS space \
+     WHERE datconnlimit <> -2 AND (pg_stat_file(format('%s/%s/%s', \
+           CASE dattablespace WHEN 1663 THEN 'base' ELSE space END, oid, file), true)).size IS NULL \
+     ORDER BY 1 LIMIT 1";
 
 /// The size is NULL if the directory cannot be opened.
 const FILES: &str = "\
