@@ -71,6 +71,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Formation {{ $labels.formation }} would lose commits with its primary: see pgtandem explain --formation {{ $labels.formation }}."
+      - alert: PgtandemNoFailover
+        expr: max by (formation) (pgtandem_group_ready_for_failover == 0 and pgtandem_group_nodes > 1)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Formation {{ $labels.formation }} is not ready for a failover: see pgtandem check --formation {{ $labels.formation }}."
       - alert: PgtandemNodeNotReady
         expr: pgtandem_node_failed_conditions > 0
         for: 10m

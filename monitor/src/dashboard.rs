@@ -13,7 +13,7 @@ pub(crate) use history::GroupHistory;
 pub(crate) use overview::{FormationLine, overview};
 
 use maud::{Markup, html};
-use shared::api::{GroupStatus, MonitorList, MonitorState};
+use shared::api::{FailedCheck, GroupStatus, MonitorList, MonitorState};
 
 /// Path, media type and content.
 pub(crate) const FILES: [(&str, &str, &str); 3] = [
@@ -32,12 +32,14 @@ enum GroupCondition {
 }
 
 impl GroupCondition {
-    fn of(status: &GroupStatus) -> Self {
+    fn of(status: &GroupStatus, failed: &[FailedCheck]) -> Self {
         if status.nodes.is_empty() {
             Self::Empty
         } else if !status.writable && status.standby_cluster.is_none() {
             Self::NotWritable
-        } else if status.paused || status.nodes.iter().any(|node| picture::tone(node) != "good") {
+        } else if !failed.is_empty()
+            || status.nodes.iter().any(|node| picture::tone(node) != "good")
+        {
             Self::Degraded
         } else {
             Self::Healthy

@@ -37,7 +37,7 @@ use fsm::group::GroupSnapshot;
 use monitors::SeveralMonitors;
 use postgres::embedded::EmbeddedServer;
 use shared::Timestamp;
-use shared::api::{ApiError, ErrorReason, GroupStatus, ReadyStatus, StorageStatus};
+use shared::api::{ApiError, ErrorReason, FailedCheck, GroupStatus, ReadyStatus, StorageStatus};
 use shared::ids::{FormationId, NodeName};
 use shared::settings::{GroupSettings, GroupTimers};
 use std::collections::HashMap;
@@ -269,6 +269,19 @@ impl MonitorService {
             started_at: self.started_at,
             storage: StorageStatus { kind: self.identity.storage.clone(), pid },
         }
+    }
+
+    /// Why this monitor would carry out no failover of any group. Each view of a group shows it.
+    pub(crate) fn failed_check(&self) -> Option<FailedCheck> {
+        let (rule, text) = if self.leadership().period().is_none() {
+            ("has-leader", self.monitor_list().warnings.join("; "))
+        } else if !self.readiness().ready {
+            let text = "the monitor's database is unavailable: no failover until it is back";
+            ("monitor-can-store", text.to_owned())
+        } else {
+            return None;
+        };
+        Some(FailedCheck { node: None, rule: rule.to_owned(), text })
     }
 
     pub(crate) fn stretch(&self) -> &ReportStretch {

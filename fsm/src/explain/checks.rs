@@ -9,7 +9,8 @@ use crate::group::detector::NodeHealth;
 use crate::group::eligibility::{
     Ineligible, MAX_CLOSE_LAG_BYTES, disk_full, dropping, maintenance, priority, stopping,
 };
-use crate::group::record::{GroupPhase, NodeRecord};
+use crate::group::ranking::rank;
+use crate::group::record::{ElectionState, GroupPhase, NodeRecord};
 use crate::recovery::contradicts;
 use shared::api::FailedCheck;
 use shared::ids::NodeId;
@@ -40,6 +41,7 @@ const GROUP: &[GroupCheck] = &[
     ("commits-are-elsewhere", asynchronous),
     ("commits-are-waited-for", |group| group.weak_commits()),
     ("primary-can-be-replaced", irreplaceable),
+    ("successor-can-commit", successor_would_wait),
 ];
 
 pub(super) const IS_READY: &str = "is-ready";
@@ -166,6 +168,20 @@ fn irreplaceable(group: &GroupSnapshot<'_>) -> Option<String> {
     let text = "if the primary died now, no node could be promoted automatically";
     let why = group.why_beyond_limit().map(|why| format!(": {why}")).unwrap_or_default();
     (!group.could_replace_primary()).then(|| format!("{text}{why}"))
+}
+
+fn successor_would_wait(group: &GroupSnapshot<'_>) -> Option<String> {
+    let (record, successors) = (group.record, group.successors());
+    record.primary?;
+    let (next, _) = *rank(group, &ElectionState::because(""), &successors, 0).first()?;
+    let left = record.eligible_standbys_below(Some(next)).filter(|id| successors.contains_key(id));
+    let (left, needed) = (left.count(), record.number_sync_standbys_below(Some(next)));
+    (left < needed).then(|| {
+        format!(
+            "if the primary died now, {} would take over with {left} standbys, and commits would wait for {needed}: start or add a standby, end a maintenance, or accept fewer copies with `pgtandem set formation number-sync-standbys {left}`",
+            record.name_of(next)
+        )
+    })
 }
 
 fn unheard(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {

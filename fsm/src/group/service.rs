@@ -82,7 +82,9 @@ impl GroupView {
 impl GroupSnapshot<'_> {
     /// Whether a commit would be acknowledged now. Decisions use [`Self::is_writable`], which needs the primary's report.
     pub(crate) fn takes_writes(&self) -> bool {
-        self.is_writable() || self.record.primary.is_some_and(|id| self.serves_without_reports(id))
+        self.is_writable()
+            || self.commits_during_change()
+            || self.record.primary.is_some_and(|id| self.serves_without_reports(id))
     }
 
     /// Whether an application could commit now. Each view of a group shows this.

@@ -19,17 +19,26 @@ impl<'a> GroupSnapshot<'a> {
     /// standbys confirm its WAL.
     pub fn is_writable(&self) -> bool {
         let record = self.record;
+        record.is_sync_settled() && record.newest_spec().is_some_and(|it| self.commits_under(it))
+    }
+
+    /// The same during a change of the sync set, by the value that the primary reports.
+    pub(super) fn commits_during_change(&self) -> bool {
+        let names =
+            self.primary_report().and_then(|it| it.postgres.synchronous_standby_names.as_ref());
+        let mut specs = self.record.specs.iter();
+        self.record.has_taken_writes()
+            && !self.record.is_sync_settled()
+            && specs.any(|spec| names == Some(&spec.setting()) && self.commits_under(spec))
+    }
+
+    fn commits_under(&self, spec: &SyncSpec) -> bool {
+        let record = self.record;
         let Some(primary) = record.primary else { return false };
         let is_running = self.report(primary).is_some_and(|report| {
             let takes_writes = report.postgres.in_recovery == Some(false);
             report.postgres.running && takes_writes && report.failed.is_none()
         });
-        if !record.is_sync_settled() {
-            return false;
-        }
-        let Some(spec) = record.newest_spec() else {
-            return false;
-        };
         let streaming = spec.standbys.iter().filter(|id| self.confirms(**id)).count();
         self.is_serving_primary(primary)
             && self.is_reporting(primary)

@@ -47,6 +47,15 @@ impl GroupPage {
         }
     }
 
+    /// The monitor would carry out no failover, so the prediction does not hold.
+    pub(crate) fn decides_nothing(&mut self, why: FailedCheck) {
+        self.what_if = None;
+        if self.status.monitors.as_ref().is_none_or(|it| it.warnings.is_empty()) {
+            self.status.warnings.push(why.text.clone());
+        }
+        self.failed_checks.insert(0, why);
+    }
+
     pub(crate) fn render(&self, history: &GroupHistory, may_act: bool) -> Markup {
         let status = &self.status;
         let blockers = self.blocked_by.iter().map(|it| &it.text);
@@ -54,7 +63,7 @@ impl GroupPage {
             |text: &&String| status.summary.as_ref().is_none_or(|it| !it.text.contains(*text));
         html! {
             h1 data-formation=(status.formation) {
-                (status.formation) " " (GroupCondition::of(status).badge())
+                (status.formation) " " (GroupCondition::of(status, &self.failed_checks).badge())
             }
             @if let Some(summary) = &status.summary { p #summary .(summary.level) { (summary.text) } }
             (self.facts())

@@ -30,7 +30,7 @@ impl FormationLine {
         let status = status(group);
         let replays = status.nodes.iter().filter_map(|node| node.replay);
         Self {
-            condition: GroupCondition::of(&status),
+            condition: GroupCondition::of(&status, &fsm::explain::readiness(group, None).failed),
             nodes: status.nodes.len(),
             reporting: group.ids().filter(|id| group.is_reporting(*id)).count(),
             lag_bytes: status.nodes.iter().filter_map(|node| node.lag_bytes).max(),
@@ -38,6 +38,13 @@ impl FormationLine {
             last_backup: status.backups.as_ref().and_then(|it| it.age(group.now.wall)),
             name: status.formation,
             primary: status.primary,
+        }
+    }
+
+    /// The monitor would carry out no failover.
+    pub(crate) fn decides_nothing(&mut self) {
+        if self.condition == GroupCondition::Healthy {
+            self.condition = GroupCondition::Degraded;
         }
     }
 

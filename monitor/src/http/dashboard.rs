@@ -105,7 +105,10 @@ impl OpenPage {
         let content = if let Some(group) = self.group.clone() {
             self.render_group(&group).await?
         } else {
-            let lines = self.service.inspect_all(FormationLine::of).await?;
+            let mut lines = self.service.inspect_all(FormationLine::of).await?;
+            if self.service.failed_check().is_some() {
+                lines.iter_mut().for_each(FormationLine::decides_nothing);
+            }
             dashboard::overview(
                 lines,
                 self.wanted.find.as_deref().unwrap_or_default(),
@@ -122,15 +125,12 @@ impl OpenPage {
             on_a_copy(group, move |group| Ok(GroupPage::of(group, if_dies.as_ref()))).await?;
         page.lags = self.service.lags.of(&page.status.formation);
         self.service.complete_status(group, &mut page.status, &page.timers);
-        if self.service.leadership().period().is_none() {
-            // Nothing is decided, so the prediction does not hold.
-            page.what_if = None;
+        if let Some(failed) = self.service.failed_check() {
+            page.decides_nothing(failed);
         }
-        if !self.service.readiness().ready {
-            page.status.warnings.push(
-                "the monitor's database is unavailable: no failover until it is back".to_owned(),
-            );
-        } else if group.watch().borrow().newest_event > self.history.newest() {
+        if self.service.readiness().ready
+            && group.watch().borrow().newest_event > self.history.newest()
+        {
             let (store, name) = (self.service.store()?, &page.status.formation);
             let read = async {
                 tokio::try_join!(

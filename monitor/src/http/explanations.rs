@@ -57,11 +57,12 @@ pub(super) async fn explain(
         Ok(explanation)
     });
     let mut explanation = explanation.await?;
-    if service.leadership().period().is_none() {
+    if let Some(FailedCheck { text, .. }) = service.failed_check() {
         // Nothing is decided, so the predictions do not hold.
         (explanation.succession, explanation.prediction) = (None, None);
-        let text = service.monitor_list().warnings.join("; ");
-        let code = ErrorReason::NoQuorum.as_str().to_owned();
+        let has_leader = service.leadership().period().is_some();
+        let reason = if has_leader { ErrorReason::StoreUnavailable } else { ErrorReason::NoQuorum };
+        let code = reason.as_str().to_owned();
         explanation.blocked_by.insert(0, Blocker { code, nodes: Vec::new(), text });
     }
     Ok(Json(explanation))
@@ -90,10 +91,9 @@ pub(super) async fn checks(
         Ok(found)
     });
     let mut found = found.await?;
-    if service.leadership().period().is_none() {
-        // No keeper gets the request, and nothing would be decided.
-        let text = service.monitor_list().warnings.join("; ");
-        found.failed.insert(0, FailedCheck { node: None, rule: "has-leader".to_owned(), text });
+    if let Some(failed) = service.failed_check() {
+        // The keepers may not get the request, and nothing would be decided.
+        found.failed.insert(0, failed);
         found.ready = false;
         found.waiting_for.clear();
     }

@@ -50,6 +50,8 @@ fn of_group(text: &mut GaugeText, group: &GroupSnapshot<'_>, status: &GroupStatu
     text.add("revision", "The record's revision.", status.revision);
     text.add("nodes", "The number of nodes.", status.nodes.len());
     text.add("writable", "Whether the group accepts writes.", u8::from(status.writable));
+    let is_ready = u8::from(fsm::explain::readiness(group, None).failed.is_empty());
+    text.add("ready_for_failover", "Whether no check of the group fails.", is_ready);
     text.add("paused", "Whether automation is paused.", u8::from(status.paused));
     text.add(
         "withheld_failovers",
