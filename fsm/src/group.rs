@@ -13,6 +13,7 @@ mod distances;
 pub mod election;
 pub mod eligibility;
 pub mod foreign_slots;
+mod giving_way;
 pub mod goals;
 mod intake;
 pub mod join;

@@ -24,6 +24,7 @@ pub mod returning;
 pub mod seal;
 pub mod sites;
 pub mod standby;
+pub mod standstill;
 mod step;
 mod strays;
 mod upgrade;

@@ -7,6 +7,7 @@ mod cascading;
 mod early_fork;
 mod forgetting;
 mod in_force;
+mod interrupted;
 mod leases;
 mod operations;
 mod other_monitor;
@@ -22,6 +23,7 @@ mod upkeep;
 
 use crate::group::GroupSnapshot;
 use crate::group::election::{ElectionChoice, choose};
+use crate::group::eligibility::NodeJob;
 use crate::group::record::{ElectionState, EventNote, GroupDecision, GroupPhase, GroupRecord};
 use crate::operations::conflicts::WantedWork;
 use RuleEffect::{Decides, Protects, Records, Requested};
@@ -146,7 +148,9 @@ impl<'a> RuleContext<'a> {
         let group = &self.group;
         let is_cut = group.connects(candidate, source, NodePort::Postgres) == Some(false)
             && group.phase_ms() >= group.timers.node_timeout_ms;
-        is_cut || group.report(candidate).is_some_and(|report| report.failed.is_some())
+        is_cut
+            || group.report(candidate).is_some_and(|report| report.failed.is_some())
+            || group.standstill(candidate, group.is_eligible(source, NodeJob::Candidate)).is_some()
     }
 
     pub(crate) fn note(&self, kind: EventKind, reason: impl Into<String>) -> EventNote {
@@ -330,6 +334,14 @@ pub const RULES: &[GroupRule] = &[
         fire: early_fork::promotion_rejected,
     },
     GroupRule {
+        name: "promotion-found",
+        phase: In(&[Electing, Forwarding]),
+        effect: Records,
+        conditions: "a sealed node has the first record of its interrupted promotion",
+        next: "the same; another candidate can fetch that record",
+        fire: interrupted::promotion_found,
+    },
+    GroupRule {
         name: "promoted",
         phase: In(&[Promoting]),
         effect: Records,
@@ -352,6 +364,14 @@ pub const RULES: &[GroupRule] = &[
         conditions: "the candidate's pre_promote hook rejects the promotion, and the other nodes could elect",
         next: "electing; the candidate remains a witness",
         fire: primary_change::candidate_refused,
+    },
+    GroupRule {
+        name: "candidate-stands-still",
+        phase: In(&[Promoting]),
+        effect: Decides,
+        conditions: "the candidate has made no progress for `node-timeout`, or ten times that if it is the only one; twice as long with each attempt",
+        next: "electing; the candidate remains a witness, and ranks last",
+        fire: primary_change::candidate_stands_still,
     },
     GroupRule {
         name: "sync-overridden",

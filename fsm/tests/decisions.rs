@@ -55,7 +55,7 @@ fn decisions_are_sound() {
         }
     });
     // These rules need events that do not happen in these walks: drops, pauses, other leases, stopping keepers, a
-    // lost record, a second monitor, an archive of another cluster, changes by other programs.
+    // lost record, a second monitor, an archive of another cluster, changes by other programs, a step that hangs.
     let rare = [
         "leader-appointed",
         "archive-named",
@@ -89,6 +89,7 @@ fn decisions_are_sound() {
         "forgotten",
         "delay-found",
         "promotion-rejected",
+        "candidate-stands-still",
         "data-kept",
         "sync-overridden",
         "logins",

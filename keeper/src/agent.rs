@@ -28,6 +28,7 @@ use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
 use fsm::node::delay::MonitorContact;
 use fsm::node::readers::ReadService;
+use fsm::node::standstill::Standstill;
 use fsm::node::view::PostmasterState;
 use fsm::node::word::OwnWord;
 use fsm::node::{LocalView, NextAction, NodePlan};
@@ -131,6 +132,7 @@ pub struct KeeperAgent {
     /// Records the run for a replay; only in tests.
     trace: Option<KeeperTrace>,
     action: acting::CurrentAction,
+    standstill: Standstill,
     steady: ScopedValue<idle::SteadyServer>,
     /// Set from the start, as long as this may be a primary whose log has to be confirmed.
     returning: Option<returning::PrimaryReturn>,
@@ -166,6 +168,7 @@ impl KeeperAgent {
                 .map(|gate| gate.serve(local, server, channels.link.clone(), lease.clone())),
             line: NotifyLine::open(),
             action: acting::CurrentAction::default(),
+            standstill: Standstill::default(),
             steady: server.scopes().configuration.value(),
             returning: Some(returning::PrimaryReturn::default()),
             keepers: None,

@@ -247,6 +247,8 @@ impl MonitorLink {
         if age_ms > Some(self.link_state.borrow().timers().fresh_report_ms()) {
             report.is_stale = Some(true);
         }
+        // The agent itself may stand still.
+        report.standstill_ms = report.standstill_ms.map(|ms| ms + age_ms.unwrap_or_default());
         self.health.borrow_and_update().clone().add_to(&mut report, clock::now());
         report.seq = seq;
         if let Some(readiness) = &mut report.readiness {

@@ -26,6 +26,8 @@ pub enum ChildRole {
     Checkpointer,
     /// It runs the archive command.
     Archiver,
+    /// It summarizes WAL for incremental backups.
+    Summarizer,
     /// It has no influence on sessions and standbys.
     Helper,
     /// It sends WAL or a base backup.
@@ -157,6 +159,7 @@ impl ChildRole {
             (["walreceiver", ..], _) => Self::Walreceiver,
             (["checkpointer", ..], _) => Self::Checkpointer,
             (["archiver", ..], _) => Self::Archiver,
+            (["walsummarizer", ..], _) => Self::Summarizer,
             (["logger", ..] | ["io", "worker", ..], _) => Self::Helper,
             _ => Self::Other,
         }
@@ -180,6 +183,7 @@ mod tests {
             ("archiver failed on 000000010000000000000001", ChildRole::Archiver),
             ("checkpointer ", ChildRole::Checkpointer),
             ("io worker 2", ChildRole::Helper),
+            ("walsummarizer ", ChildRole::Summarizer),
             ("logger ", ChildRole::Helper),
             ("walsender archiver [local] streaming 0/3000060", sender("archiver")),
             ("walsender cdc app 10.0.0.7(4711) START_REPLICATION", sender("cdc")),

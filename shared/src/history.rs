@@ -84,6 +84,7 @@ impl ServerHistory {
 /// An epoch of the group and its timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, each named where it is used")]
 pub struct LineageEntry {
     /// The epoch.
     pub epoch: Epoch,
@@ -113,6 +114,9 @@ pub struct LineageEntry {
     /// The epoch was of another cluster, and this one has taken over without its last commits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_cut_short: bool,
+    /// Its start is known from the log of its node, whose promotion was interrupted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_interrupted: bool,
 }
 
 impl LineageEntry {
@@ -128,6 +132,7 @@ impl LineageEntry {
             elected_at: None,
             is_rejected: false,
             is_cut_short: false,
+            is_interrupted: false,
         }
     }
 }
@@ -269,6 +274,22 @@ impl Lineage {
                 entry.start = Some(EpochStart { parent, lsn: before.end });
             }
         }
+    }
+
+    /// Adds the missing starts from the history of a log that no primary has continued. Returns whether there were any.
+    pub fn learn_interrupted(&mut self, history: &ServerHistory) -> bool {
+        let before = self.clone();
+        let last = HistorySegment { timeline: history.timeline, end: Lsn(u64::MAX) };
+        self.learn(&[&history.ancestors[..], &[last]].concat());
+        for (entry, was) in self.0.iter_mut().zip(&before.0) {
+            entry.is_interrupted |= entry.start != was.start;
+        }
+        *self != before
+    }
+
+    /// Whether no keeper is known to have completed the promotion to this timeline, so that the next one has to.
+    pub fn is_unfinished(&self, timeline: TimelineId) -> bool {
+        self.0.iter().any(|it| it.timeline == timeline && (it.start.is_none() || it.is_interrupted))
     }
 
     /// The position of a log that ends at `lsn`, by its newest timeline; `None` if that belongs to no epoch.

@@ -157,6 +157,12 @@ pub struct NodeReport {
     /// While a primary drains: how long ago its checkpoint or its shutdown last advanced. Older keepers omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_stalled_ms: Option<u64>,
+    /// While a change of the primary waits for this node: for how long it has made no progress. Older keepers omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standstill_ms: Option<u64>,
+    /// The history of a sealed log that ends in an epoch whose start the lineage lacks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interrupted: Option<Box<ServerHistory>>,
     /// The primary has run with another `synchronous_standby_names` than pgtandem's, and no barrier has been passed
     /// since (rule 9).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -353,6 +359,8 @@ impl NodeReport {
             backlog: None,
             cache: None,
             drain_stalled_ms: None,
+            standstill_ms: None,
+            interrupted: None,
             sync_overridden: false,
             readiness: None,
             monitor_rank: None,

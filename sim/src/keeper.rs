@@ -64,8 +64,10 @@ impl SimWorld {
         self.decide_access(id);
         let machine = self.machines.get(id)?;
         let plan = if copying { NodePlan::COPYING } else { planned(machine, mutation) };
+        let hangs_at = machine.hangs_at;
         self.send_report(id, &plan);
         match &plan.next {
+            NextAction::Do(step) if hangs_at == Some(step.name()) => {}
             NextAction::Do(step) => self.carry_out(id, step),
             NextAction::Reached => self.drop_old_slots(id),
             NextAction::Wait(_) => {}

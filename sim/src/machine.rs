@@ -8,6 +8,7 @@ use fsm::Millis;
 use fsm::node::access::ClientAccess;
 use fsm::node::consent::RoleChange;
 use fsm::node::lease::PrimaryLease;
+use fsm::node::standstill::Standstill;
 use fsm::node::view::{PersistedState, ProvenAdmission};
 use fsm::node::{HookAnswer, LocalData, LocalView, LogEnd, PostmasterState};
 use shared::goal::PendingCommands;
@@ -70,6 +71,8 @@ pub struct SimMachine {
     pub old_data: Option<LocalData>,
     /// Replay is blocked until a restart, whatever the keeper releases.
     pub replay_stuck: bool,
+    /// This step of a candidate has no effect.
+    pub hangs_at: Option<&'static str>,
     /// What it has to replay.
     pub replay: SimReplay,
     /// PostgreSQL cannot start, because of a full disk or a missing file.
@@ -210,6 +213,8 @@ pub struct SimKeeper {
     pub lease: PrimaryLease,
     /// Since when a replay that it waits for has stood still.
     pub stalled_since: Option<u64>,
+    /// The progress of a candidate that hangs.
+    pub standstill: Standstill,
     /// Since when it has been waiting for a replay, for a mutation.
     pub replays_since: Option<u64>,
     /// Since when PostgreSQL has not answered.
@@ -396,6 +401,7 @@ impl SimMachine {
             job: None,
             old_data: None,
             replay_stuck: false,
+            hangs_at: None,
             replay: SimReplay::default(),
             cannot_start: false,
             clock: HostClock::default(),
@@ -429,6 +435,7 @@ impl SimMachine {
             lease: PrimaryLease::default(),
             woke: None,
             stalled_since: None,
+            standstill: Standstill::default(),
             replays_since: None,
             silent_since: None,
             down_since: None,

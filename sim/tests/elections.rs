@@ -7,13 +7,13 @@ use shared::api::{Blocker, OperationOutcome, OperatorAction};
 use shared::ids::NodeId;
 use sim::{Mutation, SimWorld, WalkPlan, walk};
 
-fn group() -> (SimWorld, NodeId, [NodeId; 2]) {
+pub(crate) fn group() -> (SimWorld, NodeId, [NodeId; 2]) {
     let (world, primary, standbys) = formed(3, WalkPlan::new(3).settings, Mutation::None);
     (world, primary, [standbys[0], standbys[1]])
 }
 
 /// The primary is lost with a commit that no standby has. Returns the elected node, which has not been notified.
-fn elect(world: &mut SimWorld, primary: NodeId) -> NodeId {
+pub(crate) fn elect(world: &mut SimWorld, primary: NodeId) -> NodeId {
     world.write(primary);
     world.crash_host(primary);
     turns_until(world, |world| world.monitor.record.phase == GroupPhase::Promoting);
@@ -21,7 +21,7 @@ fn elect(world: &mut SimWorld, primary: NodeId) -> NodeId {
 }
 
 #[track_caller]
-fn assert_settles(world: &mut SimWorld) {
+pub(crate) fn assert_settles(world: &mut SimWorld) {
     turns_until(world, |world| walk::settled(world).is_some());
     assert!(walk::settled(world).is_some(), "{}", world.trace().join("\n"));
     assert_eq!(world.violation(), None);

@@ -11,6 +11,7 @@ mod asynchronous;
 mod counterexamples;
 mod early_forks;
 mod elections;
+mod giving_way;
 mod histories;
 mod lasting;
 mod monitors;

@@ -86,6 +86,11 @@ impl GroupSnapshot<'_> {
         voters.keys().any(|id| is_another(*id)) && self.suffice(&voters)
     }
 
+    /// Whether the live nodes, with the primary, are enough witnesses for an election.
+    pub(crate) fn has_enough_voters(&self) -> bool {
+        self.suffice(&self.voters())
+    }
+
     /// Whether the primary is alive but has no disk space for writes.
     pub(crate) fn is_primary_short_of_space(&self) -> bool {
         let is_short = |id| !self.is_dead(id) && disk_full(self, id).is_some();
@@ -129,7 +134,16 @@ impl GroupSnapshot<'_> {
     pub(crate) fn last_position(&self, id: NodeId) -> Option<LogPosition> {
         let has_old_data = self.report(id).is_some_and(has_old_data);
         let known = || min_position(self.record, self.view, id).filter(|_| has_old_data);
-        self.reported_position(id).or_else(known)
+        self.reported_position(id).or_else(known).or_else(|| self.elected_position(id))
+    }
+
+    /// During its promotion a node reports no position.
+    fn elected_position(&self, id: NodeId) -> Option<LogPosition> {
+        let record = self.record;
+        let is_promoting = record.phase == GroupPhase::Promoting && record.primary == Some(id);
+        self.report(id)
+            .filter(|it| is_promoting && has_data(it) && !it.behind)
+            .and(record.elected_at)
     }
 
     fn reported_position(&self, id: NodeId) -> Option<LogPosition> {

@@ -3,17 +3,18 @@
 //! Which nodes can be promoted is in `eligibility`, and whether the first candidate has every commit in `election`.
 //!
 //! The order is: the node that the operator named; a node that is not being dropped; in a planned change, a node other
-//! than the old primary; a node without checksum failures; one with free disk space; one that meets the conditions of a
-//! failover, and has been found at its name since its keeper started; one whose replay takes at most `max-replay-time`,
-//! or else the shortest; one in `primary-zone`; the higher `candidate_priority` (0: only if an operator names it); more
-//! copies of the primary's slots; the shorter replay, in whole seconds; the higher position; the shorter round trip to
-//! the old primary; chance. A node that was being dropped stays in the group if it is elected. The election waits for a
-//! witness in crash recovery only if the candidate needs its WAL.
+//! than the old primary; a node without checksum failures; one with free disk space; one that has not just been elected
+//! in vain, or else longest ago; one that meets the conditions of a failover, and has been found at its name since its
+//! keeper started; one whose replay takes at most `max-replay-time`, or else the shortest; one in `primary-zone`; the
+//! higher `candidate_priority` (0: only if an operator names it); more copies of the primary's slots; the shorter
+//! replay, in whole seconds; the higher position; the shorter round trip to the old primary; chance. A node that was
+//! being dropped stays in the group if it is elected. The election waits for a witness in crash recovery only if the
+//! candidate needs its WAL.
 
 use super::eligibility::{NodeJob, disk_full};
 use super::record::{ElectionState, GroupPhase};
 use super::snapshot::GroupSnapshot;
-use shared::ids::NodeId;
+use shared::ids::{Epoch, NodeId};
 use shared::lsn::LogPosition;
 use shared::report::NodePort;
 use std::cmp::Reverse;
@@ -38,6 +39,8 @@ pub(crate) struct CandidateRank {
     pub(crate) is_sound: bool,
     /// Its disks have free space.
     pub(crate) has_space: bool,
+    /// The last epoch for which it was elected in vain, since a primary last took writes.
+    pub(crate) last_attempt: Reverse<Option<Epoch>>,
     /// It can be promoted and followed, as far as its conditions show.
     pub(crate) is_usable: bool,
     /// Its name is not suspected to lead to a former address.
@@ -74,6 +77,8 @@ pub(crate) enum RankReason {
     /// The other one has checksum failures, or awaits a clone.
     Sound,
     Room,
+    /// The other one has just been elected in vain.
+    Untried,
     /// The other one fails a condition.
     Ready,
     /// The replay of the other one takes longer than `max-replay-time`.
@@ -105,6 +110,7 @@ impl CandidateRank {
             replaces,
             is_sound,
             has_space,
+            last_attempt,
             is_usable,
             is_reachable,
             is_ready,
@@ -128,6 +134,8 @@ impl CandidateRank {
             RankReason::Sound
         } else if has_space != next.has_space {
             RankReason::Room
+        } else if last_attempt != next.last_attempt {
+            RankReason::Untried
         } else if is_usable == next.is_usable && is_reachable != next.is_reachable {
             RankReason::Reachable
         } else if is_usable != next.is_usable || is_ready != next.is_ready {
@@ -162,6 +170,7 @@ impl CandidateRank {
             RankReason::Replaces => format!("{next} is the one to be replaced"),
             RankReason::Sound => format!("{next} has damaged pages, or awaits a clone"),
             RankReason::Room => format!("a disk of {next} is full"),
+            RankReason::Untried => format!("{next} was elected last, and took no writes"),
             RankReason::Ready => format!("{next} fails a condition of `pgtandem check`"),
             RankReason::Reachable => {
                 format!("{next} has not been reached at its name since its start")
@@ -213,6 +222,7 @@ pub(crate) fn rank(
             replaces: !is_replaced,
             is_sound: group.report(*id).is_none_or(|it| it.damage.is_sound() && !it.old_data),
             has_space: disk_full(group, *id).is_none(),
+            last_attempt: Reverse(group.last_attempt(*id)),
             is_usable: group.blocking_condition(*id).is_none()
                 && node.failed_logins.is_empty()
                 && group.has_address_link(*id) != Some(false)

@@ -209,6 +209,10 @@ fn seal(view: &LocalView, persisted: &PersistedState, drain: bool) -> NodePlan {
         let next = if drain { drained(view) } else { NextAction::Do(PlanStep::StopImmediate) };
         return NodePlan::new(doing, next);
     }
+    // Only a stop withdraws the request for a promotion.
+    if view.promoting {
+        return NodePlan::step(doing, PlanStep::StopImmediate);
+    }
     match &view.data {
         LocalData::Empty | LocalData::Rebuilding | LocalData::Unusable => {
             return NodePlan::new(

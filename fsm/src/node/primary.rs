@@ -216,9 +216,10 @@ pub fn cannot_serve(view: &LocalView, persisted: &PersistedState) -> Option<&'st
             return Some("the log of the source ends with an incomplete record");
         }
         // The server is on the same timeline, but the source does not have it.
-        NodeGoal::FastForward { target, .. } => {
-            sealed.is_some_and(|history| !is_known(&assignment.lineage, history, target.epoch))
-        }
+        NodeGoal::FastForward { target, .. } => sealed.is_some_and(|history| {
+            !is_known(&assignment.lineage, history, target.epoch)
+                && !has_empty_promotion(view, &assignment.lineage)
+        }),
         NodeGoal::Primary { timeline: None, .. } if has_forgotten(view, persisted) => {
             return Some("its keeper's state is lost, and with it what it was promoted to");
         }
@@ -231,6 +232,14 @@ pub fn cannot_serve(view: &LocalView, persisted: &PersistedState) -> Option<&'st
         | NodeGoal::Dropped => false,
     };
     spoiled.then_some(NO_FIT)
+}
+
+/// Whether the log may end before the first record of its own promotion. The keeper removes that timeline before a fetch.
+fn has_empty_promotion(view: &LocalView, lineage: &Lineage) -> bool {
+    view.history().is_some_and(|history| {
+        let is_empty = view.established().is_none_or(|(_, end)| end <= history.start());
+        is_empty && is_ours(lineage, history) && lineage.is_unfinished(history.timeline)
+    })
 }
 
 /// Whether a standby has received all WAL up to `target`, and its last complete record ends before that.

@@ -7,6 +7,7 @@ use super::standby::{diverged_log, needs_primary};
 use super::step::NodePlan;
 use super::view::{LocalData, LocalView, PersistedState, PostmasterState, SyncProgress};
 use shared::goal::NodeGoal;
+use shared::history::ServerHistory;
 use shared::report::{
     AcceptedAssignment, DataState, InForce, KeptData, NodeReport, SavedState, SealedLog,
     VerifiedPromotion,
@@ -47,6 +48,7 @@ pub fn report(
         promoted: if view.is_writable() { promotion(persisted) } else { None },
         failed: cannot_serve(view, persisted).map(str::to_owned).or(report.failed),
         diverged: diverged_log(view, persisted),
+        interrupted: interrupted(view, persisted),
         behind: persisted.is_behind(view),
         early_fork: persisted.early_fork(view).filter(|early| {
             persisted.promoted.as_ref().is_none_or(|promoted| promoted.epoch < early.epoch)
@@ -73,6 +75,12 @@ fn promotion(persisted: &PersistedState) -> Option<VerifiedPromotion> {
     let ancestors =
         if is_confirmed_primary(persisted) { Vec::new() } else { promoted.ancestors.clone() };
     Some(VerifiedPromotion { ancestors, ..*promoted })
+}
+
+fn interrupted(view: &LocalView, persisted: &PersistedState) -> Option<Box<ServerHistory>> {
+    let epoch = sealed_log(view, persisted)?.position?.epoch;
+    let is_unknown = persisted.assignment.lineage.entry(epoch)?.start.is_none();
+    view.history().filter(|_| is_unknown).cloned().map(Box::new)
 }
 
 /// The seal is effective once no commit can be acknowledged any more: PostgreSQL is stopped, or is a standby whose log

@@ -244,7 +244,7 @@ fn stream(
 
 /// Whether the history of `epoch` includes the server's timeline. If a promotion was interrupted before its first
 /// record, the log may still be a prefix. But PostgreSQL requests its own timeline, which the upstream does not have.
-pub(super) fn is_known(lineage: &Lineage, history: &ServerHistory, epoch: Epoch) -> bool {
+pub fn is_known(lineage: &Lineage, history: &ServerHistory, epoch: Epoch) -> bool {
     if lineage.has_strayed(history, Lsn(u64::MAX)) {
         return false;
     }

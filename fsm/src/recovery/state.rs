@@ -364,6 +364,7 @@ fn merge_entry(known: &mut LineageEntry, entry: &LineageEntry) -> bool {
     known.elected_at = known.elected_at.or(entry.elected_at);
     known.is_rejected |= entry.is_rejected;
     known.is_cut_short |= entry.is_cut_short;
+    known.is_interrupted |= entry.is_interrupted;
     match (known.start, entry.start) {
         (None, Some(_)) => {
             (known.timeline, known.start) = (entry.timeline, entry.start);

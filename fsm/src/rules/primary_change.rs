@@ -499,6 +499,14 @@ pub(super) fn candidate_refused(context: &RuleContext<'_>) -> Option<RuleChange>
     Some(change)
 }
 
+pub(super) fn candidate_stands_still(context: &RuleContext<'_>) -> Option<RuleChange> {
+    let group = &context.group;
+    let candidate = group.record.primary.filter(|_| !group.record.is_first_epoch())?;
+    let why = group.standstill(candidate, group.could_elect_another())?;
+    let reason = format!("{} was elected and gives way: {why}", group.record.name_of(candidate));
+    group.has_enough_voters().then(|| elect_another(context, candidate, reason))
+}
+
 /// Begins another election. If an operator requested this candidate, the operation ends with the reason.
 pub(super) fn elect_another(
     context: &RuleContext<'_>,

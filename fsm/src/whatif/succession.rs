@@ -70,6 +70,7 @@ fn below(better: &str, other: &CandidateRank, own: &CandidateRank) -> String {
             "its pages are damaged, or it awaits a clone: only if no other node can".to_owned()
         }
         RankReason::Room => "its disk is full".to_owned(),
+        RankReason::Untried => "it was elected last, and took no writes".to_owned(),
         RankReason::Ready => "it fails a condition of `pgtandem check`".to_owned(),
         RankReason::Reachable => "it has not been reached at its name since its start".to_owned(),
         RankReason::Zone => "it is outside primary-zone".to_owned(),

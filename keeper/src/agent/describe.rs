@@ -7,6 +7,7 @@ use crate::clock;
 use crate::fencing::watchdog::HostWatchdog;
 use crate::server::facts::NodeObservation;
 use fsm::node::crashes::CrashedServer;
+use fsm::node::standstill::CandidateFacts;
 use fsm::node::{NextAction, NodePlan, report};
 use postgres::storage::FreeSpace;
 use shared::goal::NodeGoal;
@@ -26,9 +27,16 @@ impl KeeperAgent {
                 archive.add_to(readiness);
             }
         }
+        let standstill_ms = self.node.persisted().and_then(|persisted| {
+            let (view, postgres) = (&observed.view, &observed.postgres);
+            let worked_at = self.node.server().replay().worked_at;
+            let facts = CandidateFacts { view, persisted, plan, postgres, worked_at };
+            self.standstill.observe(facts, clock::now())
+        });
         let checks = *self.channels.balancer_checks.borrow();
         let measured = NodeReport {
             failed: self.failed(observed),
+            standstill_ms,
             leaving: self.leaving_since.is_some(),
             room: self.channels.disks.borrow().iter().map(disk_space).collect(),
             vetoes: self.hooks.vetoes(),

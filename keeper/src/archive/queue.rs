@@ -76,11 +76,19 @@ pub fn is_waiting(dir: &DataDir, file: &str) -> bool {
 
 /// Marks a file as ready to archive if it exists and has no status file. Blocks on the disk.
 pub fn ask_about(dir: &DataDir, file: &str, owner: &SystemUser) -> io::Result<()> {
-    let mark = status_dir(dir).join(format!("{file}.{READY}"));
-    if !dir.wal_dir().join(file).exists() || is_done(dir, file) || mark.exists() {
+    mark_once(dir, file, READY, owner)
+}
+
+/// Marks a file as needing no archive if it exists and has no status file. Blocks on the disk.
+pub fn leave_out(dir: &DataDir, file: &str, owner: &SystemUser) -> io::Result<()> {
+    mark_once(dir, file, DONE, owner)
+}
+
+fn mark_once(dir: &DataDir, file: &str, mark: &str, owner: &SystemUser) -> io::Result<()> {
+    if !dir.wal_dir().join(file).exists() || is_done(dir, file) || is_waiting(dir, file) {
         return Ok(());
     }
-    durable::write(&mark, b"", 0o600, owner).map_err(io::Error::other)?;
+    durable::write(&mark_path(dir, file, mark), b"", 0o600, owner).map_err(io::Error::other)?;
     Ok(())
 }
 

@@ -11,6 +11,7 @@ use crate::server::LocalServer;
 use fsm::node::LogEnd;
 use fsm::node::primary::promotion;
 use fsm::node::view::LogEvent;
+use postgres::children::{ChildRole, ServerChild};
 use postgres::session::PostgresSession;
 use postgres::session::overview::ServerRole;
 use postgres::{segment, timelines, wal};
@@ -96,6 +97,19 @@ impl CheckpointState {
     }
 }
 
+/// The steps after a promotion need new sessions, and only a start creates the socket for them.
+pub async fn restart_without_socket(server: &mut LocalServer) -> Result<(), StepError> {
+    let Some(postmaster) = server.running() else { return Ok(()) };
+    let instance = postmaster.instance();
+    let socket = instance.socket_dir.join(format!(".s.PGSQL.{}", instance.port));
+    if disk(|| socket.try_exists()).unwrap_or(true) {
+        return Ok(());
+    }
+    tracing::warn!("restarting PostgreSQL before its promotion: {} is gone", socket.display());
+    server.stop_immediately().await?;
+    Err(StepError::NotYet("the restart"))
+}
+
 /// Reserves the timeline (rule 8), requests the promotion and waits for the end of recovery. It needs no SQL: a
 /// replayed lock on a catalog ends only with recovery.
 pub async fn promote(
@@ -106,12 +120,13 @@ pub async fn promote(
 ) -> Result<(), StepError> {
     let control = server.known_control().await?;
     let instance = server.instance().clone();
-    disk(|| -> Result<(), StepError> {
+    let own = disk(|| -> Result<TimelineId, StepError> {
         let own = timelines::own_history(&instance.data_dir, &control)?;
         timelines::place_placeholders(&instance.data_dir, own.timeline, reserved, &instance.owner)?;
-        Ok(())
+        Ok(own.timeline)
     })?;
     keep_for_archive(local, server, control.wal_segment_size);
+    spare_summarizer(server, own, control.wal_segment_size).await;
     remove_unused_segments(server, reserved, control.wal_segment_size);
     server.request_promotion().await?;
     *checkpoint = CheckpointState::Due;
@@ -179,6 +194,30 @@ fn keep_for_archive(local: &LocalMember, server: &LocalServer, segment_size: u64
         disk(|| queue::ask_about_unmarked(&instance.data_dir, Some(&before), &instance.owner));
     if let Err(error) = marked {
         tracing::warn!("cannot mark the segments that were not received completely: {error}");
+    }
+}
+
+/// With an archive, a promotion waits for the WAL summarizer, and then renames the last segment of the old timeline to
+/// `.partial`. The summarizer may sleep for 30 s, and may later fail for good on the renamed file. PostgreSQL does neither
+/// for a segment that counts as archived. The first segment of the new timeline has its records.
+async fn spare_summarizer(server: &LocalServer, timeline: TimelineId, segment_size: u64) {
+    let (Some(postmaster), Some(end)) = (server.running(), server.log().end().lsn()) else {
+        return;
+    };
+    let instance = server.instance();
+    let has_summarizer = disk(|| instance.data_dir.wal_dir().join("summaries").exists())
+        && ServerChild::all(postmaster.pid())
+            .await
+            .iter()
+            .any(|it| it.role == ChildRole::Summarizer);
+    if !has_summarizer || end.0 % segment_size == 0 {
+        return;
+    }
+    let last = segment::name(timeline, end, segment_size);
+    if let Err(error) = disk(|| queue::leave_out(&instance.data_dir, &last, &instance.owner)) {
+        tracing::warn!(
+            "the promotion may wait for the WAL summarizer: cannot mark {last}: {error}"
+        );
     }
 }
 

@@ -42,9 +42,8 @@ pub(super) async fn archive_skipped(
 }
 
 /// The history of the parent, if its promotion was never reported. Its placeholders may still be empty.
-fn interrupted(history: &ServerHistory, lineage: &Lineage) -> Option<ServerHistory> {
-    let parent = parent(history)?;
-    lineage.entry(lineage.epoch_of(parent.timeline)?)?.start.is_none().then_some(parent)
+pub fn interrupted(history: &ServerHistory, lineage: &Lineage) -> Option<ServerHistory> {
+    parent(history).filter(|parent| lineage.is_unfinished(parent.timeline))
 }
 
 pub fn parent(history: &ServerHistory) -> Option<ServerHistory> {

@@ -12,11 +12,11 @@ use crate::error::StepError;
 use crate::member::LocalMember;
 use crate::server::LocalServer;
 use fsm::node::ManagedFile;
+use fsm::node::standby::is_known;
 use postgres::timelines::empty::EmptyTimeline;
 use postgres::timelines::unreached::UnreachedTimelines;
 use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
-use shared::lsn::LogPosition;
 
 /// If this file lets a candidate fetch WAL, its target must be in the history of that WAL.
 pub async fn before_fetch(
@@ -29,12 +29,11 @@ pub async fn before_fetch(
         return Ok(());
     }
     let lineage = &local.assignment()?.lineage;
-    let is_continued = |history: &ServerHistory| {
-        lineage.epoch_of(history.timeline).is_some_and(|epoch| {
-            lineage.is_prefix(LogPosition { epoch, lsn: history.start() }, target.epoch)
-        })
-    };
-    give_up_unless(server, is_continued).await
+    let is_continued = |history: &ServerHistory| is_known(lineage, history, target.epoch);
+    give_up_unless(server, is_continued).await?;
+    let control = server.known_control().await?;
+    let own = disk(|| postgres::timelines::own_history(&server.instance().data_dir, &control))?;
+    if is_continued(&own) { Ok(()) } else { give_up_empty(server).await }
 }
 
 /// The parent of the new timeline must be that of the elected log.
@@ -42,8 +41,9 @@ pub async fn before_promotion(server: &mut LocalServer) -> Result<(), StepError>
     give_up_unless(server, |_| false).await
 }
 
-/// pg_rewind finds nothing to do in a timeline without records. Without it, the log may need no rewind at all.
-pub async fn before_rewind(server: &mut LocalServer) -> Result<(), StepError> {
+/// Removes the timeline of a promotion that was interrupted before its first record. No source has it, and pg_rewind
+/// finds nothing to do in it.
+pub async fn give_up_empty(server: &mut LocalServer) -> Result<(), StepError> {
     let Some(end) = server.log().end().lsn() else { return Ok(()) };
     let control = server.instance().control_data().await?;
     let dir = server.instance().data_dir.clone();

@@ -6,7 +6,7 @@ use crate::copies::begin::{begin_clone, begin_restore, begin_rewind};
 use crate::copies::restored::{give_up_data, install_restored};
 use crate::error::StepError;
 use crate::lifecycle::create::{adopt, initialise};
-use crate::lifecycle::promote::{confirm_promotion, promote};
+use crate::lifecycle::promote::{confirm_promotion, promote, restart_without_socket};
 use crate::lifecycle::start::start;
 use crate::lifecycle::target_timeline;
 use crate::limits::{self, LONGEST_STEP};
@@ -118,7 +118,7 @@ impl LocalNode {
             }
             PlanStep::CatchUp => catch_up(local, server, pgconfig).await,
             PlanStep::Rewind { from } => {
-                target_timeline::before_rewind(server).await?;
+                target_timeline::give_up_empty(server).await?;
                 if let Some(job) =
                     begin_rewind(local, server, pgconfig, &self.damage, *from).await?
                 {
@@ -128,6 +128,7 @@ impl LocalNode {
             }
             PlanStep::Promote { timeline } => {
                 target_timeline::before_promotion(server).await?;
+                restart_without_socket(server).await?;
                 pgconfig.end_clients_if_closed(server).await?;
                 retain_first_wal(local, server).await;
                 promote(local, server, &mut self.checkpoint, *timeline).await

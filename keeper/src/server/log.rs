@@ -46,6 +46,10 @@ impl LocalServer {
         let standby = match found.role {
             Some(ServerRole::Standby(standby)) => Some(standby),
             None if recovers => None,
+            None if self.run.promoting => {
+                self.observe_startup(postmaster.pid(), false).await;
+                return self.ignore_log();
+            }
             None if local.may_lose_commits() => return self.observe_silent_primary(history),
             Some(ServerRole::Primary { .. }) | None => return self.ignore_log(),
         };

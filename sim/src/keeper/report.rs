@@ -6,6 +6,7 @@ use crate::world::{Mutation, SimWorld, WorldMessage};
 use fsm::Millis;
 use fsm::node::crashes::CrashedServer;
 use fsm::node::health::LocalHealth;
+use fsm::node::standstill::CandidateFacts;
 use fsm::node::{ArchiveState, HookAnswer, LocalData, NodePlan, PostmasterState, report};
 use shared::Timestamp;
 use shared::ids::NodeId;
@@ -60,6 +61,14 @@ impl SimWorld {
         let absent = self.monitor.record.nodes.get(&id).is_none_or(|node| node.absent);
         if self.monitor.record.quarantined || absent {
             report.saved = machine.persisted.as_ref().map(|known| Box::new(known.to_saved()));
+        }
+        // Only here, since the searches would see each time as another state.
+        if machine.hangs_at.is_some()
+            && let Some(persisted) = &machine.persisted
+        {
+            let (view, postgres) = (&machine.view, &report.postgres);
+            let facts = CandidateFacts { view, persisted, plan, postgres, worked_at: None };
+            report.standstill_ms = keeper.standstill.observe(facts, Millis(now));
         }
         keeper.seq += 1;
         keeper.calls.push((keeper.seq, now));

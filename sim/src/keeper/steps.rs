@@ -7,11 +7,13 @@ use crate::node::{
     start, stop,
 };
 use crate::world::{Mutation, SimWorld};
+use fsm::node::standby::is_known;
 use fsm::node::view::{LogEvent, PendingCommand, PersistedState, ProvenAdmission, UpstreamMissing};
 use fsm::node::{
     LocalView, LogEnd, ManagedFile, PlanStep, ReplayStall, StepKind, StopCheckpoint, SyncProgress,
     primary,
 };
+use shared::goal::NodeGoal;
 use shared::history::ServerHistory;
 use shared::ids::{Epoch, Gen, NodeId};
 use shared::lsn::Lsn;
@@ -61,6 +63,7 @@ impl SimWorld {
             PlanStep::Set(_) => self.change_sync(id, step),
             PlanStep::InstallRestored => self.install_restored(id),
             PlanStep::TakeBackData => self.take_back_data(id),
+            PlanStep::Configure(file) if file.upstream.is_some() && self.give_up_empty(id) => {}
             PlanStep::GiveUpData
             | PlanStep::Initialise
             | PlanStep::Adopt
@@ -121,6 +124,24 @@ impl SimWorld {
             machine.server.fall_behind(before.as_ref());
         }
         machine.refresh();
+    }
+
+    /// Before a fetch, the keeper removes a timeline without records that the source lacks. Returns whether it has.
+    fn give_up_empty(&mut self, id: NodeId) -> bool {
+        let is_due = self.machines.get(id).is_some_and(|machine| {
+            let history = machine.log.history();
+            let fetches = |it: &PersistedState| {
+                matches!(it.assignment.goal, NodeGoal::FastForward { target, .. }
+                    if !is_known(&it.assignment.lineage, &history, target.epoch))
+            };
+            machine.log.end() <= history.start() && machine.persisted.as_ref().is_some_and(fetches)
+        });
+        if is_due && let Some(machine) = self.machines.get_mut(id) {
+            machine.log = machine.log.up_to(machine.log.records().len());
+            machine.stop_postgres(false);
+            machine.refresh();
+        }
+        is_due
     }
 
     fn promote(&mut self, id: NodeId, timeline: shared::ids::TimelineId) {

@@ -6,6 +6,7 @@
 //! What must hold: the keeper's loop waits for no lock and no standby here.
 
 use crate::error::StepError;
+use crate::lifecycle::skipped::interrupted;
 use crate::member::LocalMember;
 use crate::notices::NodeNotices;
 use crate::server::LocalServer;
@@ -15,6 +16,7 @@ use postgres::session::overview::{ServerOverview, ServerRole};
 use postgres::session::subscriptions::SubscriptionRow;
 use postgres::session::{PostgresSession, SessionTarget};
 use shared::history::ServerHistory;
+use std::iter::successors;
 use std::time::Duration;
 
 const SUBJECT: &str = "subscriptions";
@@ -66,7 +68,9 @@ pub(crate) async fn disable_after_loss(
     history: &ServerHistory,
 ) -> Result<(), StepError> {
     let assignment = local.assignment()?;
-    if !history.ancestors.last().is_some_and(|from| ends_subscriptions(assignment, from.timeline)) {
+    let promotions = successors(Some(history.clone()), |it| interrupted(it, &assignment.lineage));
+    let mut parents = promotions.filter_map(|it| Some(it.ancestors.last()?.timeline));
+    if !parents.any(|from| ends_subscriptions(assignment, from)) {
         return Ok(());
     }
     let what = match server.session().await?.disable_subscriptions().await {

@@ -1,0 +1,89 @@
+//! Measures for how long a candidate has made no progress, so that the monitor can let it give way (rule 7).
+//!
+//! What must hold: work is never judged by its duration, and neither is a wait that has a limit of its own.
+
+use super::step::{NextAction, NodePlan, StepKind};
+use super::view::{HookAnswer, LocalView, PersistedState, PostmasterState};
+use crate::Millis;
+use shared::goal::NodeGoal;
+use shared::ids::Ticket;
+use shared::lsn::Lsn;
+use shared::report::PostgresView;
+
+/// What a keeper has observed at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct CandidateFacts<'a> {
+    /// The node.
+    pub view: &'a LocalView,
+    /// Its stored state.
+    pub persisted: &'a PersistedState,
+    /// What it does next.
+    pub plan: &'a NodePlan,
+    /// Its positions.
+    pub postgres: &'a PostgresView,
+    /// When its startup process last worked.
+    pub worked_at: Option<Millis>,
+}
+
+/// The last progress of one keeper process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Standstill(Option<(ProgressMark, Millis)>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct ProgressMark {
+    ticket: Ticket,
+    received: Option<Lsn>,
+    replayed: Option<Lsn>,
+}
+
+impl Standstill {
+    /// For how long the node has stood still; `None` unless a change of the primary waits for it.
+    pub fn observe(&mut self, facts: CandidateFacts<'_>, now: Millis) -> Option<u64> {
+        let last = self.0.take().filter(|_| facts.is_awaited() && !facts.is_excused());
+        let mut mark = ProgressMark {
+            ticket: facts.persisted.assignment.order.ticket,
+            received: facts.postgres.lsn,
+            replayed: facts.postgres.replayed,
+        };
+        let mut since = now;
+        if let Some((before, at)) = last.filter(|(before, _)| before.ticket == mark.ticket) {
+            // A server that answers only now and then shows no positions in between.
+            mark.received = mark.received.max(before.received);
+            mark.replayed = mark.replayed.max(before.replayed);
+            if mark == before {
+                since = facts.worked_at.map_or(at, |worked| worked.max(at));
+            }
+        }
+        self.0 = Some((mark, since));
+        last.map(|_| now.since(since))
+    }
+}
+
+impl CandidateFacts<'_> {
+    fn is_awaited(&self) -> bool {
+        match self.persisted.assignment.goal {
+            NodeGoal::FastForward { .. } => self.plan.next != NextAction::Reached,
+            NodeGoal::Primary { timeline, .. } => {
+                timeline.is_some() && !self.persisted.is_promoted()
+            }
+            NodeGoal::Wait
+            | NodeGoal::Follow { .. }
+            | NodeGoal::Seal { .. }
+            | NodeGoal::FollowArchive { .. }
+            | NodeGoal::Maintenance
+            | NodeGoal::Dropped => false,
+        }
+    }
+
+    /// A server that does not start counts as failed after `restart-budget`.
+    fn is_excused(&self) -> bool {
+        let view = self.view;
+        let is_long_step = matches!(&self.plan.next, NextAction::Do(step) if matches!(step.kind(), StepKind::Stop | StepKind::Copy));
+        is_long_step
+            || view.process != PostmasterState::Running
+            || view.hook != HookAnswer::Clear
+            || view.is_bound_by_promise
+            || !view.heard
+            || self.persisted.assignment.versions.in_outage().is_some()
+    }
+}
