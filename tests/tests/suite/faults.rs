@@ -2,6 +2,7 @@
 
 mod asynchronous;
 pub mod busy;
+mod candidates;
 pub mod cannot_run;
 pub mod chaos;
 mod compared;

@@ -1,6 +1,8 @@
 //! The address that follows the primary.
 
 use anyhow::{Result, bail, ensure};
+use program::interfaces;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tests::clients::{ClientKind, uris};
@@ -48,6 +50,43 @@ fn follows_a_switchover_and_a_lost_host() -> Result<()> {
         cluster.settled().await?;
         commits_there().await?;
         cluster.verdict(workload).await.map(drop)
+    })
+}
+
+/// Without an announcement, the client would send to the former host until its entry for that neighbour has expired.
+#[test]
+fn one_of_ipv6_is_announced() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let address = "fd77::100".parse()?;
+        let site = NetworkSite::start(&network, TestCluster::builder(), 2, |builder, host| {
+            builder.node(NodeOptions {
+                place: ProcessPlace::Host(Arc::clone(host)),
+                port: Some(5432),
+                arguments: vec![
+                    format!("--virtual-ip={address}/64"),
+                    "--virtual-ip-device=eth0".to_owned(),
+                ],
+                ..NodeOptions::default()
+            })
+        })
+        .await?;
+        let cluster = site.cluster();
+        let ip = |line: &str| {
+            interfaces::ip(&line.split(' ').collect::<Vec<_>>()).map_err(anyhow::Error::msg)
+        };
+        ip("address add fd77::1/64 dev br0 nodad")?;
+        ip("ntable change name ndisc_cache dev br0 base_reachable 3600000")?;
+        cluster.perform(&["hba", "add", "host all postgres fd77::/64 trust"]).await?;
+        commits_at(address).await?;
+        ensure!(interfaces::other_holder(address, "br0").is_some(), "it seems to be free");
+        commits_at(address).await?;
+        cluster.perform(&["switchover"]).await?;
+        commits_at(address).await?;
+        cluster.settled().await?;
+        let printed = uris(cluster, ClientKind::Sqlx, &[]).await?;
+        ensure!(printed.concat().contains("@[fd77::100]:5432/"), "{printed:?}");
+        cluster.pass()
     })
 }
 
@@ -139,9 +178,13 @@ async fn check_says(cluster: &TestCluster, text: &str) -> Result<()> {
 }
 
 async fn commits_there() -> Result<()> {
+    commits_at(VIRTUAL_IP.into()).await
+}
+
+async fn commits_at(address: IpAddr) -> Result<()> {
     eventually("a commit at the virtual IP", DEADLINE, async || {
         let commit = async {
-            let session = SqlSession::connect((VIRTUAL_IP, 5432).into()).await?;
+            let session = SqlSession::connect((address, 5432).into()).await?;
             session.run("select pg_logical_emit_message(true, '', '')").await
         };
         Ok(commit.await.map_err(|error| format!("{error:#}")))

@@ -134,6 +134,9 @@ fn a_promotion_waits_for_the_timeline_that_the_keeper_has_received() -> Result<(
         let socket = held.socket_dir().join(format!(".s.PGSQL.{}", held.port()));
         let hidden = held.socket_dir().join("hidden");
         fs::rename(&socket, &hidden)?;
+        // Without any file there, the keeper would restart the server before a promotion.
+        fs::write(&socket, "")?;
+        let has_socket = || socket.metadata().is_ok_and(|found| !found.is_file());
         let end = "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'pgtandem_keeper'";
         // The keeper ends open transactions while the replay stands still, and may be first.
         eventually("the end of the keeper's sessions", DEADLINE, async || {
@@ -145,11 +148,11 @@ fn a_promotion_waits_for_the_timeline_that_the_keeper_has_received() -> Result<(
         cluster.node("node2")?.kill_all()?;
         eventually("a promotion, or a restart of the replay", DEADLINE, async || {
             // A restarted server has its socket before its promotion.
-            if held.pgdata().join("promote").exists() && !socket.exists() {
+            if held.pgdata().join("promote").exists() && !has_socket() {
                 fs::rename(&hidden, &socket)?;
                 signal(startup, Signal::CONT)?;
             }
-            Ok(if socket.exists() { Ok(()) } else { Err(String::new()) })
+            Ok(if has_socket() { Ok(()) } else { Err(String::new()) })
         })
         .await?;
         cluster.node("node1")?.power_on()?;

@@ -9,8 +9,9 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::Duration;
 use tests::harness::sandbox::postgres_user;
-use tests::harness::{ClusterNode, TestCluster};
-use tests::network::TestNetwork;
+use tests::harness::site::{NetworkSite, host_of};
+use tests::harness::{ClusterBuilder, ClusterNode, TestCluster};
+use tests::network::{PacketMatch, TestNetwork};
 
 /// The next node would have the same limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -28,6 +29,28 @@ async fn a_primary_that_cannot_fork_keeps_its_role_and_its_sessions() -> Result<
     sql.run("create table kept ()").await?;
     limit_processes(primary, getrlimit(Resource::Nproc).current.unwrap_or(u64::MAX))?;
     cluster.checks().without_workload().await
+}
+
+#[test]
+fn a_closed_port_of_a_keeper_is_named_if_commits_are_asynchronous() -> Result<()> {
+    let network = TestNetwork::new()?;
+    network.block_on(async {
+        let site =
+            NetworkSite::start(&network, TestCluster::builder(), 2, ClusterBuilder::on).await?;
+        let cluster = site.cluster();
+        cluster.perform(&["set", "formation", "max-data-loss", "16MB"]).await?;
+        let standby = cluster.standbys().await?[0];
+        let (to, port) = (Some(host_of(standby)?.address()), Some(standby.rest_port()));
+        network.drop_packets(&[PacketMatch { to, port, ..PacketMatch::default() }])?;
+        let warns = |status: &shared::api::GroupStatus| {
+            let mut warnings = status.nodes.iter().flat_map(|node| &node.warnings);
+            warnings.any(|text| text.contains("cannot connect to its keeper"))
+        };
+        cluster.wait_until("a warning", warns).await?;
+        network.drop_packets(&[])?;
+        cluster.wait_until("its end", |status| !warns(status)).await?;
+        cluster.pass()
+    })
 }
 
 #[test]
@@ -60,8 +83,11 @@ fn the_address_of_the_host_outlasts_an_earlier_virtual_ip() -> Result<()> {
         let first = all.iter().find(|it| it.device == "near").context("no address")?;
         interfaces::remove(&all, first).map_err(anyhow::Error::msg)?;
         let left = interfaces::addresses().map_err(anyhow::Error::msg)?;
-        let left: Vec<_> =
-            left.iter().filter(|it| it.device == "near").map(|it| it.address).collect();
+        let left: Vec<_> = left
+            .iter()
+            .filter(|it| it.device == "near" && it.address.is_ipv4())
+            .map(|it| it.address)
+            .collect();
         ensure!(left == [Ipv4Addr::new(192, 0, 2, 1)], "{left:?}");
         Ok(())
     })
@@ -71,13 +97,13 @@ fn the_address_of_the_host_outlasts_an_earlier_virtual_ip() -> Result<()> {
 #[test]
 fn an_arping_that_cannot_send_is_noticed() -> Result<()> {
     TestNetwork::new()?.block_on(async {
-        ensure!(interfaces::check_arping() == Ok(()));
+        ensure!(interfaces::check_announcements(Ipv4Addr::new(192, 0, 2, 1).into()) == Ok(()));
         let mut sets = capabilities(None)?;
         sets.effective.remove(CapabilitySet::NET_RAW);
         sets.permitted.remove(CapabilitySet::NET_RAW);
         set_capabilities(None, sets)?;
         set_no_new_privs(true)?;
-        let checked = interfaces::check_arping();
+        let checked = interfaces::check_announcements(Ipv4Addr::new(192, 0, 2, 1).into());
         ensure!(checked.as_ref().is_err_and(|why| why.contains("CAP_NET_RAW")), "{checked:?}");
         Ok(())
     })

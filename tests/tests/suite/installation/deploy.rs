@@ -221,6 +221,8 @@ fn the_virtual_address_is_where_the_primary_is() -> Result<()> {
         run("on_fence", "none"),
         count.to_owned(),
         run("on_role_change", "primary"),
+        format!("PGTANDEM_ATTEMPT=2 {}", run("on_fence", "primary")),
+        count.to_owned(),
         run("pre_demote", "primary"),
         count.to_owned(),
     ];
@@ -230,7 +232,7 @@ fn the_virtual_address_is_where_the_primary_is() -> Result<()> {
     );
     let printed = sh(&format!("unshare --net sh -ec '{script}'"))?;
     let counts: Vec<_> = printed.lines().filter(|line| line.len() == 1).collect();
-    ensure!(counts == ["1", "0", "0"], "{printed}");
+    ensure!(counts == ["1", "0", "1", "0"], "{printed}");
     Ok(())
 }
 

@@ -223,3 +223,32 @@ async fn a_removed_socket_and_a_removed_database_are_named() -> Result<()> {
     fails(&cluster, &[]).await?;
     cluster.pass()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_that_has_lost_a_database_is_not_backed_up() -> Result<()> {
+    let repository = tests::harness::repository::BackupRepository::new()?;
+    let cluster = TestCluster::builder().node(repository.options(1)?).start().await?;
+    let primary = cluster.primary().await?;
+    let sql = primary.sql().await?;
+    sql.run("create database invoices").await?;
+    cluster.perform(&["backup", "now"]).await?;
+    let oid = "select oid::text from pg_database where datname = 'invoices'";
+    fs::remove_dir_all(primary.pgdata().join("base").join(sql.value::<String>(oid, &[]).await?))?;
+    let said = cluster.pgtandem(&["backup", "now"]).await?;
+    ensure!(said.code != 0 && said.stdout.contains("invoices has lost files"), "{said:?}");
+    sql.run("drop database invoices").await?;
+    cluster.perform(&["backup", "now"]).await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_successor_that_would_have_no_standby_is_not_ready() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let standby = cluster.standbys().await?[0];
+    cluster.perform(&["maintenance", "on", standby.name()]).await?;
+    let said = cluster.pgtandem(&["check"]).await?;
+    ensure!(said.code == 3 && said.stdout.contains("successor-can-commit"), "{said:?}");
+    cluster.perform(&["maintenance", "off", standby.name()]).await?;
+    fails(&cluster, &[]).await?;
+    cluster.pass()
+}
