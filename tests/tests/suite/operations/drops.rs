@@ -54,7 +54,9 @@ async fn keep_commits_synchronous() -> Result<()> {
     let shown = cluster.pgtandem(&["status"]).await?.stdout;
     ensure!(shown.contains("set formation number-sync-standbys 0"), "{shown}");
     let checked = cluster.pgtandem(&["check"]).await?;
-    ensure!(checked.code == 0, "{checked:?}");
+    let failed: Vec<_> =
+        checked.json["failed"].as_array().into_iter().flatten().map(|it| &it["rule"]).collect();
+    ensure!(checked.code == 3 && failed == ["successor-can-commit"], "{checked:?}");
 
     let last = *cluster.standbys().await?.first().context("no standby")?;
     last.kill_all()?;
