@@ -43,7 +43,7 @@ pub fn announce(address: IpAddr, device: &str) -> Result<(), String> {
     let why = match address {
         IpAddr::V4(address) => {
             let ended = arping(&["-qUc1", "-I", device, &address.to_string()])?;
-            // Some versions exit with 1 because nobody answers.
+            // Some versions of arping exit with 1 if they get no reply.
             let has_failed = !ended.status.success() && !ended.stderr.is_empty();
             has_failed.then(|| String::from_utf8_lossy(&ended.stderr).trim().to_owned())
         }

@@ -4,7 +4,7 @@ use crate::operations::in_force::has_event;
 use anyhow::{Context as _, Result, bail, ensure};
 use shared::api::GroupStatus;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tests::harness::process::TestDaemon;
 use tests::harness::scratch::{as_postgres, program_as_postgres, run};
@@ -111,17 +111,23 @@ async fn a_plain_restore_from_an_archive_command_has_all_rows() -> Result<()> {
     cluster.verdict(workload).await.map(drop)
 }
 
+/// The next promotion of this node hangs after its first record. Returns the file that shows it.
+pub async fn hold_promotion(cluster: &TestCluster, node: &ClusterNode) -> Result<PathBuf> {
+    let held = cluster.sandbox().dir("hold")?.join("held");
+    let hold = format!("test -f {0} || (touch {0}; sleep 600)", held.display());
+    let sql = node.sql().await?;
+    sql.run(&format!("alter system set recovery_end_command = '{hold}'")).await?;
+    sql.run("select pg_reload_conf()").await?;
+    Ok(held)
+}
+
 /// A failover whose candidate dies at the end of its recovery, and is elected again.
 async fn interrupt_a_promotion(cluster: &TestCluster) -> Result<()> {
     let old = cluster.primary().await?;
     let [next, other] = cluster.standbys().await?[..] else { bail!("not two standbys") };
     cluster.perform(&["set", "node", other.name(), "candidate-priority", "0"]).await?;
     next.catches_up_with(old).await?;
-    let held = cluster.sandbox().dir("hold")?.join("held");
-    let hold = format!("test -f {0} || (touch {0}; sleep 600)", held.display());
-    let sql = next.sql().await?;
-    sql.run(&format!("alter system set recovery_end_command = '{hold}'")).await?;
-    sql.run("select pg_reload_conf()").await?;
+    let held = hold_promotion(cluster, next).await?;
     let epoch = cluster.settled().await?.epoch;
     old.kill_all()?;
     exists(&held).await?;

@@ -2,6 +2,7 @@
 
 use super::closed_servers::is_closed;
 use super::held_commits::{CANCEL, TERMINATE, check_says, pair, pg_ctl, roles, waits};
+use super::neighbours::{exists, hold_promotion};
 use crate::operations::in_force::has_event;
 use anyhow::{Result, ensure};
 use shared::api::{GroupStatus, HealthLevel};
@@ -119,8 +120,19 @@ async fn a_restarted_subscriber_confirms_nothing_too_early() -> Result<()> {
 /// The publisher does not send the first row again, so the second one would follow a gap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_accepted_loss_ends_the_subscription() -> Result<()> {
+    accept_a_loss(false).await
+}
+
+/// The second election needs no consent, and its promotion continues the timeline of the first one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_accepted_loss_ends_it_also_after_an_interrupted_promotion() -> Result<()> {
+    accept_a_loss(true).await
+}
+
+async fn accept_a_loss(is_interrupted: bool) -> Result<()> {
     let (cluster, publisher, published) = subscribed().await?;
     let (primary, standby) = roles(&cluster).await?;
+    let held = if is_interrupted { Some(hold_promotion(&cluster, standby).await?) } else { None };
     cluster.perform(&["set", "formation", "number-sync-standbys", "0"]).await?;
     standby.kill_all()?;
     cluster.wait_until("asynchronous commits", |status| status.sync.required == 0).await?;
@@ -134,7 +146,15 @@ async fn an_accepted_loss_ends_the_subscription() -> Result<()> {
         !status.writable && node.is_some_and(|it| it.health == HealthLevel::Ok)
     };
     cluster.wait_until("the standby", is_back).await?;
-    cluster.perform(&["failover", "--allow-data-loss", "--fenced"]).await?;
+    let failover = ["failover", "--allow-data-loss", "--fenced"];
+    if let Some(held) = held {
+        ensure!(cluster.pgtandem(&[&failover[..], &["--no-wait"]].concat()).await?.code == 0);
+        exists(&held).await?;
+        standby.kill_all()?;
+        standby.start_keeper()?;
+    } else {
+        cluster.perform(&failover).await?;
+    }
     has_event(&cluster, "stay off until you turn them on: orders in database postgres").await?;
     let sql = standby.sql().await?;
     ensure!(!sql.value::<bool>("select subenabled from pg_subscription", &[]).await?);

@@ -1,6 +1,8 @@
 //! Rule 7: a promotion makes progress, or its node gives way.
 
-use crate::applications::neighbours::{back_up, configure, exists, restores, write};
+use crate::applications::neighbours::{
+    back_up, configure, exists, hold_promotion, restores, write,
+};
 use crate::operations::in_force::has_event;
 use anyhow::{Context as _, Result, bail};
 use postgres::children::{ChildRole, ServerChild};
@@ -25,9 +27,7 @@ async fn one_that_hangs_on_its_new_timeline_gives_way_and_the_archive_stays_whol
     back_up(cluster.primary().await?, spare)?;
     exists(&archive.join(write(&cluster).await?)).await?;
     let [old, first, second] = in_order(&cluster).await?;
-    let sql = first.sql().await?;
-    sql.run("alter system set recovery_end_command = 'sleep 600'").await?;
-    sql.run("select pg_reload_conf()").await?;
+    hold_promotion(&cluster, first).await?;
     old.kill_all()?;
     becomes_primary(&cluster, second).await?;
     has_event(&cluster, "gives way: it has made no progress").await?;
