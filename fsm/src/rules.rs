@@ -369,8 +369,8 @@ pub const RULES: &[GroupRule] = &[
         name: "candidate-stands-still",
         phase: In(&[Promoting]),
         effect: Decides,
-        conditions: "the candidate has made no progress for `node-timeout`, or ten times that if it is the only one; twice as long with each attempt",
-        next: "electing; the candidate remains a witness, and ranks last",
+        conditions: "the candidate has made no progress for `node-timeout`, or ten times that if no other one is as fit; twice as long with each attempt",
+        next: "electing; the candidate remains a witness, and ranks lower",
         fire: primary_change::candidate_stands_still,
     },
     GroupRule {

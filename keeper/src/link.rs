@@ -247,8 +247,11 @@ impl MonitorLink {
         if age_ms > Some(self.link_state.borrow().timers().fresh_report_ms()) {
             report.is_stale = Some(true);
         }
-        // The agent itself may stand still.
-        report.standstill_ms = report.standstill_ms.map(|ms| ms + age_ms.unwrap_or_default());
+        // The agent observes nothing during a step, which may include a stop. After that time it stands still itself.
+        let stop_ms =
+            u64::try_from(crate::limits::LONGEST_IMMEDIATE_STOP.as_millis()).unwrap_or_default();
+        let blocked_ms = age_ms.unwrap_or_default().saturating_sub(stop_ms);
+        report.standstill_ms = report.standstill_ms.map(|ms| ms + blocked_ms);
         self.health.borrow_and_update().clone().add_to(&mut report, clock::now());
         report.seq = seq;
         if let Some(readiness) = &mut report.readiness {

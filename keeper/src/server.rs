@@ -90,6 +90,8 @@ struct ServerRun {
     rejection: Option<String>,
     /// A promotion was requested, and has not been seen to end.
     promoting: bool,
+    /// Where a start would begin its replay. Known only after a delay of a promotion.
+    restart_point: Option<Lsn>,
     /// The name of its host has another address than at its start.
     has_moved: bool,
     /// Set while the processes of the server must not outlive their postmaster for even a moment.

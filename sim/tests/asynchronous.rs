@@ -49,6 +49,21 @@ fn a_loss_within_the_limit_is_recorded() {
     walk::converge(&mut world).unwrap();
 }
 
+/// No log of the second election proves anything either.
+#[test]
+fn a_candidate_that_stands_still_gives_way_within_the_limit() {
+    let (mut world, primary, mut standbys) = ahead(1 << 30, Mutation::None);
+    world.crash_host(primary);
+    turns_until(&mut world, |world| world.monitor.record.primary != Some(primary));
+    let first = world.monitor.record.primary.unwrap();
+    let step = fsm::node::PlanStep::Promote { timeline: world.monitor.record.highest_timeline };
+    world.machines.get_mut(first).unwrap().hangs_at = Some(step.name());
+    standbys.retain(|id| *id != first);
+    assert!(has_successor(&mut world, &standbys), "{}", world.trace().join("\n"));
+    world.mend();
+    walk::converge(&mut world).unwrap();
+}
+
 #[test]
 fn no_prediction_promises_every_commit() {
     let (mut world, primary, _) = formed(3, settings(1 << 20), Mutation::None);

@@ -57,6 +57,25 @@ fn candidates_that_both_hang_take_turns_ever_more_slowly() {
     assert_takes_over(&mut world, first);
 }
 
+#[test]
+fn a_node_with_a_long_replay_gets_its_turn_only_after_a_second_attempt() {
+    let (mut world, [_, first, second]) = elected();
+    world.machines.get_mut(first).unwrap().hangs_at = Some(PlanStep::ConfirmPromotion.name());
+    world.machines.get_mut(second).unwrap().replay.left = 1_000_000;
+    for wanted in [first, second] {
+        let epoch = world.monitor.record.epoch;
+        let is_chosen = |world: &SimWorld| {
+            let record = &world.monitor.record;
+            if let GroupPhase::Forwarding { candidate, .. } = record.phase {
+                return Some(candidate);
+            }
+            record.primary.filter(|_| record.epoch > epoch)
+        };
+        (0..8).for_each(|_| turns_until(&mut world, |world| is_chosen(world).is_some()));
+        assert_eq!(is_chosen(&world), Some(wanted), "{}", world.trace().join("\n"));
+    }
+}
+
 /// The former primary returns with more WAL, and only the interrupted node may be promoted.
 #[test]
 fn a_candidate_fetches_after_a_promotion_without_a_record() {

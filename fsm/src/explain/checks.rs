@@ -171,11 +171,13 @@ fn irreplaceable(group: &GroupSnapshot<'_>) -> Option<String> {
 }
 
 fn successor_would_wait(group: &GroupSnapshot<'_>) -> Option<String> {
-    let (record, successors) = (group.record, group.successors());
+    let record = group.record;
+    let successors = group.successors();
     record.primary?;
     let (next, _) = *rank(group, &ElectionState::because(""), &successors, 0).first()?;
     let left = record.eligible_standbys_below(Some(next)).filter(|id| successors.contains_key(id));
-    let (left, needed) = (left.count(), record.number_sync_standbys_below(Some(next)));
+    let left = left.count();
+    let needed = record.number_sync_standbys_below(Some(next));
     (left < needed).then(|| {
         format!(
             "if the primary died now, {} would take over with {left} standbys, and commits would wait for {needed}: start or add a standby, end a maintenance, or accept fewer copies with `pgtandem set formation number-sync-standbys {left}`",

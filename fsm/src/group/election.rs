@@ -86,6 +86,12 @@ impl GroupSnapshot<'_> {
         voters.keys().any(|id| is_another(*id)) && self.suffice(&voters)
     }
 
+    /// Whether another node would rank above the elected one in a further election.
+    pub(crate) fn has_better_candidate(&self) -> bool {
+        let ranked = rank(self, &ElectionState::because(""), &self.voters(), 0);
+        ranked.first().is_some_and(|(id, _)| Some(*id) != self.record.primary)
+    }
+
     /// Whether the live nodes, with the primary, are enough witnesses for an election.
     pub(crate) fn has_enough_voters(&self) -> bool {
         self.suffice(&self.voters())

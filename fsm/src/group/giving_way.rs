@@ -6,14 +6,17 @@ use super::snapshot::GroupSnapshot;
 use shared::ids::{Epoch, NodeId};
 use shared::span::format_ms;
 use shared::spec::SyncSpec;
+use std::collections::BTreeSet;
 
-/// Without another candidate, a new attempt only restarts PostgreSQL, and is made so many times later.
+/// Without a better candidate, a new attempt only restarts PostgreSQL, and is made so many times later.
 const PATIENCE_ALONE: u64 = 10;
 
 impl GroupSnapshot<'_> {
-    /// The last epoch for which the node was elected in vain, since a primary last took writes.
-    pub(crate) fn last_attempt(&self, id: NodeId) -> Option<Epoch> {
-        self.attempts().filter(|spec| spec.primary == id).map(|spec| spec.epoch).max()
+    /// The epochs for which the node was elected in vain since a primary last took writes, oldest first.
+    pub(crate) fn attempts_of(&self, id: NodeId) -> impl Iterator<Item = Epoch> {
+        let epochs: BTreeSet<_> =
+            self.attempts().filter(|spec| spec.primary == id).map(|spec| spec.epoch).collect();
+        epochs.into_iter()
     }
 
     /// What a candidate has waited for, if that was too long.

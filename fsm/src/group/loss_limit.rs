@@ -217,7 +217,10 @@ impl GroupSnapshot<'_> {
                 || report.end.is_some_and(|end| self.is_set_back(old, end))
         });
         let was_tried = election.without_primary && !election.cannot_fetch.is_empty();
-        self.is_sealed(old) && (has_failed || was_tried)
+        // A candidate that has given way has no WAL of its own, and its election has waited for the former primary.
+        let has_not_begun =
+            self.record.lineage.entry(self.record.epoch).is_some_and(|it| it.start.is_none());
+        self.is_sealed(old) && (has_failed || was_tried || has_not_begun)
     }
 
     /// Only its keeper ends the lease of a primary. One whose PostgreSQL still answers may have none.

@@ -3,13 +3,13 @@
 //! Which nodes can be promoted is in `eligibility`, and whether the first candidate has every commit in `election`.
 //!
 //! The order is: the node that the operator named; a node that is not being dropped; in a planned change, a node other
-//! than the old primary; a node without checksum failures; one with free disk space; one that has not just been elected
-//! in vain, or else longest ago; one that meets the conditions of a failover, and has been found at its name since its
-//! keeper started; one whose replay takes at most `max-replay-time`, or else the shortest; one in `primary-zone`; the
-//! higher `candidate_priority` (0: only if an operator names it); more copies of the primary's slots; the shorter
-//! replay, in whole seconds; the higher position; the shorter round trip to the old primary; chance. A node that was
-//! being dropped stays in the group if it is elected. The election waits for a witness in crash recovery only if the
-//! candidate needs its WAL.
+//! than the old primary; a node without checksum failures; one with free disk space; one that has not been elected
+//! twice in vain; one that meets the conditions of a failover, and has been found at its name since its keeper started;
+//! one whose replay takes at most `max-replay-time`, or else the shortest; one that has not been elected once in vain;
+//! one in `primary-zone`; the higher `candidate_priority` (0: only if an operator names it); more copies of the
+//! primary's slots; the shorter replay, in whole seconds; the higher position; the shorter round trip to the old
+//! primary; chance. A node that was being dropped stays in the group if it is elected. The election waits for a witness
+//! in crash recovery only if the candidate needs its WAL.
 
 use super::eligibility::{NodeJob, disk_full};
 use super::record::{ElectionState, GroupPhase};
@@ -39,8 +39,8 @@ pub(crate) struct CandidateRank {
     pub(crate) is_sound: bool,
     /// Its disks have free space.
     pub(crate) has_space: bool,
-    /// The last epoch for which it was elected in vain, since a primary last took writes.
-    pub(crate) last_attempt: Reverse<Option<Epoch>>,
+    /// The same as `last_attempt`, from the second attempt on.
+    pub(crate) repeated_attempt: Reverse<Option<Epoch>>,
     /// It can be promoted and followed, as far as its conditions show.
     pub(crate) is_usable: bool,
     /// Its name is not suspected to lead to a former address.
@@ -49,6 +49,8 @@ pub(crate) struct CandidateRank {
     pub(crate) is_ready: bool,
     /// The time that its replay needs if that is above `max-replay-time`, else 0.
     pub(crate) overdue_ms: Reverse<u64>,
+    /// The last epoch for which it was elected in vain, since a primary last took writes.
+    pub(crate) last_attempt: Reverse<Option<Epoch>>,
     /// It is in `primary-zone`.
     pub(crate) is_in_zone: bool,
     pub(crate) priority: u8,
@@ -110,11 +112,12 @@ impl CandidateRank {
             replaces,
             is_sound,
             has_space,
-            last_attempt,
+            repeated_attempt,
             is_usable,
             is_reachable,
             is_ready,
             overdue_ms,
+            last_attempt,
             is_in_zone,
             priority,
             lost_slots,
@@ -134,7 +137,7 @@ impl CandidateRank {
             RankReason::Sound
         } else if has_space != next.has_space {
             RankReason::Room
-        } else if last_attempt != next.last_attempt {
+        } else if repeated_attempt != next.repeated_attempt {
             RankReason::Untried
         } else if is_usable == next.is_usable && is_reachable != next.is_reachable {
             RankReason::Reachable
@@ -142,6 +145,8 @@ impl CandidateRank {
             RankReason::Ready
         } else if overdue_ms != next.overdue_ms {
             RankReason::Overdue
+        } else if last_attempt != next.last_attempt {
+            RankReason::Untried
         } else if is_in_zone != next.is_in_zone {
             RankReason::Zone
         } else if priority != next.priority {
@@ -222,7 +227,7 @@ pub(crate) fn rank(
             replaces: !is_replaced,
             is_sound: group.report(*id).is_none_or(|it| it.damage.is_sound() && !it.old_data),
             has_space: disk_full(group, *id).is_none(),
-            last_attempt: Reverse(group.last_attempt(*id)),
+            repeated_attempt: Reverse(group.attempts_of(*id).skip(1).max()),
             is_usable: group.blocking_condition(*id).is_none()
                 && node.failed_logins.is_empty()
                 && group.has_address_link(*id) != Some(false)
@@ -231,6 +236,7 @@ pub(crate) fn rank(
             is_in_zone: record.is_in_primary_zone(*id),
             is_ready: group.failed_conditions(*id).is_empty(),
             overdue_ms: Reverse(if is_overdue { replay_ms } else { 0 }),
+            last_attempt: Reverse(group.attempts_of(*id).max()),
             priority: node.preferences.candidate_priority,
             lost_slots: Reverse(group.slots_left_behind(*id).len()),
             replay_s: Reverse(replay_ms / 1000),

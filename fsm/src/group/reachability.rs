@@ -98,7 +98,8 @@ impl GroupSnapshot<'_> {
     /// A warning if the primary does not reach a keeper that reports.
     pub(crate) fn closed_keeper(&self, id: NodeId) -> Option<String> {
         let primary = self.record.primary.filter(|_| self.is_reporting(id))?;
-        let (name, rest) = (self.record.name_of(primary), &self.node(id)?.rest);
+        let name = self.record.name_of(primary);
+        let rest = &self.node(id)?.rest;
         (self.connects(primary, id, NodePort::Keeper) == Some(false)).then(|| {
             format!(
                 "{name} cannot connect to its keeper at {rest}, and may stop while no monitor answers: check the firewall"

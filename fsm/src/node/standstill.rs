@@ -15,14 +15,16 @@ use shared::report::PostgresView;
 pub struct CandidateFacts<'a> {
     /// The node.
     pub view: &'a LocalView,
-    /// Its stored state.
+    /// The stored state of its keeper.
     pub persisted: &'a PersistedState,
     /// What it does next.
     pub plan: &'a NodePlan,
-    /// Its positions.
+    /// The positions of its server.
     pub postgres: &'a PostgresView,
     /// When its startup process last worked.
     pub worked_at: Option<Millis>,
+    /// How long a restart of its server would replay.
+    pub restart_ms: u64,
 }
 
 /// The last progress of one keeper process.
@@ -34,28 +36,33 @@ struct ProgressMark {
     ticket: Ticket,
     received: Option<Lsn>,
     replayed: Option<Lsn>,
+    is_requested: bool,
 }
 
 impl Standstill {
-    /// For how long the node has stood still; `None` unless a change of the primary waits for it.
+    /// For how long the node has stood still; `None` unless a change of the primary waits for it. Once its promotion is
+    /// requested, the next candidate may have to wait for its restart, so that time is deducted.
     pub fn observe(&mut self, facts: CandidateFacts<'_>, now: Millis) -> Option<u64> {
         let last = self.0.take().filter(|_| facts.is_awaited() && !facts.is_excused());
         let mut mark = ProgressMark {
             ticket: facts.persisted.assignment.order.ticket,
             received: facts.postgres.lsn,
             replayed: facts.postgres.replayed,
+            is_requested: facts.view.promoting || facts.view.is_primary(),
         };
         let mut since = now;
         if let Some((before, at)) = last.filter(|(before, _)| before.ticket == mark.ticket) {
             // A server that answers only now and then shows no positions in between.
             mark.received = mark.received.max(before.received);
             mark.replayed = mark.replayed.max(before.replayed);
+            mark.is_requested |= before.is_requested;
             if mark == before {
                 since = facts.worked_at.map_or(at, |worked| worked.max(at));
             }
         }
         self.0 = Some((mark, since));
-        last.map(|_| now.since(since))
+        let cost_ms = if mark.is_requested { facts.restart_ms } else { 0 };
+        last.map(|_| now.since(since).saturating_sub(cost_ms))
     }
 }
 

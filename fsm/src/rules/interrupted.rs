@@ -28,7 +28,13 @@ pub(super) fn promotion_found(context: &RuleContext<'_>) -> Option<RuleChange> {
 /// The history of a witness whose log ends in an epoch that it was elected for, and whose start is unknown.
 fn own_promotion<'a>(group: &GroupSnapshot<'a>, id: NodeId) -> Option<&'a ServerHistory> {
     let record = group.record;
-    let history = group.report(id)?.interrupted.as_deref()?;
+    let report = group.report(id)?;
+    let history = report.interrupted.as_deref()?;
+    // The next keeper has to complete that promotion, which one of another release may not do.
+    let mut others = group.ids().filter_map(|other| group.report(other));
+    if others.any(|other| other.keeper_version != report.keeper_version) {
+        return None;
+    }
     let entry = record.lineage.entry(witnesses(record, group.view).get(&id)?.epoch)?;
     let was_elected = record.specs.iter().any(|it| it.epoch == entry.epoch && it.primary == id);
     let is_new = entry.timeline == history.timeline && entry.start.is_none();

@@ -162,6 +162,10 @@ impl KeeperAgent {
             self.store_final_wal().await;
         }
         let Some(result) = self.carry_out(step).await else { return Duration::ZERO };
+        if result.is_err() && matches!(step, PlanStep::Promote { .. } | PlanStep::ConfirmPromotion)
+        {
+            self.node.server_mut().read_restart_point().await;
+        }
         self.node.hold(observed);
         self.action.lacks_space = matches!(result, Err(StepError::NoSpace { .. }));
         if let Some(trace) = &mut self.trace {

@@ -28,9 +28,16 @@ impl KeeperAgent {
             }
         }
         let standstill_ms = self.node.persisted().and_then(|persisted| {
-            let (view, postgres) = (&observed.view, &observed.postgres);
-            let worked_at = self.node.server().replay().worked_at;
-            let facts = CandidateFacts { view, persisted, plan, postgres, worked_at };
+            let server = self.node.server();
+            let elected_at = persisted.assignment.elected_at;
+            let facts = CandidateFacts {
+                view: &observed.view,
+                persisted,
+                plan,
+                postgres: &observed.postgres,
+                worked_at: server.replay().worked_at,
+                restart_ms: elected_at.map_or(0, |end| server.restart_ms(end.lsn)),
+            };
             self.standstill.observe(facts, clock::now())
         });
         let checks = *self.channels.balancer_checks.borrow();

@@ -195,13 +195,7 @@ pub async fn inherit(
     let Some(from) = local.state().unarchived_from.filter(|_| !is_upgraded) else { return Ok(()) };
     let size = server.known_control().await?.wal_segment_size;
     let ServerInstance { data_dir, owner, .. } = server.instance();
-    let queue_again = |file: &str| {
-        if queue::is_done(data_dir, file) {
-            fs::rename(mark_path(data_dir, file, DONE), mark_path(data_dir, file, READY))
-        } else {
-            queue::ask_about(data_dir, file, owner)
-        }
-    };
+    let queue_again = |file: &str| queue::ask_anew(data_dir, file, owner);
     let mut missing = None;
     disk(|| {
         for number in from.0 / size..history.start().0 / size {

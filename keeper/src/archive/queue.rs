@@ -4,6 +4,7 @@
 use postgres::datadir::DataDir;
 use postgres::durable;
 use postgres::owner::SystemUser;
+use shared::ids::TimelineId;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
@@ -12,6 +13,9 @@ use std::time::Duration;
 /// The suffixes of PostgreSQL's status files.
 pub(super) const READY: &str = "ready";
 pub(super) const DONE: &str = "done";
+
+/// The content of the status file of [`leave_out`]. All others are empty.
+const LEFT_OUT: &[u8] = b"the last segment before a promotion\n";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ArchiveQueue {
@@ -79,16 +83,38 @@ pub fn ask_about(dir: &DataDir, file: &str, owner: &SystemUser) -> io::Result<()
     mark_once(dir, file, READY, owner)
 }
 
-/// Marks a file as needing no archive if it exists and has no status file. Blocks on the disk.
+/// The same, also if the file counts as archived, as each one that a standby has received does. Blocks on the disk.
+pub fn ask_anew(dir: &DataDir, file: &str, owner: &SystemUser) -> io::Result<()> {
+    if is_done(dir, file) {
+        fs::rename(mark_path(dir, file, DONE), mark_path(dir, file, READY))
+    } else {
+        ask_about(dir, file, owner)
+    }
+}
+
+/// Marks the last segment before a promotion as needing no archive, unless it has a status file. Blocks on the disk.
 pub fn leave_out(dir: &DataDir, file: &str, owner: &SystemUser) -> io::Result<()> {
     mark_once(dir, file, DONE, owner)
+}
+
+/// Undoes [`leave_out`] if the log is still on that timeline, where the segment may grow. Blocks on the disk.
+pub fn take_back_left_out(dir: &DataDir, timeline: TimelineId) -> io::Result<()> {
+    let prefix = format!("{:08X}", timeline.0);
+    for (file, mark) in marks(dir)? {
+        let path = mark_path(dir, &file, &mark);
+        if mark == DONE && file.starts_with(&prefix) && fs::metadata(&path)?.len() > 0 {
+            durable::remove(&path).map_err(io::Error::other)?;
+        }
+    }
+    Ok(())
 }
 
 fn mark_once(dir: &DataDir, file: &str, mark: &str, owner: &SystemUser) -> io::Result<()> {
     if !dir.wal_dir().join(file).exists() || is_done(dir, file) || is_waiting(dir, file) {
         return Ok(());
     }
-    durable::write(&mark_path(dir, file, mark), b"", 0o600, owner).map_err(io::Error::other)?;
+    let text: &[u8] = if mark == DONE { LEFT_OUT } else { b"" };
+    durable::write(&mark_path(dir, file, mark), text, 0o600, owner).map_err(io::Error::other)?;
     Ok(())
 }
 
@@ -164,6 +190,22 @@ fn has_mark(path: &std::path::Path, mark: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_segment_is_left_out_only_if_its_promotion_has_happened() {
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(scratch.path());
+        let owner = SystemUser::current();
+        fs::create_dir_all(status_dir(&dir)).unwrap();
+        let [whole, last] = ["000000010000000000000001", "000000010000000000000002"];
+        fs::write(mark_path(&dir, whole, DONE), "").unwrap();
+        fs::write(dir.wal_dir().join(last), "").unwrap();
+        leave_out(&dir, last, &owner).unwrap();
+        take_back_left_out(&dir, TimelineId(3)).unwrap();
+        assert!(is_done(&dir, last));
+        take_back_left_out(&dir, TimelineId(1)).unwrap();
+        assert!(is_done(&dir, whole) && !is_done(&dir, last));
+    }
 
     #[test]
     fn ready_files_are_counted() {

@@ -12,12 +12,15 @@ use fsm::node::LogEnd;
 use fsm::node::primary::promotion;
 use fsm::node::view::LogEvent;
 use postgres::children::{ChildRole, ServerChild};
+use postgres::control::ControlData;
+use postgres::datadir::DataDir;
 use postgres::session::PostgresSession;
 use postgres::session::overview::ServerRole;
 use postgres::{segment, timelines, wal};
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
 use shared::report::PostgresView;
+use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -205,7 +208,7 @@ async fn spare_summarizer(server: &LocalServer, timeline: TimelineId, segment_si
         return;
     };
     let instance = server.instance();
-    let has_summarizer = disk(|| instance.data_dir.wal_dir().join("summaries").exists())
+    let has_summarizer = disk(|| may_summarize(&instance.data_dir))
         && ServerChild::all(postmaster.pid())
             .await
             .iter()
@@ -219,6 +222,21 @@ async fn spare_summarizer(server: &LocalServer, timeline: TimelineId, segment_si
             "the promotion may wait for the WAL summarizer: cannot mark {last}: {error}"
         );
     }
+}
+
+/// Before the start of a standby, undoes [`spare_summarizer`] for a promotion that has not happened. Blocks on the disk.
+pub(super) fn forget_summarizer(dir: &DataDir, control: &ControlData) -> Result<(), StepError> {
+    if !may_summarize(dir) {
+        return Ok(());
+    }
+    queue::take_back_left_out(dir, timelines::own_history(dir, control)?.timeline)
+        .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+        .map_err(|error| StepError::NotSo(format!("cannot use pg_wal/archive_status: {error}")))
+}
+
+/// PostgreSQL has this directory from version 17 on.
+fn may_summarize(dir: &DataDir) -> bool {
+    dir.wal_dir().join("summaries").exists()
 }
 
 /// If this fails, PostgreSQL does it.

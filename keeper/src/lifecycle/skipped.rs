@@ -28,11 +28,13 @@ pub(super) async fn archive_skipped(
     disk(|| {
         for promotion in promotions {
             let mut due = timelines::fill_placeholders(dir, &promotion, owner)?;
-            // A power cut may have lost PostgreSQL's mark of an interrupted one.
-            due.extend((promotion != *history).then_some(promotion.timeline));
+            // The files of an interrupted one may come from another node, or a power cut may have lost their marks.
+            let is_earlier = promotion != *history;
+            due.extend(is_earlier.then_some(promotion.timeline));
+            let ask = if is_earlier { queue::ask_anew } else { queue::ask_about };
             for timeline in due {
                 let name = timelines::history_file(timeline);
-                queue::ask_about(dir, &name, owner).map_err(|error| {
+                ask(dir, &name, owner).map_err(|error| {
                     StepError::NotSo(format!("cannot mark {name} to be archived: {error}"))
                 })?;
             }

@@ -73,6 +73,7 @@ pub async fn start(
                 skipped.replace(&instance.data_dir, &instance.owner)?;
             }
             timelines::skipped::close_gaps(&instance.data_dir, &control, &instance.owner)?;
+            super::promote::forget_summarizer(&instance.data_dir, &control)?;
         } else {
             instance.data_dir.clear_standby()?;
         }

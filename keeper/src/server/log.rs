@@ -155,6 +155,19 @@ impl LocalServer {
         self.run.log.end().lsn()
     }
 
+    /// How long a start would replay a log that ends there.
+    pub fn restart_ms(&self, end: Lsn) -> u64 {
+        self.run.restart_point.map_or(0, |redo| self.speed.backlog(end.bytes_since(redo)).ms)
+    }
+
+    /// The known control file may be from the start of the server. Reading it starts a process, for which no promotion
+    /// waits unless it is late anyway.
+    pub async fn read_restart_point(&mut self) {
+        if self.run.restart_point.is_none() {
+            self.run.restart_point = self.instance.control_data().await.ok().map(|it| it.redo);
+        }
+    }
+
     fn redo(&self) -> Option<Lsn> {
         self.run.control.as_ref().map(|control| control.redo)
     }

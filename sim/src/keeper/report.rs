@@ -66,8 +66,14 @@ impl SimWorld {
         if machine.hangs_at.is_some()
             && let Some(persisted) = &machine.persisted
         {
-            let (view, postgres) = (&machine.view, &report.postgres);
-            let facts = CandidateFacts { view, persisted, plan, postgres, worked_at: None };
+            let facts = CandidateFacts {
+                view: &machine.view,
+                persisted,
+                plan,
+                postgres: &report.postgres,
+                worked_at: None,
+                restart_ms: 0,
+            };
             report.standstill_ms = keeper.standstill.observe(facts, Millis(now));
         }
         keeper.seq += 1;
