@@ -192,7 +192,7 @@ pub struct BeatWatch {
     /// The beat.
     pub beat: SiteBeat,
     /// The first of the readings that found it without an interruption.
-    pub since: Millis,
+    since: Millis,
     read_at: Millis,
 }
 

@@ -202,7 +202,9 @@ pub(super) fn turn_claimed(context: &RuleContext<'_>) -> Option<RuleChange> {
     let mut next = record.clone();
     let refusal = may_be_serving(site, cluster, &takeover).or_else(|| context.group.unfit_log());
     // It may turn out that the rest has expired, and a declaration cannot be taken back.
-    if refusal.is_none() && takeover.loss && context.group.lacks_archived_log(cluster.leader?) {
+    let other = site.terms.of(site.number.other());
+    let needs_log = takeover.loss || other.is_some_and(|it| it.term == site.terms.newest());
+    if refusal.is_none() && needs_log && context.group.lacks_archived_log(cluster.leader?) {
         return None;
     }
     let reason = if let Some(why) = refusal {

@@ -1,6 +1,6 @@
 //! The state of a node's archive: which files are stored, which wait, and what fails.
 
-use super::fetched::FetchedSegments;
+use super::fetched::{AwaitedSegment, FetchedSegments};
 use super::queue::ArchiveQueue;
 use crate::clock;
 use crate::state::file::{self, StateError};
@@ -76,7 +76,9 @@ pub struct ArchiveCondition {
     pub sites: BTreeMap<&'static str, FailingWork>,
     /// WAL that can no longer reach the archive.
     pub gap: Option<String>,
-    /// Set if the archive has later WAL than this node, but not the next.
+    /// Set if the archive has later WAL than this node.
+    pub awaited: Option<AwaitedSegment>,
+    /// Set if it does not have the next.
     pub expired: Option<String>,
     /// The segments that were restored.
     pub fetched: FetchedSegments,

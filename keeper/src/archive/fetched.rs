@@ -54,6 +54,28 @@ impl FetchedSegments {
     }
 }
 
+/// The next segment of a node, while the archive is known to have later ones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AwaitedSegment {
+    pub name: String,
+    /// [`FetchedSegments::dead_ends`] when that became known.
+    dead_ends: u64,
+}
+
+impl AwaitedSegment {
+    /// The wait for `name`. It begins again with another segment, and while the archive fails.
+    pub(crate) fn after(before: Option<Self>, name: &str, fetched: &FetchedSegments) -> Self {
+        let continued = before.filter(|before| before.name == name && !fetched.fails);
+        continued.unwrap_or_else(|| Self { name: name.to_owned(), dead_ends: fetched.dead_ends })
+    }
+
+    /// Whether the server has looked for a newer timeline, and has missed the segment again. After one miss, the log
+    /// may still continue on a timeline that it does not know.
+    pub(crate) fn is_absent(&self, fetched: &FetchedSegments) -> bool {
+        fetched.dead_ends >= self.dead_ends + 2
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -74,5 +96,21 @@ mod tests {
             fetched.asks_for_history();
             assert_eq!(fetched.dead_ends, round);
         }
+    }
+
+    #[test]
+    fn a_segment_is_absent_only_after_a_search_for_newer_timelines() {
+        let (mut fetched, mut awaited) = (FetchedSegments::default(), None);
+        let mut is_absent_after_a_miss = |name, fails| {
+            let before = AwaitedSegment::after(awaited.take(), name, &fetched);
+            fetched.has_not(fails, Millis(1));
+            fetched.asks_for_history();
+            awaited.insert(AwaitedSegment::after(Some(before), name, &fetched)).is_absent(&fetched)
+        };
+        assert!(!is_absent_after_a_miss("on timeline 5", false));
+        assert!(!is_absent_after_a_miss("on timeline 9", false));
+        assert!(is_absent_after_a_miss("on timeline 9", false));
+        assert!(!is_absent_after_a_miss("the next", true));
+        assert!(!is_absent_after_a_miss("the next", true));
     }
 }

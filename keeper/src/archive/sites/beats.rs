@@ -5,6 +5,7 @@
 
 use super::SiteKeeper;
 use crate::archive::direct;
+use crate::archive::fetched::AwaitedSegment;
 use crate::clock;
 use crate::engine::error::ArchiveError;
 use fsm::node::sites::{BeatWatch, DeclaredTimeline, followed_site};
@@ -144,7 +145,7 @@ impl SiteKeeper<'_> {
         Some(followed_site(&site, &self.terms()))
     }
 
-    /// If the archive was asked for the next segment after the other site had reported a later one, the segment has
+    /// If the server finds its next segment on no timeline after the other site has reported a later one, the segment has
     /// expired, and the node can only wait in vain.
     pub(super) fn record_expired_wal(&self) {
         let facts = self.gate.facts.borrow();
@@ -163,16 +164,19 @@ impl SiteKeeper<'_> {
                 .send_if_modified(|it| std::mem::replace(&mut it.expired, text) != it.expired);
             return;
         }
-        let reported = known.other.as_ref().and_then(|it| Some((it.beat.archived?, it.since)));
-        let Some(((archived, since), own)) = reported.zip(facts.position) else { return };
+        let reported = known.other.as_ref().and_then(|it| it.beat.archived);
+        let Some((archived, own)) = reported.zip(facts.position) else { return };
         let next = segment::name(own.timeline, own.lsn, facts.segment_size);
         self.gate.condition.send_if_modified(|condition| {
-            // It stays missing until a segment arrives.
-            let is_absent = condition.expired.is_some()
-                || !condition.fetched.fails && condition.fetched.no_at > Some(since);
             // The beat may be of a timeline that was given up since.
             let is_later = archived.timeline >= own.timeline && archived.lsn.0 >= own.lsn.0 + facts.segment_size;
-            let text = (is_absent && is_later).then(|| {
+            let before = condition.awaited.take();
+            condition.awaited = is_later.then(|| AwaitedSegment::after(before, &next, &condition.fetched));
+            // It stays missing until a segment arrives.
+            let is_absent = condition.awaited.as_ref().is_some_and(|awaited| {
+                condition.expired.is_some() || awaited.is_absent(&condition.fetched)
+            });
+            let text = is_absent.then(|| {
                 let assignment = &facts.persisted.assignment;
                 if assignment.lineage.is_unrelated(archived.timeline, assignment.epoch) {
                     return format!("the other site is on timeline {}, which does not continue the log of this node: unless its major version has changed, {reinit} copies the data again", archived.timeline);
