@@ -88,7 +88,7 @@ can-test:
 nextest: setup
 	@$(CARGO) nextest --version >/dev/null 2>&1 || { \
 	  echo 'compiling cargo-nextest, which takes some minutes'; \
-	  CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off $(CARGO) install --quiet --locked cargo-nextest@0.9.143; }
+	  CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off $(CARGO) install --quiet --locked cargo-nextest@0.9.155; }
 
 all-by-nextest:
 	PGTANDEM_TEST_PROGRAMS=$(CURDIR)/target/release $(NEXTEST) --profile all

@@ -3,7 +3,7 @@
 
 ARG POSTGRES=17
 
-FROM rust:1.95.0-bookworm AS build
+FROM rust:1.100.1-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --release --bin pgtandem --bin pgtandem-monitor --bin pgtandem-keeper

@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     # The programs need the C library of this Debian, or a newer one.
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     env:
       PGTANDEM_CI_STRICT: "1"
     steps:
@@ -37,7 +37,7 @@ jobs:
   arm:
     runs-on: ubuntu-24.04-arm
     timeout-minutes: 90
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     steps:
       - uses: actions/checkout@v4
       - run: make release deb

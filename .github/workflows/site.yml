@@ -14,7 +14,7 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     steps:
       - uses: actions/checkout@v4
       - run: make docs-site PROFILE=dev

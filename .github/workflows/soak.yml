@@ -31,11 +31,14 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # As in gate.yml.
       options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -139,10 +139,10 @@ mod tests {
     fn every_command_and_option_has_help() {
         fn check(command: &clap::Command, path: &str) {
             let path = format!("{path} {}", command.get_name());
-            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let about = command.get_about().map_or_default(ToString::to_string);
             assert!(!about.is_empty(), "{path} has no help");
             for argument in command.get_arguments() {
-                let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
+                let help = argument.get_help().map_or_default(ToString::to_string);
                 assert!(!help.is_empty(), "{path}: {} has no help", argument.get_id());
             }
             for subcommand in command.get_subcommands() {

@@ -186,7 +186,7 @@ mod tests {
         logins.add(login("https://a:1", "1"));
         logins.write(&path).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert!(StoredLogins::read(&path).unwrap().logins == [login("https://a:1", "1")]);
+        assert_eq!(StoredLogins::read(&path).unwrap().logins, [login("https://a:1", "1")]);
         std::fs::write(&path, "{").unwrap();
         assert!(StoredLogins::read(&path).err().unwrap().contains("log in again"));
     }

@@ -85,7 +85,7 @@ pub async fn perform(
             None => waiting.until_done(result).await?,
             Some(follower) => tokio::select! {
                 result = waiting.until_done(result) => result?,
-                never = follower.print_progress() => match never {},
+                never = follower.print_progress() => never,
             },
         };
     }

@@ -36,7 +36,7 @@ pub fn equivalent(
         return None;
     }
     let next = arguments.iter().skip_while(|word| *word != unknown.as_str()).nth(1);
-    let both = format!("{unknown} {}", next.map(|word| word.to_string_lossy()).unwrap_or_default());
+    let both = format!("{unknown} {}", next.map_or_default(|word| word.to_string_lossy()));
     let (theirs, ours) =
         NAMES.iter().find(|(name, _)| [unknown.as_str(), both.as_str()].contains(name))?;
     Some(format!("use `pgtandem {ours}` in place of '{theirs}'"))

@@ -7,7 +7,6 @@ use client::MonitorClient;
 use shared::api::Blocker;
 use shared::event::{EventKind, GroupEvent};
 use shared::ids::FormationId;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -34,7 +33,7 @@ impl<'a> EventPrinter<'a> {
     }
 
     /// Prints new events until it is dropped. Cancel-safe: an event counts as seen only once it is printed.
-    pub async fn print_progress(&mut self) -> Infallible {
+    pub async fn print_progress(&mut self) -> ! {
         loop {
             let started = Instant::now();
             let before = self.last;

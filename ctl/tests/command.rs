@@ -9,7 +9,6 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde_json::{Value, json};
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -306,7 +305,7 @@ fn streaming() -> (Router, Arc<AtomicUsize>) {
         let first = 2 + 2 * earlier;
         let sent = (first..first + 2).map(|revision| {
             let data = status(revision).to_string();
-            Ok::<_, Infallible>(SseEvent::default().event("status").data(data))
+            Ok::<_, !>(SseEvent::default().event("status").data(data))
         });
         Sse::new(futures::stream::iter(sent.collect::<Vec<_>>()))
     };
@@ -349,7 +348,7 @@ async fn a_reader_that_goes_away_is_noticed_at_once() {
         }
         Json(json!([event(10)]))
     };
-    let stream = || async { Sse::new(futures::stream::pending::<Result<SseEvent, Infallible>>()) };
+    let stream = || async { Sse::new(futures::stream::pending::<Result<SseEvent, !>>()) };
     let router = Router::new()
         .route("/v1/formations/default/status", get(|| async { Json(status(1)) }))
         .route("/v1/formations/default/events", get(events))

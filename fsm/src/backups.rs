@@ -149,7 +149,7 @@ pub fn starting_points<'a>(
     };
     let mut backups: Vec<_> = own.rev().filter(is_before).collect();
     if backups.is_empty() {
-        let position = oldest.end.map(|end| format!(" ({})", end.lsn)).unwrap_or_default();
+        let position = oldest.end.map_or_default(|end| format!(" ({})", end.lsn));
         let earliest = RestoreTarget::Time(oldest.finished_at);
         return Err(format!(
             "no backup ends before {target}: the oldest ends at {earliest}{position}"

@@ -65,7 +65,7 @@ pub fn explain(group: &GroupSnapshot<'_>, node: Option<NodeId>) -> GroupExplanat
 }
 
 fn explain_phase(record: &GroupRecord) -> String {
-    let name = record.primary.map(|id| record.name_of(id)).unwrap_or_default();
+    let name = record.primary.map_or_default(|id| record.name_of(id));
     match &record.phase {
         GroupPhase::Following(cluster) => explain_standby_cluster(record, cluster),
         GroupPhase::Forming if record.nodes.is_empty() => {

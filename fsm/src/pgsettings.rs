@@ -52,7 +52,7 @@ pub fn check_name(catalogue: &SettingCatalogue, name: &str) -> Result<String, Se
         None if name.contains('.') => extension_name(name),
         None => {
             let near = nearest(catalogue, name);
-            let near = near.map(|near| format!(", the nearest is {near}")).unwrap_or_default();
+            let near = near.map_or_default(|near| format!(", the nearest is {near}"));
             let version = &catalogue.version;
             let text = format!("{name}: PostgreSQL {version} has no such setting{near}");
             Err(refusal(ErrorReason::UnknownSetting, text))

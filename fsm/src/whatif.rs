@@ -191,8 +191,7 @@ fn outcome(world: &PredictedWorld, asked: Option<&OperationResult>) -> (Predicte
         return (PredictedOutcome::Waits, text);
     }
     let spec = world.record.newest_spec();
-    let standbys =
-        spec.map(|spec| crate::explain::awaited(&world.record, spec)).unwrap_or_default();
+    let standbys = spec.map_or_default(|spec| crate::explain::awaited(&world.record, spec));
     let text = format!("{primary} would be the primary, and commits would wait for {standbys}");
     (PredictedOutcome::TakesWrites, text)
 }

@@ -193,9 +193,7 @@ impl PredictedEnd {
             primary: record.primary.filter(serves).map(|id| name(world, id)),
             writable: GroupSnapshot::new(record, view, now).is_writable(),
             settled: confirmed.is_some() && record.is_sync_settled(),
-            members: confirmed
-                .map(|spec| names(world, spec.standbys.iter().copied()))
-                .unwrap_or_default(),
+            members: confirmed.map_or_default(|spec| names(world, spec.standbys.iter().copied())),
             required: confirmed.map_or(0, |spec| spec.required),
             blocked_by: blocked.into_iter().map(|blocker| blocker.code).collect(),
         }

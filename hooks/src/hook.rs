@@ -94,7 +94,7 @@ impl Hook {
             let program = words.remove(0);
             HookTarget::Command { program, arguments: words }
         };
-        Ok(Self { event, target, key: format!("{:x}", Sha256::digest(text)) })
+        Ok(Self { event, target, key: hex::encode(Sha256::digest(text)) })
     }
 
     /// Parses several hooks; empty lines are skipped.

@@ -106,7 +106,7 @@ fn outcome_of(status: ExitStatus, last: Option<String>) -> RunOutcome {
     match status.code() {
         Some(0) => RunOutcome::Done,
         Some(code) if NOT_RUN.contains(&code) => {
-            let why = last.map(|last| format!(": {last}")).unwrap_or_default();
+            let why = last.map_or_default(|last| format!(": {last}"));
             RunOutcome::Failed(format!("its command cannot be run ({status}){why}"))
         }
         Some(_) => RunOutcome::Refused(last.unwrap_or_else(|| status.to_string())),

@@ -18,7 +18,6 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use percent_encoding::percent_decode_str;
 use program::causes::in_full;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
@@ -63,7 +62,7 @@ impl WebSender {
 
     fn trusting(roots: RootCertStore) -> Result<Self, WebError> {
         let has_no_roots = roots.is_empty();
-        let protocol = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        let protocol = ClientConfig::builder_with_provider(Arc::new(program::tls::provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth();

@@ -79,7 +79,7 @@ impl NodeCertificate {
     /// Distinguishes this certificate from earlier ones.
     pub fn mark(&self) -> String {
         let leaf = Fingerprint::of_pem(&self.stored.issued.chain);
-        leaf.map(|leaf| leaf.to_string()).unwrap_or_default()
+        leaf.map_or_default(|leaf| leaf.to_string())
     }
 
     /// What the monitor has issued.

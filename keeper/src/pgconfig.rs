@@ -108,7 +108,7 @@ impl ServerConfiguration {
             self.read_settings_from_files(local, server).await;
         }
         self.encryption.observe(local, server, managed, found.state.is_some()).await;
-        self.access = managed.map(access::read).unwrap_or_default();
+        self.access = managed.map_or_default(access::read);
         if let Some(managed) = managed {
             self.ensure_own_settings(server);
             self.maintain_hold(local, server, managed, found).await;

@@ -153,9 +153,8 @@ impl KeeperState {
 
     /// Lets a command on this host read the whole report at `/node`. It reveals nothing of the node's secret.
     pub fn rest_key(&self) -> String {
-        let secret = self.identity.as_ref().map(NodeIdentity::as_token).unwrap_or_default();
-        let hash = net::token::hash(&format!("rest {secret}"));
-        hash.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+        let secret = self.identity.as_ref().map_or_default(NodeIdentity::as_token);
+        hex::encode(net::token::hash(&format!("rest {secret}")))
     }
 
     /// The newest first.

@@ -20,7 +20,7 @@ impl<const EVERY_MS: u64, const BURST: u64> RateBudget<EVERY_MS, BURST> {
             let until = until.max(now.0) + EVERY_MS;
             (until <= now.0 + EVERY_MS * BURST).then_some(until)
         };
-        self.spent_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
+        self.spent_until.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
     }
 }
 

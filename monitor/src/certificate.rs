@@ -250,7 +250,7 @@ impl MonitorCertificate {
     /// Opens the stored authority if it has changed.
     pub(crate) async fn follow(&self, store: &RecordStore) -> Result<(), StoreError> {
         let (newest, former) = store.authorities().await?;
-        let stored = newest.certificate + &former.map(|it| it.certificate).unwrap_or_default();
+        let stored = newest.certificate + &former.map_or_default(|it| it.certificate);
         if self.trusted() == Some(stored) { Ok(()) } else { self.open(store).await }
     }
 

@@ -34,7 +34,7 @@ pub fn store_failed(error: &StoreError) -> ApiError {
     if error.is_unavailable() {
         return store_unavailable();
     }
-    let cause = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
+    let cause = std::error::Error::source(error).map_or_default(ToString::to_string);
     tracing::error!("{error}: {cause}");
     internal(&error.to_string())
 }

@@ -33,7 +33,6 @@ use proposals::ProposalQueue;
 use shared::api::ApiError;
 use shared::backoff::RetryDelays;
 use state::ReplicaState;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
@@ -124,7 +123,7 @@ impl RaftMonitor {
     }
 
     /// Every error of the database ends the engine. The next one begins with what is on disk, as after a crash.
-    async fn run_engine_loop(self: &Arc<Self>) -> Infallible {
+    async fn run_engine_loop(self: &Arc<Self>) -> ! {
         let (mut failures, mut logged) = (0, String::new());
         loop {
             let begun = Instant::now();
@@ -149,10 +148,7 @@ impl RaftMonitor {
         }
     }
 
-    async fn run_engine(
-        self: &Arc<Self>,
-        storage: &Arc<dyn ReplicaStorage>,
-    ) -> anyhow::Result<Infallible> {
+    async fn run_engine(self: &Arc<Self>, storage: &Arc<dyn ReplicaStorage>) -> anyhow::Result<!> {
         storage.write(LogChange::Nothing).await?;
         self.context.local.reload(None).await?;
         let engine = RaftEngine::start(self, storage).await?;
@@ -160,11 +156,11 @@ impl RaftMonitor {
         tokio::select! {
             error = engine.failure(|| self.update(|_| ())) => Err(error),
             error = self.watch_disk(&engine) => Err(error.into()),
-            never = self.run_election_loop(&engine) => match never {},
-            never = self.run_heartbeat_loop(&engine) => match never {},
-            never = self.run_leader_check_loop() => match never {},
-            never = self.run_proposal_loop(&engine) => match never {},
-            never = self.run_members_loop(&engine) => match never {},
+            never = self.run_election_loop(&engine) => never,
+            never = self.run_heartbeat_loop(&engine) => never,
+            never = self.run_leader_check_loop() => never,
+            never = self.run_proposal_loop(&engine) => never,
+            never = self.run_members_loop(&engine) => never,
         }
     }
 
@@ -207,7 +203,7 @@ impl StoreWriter for RaftMonitor {
 impl MonitorPeers for RaftMonitor {
     async fn run(self: Arc<Self>) -> ExcludedMonitor {
         tokio::select! {
-            never = Box::pin(self.run_engine_loop()) => match never {},
+            never = Box::pin(self.run_engine_loop()) => never,
             excluded = self.run_clock_loop() => excluded,
         }
     }

@@ -94,7 +94,7 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
     let ended = tokio::select! {
         excluded = &mut peers => Err(excluded.map_or(MonitorRunError::Broken, Into::into)),
         ended = work(&config, &service, store.clone(), &thread, &mut line) => ended.map(|()| StopRequest::Planned),
-        never = watch_lasting() => match never {},
+        never = watch_lasting() => never,
         stop = signals.stop(&service) => Ok(stop),
     };
     line.stopping();
@@ -201,7 +201,7 @@ async fn work(
         () = check => Err(MonitorRunError::Broken),
         () = service.run_positions_loop() => Err(MonitorRunError::Broken),
         () = service.run_access_loop() => Err(MonitorRunError::Broken),
-        never = service.run_services_loop() => match never {},
+        never = service.run_services_loop() => never,
     }
 }
 

@@ -41,7 +41,6 @@ use shared::api::{ApiError, ErrorReason, FailedCheck, GroupStatus, ReadyStatus, 
 use shared::ids::{FormationId, NodeName};
 use shared::settings::{GroupSettings, GroupTimers};
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
@@ -190,9 +189,9 @@ impl MonitorService {
     }
 
     /// Writes the Services of Kubernetes while this monitor leads, for as long as it is polled.
-    pub async fn run_services_loop(&self) -> Infallible {
+    pub async fn run_services_loop(&self) -> ! {
         let Some((api, names)) = &self.identity.platform.services else {
-            return std::future::pending().await;
+            std::future::pending::<!>().await
         };
         loop {
             if let (Some(period), Ok(formation)) =

@@ -144,7 +144,7 @@ impl CertificateAuthority {
 
 /// The first digits of the SHA-256 hash.
 pub(crate) fn short_hash(bytes: &[u8], digits: usize) -> String {
-    format!("{:x}", Sha256::digest(bytes)).chars().take(digits).collect()
+    hex::encode(Sha256::digest(bytes)).chars().take(digits).collect()
 }
 
 pub(crate) fn end_of(certificate: &CertificateDer<'_>) -> Result<SystemTime, TlsError> {

@@ -17,7 +17,9 @@ pub mod token;
 pub mod trust;
 
 use rustls::crypto::{CryptoProvider, ring};
+// Only for their features: see Cargo.toml.
 use std::sync::Arc;
+use {chrono as _, tokio_util as _};
 
 /// Why TLS cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -37,5 +39,5 @@ pub enum TlsError {
 /// several times as long.
 fn provider() -> Arc<CryptoProvider> {
     let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1];
-    Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
+    Arc::new(CryptoProvider { kx_groups, ..program::tls::provider() })
 }

@@ -3,7 +3,7 @@
 
 use crate::fingerprint::Fingerprint;
 use sha2::{Digest as _, Sha256};
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::str::FromStr;
 
 const PREFIX: &str = "pgt1";
@@ -29,7 +29,7 @@ pub struct InvalidToken;
 
 /// 256 random bits, as text that never needs quoting.
 pub fn new_secret() -> String {
-    hex(&rand::random::<[u8; 32]>())
+    hex::encode(rand::random::<[u8; 32]>())
 }
 
 /// What the monitor stores of a token.
@@ -37,19 +37,10 @@ pub fn hash(token: &str) -> Vec<u8> {
     Sha256::digest(token.trim()).to_vec()
 }
 
-/// Bytes as hexadecimal digits.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        // Writing to a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
 impl TokenText {
     /// A new token, with an id that is easy to type.
     pub fn create(authority: Fingerprint) -> Self {
-        Self { authority, id: hex(&rand::random::<[u8; 6]>()), secret: new_secret() }
+        Self { authority, id: hex::encode(rand::random::<[u8; 6]>()), secret: new_secret() }
     }
 
     /// The authority named in a token; `None` if it contains only a secret.

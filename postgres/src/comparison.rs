@@ -8,6 +8,7 @@
 use crate::datadir::DataDir;
 use crate::segment;
 use crate::session::{PostgresSession, SessionError};
+use digest_io::IoWrapper;
 use sha2::{Digest as _, Sha256};
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
@@ -132,9 +133,9 @@ fn hash_first(
             Err(error) => return Err(error),
         };
         file.seek(SeekFrom::Start(place))?;
-        let mut hasher = Sha256::new();
+        let mut hasher = IoWrapper(Sha256::new());
         io::copy(&mut file.take(bytes), &mut hasher)?;
-        return Ok(Some(hasher.finalize().to_vec()));
+        return Ok(Some(hasher.0.finalize().to_vec()));
     }
     Ok(None)
 }

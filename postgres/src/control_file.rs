@@ -60,6 +60,5 @@ impl ControlFile {
 
 /// A hash with 32 characters.
 pub fn short_hash(content: &[u8]) -> String {
-    let digest = Sha256::digest(content);
-    digest.iter().take(16).fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
+    hex::encode(Sha256::digest(content)).chars().take(32).collect()
 }

@@ -276,7 +276,7 @@ pub(crate) fn handles(pid: i32, signal: Signal) -> bool {
 /// The title of a process; empty if it has ended.
 pub(crate) fn title(pid: i32) -> String {
     let arguments = arguments(&PathBuf::from(format!("/proc/{pid}")));
-    arguments.first().map(|first| first.to_string_lossy().into_owned()).unwrap_or_default()
+    arguments.first().map_or_default(|first| first.to_string_lossy().into_owned())
 }
 
 /// Programs that a killed keeper has left and that still write to a data directory: copies, rewinds, `initdb`, and

@@ -220,7 +220,7 @@ fn place(text: &str, position: usize) -> String {
     let line = text.lines().nth(number).unwrap_or_default().trim_start_matches('\u{feff}');
     let is_key = |key: &&str| key.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
     let key = line.split_once('=').map(|(key, _)| key.trim()).filter(is_key);
-    let key = key.map(|key| format!(", {key}")).unwrap_or_default();
+    let key = key.map_or_default(|key| format!(", {key}"));
     let pasted = if line.contains(['\u{a0}', '\u{202f}']) {
         " (it has a no-break space: type a space instead)"
     } else {

@@ -1,6 +1,6 @@
 //! What the three programs share: systemd units, notifications to the service manager, manual pages and completions,
-//! errors in arguments and option files, error messages with causes, logging, gauges, host names, tasks, and the duties
-//! of the first process in a container.
+//! errors in arguments and option files, error messages with causes, logging, gauges, host names, tasks, the algorithms
+//! of TLS, and the duties of the first process in a container.
 //!
 //! This crate has nothing about PostgreSQL, monitors and keepers, and no program's options; the callers pass them in.
 
@@ -19,4 +19,5 @@ pub mod pid1;
 pub mod session;
 pub mod tasks;
 pub mod thread;
+pub mod tls;
 pub mod unit;

@@ -3,7 +3,6 @@
 //! What must hold: such an end is like a kill. It runs no destructor, so PostgreSQL keeps running, a watchdog stays
 //! armed, and the next process takes over.
 
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -55,7 +54,7 @@ pub fn named<T>(name: &'static str, work: impl Future<Output = T>) -> impl Futur
 }
 
 /// Ends the process once a lasting task has ended. The caller drops this when the program begins to stop.
-pub async fn watch_lasting() -> Infallible {
+pub async fn watch_lasting() -> ! {
     let mut ended = ENDED.subscribe();
     let name = ended.wait_for(Option::is_some).await.ok().and_then(|name| *name);
     end_process(&format!("the task {} has ended", name.unwrap_or_default()))

@@ -166,7 +166,7 @@ impl SiteTerms {
 
     /// The turn in which a site may still be serving: it has not ended it, and the other site has not served since.
     pub fn open_turn(&self, site: SiteNumber) -> Option<&DeclaredTerm> {
-        let served = self.of(site.other()).map(|other| other.served).unwrap_or_default();
+        let served = self.of(site.other()).map_or_default(|other| other.served);
         self.of(site).filter(|own| own.active && own.term >= served)
     }
 

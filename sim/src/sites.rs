@@ -178,7 +178,7 @@ impl TwoSites {
     }
 
     fn round(&mut self, site: usize) {
-        let ids = self.world(site).map(SimWorld::ids).unwrap_or_default();
+        let ids = self.world(site).map_or_default(SimWorld::ids);
         for id in ids {
             let before = self.world(site).map_or(0, |world| world.ledger.counts().0);
             self.offer_log(site, id);

@@ -155,7 +155,7 @@ impl WalkPlan {
         let summary =
             |rounds| WalkSummary { acknowledged, promotions, rounds, disturbances, cascaded };
         outcome.map(summary).map_err(|(violation, group)| {
-            let trace = course.worlds.get(group).map(SimWorld::trace).unwrap_or_default();
+            let trace = course.worlds.get(group).map_or_default(SimWorld::trace);
             let disturbed = course.disturbed;
             Box::new(WalkFailure { seed, violation, trace, disturbed })
         })

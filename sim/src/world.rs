@@ -414,7 +414,7 @@ impl SimWorld {
             return;
         }
         own.hear(answer, sent);
-        let clock = self.machines.get(to).map(|machine| machine.clock).unwrap_or_default();
+        let clock = self.machines.get(to).map_or_default(|machine| machine.clock);
         self.answered.extend(sent.map(|sent| (to, clock.when(sent))));
     }
 

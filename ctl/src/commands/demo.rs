@@ -154,7 +154,7 @@ impl DemoCommand {
             .map_err(|e| fault(&e))?;
         tokio::time::sleep(CALM).await;
         let before = demo_run.status().await?;
-        let old = before.primary.as_ref().map(ToString::to_string).unwrap_or_default();
+        let old = before.primary.as_ref().map_or_default(ToString::to_string);
         output::note(&format!(
             "a client writes rows; {old} is the primary: killing its keeper and its PostgreSQL (SIGKILL)"
         ));
@@ -171,7 +171,7 @@ impl DemoCommand {
             })
             .await?;
         writer.acknowledged_since(Instant::now(), TIMEOUT).await.map_err(|e| fault(&e))?;
-        let new = after.primary.as_ref().map(ToString::to_string).unwrap_or_default();
+        let new = after.primary.as_ref().map_or_default(ToString::to_string);
         output::note(&format!("{new} took over; restarting the keeper of {old}"));
         cluster.restart(&old)?;
         cluster.restart_monitor()?;

@@ -119,7 +119,7 @@ fn render(event: &GroupEvent) -> String {
     let at = event.at.format("%Y-%m-%dT%H:%M:%S%.3fZ");
     let node = text::or_dash(event.node.as_ref());
     let (id, kind, rule) = (event.id, &event.kind, &event.rule);
-    let by = requester(event).map(|by| format!(" (by {by})")).unwrap_or_default();
+    let by = requester(event).map_or_default(|by| format!(" (by {by})"));
     format!("{id:>6}  {at}  {node:<12}  {kind:<10}  {rule:<24}  {}{by}", event.reason)
 }
 

@@ -77,7 +77,7 @@ async fn newer_than(
 
 /// A status as text.
 pub fn render(status: &GroupStatus) -> String {
-    let mut text = status.summary.as_ref().map(|it| format!("{}\n", it.text)).unwrap_or_default();
+    let mut text = status.summary.as_ref().map_or_default(|it| format!("{}\n", it.text));
     text.push_str(&header(status));
     text.push_str("\n\n");
     text.push_str(&nodes(status));
@@ -260,13 +260,13 @@ pub(super) fn step(node: &NodeStatus) -> Option<String> {
     let progress = progress.unwrap_or_default();
     let limit = step.limit_ms.map(|ms| format!(" of {} at most", format_ms(ms)));
     let limit = limit.unwrap_or_default();
-    let left = node.step_time_left().map(|left| format!(", {left}")).unwrap_or_default();
+    let left = node.step_time_left().map_or_default(|left| format!(", {left}"));
     let waits = if step.is_wait { "waits for " } else { "" };
     Some(format!("{}: {waits}{}{progress}{left}, for {elapsed}{limit}", node.name, step.name))
 }
 
 fn operation(operation: &OperationStatus) -> Vec<String> {
-    let target = operation.target.as_ref().map(|node| format!(" {node}")).unwrap_or_default();
+    let target = operation.target.as_ref().map_or_default(|node| format!(" {node}"));
     let mut lines = vec![format!(
         "operation {}: {}{target}, requested at {}, phase {}",
         operation.id,

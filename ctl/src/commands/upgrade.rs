@@ -11,7 +11,6 @@ use crate::output;
 use shared::api::{GroupStatus, NodeStatus, OperatorAction};
 use shared::settings::parse_duration;
 use shared::upgrade::UpgradeOptions;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -103,13 +102,13 @@ impl UpgradeCommand {
         let (wait, can_cancel) = (wait.into(), matches!(action, OperatorAction::Upgrade { .. }));
         tokio::select! {
             exit = perform(context, &action, &wait) => exit,
-            never = print_steps(context, can_cancel), if !context.json => match never {},
+            never = print_steps(context, can_cancel), if !context.json => never,
         }
     }
 }
 
 /// The events show the stages, and this what the nodes do in between.
-async fn print_steps(context: &CommandContext, mut can_cancel: bool) -> Infallible {
+async fn print_steps(context: &CommandContext, mut can_cancel: bool) -> ! {
     let (client, mut printed) = (context.client(), Vec::new());
     loop {
         tokio::time::sleep(STEPS_INTERVAL).await;

@@ -85,5 +85,5 @@ pub fn content(path: &Path) -> Result<String, CommandFailure> {
 }
 
 fn hash(text: &str) -> String {
-    format!("{:x}", Sha256::digest(text))
+    hex::encode(Sha256::digest(text))
 }

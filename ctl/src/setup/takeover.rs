@@ -52,7 +52,7 @@ pub fn end_companions(
     file: &ClusterFile,
     record: &mut AppliedRecord,
 ) -> Result<(), CommandFailure> {
-    record.patroni_variables = file.patroni.as_deref().map(patroni::variables).unwrap_or_default();
+    record.patroni_variables = file.patroni.as_deref().map_or_default(patroni::variables);
     let found = file.options.virtual_ip.and_then(patroni::unit_of_address);
     record.address_unit = found.or(record.address_unit.take());
     record.write(Path::new("/"))?;

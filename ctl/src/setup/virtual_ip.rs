@@ -32,7 +32,7 @@ pub async fn check(
     }
     let Some(former) = former else {
         let listened = postgres::layout::setting(&options.data_dir_on(host), "listen_addresses");
-        let address = wanted.map(|ip| ip.address.to_string()).unwrap_or_default();
+        let address = wanted.map_or_default(|ip| ip.address.to_string());
         let any = if wanted.is_some_and(|ip| ip.address.is_ipv6()) { "::" } else { "0.0.0.0" };
         let is_limited = listened.is_some_and(|list| {
             !list.split(',').any(|one| ["*", any, &address].contains(&one.trim()))

@@ -166,7 +166,7 @@ fn asynchronous(group: &GroupSnapshot<'_>) -> Option<String> {
 fn irreplaceable(group: &GroupSnapshot<'_>) -> Option<String> {
     group.record.primary?;
     let text = "if the primary died now, no node could be promoted automatically";
-    let why = group.why_beyond_limit().map(|why| format!(": {why}")).unwrap_or_default();
+    let why = group.why_beyond_limit().map_or_default(|why| format!(": {why}"));
     (!group.could_replace_primary()).then(|| format!("{text}{why}"))
 }
 
@@ -246,7 +246,7 @@ fn does_not_stream(group: &GroupSnapshot<'_>, checked: &CheckedNode<'_>) -> Opti
     let upstream = checked.node.cascade.upstream.map(|id| group.record.name_of(id));
     let upstream = upstream.unwrap_or_else(|| "the primary".to_owned());
     let step = checked.report.step.as_ref();
-    let step = step.map(|step| format!(" ({})", step.name)).unwrap_or_default();
+    let step = step.map_or_default(|step| format!(" ({})", step.name));
     Some(format!("{} does not stream from {upstream}{step}", checked.node.name))
 }
 

@@ -109,7 +109,7 @@ fn node_status(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -> Node
     let nothing = NodeEvidence::default();
     let evidence = group.view.nodes.get(&id).unwrap_or(&nothing);
     let report = evidence.report.as_ref();
-    let postgres = report.map(|report| report.postgres.clone()).unwrap_or_default();
+    let postgres = report.map_or_default(|report| report.postgres.clone());
     let (goal, goal_state) = goal_of(record, id, node);
     let health = group.health(id);
     let silent_ms = group.now.mono.since(evidence.reported_at);

@@ -78,7 +78,7 @@ fn check_founding(record: &GroupRecord, request: &JoinRequest) -> Result<(), Api
     if !is_created || !is_foreign {
         return Ok(());
     }
-    let founder = record.primary.map(|id| record.name_of(id)).unwrap_or_default();
+    let founder = record.primary.map_or_default(|id| record.name_of(id));
     let message = format!(
         "the data directory of {} holds another cluster than the one that {founder} is creating for formation {}; to use it, drop {founder} and start this keeper first",
         request.name, record.formation

@@ -86,7 +86,7 @@ impl GroupSnapshot<'_> {
     fn node_config(&self, id: NodeId, node: &NodeRecord) -> NodeConfig {
         let report = self.report(id);
         let running = report.is_some_and(|report| report.postgres.running);
-        let reported = report.map(|report| report.settings.clone()).unwrap_or_default();
+        let reported = report.map_or_default(|report| report.settings.clone());
         let refused = self.newest_refused(&reported).map(str::to_owned);
         NodeConfig {
             name: node.name.clone(),

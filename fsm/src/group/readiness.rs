@@ -22,7 +22,7 @@ impl<'a> GroupSnapshot<'a> {
         let Some(node) = self.node(id).filter(|_| !self.record.versions.keeps(id)) else {
             return Vec::new();
         };
-        let mut failed = self.readiness(id).map(|it| it.failed.clone()).unwrap_or_default();
+        let mut failed = self.readiness(id).map_or_default(|it| it.failed.clone());
         for (from, error) in &node.failed_logins {
             failed.push(ReadyCondition::Logins.fails(format!(
                 "{} cannot log in at {}:{}, and so could not follow it: {error}; check that address, the firewall and pg_hba.conf",

@@ -36,7 +36,7 @@ impl<'a> GroupSnapshot<'a> {
         });
         let backups = self.record.archive.as_ref()?.catalog.iter().filter(|it| history.has(it));
         let backups = backups.map(|it| ArchivedMoment {
-            lsn: it.end.map(|end| end.lsn).unwrap_or_default(),
+            lsn: it.end.map_or_default(|end| end.lsn),
             at: it.finished_at,
         });
         reported.chain(backups).max_by_key(|it| it.at)

@@ -164,8 +164,7 @@ impl GroupSnapshot<'_> {
             ServiceFault::Unplugged => "its interface for the virtual IP has no link".to_owned(),
             ServiceFault::DiskFull => self
                 .exhausted_disk()
-                .map(|disk| format!("{} is full: {disk}", disk.path))
-                .unwrap_or_default(),
+                .map_or_default(|disk| format!("{} is full: {disk}", disk.path)),
             ServiceFault::Unsteady => {
                 "its reports are late again and again, and it commits nothing in between: check its link for lost packets".to_owned()
             }
@@ -382,7 +381,7 @@ impl GroupSnapshot<'_> {
 
     /// A standby that advances at all is slow, which is no fault. A single one may itself be the cause.
     fn is_unconfirmed(&self) -> bool {
-        let rows = self.primary_report().map(|it| it.replicas.as_slice()).unwrap_or_default();
+        let rows = self.primary_report().map_or_default(|it| it.replicas.as_slice());
         let is_healthy = |id: &NodeId| self.flushes_promptly(*id) && self.replay_ms(*id) == 0;
         rows.iter().all(|row| row.stalled_ms >= self.timers.fresh_report_ms())
             && self.record.newest_spec().is_some_and(|spec| !spec.is_asynchronous())

@@ -157,7 +157,7 @@ pub fn strictest(record: &GroupRecord, primary: NodeId, fit: BTreeSet<NodeId>) -
     if standbys.len() < required {
         // Writes wait for as many standbys as required: for the first of the current members that returns, or if
         // these are too few, for other nodes as well.
-        let members = record.newest_spec().map(|spec| spec.standbys.clone()).unwrap_or_default();
+        let members = record.newest_spec().map_or_default(|spec| spec.standbys.clone());
         let eligible = record.quorum_standbys_below(Some(primary));
         let (present, others): (Vec<_>, Vec<_>) = eligible.partition(|id| members.contains(id));
         standbys.extend(present);

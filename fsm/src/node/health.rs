@@ -146,7 +146,7 @@ impl LocalHealth {
     pub fn failure(&self, now: Millis, timeout_ms: u64) -> Option<String> {
         let because = |check: &HealthCheck| {
             let error = check.error.as_ref();
-            error.map(|error| format!(": {error}")).unwrap_or_default()
+            error.map_or_default(|error| format!(": {error}"))
         };
         // If the disk hangs, PostgreSQL hangs too, so the disk is reported first.
         if let Some(ms) = self.storage.silence(now, timeout_ms) {

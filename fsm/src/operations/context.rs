@@ -44,7 +44,7 @@ impl RequestContext<'_> {
             return Ok(());
         }
         let why = blockers(&self.group).into_iter().next();
-        let why = why.map(|blocker| format!(": {}", blocker.text)).unwrap_or_default();
+        let why = why.map_or_default(|blocker| format!(": {}", blocker.text));
         Err(ApiError::about(ErrorReason::NoPrimary, format!("the group has no primary{why}"), &[]))
     }
 

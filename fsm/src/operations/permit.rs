@@ -93,8 +93,7 @@ fn refusal(group: &GroupSnapshot<'_>, activity: GroupActivity) -> ApiError {
         | Activity::Data
         | Activity::Site
         | Activity::Version => {
-            let (id, kind) =
-                record.operation.as_ref().map(|it| (it.id, it.kind.name())).unwrap_or_default();
+            let (id, kind) = record.operation.as_ref().map_or_default(|it| (it.id, it.kind.name()));
             let or_cancel =
                 if request.cancel(Some(id)).is_ok() { ", or run `pgtandem cancel`" } else { "" };
             format!("operation {id} ({kind}) is in progress; wait until it ends{or_cancel}")
@@ -108,7 +107,7 @@ fn refusal(group: &GroupSnapshot<'_>, activity: GroupActivity) -> ApiError {
             "the primary is changing its sync set; wait until that ends".to_owned()
         }
         Activity::RestoreCopy => {
-            let id = restore_copy(record).map(|task| task.id).unwrap_or_default();
+            let id = restore_copy(record).map_or_default(|task| task.id);
             format!("a restore is in progress; wait until it ends, or run `pgtandem cancel {id}`")
         }
         Activity::Declaration => format!(

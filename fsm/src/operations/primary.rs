@@ -60,7 +60,7 @@ impl RequestContext<'_> {
             let election = ElectionState::because(kind.name());
             begin(&begun, ElectionState { preferred: target, without_primary, ..election })
         };
-        let to = target.map(|id| format!(" to {}", next.name_of(id))).unwrap_or_default();
+        let to = target.map_or_default(|id| format!(" to {}", next.name_of(id)));
         let note = self.phase_note(&next, format!("the operator asked for a {}{to}", noun(kind)));
         Ok(permit.reply(next, note))
     }

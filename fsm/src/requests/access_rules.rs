@@ -108,7 +108,7 @@ pub(super) fn note(before: &[String], after: &[String], by: Option<&str>) -> Eve
     };
     let changes = [only_in("added", after, before), only_in("removed", before, after)].concat();
     let changes = if changes.is_empty() { "reordered".to_owned() } else { changes.join(", ") };
-    let who = by.map(|by| format!(", by {by}")).unwrap_or_default();
+    let who = by.map_or_default(|by| format!(", by {by}"));
     let reason = format!("access rules of all nodes: {changes}{who}");
     let [before, after] =
         [before, after].map(|rules| rules.iter().map(|it| shown_rule(it)).collect::<Vec<_>>());

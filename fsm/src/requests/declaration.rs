@@ -53,7 +53,7 @@ impl RequestContext<'_> {
         if let Some(known) = &known {
             check_order(known, request)?;
         }
-        let former = known.as_ref().map(|known| known.present.clone()).unwrap_or_default();
+        let former = known.as_ref().map_or_default(|known| known.present.clone());
         let known = known.unwrap_or_else(|| DeclarationRecord::first(wanted.clone()));
         let known = self.remembering(known, wanted);
         let RecordDraft { mut next, mut notes, mut difference, .. } =

@@ -174,7 +174,7 @@ fn note(
         place.map_or_else(|| "of all nodes".to_owned(), |(_, node)| format!("of {}", node.name));
     let word =
         |value: Option<&String>| value.map_or_else(|| "not set".to_owned(), |it| format!("'{it}'"));
-    let who = by.map(|by| format!(", by {by}")).unwrap_or_default();
+    let who = by.map_or_default(|by| format!(", by {by}"));
     let reason = format!(
         "{name} {whose} is now {}, was {}{who}",
         word(after.as_ref()),

@@ -34,7 +34,7 @@ impl RequestContext<'_> {
         }
         let before = node_value(self.group.record, node, key);
         let not_yet = if key == NodeKey::ReplicateFrom { self.not_yet(id, &changed) } else { None };
-        let not_yet = not_yet.map(|why| format!("; {why}")).unwrap_or_default();
+        let not_yet = not_yet.map_or_default(|why| format!("; {why}"));
         let mut next = self.group.record.clone();
         next.nodes.insert(id, changed);
         self.keeps_number(&next)?;

@@ -45,7 +45,7 @@ pub(super) fn reattached(context: &RuleContext<'_>) -> Option<RuleChange> {
 }
 
 fn primary_name(record: &GroupRecord) -> String {
-    record.primary.map(|id| record.name_of(id)).unwrap_or_default()
+    record.primary.map_or_default(|id| record.name_of(id))
 }
 
 /// `replicate-from` refers to a node that has left the group.

@@ -45,7 +45,7 @@ pub(super) fn prepared(context: &RuleContext<'_>) -> Option<RuleChange> {
     let next = with_election(group, &permit, task, onto)?;
     let (fork, left) = (*history.ancestors.last()?, record.present_timeline()?.timeline);
     let end = group.ids().filter_map(|id| group.end_of_log(id)).max().map(|end| end.lsn);
-    let bytes = end.map(|end| end.bytes_since(fork.end)).unwrap_or_default();
+    let bytes = end.map_or_default(|end| end.bytes_since(fork.end));
     let size = if bytes > 0 {
         format!(", at least {} of WAL", format_bytes(bytes))
     } else {

@@ -167,8 +167,7 @@ pub(super) fn checked(context: &RuleContext<'_>) -> Option<RuleChange> {
         );
         return Some(ended(context, OperationOutcome::Refused, &reason));
     }
-    let slots =
-        group.slots_lost_in_upgrade(from).map(|text| format!(". {text}")).unwrap_or_default();
+    let slots = group.slots_lost_in_upgrade(from).map_or_default(|text| format!(". {text}"));
     if options.dry_run {
         let kept = upgrade.kept.map_or_else(
             || "no standby would be kept for a rollback".to_owned(),

@@ -114,7 +114,7 @@ impl TestAuthority {
         let key = KeyPair::generate().unwrap();
         let certificate = server.signed_by(&key, &self.0).unwrap().into();
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        let config = ServerConfig::builder_with_provider(Arc::new(program::tls::provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

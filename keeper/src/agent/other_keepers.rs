@@ -69,10 +69,7 @@ impl KeeperAgent {
     }
 
     pub(super) fn words(&self) -> MemberWords {
-        self.keepers
-            .as_ref()
-            .map(|watch| watch.questions.words.borrow().clone())
-            .unwrap_or_default()
+        self.keepers.as_ref().map_or_default(|watch| watch.questions.words.borrow().clone())
     }
 
     fn store_mark(&mut self, view: &LocalView, contact: MonitorContact) {

@@ -85,7 +85,7 @@ pub(crate) enum ArchiveReply {
 impl ArchiveOutcome {
     /// The failure as a sentence.
     pub(crate) fn problem(&self, question: &ArchiveQuestion) -> String {
-        let how = self.code.map(|code| format!(" (exit code {code})")).unwrap_or_default();
+        let how = self.code.map_or_default(|code| format!(" (exit code {code})"));
         let (what, file) = (question.verb.word(), &question.file);
         let text = format!("{what} {file} failed{how}: {}", self.message);
         text.trim_end_matches([':', ' ']).to_owned()

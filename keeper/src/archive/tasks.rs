@@ -171,7 +171,7 @@ impl RunningTask<'_> {
         }
         let mut failures = Vec::new();
         for repository in repositories {
-            let name = repository.map(|number| format!("repo{number}: ")).unwrap_or_default();
+            let name = repository.map_or_default(|number| format!("repo{number}: "));
             let copy = gate.copy_for(CopyPurpose::Verify);
             match self.restore(&copy, &ArchiveTask::Verify, repository).await {
                 Ok(restored) => results.push(name + &restored.text),

@@ -64,7 +64,7 @@ pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiE
     let running = postmaster.as_ref().is_some_and(|file| {
         postgres::process::is_postgres_of(file.pid, &DataDir::new(&local.pgdata).canonical())
     });
-    let report = live.as_ref().map(|live| at(live, "/report")).unwrap_or_default();
+    let report = live.as_ref().map_or_default(|live| at(live, "/report"));
     let goal = state.persisted.as_ref().map(|persisted| persisted.assignment.goal_state);
     let document = json!({
         "keeper": { "pids": pid.into_iter().collect::<Vec<_>>(), "main_pid": pid },

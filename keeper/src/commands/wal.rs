@@ -140,13 +140,13 @@ fn delivered(outcome: ArchiveOutcome, path: &Path, expected: Option<u64>) -> Arc
     if outcome.code != Some(0) {
         return outcome;
     }
-    let found = fs::metadata(path).map(|found| found.len()).unwrap_or_default();
+    let found = fs::metadata(path).map_or_default(|found| found.len());
     if found > 0 && expected.is_none_or(|expected| found == expected) {
         return outcome;
     }
     // The file may not exist.
     drop(fs::remove_file(path));
-    let whole = expected.map(|bytes| format!(" instead of {bytes}")).unwrap_or_default();
+    let whole = expected.map_or_default(|bytes| format!(" instead of {bytes}"));
     let message = format!("the archive delivered {found} bytes{whole} and reported success");
     ArchiveOutcome { message, ..ArchiveOutcome::default() }
 }

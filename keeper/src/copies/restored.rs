@@ -35,7 +35,7 @@ pub async fn install_restored(
 ) -> Result<(), StepError> {
     let assignment = local.assignment()?;
     let order = assignment.orders.restore;
-    let task = assignment.archive.as_ref().map(|it| mark_of(it, order)).unwrap_or_default();
+    let task = assignment.archive.as_ref().map_or_default(|it| mark_of(it, order));
     let copy = ScratchCopy::new(CopyPurpose::Restore, server.instance(), &local.config().state_dir);
     let complete = copy.of_task(&task).await;
     if let Some(complete) = &complete {

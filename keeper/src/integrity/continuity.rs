@@ -45,7 +45,7 @@ impl ContinuityWatch {
         server: &LocalServer,
     ) -> Result<(), StateError> {
         let control = disk(|| ControlFile::read(&server.instance().data_dir));
-        let control = control.map(|control| control.hash).unwrap_or_default();
+        let control = control.map_or_default(|control| control.hash);
         self.followed = FollowedServer::Starting;
         local.persist(|state| state.last_server = LastServer::Starting { control })
     }

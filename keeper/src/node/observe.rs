@@ -187,7 +187,7 @@ impl LocalNode {
             replicas: self.replicas.rows(observed),
             done: local.state().done,
             damage: self.damage.found().clone(),
-            settings: assigned.map(|it| pgconfig.settings().report(it)).unwrap_or_default(),
+            settings: assigned.map_or_default(|it| pgconfig.settings().report(it)),
             certificate: pgconfig.encryption().served_certificate(local),
             retained_from: self.slots.retained_from(),
             cache: self.cache.warmth(),

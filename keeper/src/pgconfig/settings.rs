@@ -417,7 +417,7 @@ pub async fn lower_than_required(instance: &ServerInstance, control: &ControlDat
 /// The operator's settings that the managed file contains.
 pub(super) fn given_settings(server: &LocalServer) -> GivenSettings {
     let found = disk(|| ManagedConfig::read(&server.instance().data_dir)).ok().flatten();
-    found.as_ref().map(GivenSettings::read).unwrap_or_default()
+    found.as_ref().map_or_default(GivenSettings::read)
 }
 
 /// The server's errors about the present files, as far as the change has caused them.

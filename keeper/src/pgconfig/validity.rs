@@ -95,7 +95,7 @@ impl ServerConfiguration {
 fn of_file(found: &FileError) -> FailedCondition {
     let FileError { name, file, line, error } = found;
     let file = file.as_deref().unwrap_or("postgresql.conf");
-    let line = line.map(|line| format!(", line {line}")).unwrap_or_default();
+    let line = line.map_or_default(|line| format!(", line {line}"));
     match name.as_ref() {
         Some(name) if error == "setting could not be applied" => ReadyCondition::Start.fails(format!(
             "{file}{line}: invalid value of {name}; PostgreSQL would not start: correct it"

@@ -26,7 +26,6 @@ use postgres::wal::{ContinuedLog, WalWriter};
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
 use shared::lsn::Lsn;
-use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -129,7 +128,7 @@ struct ReceivingTask {
 }
 
 impl ReceivingTask {
-    async fn run(&self, login: StreamLogin) -> io::Result<Infallible> {
+    async fn run(&self, login: StreamLogin) -> io::Result<!> {
         self.write(|writer| writer.secure_last_segment()).await?;
         let mut stream = login.await??;
         self.shown.send_modify(|(_, since)| *since = Some(clock::now()));

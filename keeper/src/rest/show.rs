@@ -15,7 +15,7 @@ use shared::report::{DataState, NodeReport};
 /// The body of an answer about a role. It contains the epoch, so that two answers can be ordered.
 pub(super) fn role(snapshot: &NodeSnapshot) -> Value {
     let report = snapshot.report.as_ref();
-    let postgres = report.map(|report| report.postgres.clone()).unwrap_or_default();
+    let postgres = report.map_or_default(|report| report.postgres.clone());
     json!({
         "name": snapshot.name,
         "node_id": snapshot.id,
@@ -146,8 +146,7 @@ pub(super) fn cluster_epoch(
 /// `/cluster`: the group according to the monitor's last answer. Only the primary itself can confirm its role.
 pub(super) fn cluster(snapshot: &NodeSnapshot) -> Response {
     let primary = primary(snapshot);
-    let members =
-        snapshot.assignment().map(|assigned| assigned.members.as_slice()).unwrap_or_default();
+    let members = snapshot.assignment().map_or_default(|assigned| assigned.members.as_slice());
     let show = |member: &GroupMember| {
         json!({
             "name": member.name,

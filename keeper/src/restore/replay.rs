@@ -92,8 +92,7 @@ impl RestoreJob<'_> {
         let log = server.log().await;
         let after = |text| log.lines().find_map(|line| Some(line.split_once(text)?.1));
         let last = after("transaction was at log time ");
-        let last_commit =
-            last.map(|time| format!("; the last commit is of {time}")).unwrap_or_default();
+        let last_commit = last.map_or_default(|time| format!("; the last commit is of {time}"));
         if log.contains("recovery ended before configured recovery target") {
             // PostgreSQL recognises a time only by a later commit.
             match after("redo done at ").and_then(|rest| rest.split(' ').next()?.parse().ok()) {
@@ -204,9 +203,8 @@ impl RestoreJob<'_> {
         };
         let line = line_of(self.source.archive.get(&server, file, path));
         let ahead = self.source.archive.get_ahead(&server, file, path).map(line_of);
-        let ahead = ahead
-            .map(|it| format!("case $1 in *.*) ;; *) env {it} && exit 0; esac\n"))
-            .unwrap_or_default();
+        let ahead =
+            ahead.map_or_default(|it| format!("case $1 in *.*) ;; *) env {it} && exit 0; esac\n"));
         format!(
             "{ahead}for pause in 0 1 2 4 8 16; do\n  sleep $pause\n  env {line}\n  code=$?\n  [ $code -le 1 ] && exit $code\ndone\nexit 200\n"
         )

@@ -73,11 +73,7 @@ pub async fn join_request(
         monitor_rank: state.monitor_rank,
         needed_tokens: state.needed_tokens.clone(),
         takes_place: config.replaces,
-        systems: state
-            .persisted
-            .as_ref()
-            .map(|known| systems_of(&known.assignment))
-            .unwrap_or_default(),
+        systems: state.persisted.as_ref().map_or_default(|known| systems_of(&known.assignment)),
     })
 }
 

@@ -196,7 +196,7 @@ async fn run_agent(
         // The agent's end closes its channels, which ends the other tasks.
         biased;
         ended = Box::pin(agent.run()) => ended,
-        never = watch_lasting() => match never {},
+        never = watch_lasting() => never,
     };
     let at_once = matches!(*ending.borrow(), StopMode::LeavePostgres | StopMode::Immediate);
     match ended {

@@ -184,13 +184,8 @@ impl JobContext {
 
     /// Writes the keeper's password for client programs into the working directory.
     pub(super) async fn passfile(&self) -> Result<PathBuf, StepError> {
-        let password = self
-            .passwords
-            .borrow()
-            .passwords
-            .first()
-            .map(|set| set.keeper.clone())
-            .unwrap_or_default();
+        let password =
+            self.passwords.borrow().passwords.first().map_or_default(|set| set.keeper.clone());
         let owner = self.instance.owner.clone();
         self.on_files(move |dirs| {
             let path = dirs.work.join("pgpass");

@@ -314,17 +314,14 @@ fn refusal(
 
 /// The members of the sync set in force.
 fn sync_members(record: &GroupRecord) -> Vec<NodeId> {
-    record.confirmed_spec().map(|spec| spec.standbys.iter().copied().collect()).unwrap_or_default()
+    record.confirmed_spec().map_or_default(|spec| spec.standbys.iter().copied().collect())
 }
 
 /// What the primary has archived, or what the leader of a standby cluster has found in the archive.
 fn archived(record: &GroupRecord, view: &GroupView) -> ArchivedLog {
     let leader = record.standby_cluster().and_then(|cluster| cluster.leader);
     let report = record.primary.or(leader).and_then(|source| view.report(source));
-    report
-        .and_then(|report| report.archive.as_ref())
-        .map(|archive| archive.archived)
-        .unwrap_or_default()
+    report.and_then(|report| report.archive.as_ref()).map_or_default(|archive| archive.archived)
 }
 
 /// Up to which location the other nodes have flushed the WAL.

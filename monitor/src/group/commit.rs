@@ -301,7 +301,7 @@ impl GroupTask {
     }
 
     fn log_failure(&self, error: &StoreError) {
-        let cause = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
+        let cause = std::error::Error::source(error).map_or_default(ToString::to_string);
         tracing::warn!(
             formation.id = %self.record.formation,
             "{error} ({cause}): no decisions until it is back; keepers still get answers"

@@ -30,7 +30,7 @@ fn check_host(host: &str, other: Option<IpAddr>) -> Result<(), String> {
         "localhost" => Some(IpAddr::from([127, 0, 0, 1])),
         _ => host.parse::<IpAddr>().ok().map(|address| address.to_canonical()),
     };
-    let example = other.map(|other| format!(", such as {other}")).unwrap_or_default();
+    let example = other.map_or_default(|other| format!(", such as {other}"));
     match address {
         Some(address) if address.is_unspecified() => Err(format!(
             "host {host} is not an address of this node: give the one at which the monitor and the other nodes reach it{example}"

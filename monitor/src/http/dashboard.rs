@@ -19,7 +19,6 @@ use serde::Deserialize;
 use shared::advice::AdviceTarget;
 use shared::api::{ApiError, TokenRole};
 use shared::ids::{FormationId, NodeName};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -75,8 +74,7 @@ pub(super) async fn stream(
         Some((page.render().await.ok()?, page))
     });
     let ended = async move { drop(timeout(STREAM_SPAN, stopping.wait_for(|it| *it)).await) };
-    let event =
-        |content: Markup| Ok::<_, Infallible>(Event::default().data(content.0.replace('\r', "")));
+    let event = |content: Markup| Ok::<_, !>(Event::default().data(content.0.replace('\r', "")));
     Ok(([super::UNBUFFERED], Sse::new(iter([first]).chain(later).take_until(ended).map(event))))
 }
 

@@ -9,7 +9,6 @@ use axum::http::header::CONTENT_TYPE;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use program::gauges::{GaugeText, TEXT_FORMAT};
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// `GET /metrics`. Only the leader has the groups: a follower neither probes nor grants leases, and each series
@@ -29,7 +28,7 @@ pub(super) async fn metrics(service: HttpState) -> impl IntoResponse {
         of_monitor(&service).families().chain([service.metrics().text()]).chain(groups.families());
     (
         [(CONTENT_TYPE, TEXT_FORMAT)],
-        Body::from_stream(futures::stream::iter(families.map(Ok::<_, Infallible>))),
+        Body::from_stream(futures::stream::iter(families.map(Ok::<_, !>))),
     )
 }
 

@@ -19,7 +19,6 @@ use shared::api::GroupStatus;
 use shared::event::GroupEvent;
 use shared::ids::{FormationId, NodeId};
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -206,7 +205,7 @@ pub(super) async fn stream(
     };
     let sent = futures::stream::unfold(follower, |mut follower| async {
         let sent = follower.next().await?;
-        Some((Ok::<_, Infallible>(sent.into_event()), follower))
+        Some((Ok::<_, !>(sent.into_event()), follower))
     });
     Ok(([UNBUFFERED], Sse::new(sent).keep_alive(KeepAlive::new().interval(SIGN_OF_LIFE))))
 }

@@ -81,7 +81,7 @@ impl PeerClient {
         former: Option<&StoredAuthority>,
     ) {
         let proof = |authority: &StoredAuthority| {
-            net::token::hex(&Sha256::digest(format!("{PROOF_HEADER}{}", authority.private_key)))
+            hex::encode(Sha256::digest(format!("{PROOF_HEADER}{}", authority.private_key)))
         };
         let proofs: Vec<_> = former.into_iter().chain([present]).map(proof).collect();
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);

@@ -12,7 +12,6 @@ use crate::store::{
 };
 use async_trait::async_trait;
 use shared::api::{ApiError, ErrorReason, MonitorRole, MonitorState};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -44,7 +43,7 @@ impl SharedDatabase {
         Self { address, store, local, leadership, leader, members }
     }
 
-    async fn run_role_loop(&self) -> Infallible {
+    async fn run_role_loop(&self) -> ! {
         let mut has_warned = false;
         loop {
             match self.follow_then_lead().await {
@@ -95,7 +94,7 @@ impl SharedDatabase {
         }
     }
 
-    async fn follow_changes(&self) -> Result<Infallible, StoreError> {
+    async fn follow_changes(&self) -> Result<!, StoreError> {
         let mut changes = self.store.listen().await?;
         self.local.reload(None).await?;
         loop {
@@ -115,7 +114,7 @@ impl SharedDatabase {
         }
     }
 
-    async fn run_report_loop(&self) -> Infallible {
+    async fn run_report_loop(&self) -> ! {
         loop {
             if self.report().await.is_err() {
                 self.members.send_modify(|all| all.iter_mut().for_each(|it| it.report = None));
@@ -146,8 +145,8 @@ impl StoreWriter for SharedDatabase {
 impl MonitorPeers for SharedDatabase {
     async fn run(self: Arc<Self>) -> ExcludedMonitor {
         tokio::select! {
-            never = self.run_role_loop() => match never {},
-            never = self.run_report_loop() => match never {},
+            never = self.run_role_loop() => never,
+            never = self.run_report_loop() => never,
         }
     }
 

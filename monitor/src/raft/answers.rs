@@ -2,12 +2,12 @@
 
 use super::RaftMonitor;
 use super::machine::snapshot_of;
-use super::messages::{PeerMessage, PeerRequest};
-use super::types::RaftEngine;
+use super::messages::{AppendAnswer, PeerMessage, PeerRequest};
+use super::types::{EngineTypes, EngineVote, RaftEngine};
 use crate::error::{store_unavailable, unavailable};
 use crate::peers::ExcludedMonitor;
-use crate::store::replica::{LogChange, MonitorId, TableCopy};
-use openraft::Vote;
+use crate::store::replica::{LogChange, TableCopy};
+use openraft::raft::VoteRequest;
 use serde::Serialize;
 use serde_json::{Value, json};
 use shared::api::{ApiError, ErrorReason, MonitorState};
@@ -26,13 +26,10 @@ impl RaftMonitor {
         match request.message {
             PeerMessage::Heartbeat(heartbeat) => as_json(self.answer_heartbeat(heartbeat).await),
             PeerMessage::PreVote(asked) => Ok(json!(self.answer_pre_vote(request.from, asked))),
-            PeerMessage::Vote(vote) => {
-                let _voting = self.voting.lock().await;
-                as_json(self.trusted_engine()?.raft.vote(vote).await)
-            }
-            PeerMessage::Append(rows) => {
-                as_json(self.trusted_engine()?.raft.append_entries(rows).await)
-            }
+            PeerMessage::Vote(request) => self.answer_vote(request).await,
+            PeerMessage::Append(rows) => as_json(
+                self.trusted_engine()?.raft.append_entries(rows).await.map(AppendAnswer::from),
+            ),
             PeerMessage::NewestEvents => {
                 as_json(self.trusted_engine()?.storage.newest_events().await)
             }
@@ -48,7 +45,7 @@ impl RaftMonitor {
                     return Err(unavailable("this monitor cannot take over at the moment"));
                 }
                 tracing::info!("the leader hands over: starting an election");
-                as_json(self.trusted_engine()?.raft.trigger().elect().await)
+                as_json(self.trusted_engine()?.elect().await)
             }
         }
     }
@@ -78,18 +75,26 @@ impl RaftMonitor {
         self.engine()
     }
 
-    async fn install(&self, vote: Vote<MonitorId>, copy: TableCopy) -> Result<Value, ApiError> {
+    /// The engine's lease has no end, so each election counts as a handover by the present leader. The pre-vote has
+    /// decided that it is due.
+    async fn answer_vote(&self, mut request: VoteRequest<EngineTypes>) -> Result<Value, ApiError> {
+        let _voting = self.voting.lock().await;
+        let raft = self.trusted_engine()?.raft;
+        let answer = async {
+            let present = raft.with_raft_state(|state| *state.vote_ref()).await?;
+            request.leadership_transfer_from = Some(present);
+            raft.vote(request).await
+        };
+        as_json(answer.await)
+    }
+
+    async fn install(&self, vote: EngineVote, copy: TableCopy) -> Result<Value, ApiError> {
         if copy.schema > SCHEMA {
             self.update(|state| state.is_outdated = true);
             return Err(unavailable(&format!("it {}", MonitorState::Outdated.description())));
         }
-        let engine = self.trusted_engine()?;
-        // The lock is held to the end, also if the leader closes the connection.
-        let installed = tokio::spawn(async move {
-            let _installing = engine.installing.lock().await;
-            as_json(engine.raft.install_full_snapshot(vote, snapshot_of(copy)).await)
-        });
-        installed.await.map_err(|error| unavailable(&error.to_string()))?
+        let snapshot = snapshot_of(copy).map_err(|error| unavailable(&error.to_string()))?;
+        as_json(self.trusted_engine()?.raft.install_full_snapshot(vote, snapshot).await)
     }
 }
 

@@ -13,7 +13,6 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use shared::api::MonitorState;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -21,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 const JUMBO_FRAME_BYTES: usize = 9000;
 
 impl RaftMonitor {
-    pub(super) async fn run_election_loop(self: &Arc<Self>, engine: &RaftEngine) -> Infallible {
+    pub(super) async fn run_election_loop(self: &Arc<Self>, engine: &RaftEngine) -> ! {
         self.detect_original().await;
         let mut tried = self.started;
         loop {
@@ -29,7 +28,7 @@ impl RaftMonitor {
             if self
                 .with_state(|state| self.may_lead(state) && state.of_majority(|id| id == state.id))
             {
-                drop(engine.raft.trigger().elect().await);
+                drop(engine.elect().await);
             }
             let quiet_since = self.with_state(|state| state.quiet_since);
             let max_wait = self.with_state(|state| state.gaps.max_wait(self.peer_timeout()));
@@ -56,7 +55,7 @@ impl RaftMonitor {
             if could_win && self.with_state(|state| is_quiet(state) && self.may_lead(state)) {
                 let silence = quiet_since.elapsed().as_millis();
                 tracing::info!("no heartbeat of a leader for {silence} ms: starting an election");
-                drop(engine.raft.trigger().elect().await);
+                drop(engine.elect().await);
             }
         }
     }

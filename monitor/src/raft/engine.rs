@@ -1,8 +1,12 @@
 //! Sets up openraft, and converts between its types and the stored ones.
 
+use super::types::{EngineLogId, EngineTypes};
 use crate::store::StoreError;
 use crate::store::replica::{EntryId, LeaderTerm, MemberSet, MonitorAddress, MonitorId};
-use openraft::{AnyError, LeaderId, LogId, Membership, StorageError, StorageIOError};
+use openraft::Membership;
+use openraft::alias::LeaderIdOf;
+use openraft::vote::RaftLeaderId as _;
+use std::io;
 use std::time::Duration;
 
 /// The log is shortened after this number of rows, to a tenth of it.
@@ -10,29 +14,30 @@ pub const LOG_ROWS: u64 = if cfg!(test) { 100 } else { 10_000 };
 /// The time limit of the engine's messages, which wait for the disk of another monitor.
 pub const MESSAGE_LIMIT: Duration = Duration::from_secs(30);
 
+type EngineLeader = LeaderIdOf<EngineTypes>;
 pub(super) type EngineMembers = Membership<MonitorId, MonitorAddress>;
 
-impl From<StoreError> for StorageError<MonitorId> {
+impl From<StoreError> for io::Error {
     fn from(error: StoreError) -> Self {
-        StorageIOError::write(AnyError::new(&error)).into()
+        Self::other(error)
     }
 }
 
-impl From<LeaderId<MonitorId>> for LeaderTerm {
-    fn from(id: LeaderId<MonitorId>) -> Self {
+impl From<EngineLeader> for LeaderTerm {
+    fn from(id: EngineLeader) -> Self {
         Self { term: id.term, leader: id.node_id }
     }
 }
 
-impl From<LogId<MonitorId>> for EntryId {
-    fn from(id: LogId<MonitorId>) -> Self {
+impl From<EngineLogId> for EntryId {
+    fn from(id: EngineLogId) -> Self {
         Self { by: id.leader_id.into(), index: id.index }
     }
 }
 
-impl From<EntryId> for LogId<MonitorId> {
+impl From<EntryId> for EngineLogId {
     fn from(id: EntryId) -> Self {
-        Self::new(LeaderId::new(id.by.term, id.by.leader), id.index)
+        Self::new(EngineLeader::new(id.by.term, id.by.leader), id.index)
     }
 }
 
@@ -43,8 +48,10 @@ impl From<&EngineMembers> for MemberSet {
     }
 }
 
-impl From<MemberSet> for EngineMembers {
-    fn from(members: MemberSet) -> Self {
-        Self::new(members.voters, members.monitors)
+impl TryFrom<MemberSet> for EngineMembers {
+    type Error = io::Error;
+
+    fn try_from(members: MemberSet) -> io::Result<Self> {
+        Self::new(members.voters, members.monitors).map_err(io::Error::other)
     }
 }

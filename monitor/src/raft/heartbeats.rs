@@ -9,11 +9,10 @@ use crate::error::store_failed;
 use crate::store::replica::{LeaderTerm, LogChange, MonitorId};
 use futures::future::join_all;
 use shared::api::{ApiError, MonitorState};
-use std::convert::Infallible;
 use tokio::time::Instant;
 
 impl RaftMonitor {
-    pub(super) async fn run_heartbeat_loop(&self, engine: &RaftEngine) -> Infallible {
+    pub(super) async fn run_heartbeat_loop(&self, engine: &RaftEngine) -> ! {
         let wanted = |state: &ReplicaState| Some((state.own_term()?, state.others()));
         loop {
             let present = self.with_state(wanted);

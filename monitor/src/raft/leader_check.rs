@@ -9,14 +9,13 @@ use super::RaftMonitor;
 use super::messages::PeerAnswer;
 use crate::peers::ADDRESS_AGE;
 use crate::store::replica::LeaderTerm;
-use std::convert::Infallible;
 use tokio::time::sleep;
 
 /// The peer timeouts between two calls. The loss of the primary may follow, and both fit into three `node-timeout`s.
 const PAUSE_TIMEOUTS: u32 = 6;
 
 impl RaftMonitor {
-    pub(super) async fn run_leader_check_loop(&self) -> Infallible {
+    pub(super) async fn run_leader_check_loop(&self) -> ! {
         loop {
             self.refresh_addresses();
             let timeout = self.peer_timeout();

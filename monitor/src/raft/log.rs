@@ -1,22 +1,23 @@
 //! The engine's log and vote, in the storage.
 
 use super::RaftMonitor;
-use super::types::EngineResult;
-use super::types::EngineTypes;
-use crate::store::replica::{LeaderTerm, LogChange, LogRow, MonitorId, ReplicaStorage, RowContent};
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{Entry, EntryPayload, LogId, LogState, OptionalSend, RaftLogReader, Vote};
+use super::types::{EngineEntry, EngineLogId, EngineTypes, EngineVote};
+use crate::store::replica::{LeaderTerm, LogChange, LogRow, ReplicaStorage, RowContent};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{Entry, EntryPayload, LogState, OptionalSend, RaftLogReader, Vote};
 use std::fmt::Debug;
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
-use tokio::sync::Mutex;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 #[derive(Clone)]
 pub(super) struct EngineLog {
     monitor: Arc<RaftMonitor>,
     storage: Arc<dyn ReplicaStorage>,
-    pub installing: Arc<Mutex<()>>,
+    /// The last vote of this engine. The storage does not have whether it has won.
+    saved: watch::Sender<Option<EngineVote>>,
 }
 
 impl EngineLog {
@@ -24,11 +25,11 @@ impl EngineLog {
         Self {
             monitor: Arc::clone(monitor),
             storage: Arc::clone(storage),
-            installing: Arc::default(),
+            saved: watch::Sender::new(None),
         }
     }
 
-    async fn write(&self, change: LogChange) -> EngineResult<()> {
+    async fn write(&self, change: LogChange) -> io::Result<()> {
         self.monitor.update(|state| state.writing_since = Some(Instant::now()));
         self.storage.write(change).await?;
         self.monitor.update(|state| state.writing_since = None);
@@ -40,7 +41,7 @@ impl RaftLogReader<EngineTypes> for EngineLog {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> EngineResult<Vec<Entry<EngineTypes>>> {
+    ) -> io::Result<Vec<EngineEntry>> {
         let start = match range.start_bound() {
             Bound::Included(index) => *index,
             Bound::Excluded(index) => index.saturating_add(1),
@@ -51,14 +52,19 @@ impl RaftLogReader<EngineTypes> for EngineLog {
             Bound::Excluded(index) => *index,
             Bound::Unbounded => u64::MAX,
         };
-        Ok(self.storage.read(start..end).await?.into_iter().map(entry_of).collect())
+        self.storage.read(start..end).await?.into_iter().map(entry_of).collect()
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<EngineVote>> {
+        let stored = self.storage.stored().await?.vote.map(|it| Vote::new(it.term, it.leader));
+        Ok(self.saved.borrow().or(stored))
     }
 }
 
 impl RaftLogStorage<EngineTypes> for EngineLog {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> EngineResult<LogState<EngineTypes>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<EngineTypes>> {
         let stored = self.storage.stored().await?;
         Ok(LogState {
             last_purged_log_id: stored.purged.map(Into::into),
@@ -71,51 +77,43 @@ impl RaftLogStorage<EngineTypes> for EngineLog {
     }
 
     /// That a candidate has won is not stored. So a leader that restarts, perhaps from an old copy, needs a new election.
-    async fn save_vote(&mut self, vote: &Vote<MonitorId>) -> EngineResult<()> {
+    async fn save_vote(&mut self, vote: &EngineVote) -> io::Result<()> {
         let term = LeaderTerm::from(vote.leader_id);
         if self.monitor.with_state(|state| state.vote) != term {
             self.write(LogChange::Vote(term)).await?;
         }
         // Before the engine sends the vote, this monitor stops acknowledging the previous leader (rule 15).
         self.monitor.update(|state| state.set_vote(term, vote.committed));
+        self.saved.send_replace(Some(*vote));
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> EngineResult<Option<Vote<MonitorId>>> {
-        Ok(self.storage.stored().await?.vote.map(|vote| Vote::new(vote.term, vote.leader)))
-    }
-
-    async fn append<I>(&mut self, entries: I, done: LogFlushed<EngineTypes>) -> EngineResult<()>
+    async fn append<I>(&mut self, entries: I, done: IOFlushed<EngineTypes>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<EngineTypes>> + OptionalSend,
+        I: IntoIterator<Item = EngineEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let rows: Vec<_> = entries.into_iter().map(row_of).collect();
         let last = rows.last().map(|row| row.id);
         self.write(LogChange::Append(rows)).await?;
         self.monitor.update(|state| state.last = last.or(state.last));
-        done.log_io_completed(Ok(()));
+        done.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, since: LogId<MonitorId>) -> EngineResult<()> {
-        self.write(LogChange::Truncate(since.index)).await?;
+    async fn truncate_after(&mut self, kept: Option<EngineLogId>) -> io::Result<()> {
+        self.write(LogChange::Truncate(kept.map_or(0, |kept| kept.index + 1))).await?;
         let last = self.storage.stored().await?.last;
         self.monitor.update(|state| state.last = last);
         Ok(())
     }
 
-    /// The engine does not wait until a copy of the tables is installed. A crash in between would leave neither the
-    /// entries nor their result, so the transaction of the copy purges the log.
-    async fn purge(&mut self, until: LogId<MonitorId>) -> EngineResult<()> {
-        if self.installing.try_lock().is_err() {
-            return Ok(());
-        }
+    async fn purge(&mut self, until: EngineLogId) -> io::Result<()> {
         self.write(LogChange::Purge(until.into())).await
     }
 }
 
-fn row_of(entry: Entry<EngineTypes>) -> LogRow {
+fn row_of(entry: EngineEntry) -> LogRow {
     let content = match entry.payload {
         EntryPayload::Blank => RowContent::Elected,
         EntryPayload::Normal(batch) => RowContent::Entries(batch),
@@ -124,11 +122,11 @@ fn row_of(entry: Entry<EngineTypes>) -> LogRow {
     LogRow { id: entry.log_id.into(), content }
 }
 
-fn entry_of(row: LogRow) -> Entry<EngineTypes> {
+fn entry_of(row: LogRow) -> io::Result<EngineEntry> {
     let payload = match row.content {
         RowContent::Elected => EntryPayload::Blank,
         RowContent::Entries(batch) => EntryPayload::Normal(batch),
-        RowContent::Members(members) => EntryPayload::Membership(members.into()),
+        RowContent::Members(members) => EntryPayload::Membership(members.try_into()?),
     };
-    Entry { log_id: row.id.into(), payload }
+    Ok(Entry { log_id: row.id.into(), payload })
 }

@@ -1,20 +1,19 @@
 //! Applies committed entries: first to the tables, then to the memory of the monitor. The tables are the snapshot.
 
 use super::RaftMonitor;
-use super::types::EngineResult;
-use super::types::EngineTypes;
+use super::types::{EngineLogId, EngineTypes, StoredMembers};
 use crate::store::StoreEntry;
-use crate::store::replica::{
-    AppliedLog, EntryBatch, EntryOutcome, MonitorAddress, MonitorId, ReplicaStorage, TableCopy,
-};
-use openraft::storage::RaftStateMachine;
-use openraft::{
-    Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta,
-    StoredMembership,
-};
+use crate::store::replica::{AppliedLog, EntryBatch, ReplicaStorage, TableCopy};
+use futures::{Stream, TryStreamExt as _};
+use openraft::alias::{SnapshotMetaOf, SnapshotOf};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
 use shared::version::SCHEMA;
+use std::io;
 use std::sync::Arc;
 use tokio::time::Instant;
+
+pub(super) type EngineSnapshot = SnapshotOf<EngineTypes, TableCopy>;
 
 pub(super) struct EngineMachine {
     monitor: Arc<RaftMonitor>,
@@ -59,22 +58,20 @@ impl EngineMachine {
 }
 
 impl RaftStateMachine<EngineTypes> for EngineMachine {
+    type SnapshotData = TableCopy;
     type SnapshotBuilder = AppliedLog;
 
-    async fn applied_state(
-        &mut self,
-    ) -> EngineResult<(Option<LogId<MonitorId>>, StoredMembership<MonitorId, MonitorAddress>)> {
-        let meta = meta_of(&self.storage.stored().await?.applied);
+    async fn applied_state(&mut self) -> io::Result<(Option<EngineLogId>, StoredMembers)> {
+        let meta = meta_of(&self.storage.stored().await?.applied)?;
         Ok((meta.last_log_id, meta.last_membership))
     }
 
-    async fn apply<I>(&mut self, rows: I) -> EngineResult<Vec<Vec<EntryOutcome>>>
+    async fn apply<S>(&mut self, mut rows: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<EngineTypes>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<EngineTypes>>> + Unpin + OptionalSend,
     {
-        let (mut entries, mut counts) = (Vec::new(), Vec::new());
-        for row in rows {
+        let (mut entries, mut waiting) = (Vec::new(), Vec::new());
+        while let Some((row, responder)) = rows.try_next().await? {
             let before = entries.len();
             let id = row.log_id.into();
             self.applied.last = Some(id);
@@ -90,7 +87,7 @@ impl RaftStateMachine<EngineTypes> for EngineMachine {
                     self.applied.members_since = self.applied.last;
                 }
             }
-            counts.push(entries.len() - before);
+            waiting.push((responder, entries.len() - before));
         }
         self.begin();
         let outcomes = self.storage.apply(&entries, &self.applied).await?;
@@ -101,22 +98,24 @@ impl RaftStateMachine<EngineTypes> for EngineMachine {
         }
         self.end();
         let mut outcomes = outcomes.into_iter();
-        Ok(counts.into_iter().map(|count| outcomes.by_ref().take(count).collect()).collect())
+        for (responder, count) in waiting {
+            let of_row = outcomes.by_ref().take(count).collect();
+            if let Some(responder) = responder {
+                responder.send(of_row);
+            }
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> AppliedLog {
         self.applied.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> EngineResult<Box<TableCopy>> {
-        Ok(Box::default())
-    }
-
     async fn install_snapshot(
         &mut self,
-        _: &SnapshotMeta<MonitorId, MonitorAddress>,
-        copy: Box<TableCopy>,
-    ) -> EngineResult<()> {
+        _: &SnapshotMetaOf<EngineTypes>,
+        copy: TableCopy,
+    ) -> io::Result<()> {
         self.begin();
         self.storage.install(&copy).await?;
         self.monitor.context.local.reload(None).await?;
@@ -126,30 +125,31 @@ impl RaftStateMachine<EngineTypes> for EngineMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> EngineResult<Option<Snapshot<EngineTypes>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<EngineSnapshot>> {
         if self.applied.last.is_none() {
             return Ok(None);
         }
-        Ok(Some(snapshot_of(self.storage.copy().await?)))
+        snapshot_of(self.storage.copy().await?).map(Some)
     }
 }
 
 /// The engine only needs the position, to purge the log. The tables are read when a monitor needs them.
 impl RaftSnapshotBuilder<EngineTypes> for AppliedLog {
-    async fn build_snapshot(&mut self) -> EngineResult<Snapshot<EngineTypes>> {
-        Ok(Snapshot { meta: meta_of(self), snapshot: Box::default() })
+    type SnapshotData = TableCopy;
+
+    async fn build_snapshot(&mut self) -> io::Result<EngineSnapshot> {
+        Ok(Snapshot { meta: meta_of(self)?, snapshot: TableCopy::default() })
     }
 }
 
-pub(super) fn snapshot_of(copy: TableCopy) -> Snapshot<EngineTypes> {
-    Snapshot { meta: meta_of(&copy.applied), snapshot: Box::new(copy) }
+pub(super) fn snapshot_of(copy: TableCopy) -> io::Result<EngineSnapshot> {
+    Ok(Snapshot { meta: meta_of(&copy.applied)?, snapshot: copy })
 }
 
-fn meta_of(applied: &AppliedLog) -> SnapshotMeta<MonitorId, MonitorAddress> {
+fn meta_of(applied: &AppliedLog) -> io::Result<SnapshotMetaOf<EngineTypes>> {
     let since = applied.members_since.map(Into::into);
-    SnapshotMeta {
+    Ok(SnapshotMeta {
         last_log_id: applied.last.map(Into::into),
-        last_membership: StoredMembership::new(since, applied.members.clone().into()),
-        snapshot_id: applied.last.map(|last| last.index.to_string()).unwrap_or_default(),
-    }
+        last_membership: StoredMembers::new(since, applied.members.clone().try_into()?),
+    })
 }

@@ -12,7 +12,6 @@ use crate::store::replica::{MonitorAddress, MonitorId};
 use openraft::ChangeMembers;
 use shared::api::{ApiError, ErrorReason, MonitorState};
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 
 const MOST_VOTERS: usize = 5;
 /// Keepers send each report to all monitors.
@@ -82,7 +81,7 @@ impl ReplicaState {
 }
 
 impl RaftMonitor {
-    pub(super) async fn run_members_loop(&self, engine: &RaftEngine) -> Infallible {
+    pub(super) async fn run_members_loop(&self, engine: &RaftEngine) -> ! {
         let due = |state: &ReplicaState| state.due_change(&self.context.urls);
         loop {
             self.until(|state| due(state).is_some()).await;

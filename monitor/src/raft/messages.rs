@@ -1,14 +1,13 @@
 //! The messages between monitors.
 
 use super::RaftMonitor;
-use super::types::EngineTypes;
+use super::types::{EngineTypes, EngineVote};
 use crate::error::{internal, unavailable};
 use crate::peers::client::PeerClient;
 use crate::peers::{ExcludedMonitor, MonitorFacts};
 use crate::store::replica::{EntryId, LeaderTerm, LogHistory, MonitorId, TableCopy};
 use async_trait::async_trait;
-use openraft::Vote;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shared::api::{ApiError, MonitorState};
@@ -45,20 +44,40 @@ impl PeerRequest {
 pub(super) enum PeerMessage {
     Heartbeat(LeaderHeartbeat),
     PreVote(PreVote),
-    Vote(VoteRequest<MonitorId>),
+    Vote(VoteRequest<EngineTypes>),
     Append(AppendEntriesRequest<EngineTypes>),
     /// Which events the receiver has.
     NewestEvents,
     /// A page of those that it lacks.
     Events(String),
     Snapshot {
-        vote: Vote<MonitorId>,
+        vote: EngineVote,
         copy: TableCopy,
     },
     /// Answered after a write to the disk.
     CheckDisk,
     /// This leader requests an election.
     TakeOver(LeaderTerm),
+}
+
+/// The answer to [`PeerMessage::Append`].
+#[derive(Serialize, Deserialize)]
+pub(super) enum AppendAnswer {
+    /// All entries are stored.
+    Success,
+    /// The receiver lacks the entry before them.
+    Conflict,
+    HigherVote(EngineVote),
+}
+
+impl From<AppendResult<EngineTypes>> for AppendAnswer {
+    fn from(result: AppendResult<EngineTypes>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]

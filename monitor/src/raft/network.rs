@@ -2,17 +2,19 @@
 //! one that is down.
 
 use super::RaftMonitor;
-use super::messages::PeerMessage;
+use super::engine::MESSAGE_LIMIT;
+use super::machine::EngineSnapshot;
+use super::messages::{AppendAnswer, PeerMessage};
 use super::state::{PeerState, ReplicaState};
-use super::types::EngineTypes;
+use super::types::{EngineTypes, EngineVote};
 use crate::error::{store_failed, unavailable};
 use crate::store::replica::{LeaderTerm, MonitorAddress, MonitorId, NewestEvents, TableCopy};
-use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{OptionalSend, RaftNetwork, RaftNetworkFactory, Snapshot, Vote};
+use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use serde::de::DeserializeOwned;
 use shared::api::{ApiError, MonitorState};
 use shared::backoff::RetryDelays;
@@ -23,7 +25,7 @@ const EVENT_PAGE: i64 = 1000;
 /// The delays after failed messages: initial and maximum.
 const RETRY: RetryDelays = RetryDelays::from_millis(10, 500);
 
-type CallResult<T> = Result<T, RPCError<MonitorId, MonitorAddress, RaftError<MonitorId>>>;
+type CallResult<T> = Result<T, RPCError<EngineTypes>>;
 
 pub(super) struct EngineNetwork(pub Arc<RaftMonitor>);
 
@@ -57,7 +59,7 @@ impl PeerConnection {
     }
 
     /// Records an answer, unless the term has ended.
-    fn note(&self, vote: Vote<MonitorId>, change: impl FnOnce(&mut PeerState)) {
+    fn note(&self, vote: EngineVote, change: impl FnOnce(&mut PeerState)) {
         self.monitor.update(|state| {
             if state.vote == LeaderTerm::from(vote.leader_id) {
                 change(state.peers.entry(self.to).or_default());
@@ -67,9 +69,9 @@ impl PeerConnection {
 
     async fn send_copy(
         &self,
-        vote: Vote<MonitorId>,
+        vote: EngineVote,
         copy: TableCopy,
-    ) -> Result<SnapshotResponse<MonitorId>, ApiError> {
+    ) -> Result<SnapshotResponse<EngineTypes>, ApiError> {
         let known: NewestEvents = self.send(PeerMessage::NewestEvents).await?;
         let storage = self.monitor.engine()?.storage;
         for (formation, newest) in &copy.events {
@@ -90,46 +92,50 @@ impl PeerConnection {
     }
 }
 
-impl RaftNetwork<EngineTypes> for PeerConnection {
+impl RaftNetworkV2<EngineTypes> for PeerConnection {
+    type SnapshotData = TableCopy;
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<EngineTypes>,
         _: RPCOption,
-    ) -> CallResult<AppendEntriesResponse<MonitorId>> {
-        let (vote, previous) = (request.vote, request.prev_log_id.map(|id| id.index));
-        let last = request.entries.last().map(|entry| entry.log_id.index).or(previous);
+    ) -> CallResult<AppendResult<EngineTypes>> {
+        let (vote, previous, last) = (request.vote, request.prev_log_id, request.last_log_id());
         let matched = self.monitor.with_state(|state| state.peers.get(&self.to)?.matched);
-        let answer = self.send(PeerMessage::Append(request)).await;
-        let answer: AppendEntriesResponse<_> = answer.map_err(|error| Unreachable::new(&error))?;
-        if answer.is_success() {
-            self.note(vote, |peer| peer.matched = peer.matched.max(last));
+        match within_limit(self.send(PeerMessage::Append(request))).await? {
+            AppendAnswer::Success => {
+                self.note(vote, |peer| peer.matched = peer.matched.max(last.map(|id| id.index)));
+                Ok(Ok(last))
+            }
+            AppendAnswer::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote))),
+            AppendAnswer::Conflict => {
+                if let Some(log_id) = previous.filter(|id| Some(id.index) > matched) {
+                    return Ok(Err(AppendError::Conflict { log_id, hint: None }));
+                }
+                // The engine assumes that no acknowledged entry is lost.
+                self.note(vote, |peer| peer.went_back = true);
+                Err(Unreachable::from_string("it has lost entries").into())
+            }
         }
-        // The engine assumes that this cannot happen.
-        if answer.is_conflict() && previous <= matched {
-            self.note(vote, |peer| peer.went_back = true);
-            return Err(Unreachable::new(&unavailable("it has lost entries")).into());
-        }
-        Ok(answer)
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<MonitorId>,
+        request: VoteRequest<EngineTypes>,
         _: RPCOption,
-    ) -> CallResult<VoteResponse<MonitorId>> {
-        let answer = self.monitor.send(self.to, &self.url, PeerMessage::Vote(request)).await;
-        Ok(answer.map_err(|error| Unreachable::new(&error))?)
+    ) -> CallResult<VoteResponse<EngineTypes>> {
+        within_limit(self.monitor.send(self.to, &self.url, PeerMessage::Vote(request))).await
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote<MonitorId>,
-        snapshot: Snapshot<EngineTypes>,
+        vote: EngineVote,
+        snapshot: EngineSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<MonitorId>, StreamingError<EngineTypes, Fatal<MonitorId>>> {
+    ) -> Result<SnapshotResponse<EngineTypes>, StreamingError<EngineTypes>> {
         let sent = async {
-            let sent = self.send_copy(vote, *snapshot.snapshot).await;
+            let sent = self.send_copy(vote, snapshot.snapshot).await;
             if let Err(error) = &sent {
                 tracing::debug!("cannot send a copy of the data to {}: {error}", self.url);
                 // Each attempt reads all tables.
@@ -143,7 +149,14 @@ impl RaftNetwork<EngineTypes> for PeerConnection {
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new((1..=u32::MAX).map(|failures| RETRY.after(failures)))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new((1..=u32::MAX).map(|failures| RETRY.after(failures))))
     }
+}
+
+/// The engine does not limit the time of its messages.
+async fn within_limit<T>(call: impl Future<Output = Result<T, ApiError>>) -> CallResult<T> {
+    let answer = tokio::time::timeout(MESSAGE_LIMIT, call).await;
+    let answer = answer.map_err(|late| Unreachable::new(&late))?;
+    Ok(answer.map_err(|error| Unreachable::new(&error))?)
 }

@@ -6,7 +6,6 @@ use super::types::RaftEngine;
 use crate::store::replica::{EntryBatch, EntryOutcome};
 use crate::store::{StoreEntry, StoreError};
 use shared::version::SCHEMA;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, mpsc, oneshot};
 
@@ -60,7 +59,7 @@ impl RaftMonitor {
         }
     }
 
-    pub(super) async fn run_proposal_loop(&self, engine: &RaftEngine) -> Infallible {
+    pub(super) async fn run_proposal_loop(&self, engine: &RaftEngine) -> ! {
         let mut waiting = self.proposals.receiver.lock().await;
         loop {
             let mut proposed = Vec::new();

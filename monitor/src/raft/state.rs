@@ -1,19 +1,19 @@
 //! What a replica has stored and observed, and the role that follows from it.
 
 use super::messages::{PeerAnswer, PeerReport};
-use super::types::RaftEngine;
+use super::types::{EngineTypes, RaftEngine, StoredMembers};
 use crate::leadership::{ConfirmedLead, Leadership};
 use crate::peers::{ExcludedMonitor, MemberView, PeersView};
 use crate::store::replica::{
     AppliedLog, EntryId, LeaderTerm, LogHistory, MonitorAddress, MonitorId, StoredReplica,
 };
-use openraft::StoredMembership;
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
 use shared::api::{ApiError, ErrorReason, MonitorRole, MonitorState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// For how long a late heartbeat makes a follower more patient.
@@ -29,7 +29,7 @@ pub(super) struct ReplicaState {
     /// `None` while the database is unavailable.
     pub engine: Option<RaftEngine>,
     /// Has the members; that of the last engine stays.
-    pub metrics: watch::Receiver<RaftServerMetrics<MonitorId, MonitorAddress>>,
+    pub metrics: Option<WatchReceiverOf<EngineTypes, RaftServerMetrics<EngineTypes>>>,
     pub vote: LeaderTerm,
     /// When this monitor won the election of `vote`.
     elected_at: Option<Instant>,
@@ -92,7 +92,7 @@ impl ReplicaState {
         Self {
             id,
             engine: None,
-            metrics: watch::channel(RaftServerMetrics::default()).1,
+            metrics: None,
             vote: LeaderTerm::default(),
             elected_at: None,
             led: LeaderTerm::default(),
@@ -138,8 +138,10 @@ impl ReplicaState {
         self.peers.clear();
     }
 
-    pub(super) fn members(&self) -> Arc<StoredMembership<MonitorId, MonitorAddress>> {
-        Arc::clone(&self.metrics.borrow().membership_config)
+    pub(super) fn members(&self) -> Arc<StoredMembers> {
+        self.metrics
+            .as_ref()
+            .map_or_default(|it| Arc::clone(&it.borrow_watched().membership_config))
     }
 
     /// Whether an election may still need the former voters.

@@ -73,7 +73,7 @@ pub enum MonitorRunError {
 }
 
 pub(super) fn cause(error: &StoreError) -> String {
-    std::error::Error::source(error).map(|source| format!(": {source}")).unwrap_or_default()
+    std::error::Error::source(error).map_or_default(|source| format!(": {source}"))
 }
 
 impl MonitorRunError {

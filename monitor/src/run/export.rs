@@ -172,8 +172,7 @@ async fn hash_of(input: impl AsyncRead + Unpin) -> io::Result<Sha256> {
 }
 
 fn line(label: &str, hash: Sha256) -> String {
-    let digits: Vec<_> = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{label}{}\n", digits.concat())
+    format!("{label}{}\n", hex::encode(hash.finalize()))
 }
 
 #[cfg(test)]

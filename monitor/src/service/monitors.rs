@@ -15,7 +15,6 @@ use shared::api::{ApiError, ErrorReason, MonitorList, MonitorRole, MonitorState}
 use shared::ids::NodeName;
 use shared::settings::GroupTimers;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -59,11 +58,11 @@ impl MonitorService {
         let peers = self.several.peers.wait().await;
         tokio::select! {
             excluded = Arc::clone(peers).run() => excluded,
-            never = self.run_count_loop() => match never {},
+            never = self.run_count_loop() => never,
         }
     }
 
-    async fn run_count_loop(&self) -> Infallible {
+    async fn run_count_loop(&self) -> ! {
         let (mut role, mut cut_off) = (self.leadership.role(), 0);
         loop {
             self.count_groups();
@@ -98,7 +97,7 @@ impl MonitorService {
             is_store_away: !self.store_up.load(Ordering::Relaxed),
             keepers: loads.iter().map(|load| load.keepers).sum(),
             nodes: loads.iter().map(|load| load.nodes).sum(),
-            hooks: net::token::hex(&Sha256::digest(String::from_iter(hooks))),
+            hooks: hex::encode(Sha256::digest(String::from_iter(hooks))),
             needs_tokens: self.identity.access.needs_tokens,
             zone: self.identity.platform.zone.clone(),
             machine: self.identity.platform.machine.clone(),

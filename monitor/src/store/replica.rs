@@ -66,6 +66,12 @@ pub(crate) struct EntryBatch {
 
 impl fmt::Debug for EntryBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Display for EntryBatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // They contain secrets.
         write!(f, "{} entries", self.entries.len())
     }

@@ -97,7 +97,7 @@ impl WebServer {
             async move {
                 let answer = answer.await?;
                 // A request ends with the last byte of its answer.
-                Ok::<_, std::convert::Infallible>(answer.map(|body| {
+                Ok::<_, !>(answer.map(|body| {
                     body.map_frame(move |frame| {
                         let _ = &in_progress;
                         frame

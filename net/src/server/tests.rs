@@ -295,7 +295,7 @@ async fn handshakes_are_fast_for_all_clients() -> Result<()> {
     let signer = CertificateAuthority::open(&authority, None)?;
     certify_node(&server, &signer, &node_name("default", 1))?;
     let kx_groups = vec![ring::kx_group::SECP384R1, ring::kx_group::X25519];
-    let provider = Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() });
+    let provider = Arc::new(CryptoProvider { kx_groups, ..program::tls::provider() });
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.certificate.as_bytes())?)?;
     let client = ClientConfig::builder_with_provider(provider)

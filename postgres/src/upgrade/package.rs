@@ -11,7 +11,6 @@ use crate::owner::SystemUser;
 use crate::storage;
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, Read as _, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
@@ -45,11 +44,7 @@ impl PackageFile {
     /// Returns the hash and the size.
     pub fn finish(mut self) -> io::Result<(String, u64)> {
         self.file.flush()?;
-        let hash = self.hash.finalize().iter().fold(String::new(), |mut text, byte| {
-            let _ = write!(text, "{byte:02x}");
-            text
-        });
-        Ok((hash, self.bytes))
+        Ok((hex::encode(self.hash.finalize()), self.bytes))
     }
 }
 

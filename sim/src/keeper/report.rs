@@ -114,7 +114,7 @@ impl SimMachine {
         let keeper = self.keeper.as_ref()?;
         let measured = NodeReport {
             nonce: keeper.seq,
-            revision: keeper.heard.as_ref().map(|answer| answer.revision).unwrap_or_default(),
+            revision: keeper.heard.as_ref().map_or_default(|answer| answer.revision),
             postgres: self.postgres_view(),
             replicas: self.replicas(now),
             failed: self.failed(keeper, now),

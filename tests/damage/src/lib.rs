@@ -13,12 +13,6 @@
 //! Commit a failed input with the correction. A line in `proptest-regressions/` is valid only as long as the samples
 //! stay the same, so add its text to an ordinary test too.
 
-#![expect(
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "only tests use this crate, and a failure is a panic"
-)]
-
 mod edit;
 
 use edit::{damaged, edit};

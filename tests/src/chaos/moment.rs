@@ -57,7 +57,7 @@ impl RecoveryStage {
         eventually_every(POLL, &format!("{self:?}"), limit, async || {
             Ok(match any_status(cluster).await {
                 Some(status) if self.is_reached(&status, lost) => Ok(()),
-                Some(status) => Err(status.summary.map(|summary| summary.text).unwrap_or_default()),
+                Some(status) => Err(status.summary.map_or_default(|summary| summary.text)),
                 None => Err("no status".to_owned()),
             })
         })

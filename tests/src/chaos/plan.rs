@@ -144,7 +144,6 @@ impl EpisodePlan {
 }
 
 /// One of the values.
-#[expect(clippy::indexing_slicing, reason = "the index is drawn below the length")]
 pub(super) fn pick<T: Copy, const N: usize>(random: &mut StdRng, values: [T; N]) -> T {
     values[random.random_range(0..N)]
 }

@@ -173,7 +173,7 @@ impl NetworkHost {
 
     /// The ids of its processes, as seen from outside.
     pub fn processes(&self) -> Vec<i32> {
-        self.space().as_ref().map(HostSpace::processes).unwrap_or_default()
+        self.space().as_ref().map_or_default(HostSpace::processes)
     }
 
     /// The process id outside the host, from the one inside.

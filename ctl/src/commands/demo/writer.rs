@@ -106,7 +106,7 @@ impl DemoWriter {
 
 async fn write(login: Config, first: Client, ledger: Arc<Mutex<DemoLedger>>) {
     let mut client = Some(first);
-    for id in 1_i64.. {
+    for id in 1..=i64::MAX {
         let Some(connected) = &client else {
             client = connect(&login).await.ok();
             if client.is_none() {

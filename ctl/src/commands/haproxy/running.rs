@@ -40,10 +40,10 @@ pub(super) fn render(mut plan: HaproxyPlan) -> String {
         Some(HaproxyServer { name, postgres: unused.clone(), keeper: unused.clone() })
     };
     let spares = HaproxyPlan { servers: (1..=SPARES).filter_map(spare).collect(), ..plan.clone() };
-    let hash = Sha256::digest(config::render(&spares));
+    let hash = hex::encode(Sha256::digest(config::render(&spares)));
     plan.servers.extend(spares.servers);
     let global = format!(
-        "global\n    stats socket {SOCKET} mode 600 level admin\n    description {hash:.16x}\n"
+        "global\n    stats socket {SOCKET} mode 600 level admin\n    description {hash:.16}\n"
     );
     config::render(&plan).replacen("global\n", &global, 1)
 }

@@ -10,9 +10,8 @@ pub(super) fn render(
     login: &ClientLogin,
     parameters: &[UriParameter],
 ) -> Vec<String> {
-    let password = login.password.as_ref().map(|it| format!(":{}", escape(it))).unwrap_or_default();
-    let user =
-        login.user.as_ref().map(|user| format!("{}{password}@", escape(user))).unwrap_or_default();
+    let password = login.password.as_ref().map_or_default(|it| format!(":{}", escape(it)));
+    let user = login.user.as_ref().map_or_default(|user| format!("{}{password}@", escape(user)));
     let database = client.path(&login.dbname);
     let uri = |host: &str| format!("postgres://{user}{host}/{database}{}", query(parameters));
     vec![match client {

@@ -71,7 +71,7 @@ impl ClusterFile {
             hashes.entry(key).or_insert_with(salted).update(format!("{value}\n"));
         };
         for option in &options.programs {
-            let host = option.host.as_ref().map(|host| format!(" on {host}")).unwrap_or_default();
+            let host = option.host.as_ref().map_or_default(|host| format!(" on {host}"));
             add(format!("{}.{}{host}", option.table.name(), option.key), &option.values.join("\n"));
         }
         for (key, value) in options.pgbackrest.iter().filter_map(|option| option.split_once('=')) {
@@ -92,8 +92,9 @@ impl ClusterFile {
                 add(key.to_owned(), value);
             }
         }
-        let hashes =
-            hashes.into_iter().map(|(key, hash)| (key, format!("{:.16x}", hash.finalize())));
+        let hashes = hashes
+            .into_iter()
+            .map(|(key, hash)| (key, format!("{:.16}", hex::encode(hash.finalize()))));
         let mut all =
             ClusterDeclaration { host_options: hashes.collect(), ..options.declaration()? };
         if let (Some(names), Some(ip)) =

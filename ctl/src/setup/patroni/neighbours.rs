@@ -188,9 +188,8 @@ impl VipManager {
 fn clients_of_store(config: &Value) -> Vec<String> {
     let mut ports = Vec::new();
     for (store, usual) in STORES.iter().filter_map(|(key, port)| Some((config.get(key)?, port))) {
-        let places = ["host", "hosts", "url"]
-            .map(|key| store.get(key).map(plain).unwrap_or_default())
-            .join(" ");
+        let places =
+            ["host", "hosts", "url"].map(|key| store.get(key).map_or_default(plain)).join(" ");
         let given = places
             .split(':')
             .skip(1)

@@ -133,10 +133,7 @@ mod tests {
         let check = |rows: &[(&str, &str)]| {
             let row = |(host, role): &(&str, &str)| json!({ "Member": host, "Host": host, "Role": role, "State": "running" });
             let members: Vec<_> = serde_json::from_value(rows.iter().map(row).collect()).unwrap();
-            check_members(&options, &members, "a")
-                .err()
-                .map(|it| it.to_string())
-                .unwrap_or_default()
+            check_members(&options, &members, "a").err().map_or_default(|it| it.to_string())
         };
         assert_eq!(check(&[("a", "Leader"), ("b", "Replica")]), "");
         assert_eq!(check(&[("b", "Leader")]), NOT_LEADER);

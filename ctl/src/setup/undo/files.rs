@@ -64,7 +64,7 @@ pub fn release(file: &ClusterFile, host: &str, dir: &DataDir) -> Result<(), Comm
 /// The keeper's own command works only while it runs.
 fn archive_command(file: &ClusterFile, dir: &DataDir) -> String {
     let (stanza, config) = host_files::stanza(file);
-    let config = config.map(|path| format!(" --config=\"{}\"", path.display())).unwrap_or_default();
+    let config = config.map_or_default(|path| format!(" --config=\"{}\"", path.display()));
     format!(
         "pgbackrest{config} --stanza={} --pg1-path=\"{}\" archive-push %p",
         stanza.unwrap_or("main"),

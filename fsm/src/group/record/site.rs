@@ -51,14 +51,14 @@ impl SiteRecord {
             active,
             end: self.terms.end(),
             lease_ms: lease_ms.filter(|ms| *ms > 0),
-            served: self.terms.of(self.number).map(|own| own.served).unwrap_or_default(),
+            served: self.terms.of(self.number).map_or_default(|own| own.served),
             invites: false,
         }
     }
 
     /// The same for a site that has been serving until now.
     pub(crate) fn claim_after_serving(&self, active: bool, lease_ms: Option<u64>) -> DeclaredTerm {
-        let served = self.terms.of(self.number).map(|own| own.term).unwrap_or_default();
+        let served = self.terms.of(self.number).map_or_default(|own| own.term);
         DeclaredTerm { served, ..self.next_claim(active, lease_ms) }
     }
 

@@ -51,7 +51,7 @@ fn end_of_upgrade(group: &GroupSnapshot<'_>) -> Option<OperationEnd> {
         (false, _) if is_late => "; writes wait for its standbys",
         (true | false, _) => return None,
     };
-    let kept = kept_advice(record).map(|advice| format!(". {advice}")).unwrap_or_default();
+    let kept = kept_advice(record).map_or_default(|advice| format!(". {advice}"));
     let text = format!(
         "{} is the primary, with PostgreSQL {}{rest}{kept}",
         record.primary_name()?,

@@ -86,7 +86,7 @@ impl MemoryCluster {
         let task = tokio::spawn(async move {
             tokio::select! {
                 excluded = Arc::clone(&monitor).run() => excluded,
-                never = use_leadership(&monitor, &ledger) => match never {},
+                never = use_leadership(&monitor, &ledger) => never,
             }
         });
         self.tasks.insert(id, task);
@@ -196,10 +196,7 @@ impl MemoryCluster {
 }
 
 /// Answers requests and proposes entries whenever the monitor leads.
-async fn use_leadership(
-    monitor: &RaftMonitor,
-    ledger: &Mutex<LeaderLedger>,
-) -> std::convert::Infallible {
+async fn use_leadership(monitor: &RaftMonitor, ledger: &Mutex<LeaderLedger>) -> ! {
     let leadership = &monitor.context.leadership;
     loop {
         let period = leadership.role().wait_for(|it| it.period().is_some()).await.unwrap().period();
@@ -323,6 +320,9 @@ async fn slow_disks_keep_their_leader_and_can_elect_one() {
 #[tokio::test(start_paused = true)]
 async fn of_five_two_may_fail_and_be_removed() {
     let mut cluster = MemoryCluster::start(1, 5).await;
+    // During the change from three voters to five, an election still needs two of the first three.
+    let first = cluster.leader().await;
+    cluster.until("two tolerated losses", || first.view().list().tolerates == 2).await;
     for id in cluster.ids.drain(..2).collect::<Vec<_>>() {
         cluster.crash(id);
     }
@@ -370,7 +370,7 @@ async fn a_new_leader_counts_a_learner_that_it_has_not_heard_yet() {
 async fn entries_of_a_newer_schema_are_stored_and_not_applied() {
     let cluster = MemoryCluster::start(1, 3).await;
     let newer = EntryBatch { schema: SCHEMA + 1, entries: vec!["{\"unknown\":1}".to_owned()] };
-    drop(cluster.leader().await.engine().unwrap().raft.client_write_ff(newer).await);
+    drop(cluster.leader().await.engine().unwrap().raft.client_write_ff(newer, None).await);
     sleep(Duration::from_secs(5)).await;
     assert!(cluster.leading().is_none());
     for monitor in cluster.world.lock().monitors.values() {

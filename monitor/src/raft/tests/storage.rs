@@ -3,7 +3,6 @@
 use super::memory::MemoryWorld;
 use crate::raft::log::EngineLog;
 use crate::raft::machine::EngineMachine;
-use crate::raft::types::EngineResult;
 use crate::raft::types::EngineTypes;
 use crate::raft::{RaftContext, RaftMonitor};
 use crate::store::replica::{
@@ -13,7 +12,8 @@ use crate::store::replica::{
 use crate::store::{RecordStore, StoreEntry};
 use crate::tests::harness::TestDatabase;
 use crate::tests::store::{entries, tables_of};
-use openraft::testing::{StoreBuilder, Suite};
+use openraft::StorageError;
+use openraft::testing::log::{StoreBuilder, Suite};
 use shared::version::SCHEMA;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ fn up_to(index: u64) -> AppliedLog {
 struct SuiteStores([TestDatabase; 2], AtomicUsize);
 
 impl StoreBuilder<EngineTypes, EngineLog, EngineMachine> for SuiteStores {
-    async fn build(&self) -> EngineResult<((), EngineLog, EngineMachine)> {
+    async fn build(&self) -> Result<((), EngineLog, EngineMachine), StorageError<EngineTypes>> {
         let store = self.0[self.1.fetch_add(1, Ordering::Relaxed) % 2].store();
         let storage = empty_replica(&store).await;
         let monitor = RaftMonitor::new(RaftContext {
@@ -54,11 +54,10 @@ impl StoreBuilder<EngineTypes, EngineLog, EngineMachine> for SuiteStores {
     }
 }
 
-#[test]
-fn the_suite_of_the_engine() {
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let databases = [(); 2].map(|()| runtime.block_on(TestDatabase::start()));
-    Suite::test_all(SuiteStores(databases, AtomicUsize::new(0))).unwrap();
+#[tokio::test]
+async fn the_suite_of_the_engine() {
+    let databases = tokio::join!(TestDatabase::start(), TestDatabase::start());
+    Box::pin(Suite::test_all(SuiteStores(databases.into(), AtomicUsize::new(0)))).await.unwrap();
 }
 
 /// Ends the session after the n-th statement that writes, counted from the last `setval`.

@@ -39,7 +39,7 @@ impl LogHistory {
         term.until = row.index;
         if let (None, Some(batch)) = (&term.mark, batch) {
             let hash = Sha256::digest(batch.entries.concat());
-            term.mark = hash.get(..8).map(net::token::hex);
+            term.mark = hash.get(..8).map(hex::encode);
         }
     }
 

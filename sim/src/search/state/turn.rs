@@ -17,7 +17,7 @@ impl SearchState {
             // The monitor also records the lease.
             drop(self.world.monitor.answer(node, 0, self.world.now));
             let keeper = self.world.machines.get(node).and_then(|m| m.keeper.as_ref());
-            let process = keeper.map(|keeper| keeper.name.clone()).unwrap_or_default();
+            let process = keeper.map_or_default(|keeper| keeper.name.clone());
             self.hear(node, &process, answer, sent);
         }
         self.act_locally(node);

@@ -90,7 +90,7 @@ fn tls() -> Result<Option<ClientConfig>> {
     for certificate in CertificateDer::pem_file_iter(file)? {
         roots.add(certificate?)?;
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(program::tls::provider());
     let client =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let client = client.with_root_certificates(roots);

@@ -117,7 +117,6 @@ impl ComparePlan {
     }
 }
 
-#[expect(clippy::expect_used, reason = "the lists are constants")]
 fn one_of<T: Copy>(random: &mut StdRng, all: &[T]) -> T {
     *all.choose(random).expect("no list is empty")
 }

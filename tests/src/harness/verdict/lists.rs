@@ -38,7 +38,7 @@ pub fn check(history: &WorkloadHistory, lists: &FinalLists) -> WrongRows {
         wrong.other.push(format!("{list:?} exists, but was never written"));
     }
     for (list, operations) in by_list {
-        let items = lists.get(&list).map(Vec::as_slice).unwrap_or_default();
+        let items = lists.get(&list).map_or_default(Vec::as_slice);
         one_list(list, &operations, items, &mut wrong);
     }
     wrong

@@ -153,7 +153,7 @@ async fn tls_is_as_the_string_says(cluster: &TestCluster) -> Result<()> {
             let tls = ClientTls { root: authority.root(), own: None };
             let found = finds_by_tls(cluster, client, "postgres", tls).await;
             ensure!(found.is_ok() == is_believed, "{name} by {tls:?}: {found:?}");
-            let why = found.err().map(|error| format!("{error:#}")).unwrap_or_default();
+            let why = found.err().map_or_default(|error| format!("{error:#}"));
             ensure!(is_believed || why.contains("certificate"), "{name}: {why}");
         }
         for (certificate, is_let_in) in [(Some(&certificate), true), (None, false)] {

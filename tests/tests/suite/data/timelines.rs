@@ -46,7 +46,7 @@ async fn show_each_primary_and_the_rule() -> Result<()> {
         .timelines
         .iter()
         .map(|t| {
-            let primary = t.primary.as_ref().map(ToString::to_string).unwrap_or_default();
+            let primary = t.primary.as_ref().map_or_default(ToString::to_string);
             (t.timeline.0, t.state, primary, t.rule.clone().unwrap_or_default())
         })
         .collect();

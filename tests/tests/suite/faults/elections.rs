@@ -81,7 +81,7 @@ async fn data_loss_is_accepted_by_the_operator_alone() -> Result<()> {
     let elected = events.iter().find(|event| event.rule == "elected").context("no election")?;
     let accepted = elected.evidence.get("data_loss_accepted").and_then(Value::as_bool);
     ensure!(accepted == Some(true), "{elected:?}");
-    let given_up = elected.evidence.get("given_up").map(ToString::to_string).unwrap_or_default();
+    let given_up = elected.evidence.get("given_up").map_or_default(ToString::to_string);
     ensure!(given_up.contains(lost.name()), "{elected:?}");
     lost.start_keeper()?;
     primary.start_keeper()?;

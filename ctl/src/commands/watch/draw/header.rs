@@ -112,9 +112,9 @@ pub fn notes(picture: &GroupPicture, theme: ScreenTheme, cells: usize) -> Vec<Li
 }
 
 fn describe(operation: &OperationStatus, picture: &GroupPicture) -> String {
-    let target = operation.target.as_ref().map(|node| format!(" {node}")).unwrap_or_default();
+    let target = operation.target.as_ref().map_or_default(|node| format!(" {node}"));
     let age = picture.age_ms(Some(operation.requested_at)).map(span);
-    let age = age.map(|age| format!(", for {age}")).unwrap_or_default();
+    let age = age.map_or_default(|age| format!(", for {age}"));
     format!(
         "operation {}: {}{target}{age}, phase {}",
         operation.id, operation.kind, operation.phase
