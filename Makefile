@@ -279,6 +279,10 @@ soak-busy: test-compare ## Rude applications, and random faults on a busy databa
 
 soak-archive: test-restores test-chaos-sites ## Restores of random histories, and random faults of two sites
 
+soak-faults: docs-faults ## Each lasting fault, with the limit for its outage
+
+soak-site-kills: test-site-kills ## Each process killed at each step of a change of the active site
+
 soak-disk: test-drivers ## Drivers, and the cluster tests of the gate on disk
 	PGTANDEM_TEST_DIR=/tmp $(NEXTEST) --profile gate -E 'binary(suite)'
 
