@@ -26,6 +26,7 @@ pub(crate) const FILES: [(&str, &str, &str); 3] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum GroupCondition {
     NotWritable,
+    Unheard,
     Degraded,
     Healthy,
     Empty,
@@ -35,6 +36,8 @@ impl GroupCondition {
     fn of(status: &GroupStatus, failed: &[FailedCheck]) -> Self {
         if status.nodes.is_empty() {
             Self::Empty
+        } else if status.takes_writes().is_none() {
+            Self::Unheard
         } else if !status.writable && status.standby_cluster.is_none() {
             Self::NotWritable
         } else if !failed.is_empty()
@@ -49,6 +52,7 @@ impl GroupCondition {
     fn badge(self) -> Markup {
         match self {
             Self::NotWritable => badge("bad", "not writable"),
+            Self::Unheard => badge("warn", "waiting for the primary's report"),
             Self::Degraded => badge("warn", "degraded"),
             Self::Healthy => badge("good", "healthy"),
             Self::Empty => badge("plain", "no nodes"),

@@ -84,6 +84,9 @@ pub(crate) struct MonitorFacts {
     /// It gets the leader's heartbeats, but its large requests to the leader fail.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub cannot_call_leader: bool,
+    /// What the disk of its database has left, if that is little.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shortage: Option<String>,
 }
 
 /// All monitors, as this one has observed them.

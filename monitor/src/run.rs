@@ -90,6 +90,9 @@ pub async fn run(config: MonitorConfig) -> Result<(), MonitorRunError> {
     // Heartbeats and commits must not wait behind the work of thousands of groups.
     let thread = OwnThread::start("commits")?;
     let store = thread.create(|| database::store(&config, embedded.as_deref()))?;
+    if embedded.is_some() {
+        thread.spawn_lasting("room", Arc::clone(&service).run_room_loop(config.data_dir.clone()));
+    }
     let mut peers = thread.spawn(named("peers", Arc::clone(&service).run_peers_loop()));
     let ended = tokio::select! {
         excluded = &mut peers => Err(excluded.map_or(MonitorRunError::Broken, Into::into)),

@@ -10,6 +10,7 @@ mod joining;
 mod monitors;
 mod passwords;
 mod rank;
+mod room;
 
 pub use formations::{create_first, summary};
 pub(crate) use joining::{JoinedMonitor, MonitorJoin};
@@ -396,6 +397,9 @@ impl MonitorService {
         status.warnings.extend(self.stretch.warning());
         status.monitors = self.monitors_for(timers, !status.nodes.is_empty()).map(Box::new);
         status.warnings.extend(status.monitors.iter().flat_map(|list| list.warnings.clone()));
+        if status.monitors.is_none() {
+            status.warnings.extend(self.room_warnings());
+        }
         if self.leadership().period().is_none() {
             crate::outages::show_without_leader(status);
         }

@@ -146,6 +146,16 @@ pub struct GroupStatus {
 }
 
 impl GroupStatus {
+    /// Whether commits are being acknowledged; `None` while the monitor has not heard from a primary that may serve, as
+    /// after its own start or pause.
+    pub fn takes_writes(&self) -> Option<bool> {
+        let is_unheard = |node: &NodeStatus| {
+            self.primary.as_ref() == Some(&node.name) && node.health == HealthLevel::Unknown
+        };
+        let is_open = self.phase == PhaseKind::Serving && self.nodes.iter().any(is_unheard);
+        (self.writable || !is_open).then_some(self.writable)
+    }
+
     /// Whether lag and sync state of the standbys are current. They come from the primary's reports.
     pub fn knows_replication(&self) -> bool {
         let reports = |node: &NodeStatus| {

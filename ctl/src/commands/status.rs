@@ -163,7 +163,7 @@ fn header(status: &GroupStatus) -> String {
         status.epoch,
         status.phase,
         in_force_by_name(status),
-        yes_no(status.writable),
+        status.takes_writes().map_or("unknown", yes_no),
         if status.paused { "  PAUSED" } else { "" },
     )
 }

@@ -75,7 +75,7 @@ pub(crate) fn overview(mut lines: Vec<FormationLine>, find: &str, list: &Monitor
         h1 { "Formations" }
         dl.facts {
             (fact("Healthy", count(GroupCondition::Healthy)))
-            (fact("Degraded", count(GroupCondition::Degraded)))
+            (fact("Degraded", count(GroupCondition::Degraded) + count(GroupCondition::Unheard)))
             (fact("Not writable", count(GroupCondition::NotWritable)))
             (fact("Nodes", lines.iter().map(|line| line.nodes).sum::<usize>()))
             (monitors(list))

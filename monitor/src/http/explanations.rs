@@ -91,6 +91,7 @@ pub(super) async fn checks(
         Ok(found)
     });
     let mut found = found.await?;
+    found.warnings.extend(service.room_warnings());
     if let Some(failed) = service.failed_check() {
         // The keepers may not get the request, and nothing would be decided.
         found.failed.insert(0, failed);

@@ -62,6 +62,7 @@ impl PeersView {
                 vec![format!("no monitor leads, so there is no failover: {}", failing.join("; "))];
         }
         warnings.extend(failing);
+        warnings.extend(self.room_warnings());
         for member in &self.members {
             if member.facts.as_ref().is_some_and(|facts| facts.cannot_call_leader) {
                 warnings.push(format!(
@@ -86,6 +87,17 @@ impl PeersView {
             ));
         }
         warnings
+    }
+
+    pub(crate) fn room_warnings(&self) -> Vec<String> {
+        let warning = |member: &MemberView| {
+            Some(format!(
+                "the disk of monitor {} is nearly full, and then it stores no decision: {}",
+                member.address.name,
+                member.facts.as_ref()?.shortage.as_ref()?
+            ))
+        };
+        self.members.iter().filter_map(warning).collect()
     }
 
     /// The names of two connected monitors that differ in this.

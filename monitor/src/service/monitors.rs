@@ -35,6 +35,8 @@ pub(super) struct SeveralMonitors {
     /// The same, if they replicate a log.
     pub raft: OnceCell<Arc<RaftMonitor>>,
     facts: watch::Sender<MonitorFacts>,
+    /// What the disk of its database has left, if that is little.
+    pub shortage: watch::Sender<Option<String>>,
     /// While this monitor is empty: the one that may found the set.
     pub founder: watch::Sender<Option<String>>,
     /// Why it cannot join yet; empty otherwise.
@@ -93,6 +95,7 @@ impl MonitorService {
         let hooks: BTreeSet<_> = self.identity.hooks.iter().map(HookAudience::key).collect();
         self.several.facts.send_replace(MonitorFacts {
             cannot_call_leader: false,
+            shortage: self.several.shortage.borrow().clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             is_store_away: !self.store_up.load(Ordering::Relaxed),
             keepers: loads.iter().map(|load| load.keepers).sum(),
@@ -140,6 +143,11 @@ impl MonitorService {
     /// All monitors.
     pub fn monitor_list(&self) -> MonitorList {
         self.view().list()
+    }
+
+    /// A warning for each monitor whose disk is nearly full.
+    pub(crate) fn room_warnings(&self) -> Vec<String> {
+        self.view().room_warnings()
     }
 
     /// The monitors for the status of a group with these timers; `None` for a single one.

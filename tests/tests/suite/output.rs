@@ -6,4 +6,5 @@ pub mod metrics;
 pub mod predictions;
 pub mod readiness;
 mod report;
+mod verdict;
 pub mod watch;

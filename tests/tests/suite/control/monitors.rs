@@ -163,6 +163,12 @@ async fn the_disk_of_the_leader_stalls_or_is_full() -> Result<()> {
     cluster.monitors_settled().await?;
 
     cluster.make_leader(monitor).await?;
+    volume.fill_but(15 << 20)?;
+    let warning = "the disk of monitor mon3 is nearly full";
+    cluster.wait_until(warning, |it| it.warnings.iter().any(|it| it.contains(warning))).await?;
+    let checked = format!("{:?}", cluster.pgtandem(&["check"]).await?);
+    ensure!(checked.contains(warning), "{checked}");
+    volume.free()?;
     let mut database = monitor.database().await?;
     volume.fill()?;
     // The next segment of WAL has no room, which may end this session.

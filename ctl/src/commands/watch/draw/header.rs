@@ -52,10 +52,10 @@ fn group(status: &GroupStatus, theme: ScreenTheme) -> Vec<Span<'static>> {
             Some(primary) => format!("primary {primary}").into(),
             None => Span::styled("no primary", theme.bad()),
         },
-        if status.writable {
-            Span::styled("writable", theme.good())
-        } else {
-            Span::styled("NOT WRITABLE", theme.bad())
+        match status.takes_writes() {
+            Some(true) => Span::styled("writable", theme.good()),
+            Some(false) => Span::styled("NOT WRITABLE", theme.bad()),
+            None => "writes unknown".into(),
         },
     ];
     if status.paused {
