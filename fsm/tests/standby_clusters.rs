@@ -14,7 +14,7 @@ use shared::lsn::Lsn;
 use shared::report::{DataState, NodeReport};
 use shared::settings::GroupSettings;
 use shared::site::{
-    ClaimResult, DeclaredTerm, OtherSite, SiteBeat, SiteNumber, SiteReport, SiteTerms,
+    ClaimResult, DeclaredTerm, LogEnd, OtherSite, SiteBeat, SiteNumber, SiteReport, SiteTerms,
 };
 use shared::state::NodeState;
 use sim::at;
@@ -246,6 +246,34 @@ fn a_takeover_that_waits_names_a_way_out() {
     group.ask(&promote(true, true));
     assert!(group.record.standby_cluster().unwrap().takeover.unwrap().is_declared);
     assert_eq!(group.record.site.unwrap().claim, claim, "a term has one content");
+}
+
+/// The rest may turn out to have expired, and a declaration cannot be taken back. The segments have 64 MB.
+#[test]
+fn a_turn_after_a_handover_is_declared_once_the_log_is_replayed() {
+    let end = |lsn| Some(LogEnd { timeline: TimelineId(1), lsn: Lsn(lsn) });
+    let handed_over = (64 << 20) + 160;
+    let mut group = Followers::of_a_lost_site(None);
+    group.read(|read| {
+        let turn = read.terms.first.clone().unwrap();
+        let (term, served, end) = (SiteTerm(2), turn.term, end(handed_over));
+        read.terms.first = Some(DeclaredTerm { term, served, active: false, end, ..turn });
+    });
+    group.read(|read| read.other.as_mut().unwrap().beat.archived = end(128 << 20));
+    let (allow_data_loss, fenced, new_archive) = (false, false, false);
+    group.ask(&OperatorAction::PromoteSite {
+        allow_data_loss,
+        fenced,
+        lease_ms: None,
+        new_archive,
+    });
+    let operation = group.record.operation.as_ref().unwrap().id;
+    group.read(|read| read.answered = Some(operation));
+    assert_eq!(group.waits_for(), ["replay"]);
+    assert_eq!(group.record.site.as_ref().unwrap().claim, None);
+    group.report(NodeId(1), |report| report.postgres.lsn = Some(Lsn(handed_over)));
+    group.settle();
+    assert!(group.record.site.unwrap().claim.is_some());
 }
 
 /// The leader asks the archive every few seconds, so its last answer does not cover the end of the other site.

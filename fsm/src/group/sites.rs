@@ -94,8 +94,15 @@ impl<'a> GroupSnapshot<'a> {
         ))
     }
 
-    /// Whether a node has not replayed a whole segment that is archived, by the beat of the other site.
+    /// Whether a node has not replayed a whole segment that is archived, by the beat of the other site. After a
+    /// handover, the rest of the last segment is empty, however large it is.
     pub(crate) fn lacks_archived_log(&self, id: NodeId) -> bool {
+        let site = self.record.site.as_ref();
+        let ended = site.filter(|site| site.terms.open_turn(site.number.other()).is_none());
+        let handed_over = ended.and_then(|site| site.terms.of(site.number.other())?.end);
+        if handed_over.is_some() && self.end_of_log(id) >= handed_over {
+            return false;
+        }
         let archived = self.site_report(id).and_then(|it| it.other.as_ref()?.beat.archived);
         let both = archived.zip(self.end_of_log(id));
         both.is_some_and(|(archived, own)| {

@@ -72,7 +72,7 @@ impl AwaitedSegment {
     /// Whether the server has looked for a newer timeline, and has missed the segment again. After one miss, the log
     /// may still continue on a timeline that it does not know.
     pub(crate) fn is_absent(&self, fetched: &FetchedSegments) -> bool {
-        fetched.dead_ends >= self.dead_ends + 2
+        fetched.no_at.is_some() && fetched.dead_ends >= self.dead_ends + 2
     }
 }
 
@@ -112,5 +112,17 @@ mod tests {
         assert!(is_absent_after_a_miss("on timeline 9", false));
         assert!(!is_absent_after_a_miss("the next", true));
         assert!(!is_absent_after_a_miss("the next", true));
+    }
+
+    #[test]
+    fn a_segment_that_comes_after_errors_is_not_absent() {
+        let mut fetched = FetchedSegments::default();
+        let awaited = AwaitedSegment::after(None, "the next", &fetched);
+        for _ in 0..2 {
+            fetched.has_not(true, Millis(1));
+            fetched.asks_for_history();
+        }
+        fetched.has_come();
+        assert!(!AwaitedSegment::after(Some(awaited), "the next", &fetched).is_absent(&fetched));
     }
 }
