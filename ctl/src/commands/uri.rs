@@ -323,12 +323,12 @@ mod tests {
         assert!(uri.ends_with(end), "{uri}");
     }
 
-    /// Its unit is seconds, and its parameter for the number of probes has another name.
+    /// Its parameter for the number of probes has another name.
     #[test]
-    fn tokio_postgres_has_other_units() {
+    fn tokio_postgres_reads_its_limits() {
         let uri = uris("--client tokio-postgres --role standby --sslmode require").unwrap();
         let uri = uri.concat();
-        let end = "?target_session_attrs=read-only&connect_timeout=2&tcp_user_timeout=4\
+        let end = "?target_session_attrs=read-only&connect_timeout=2&tcp_user_timeout=4000\
                    &keepalives_idle=1&keepalives_interval=1&keepalives_retries=3&sslmode=require";
         assert!(uri.ends_with(end), "{uri}");
         let config: tokio_postgres::Config = uri.parse().unwrap();

@@ -1,8 +1,8 @@
 //! The connection-string parameters of each client library. Pure.
 //!
 //! The output must not contain anything that the client rejects or misinterprets. libpq and tokio-postgres reject
-//! unknown keys, and use different units for `tcp_user_timeout`. sqlx and node-postgres ignore unknown keys, so a
-//! limit in their string would have no effect.
+//! unknown keys, and have different names for the number of probes. sqlx and node-postgres ignore unknown keys, so
+//! a limit in their string would have no effect.
 //!
 //! For other clients see docs/reference/drivers.md.
 
@@ -26,7 +26,7 @@ const PROBES: u64 = 3;
 pub enum ClientLibrary {
     /// psql, pgbench, psycopg and all others that use libpq 14 or newer; several hosts
     Libpq,
-    /// tokio-postgres and postgres for Rust; several hosts, no fallback from a standby to the primary
+    /// tokio-postgres 0.7.19 or newer, and postgres for Rust; several hosts, no fallback from a standby to the primary
     TokioPostgres,
     /// sqlx for Rust; one host a line, no time limits
     Sqlx,
@@ -146,15 +146,12 @@ impl ClientLibrary {
         let node_timeout = timers.node_timeout_ms.div_ceil(1000);
         let seconds = limits.tcp_timeout.map_or(node_timeout + PROMOTION_SECONDS, u64::from);
         if seconds > 0 && self.takes_tcp_timeout() {
-            let (per_second, probes) = if self == Self::TokioPostgres {
-                (1, "keepalives_retries")
-            } else {
-                (1000, "keepalives_count")
-            };
+            let probes =
+                if self == Self::TokioPostgres { "keepalives_retries" } else { "keepalives_count" };
             // All probes together take as long as the limit for unacknowledged data.
             let interval = (seconds / (PROBES + 2)).max(1);
             let idle = seconds.saturating_sub(PROBES * interval).max(1);
-            parameters.push(("tcp_user_timeout", (seconds * per_second).to_string()));
+            parameters.push(("tcp_user_timeout", (seconds * 1000).to_string()));
             parameters.push(("keepalives_idle", idle.to_string()));
             parameters.push(("keepalives_interval", interval.to_string()));
             parameters.push((probes, PROBES.to_string()));
