@@ -323,7 +323,7 @@ mod tests {
         assert!(uri.ends_with(end), "{uri}");
     }
 
-    /// Its parameter for the number of probes has another name.
+    /// tokio-postgres has its own name for the number of probes.
     #[test]
     fn tokio_postgres_reads_its_limits() {
         let uri = uris("--client tokio-postgres --role standby --sslmode require").unwrap();
