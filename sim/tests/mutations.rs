@@ -12,9 +12,8 @@ const SEEDS: u64 = 20_000;
 
 /// The seed with which to begin if the failure is rare. It only saves time: after a change of the simulator, put in the
 /// seed that the test prints.
-const FIRST_SEEDS: [(Mutation, u64); 6] = [
+const FIRST_SEEDS: [(Mutation, u64); 5] = [
     (Mutation::OnePending, 235),
-    (Mutation::NoPositions, 384),
     (Mutation::ForgetSeal, 619),
     (Mutation::TrustsBackups, 624),
     (Mutation::EmptyIsAlive, 748),
@@ -108,12 +107,10 @@ fn an_unsealed_node_is_no_witness() {
     is_found(&walk(Mutation::Unsealed, 3, ExpectedHarm::Unsafe), ExpectedHarm::Unsafe);
 }
 
-/// The elected node lacks WAL that its election assumes. It refuses, and is elected again and again.
+/// The elected node lacks commits that another witness has.
 #[test]
 fn positions_are_compared() {
-    let walk =
-        WalkPlan { calm: 12, actions: 400, ..walk(Mutation::NoPositions, 5, ExpectedHarm::Stuck) };
-    is_found(&walk, ExpectedHarm::Stuck);
+    is_found(&walk(Mutation::NoPositions, 3, ExpectedHarm::Unsafe), ExpectedHarm::Unsafe);
 }
 
 #[test]

@@ -247,6 +247,13 @@ impl MissingRule {
                     entry.timeline = TimelineId(own.0 + 1);
                 }
             }
+            // With the position that the monitor believes, the keeper would refuse, and give way to the next node.
+            Mutation::NoPositions => {
+                decided.elected_at = None;
+                if let Some(entry) = decided.lineage.0.last_mut() {
+                    entry.elected_at = None;
+                }
+            }
             Mutation::DropInherited => {
                 let older = decided.specs.len().saturating_sub(1);
                 decided.specs.drain(..older);
