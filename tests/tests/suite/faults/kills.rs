@@ -19,7 +19,8 @@ async fn on_the_primary() -> Result<()> {
     cluster.phase("the keeper", &workload, keeper_of_the_primary(&cluster, &workload)).await?;
     cluster.phase("the postmaster", &workload, postmaster_of_the_primary(&cluster)).await?;
     cluster.phase("both", &workload, both_of_the_primary(&cluster, &workload)).await?;
-    cluster.verdict(workload).await.map(drop)
+    let why = "a server that restarts while its successor is elected gets no new lease";
+    cluster.checks().expecting("the lease has expired", why).of(workload).await.map(drop)
 }
 
 /// Either a restart in place or a failover is correct, whichever is faster.
