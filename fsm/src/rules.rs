@@ -367,9 +367,9 @@ pub const RULES: &[GroupRule] = &[
     },
     GroupRule {
         name: "candidate-stands-still",
-        phase: In(&[Promoting]),
+        phase: In(&[Promoting, Serving]),
         effect: Decides,
-        conditions: "the candidate has made no progress for `node-timeout`, or ten times that if no other one is as fit; twice as long with each attempt",
+        conditions: "the candidate has taken no writes yet, and has made no progress for `node-timeout`, or ten times that if no other one is as fit; twice as long with each attempt",
         next: "electing; the candidate remains a witness, and ranks lower",
         fire: primary_change::candidate_stands_still,
     },

@@ -29,8 +29,15 @@ fn assert_takes_over(world: &mut SimWorld, id: NodeId) {
 
 /// After the first record of its timeline, the other node needs that record.
 #[test]
-fn a_candidate_hangs_before_or_after_its_first_record() {
-    for step in [PlanStep::Promote { timeline: TimelineId(0) }, PlanStep::ConfirmPromotion] {
+fn a_candidate_hangs_at_each_step() {
+    let spec = group().0.monitor.record.newest_spec().unwrap().clone();
+    for step in [
+        PlanStep::Promote { timeline: TimelineId(0) },
+        PlanStep::ConfirmPromotion,
+        PlanStep::Block,
+        PlanStep::Set(spec),
+        PlanStep::Checkpoint,
+    ] {
         let (mut world, [primary, first, second]) = elected();
         world.machines.get_mut(first).unwrap().hangs_at = Some(step.name());
         assert_takes_over(&mut world, second);

@@ -2,8 +2,8 @@
 //!
 //! What must hold: work is never judged by its duration, and neither is a wait that has a limit of its own.
 
-use super::step::{NextAction, NodePlan, StepKind};
-use super::view::{HookAnswer, LocalView, PersistedState, PostmasterState};
+use super::step::{NextAction, NodePlan, PlanStep, StepKind};
+use super::view::{HookAnswer, LocalView, PersistedState, PostmasterState, SyncProgress};
 use crate::Millis;
 use shared::goal::NodeGoal;
 use shared::ids::Ticket;
@@ -36,7 +36,16 @@ struct ProgressMark {
     ticket: Ticket,
     received: Option<Lsn>,
     replayed: Option<Lsn>,
-    is_requested: bool,
+    stage: PromotionStage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum PromotionStage {
+    InRecovery,
+    Requested,
+    Confirmed,
+    CommitsBlocked,
+    SpecSet,
 }
 
 impl Standstill {
@@ -46,22 +55,23 @@ impl Standstill {
         let last = self.0.take().filter(|_| facts.is_awaited() && !facts.is_excused());
         let mut mark = ProgressMark {
             ticket: facts.persisted.assignment.order.ticket,
-            received: facts.postgres.lsn,
+            // The log of a primary also grows with commits that wait.
+            received: if facts.view.is_primary() { None } else { facts.postgres.lsn },
             replayed: facts.postgres.replayed,
-            is_requested: facts.view.promoting || facts.view.is_primary(),
+            stage: facts.stage(),
         };
         let mut since = now;
         if let Some((before, at)) = last.filter(|(before, _)| before.ticket == mark.ticket) {
             // A server that answers only now and then shows no positions in between.
             mark.received = mark.received.max(before.received);
             mark.replayed = mark.replayed.max(before.replayed);
-            mark.is_requested |= before.is_requested;
+            mark.stage = mark.stage.max(before.stage);
             if mark == before {
                 since = facts.worked_at.map_or(at, |worked| worked.max(at));
             }
         }
         self.0 = Some((mark, since));
-        let cost_ms = if mark.is_requested { facts.restart_ms } else { 0 };
+        let cost_ms = if mark.stage == PromotionStage::InRecovery { 0 } else { facts.restart_ms };
         last.map(|_| now.since(since).saturating_sub(cost_ms))
     }
 }
@@ -71,7 +81,7 @@ impl CandidateFacts<'_> {
         match self.persisted.assignment.goal {
             NodeGoal::FastForward { .. } => self.plan.next != NextAction::Reached,
             NodeGoal::Primary { timeline, .. } => {
-                timeline.is_some() && !self.persisted.is_promoted()
+                timeline.is_some() && (!self.persisted.is_promoted() || self.holds_up_commits())
             }
             NodeGoal::Wait
             | NodeGoal::Follow { .. }
@@ -79,6 +89,26 @@ impl CandidateFacts<'_> {
             | NodeGoal::FollowArchive { .. }
             | NodeGoal::Maintenance
             | NodeGoal::Dropped => false,
+        }
+    }
+
+    /// The barrier waits for the standbys, not for this node.
+    fn holds_up_commits(&self) -> bool {
+        !self.view.settled
+            && !matches!(self.plan.next, NextAction::Reached | NextAction::Do(PlanStep::Barrier(_)))
+    }
+
+    fn stage(&self) -> PromotionStage {
+        if self.persisted.is_promoted() {
+            match self.view.sync {
+                SyncProgress::Unknown | SyncProgress::Overridden => PromotionStage::Confirmed,
+                SyncProgress::Blocked => PromotionStage::CommitsBlocked,
+                SyncProgress::Set(_) | SyncProgress::InForce(_) => PromotionStage::SpecSet,
+            }
+        } else if self.view.promoting || self.view.is_primary() {
+            PromotionStage::Requested
+        } else {
+            PromotionStage::InRecovery
         }
     }
 

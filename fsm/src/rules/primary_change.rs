@@ -501,7 +501,10 @@ pub(super) fn candidate_refused(context: &RuleContext<'_>) -> Option<RuleChange>
 
 pub(super) fn candidate_stands_still(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;
-    let candidate = group.record.primary.filter(|_| !group.record.is_first_epoch())?;
+    if group.record.is_first_epoch() || group.record.has_taken_writes() {
+        return None;
+    }
+    let candidate = group.record.primary?;
     let why = group.standstill(candidate, group.has_better_candidate())?;
     let reason = format!("{} was elected and gives way: {why}", group.record.name_of(candidate));
     group.has_enough_voters().then(|| elect_another(context, candidate, reason))
