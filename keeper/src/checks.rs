@@ -6,7 +6,7 @@
 //! | include line, access rules, password file, certificate (`pgconfig::files`) | at each observation, by their versions | written again |
 //! | `synchronous_standby_names` of a primary (`server::observe`) | at each query | set again by rule 9 |
 //! | roles, grants, passwords (`role_repair`) | every 10 s, on the primary | restored |
-//! | errors in files, preloaded libraries, programs, collations (`pgconfig::validity`, `collations`) | after a change, and every 10 or 60 s | reported |
+//! | errors in files, preloaded libraries, programs, processes, collations (`pgconfig::validity`, `collations`) | after a change, and every 10 or 60 s | reported |
 //! | logins at the members, the needs of each database (`survey`) | every 5 min, and on request | reported |
 
 mod collations;

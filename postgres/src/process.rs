@@ -208,6 +208,13 @@ pub fn runnable_children(parent: i32, most: usize) -> usize {
     newest_first.filter(|stat| stat.parent == parent && stat.is_runnable).take(most).count()
 }
 
+/// The children that a signal or a debugger has stopped.
+pub fn stopped_children(parent: i32) -> Vec<i32> {
+    let is_stopped =
+        |pid: &i32| ProcessStat::read(*pid).is_some_and(|it| it.parent == parent && it.is_stopped);
+    likely_children(parent).into_iter().filter(is_stopped).collect()
+}
+
 /// The live descendants of a process; parents come first.
 pub fn descendants_of(ancestor: i32) -> Vec<i32> {
     let mut found = children_of(ancestor);
@@ -398,6 +405,8 @@ struct ProcessStat {
     /// The process has ended and was not reaped by its parent yet.
     is_dead: bool,
     is_runnable: bool,
+    /// By a signal or a debugger.
+    is_stopped: bool,
     waits_for_disk: bool,
     parent: i32,
     group: i32,
@@ -417,6 +426,7 @@ impl ProcessStat {
         Some(Self {
             is_dead: state == "Z",
             is_runnable: state == "R",
+            is_stopped: matches!(state, "T" | "t"),
             waits_for_disk: state == "D",
             parent: fields.next()?.parse().ok()?,
             group: fields.next()?.parse().ok()?,

@@ -1,5 +1,7 @@
 //! Whether the server could reload its configuration and start again. It shows that within milliseconds.
 
+mod processes;
+
 use super::{ServerConfiguration, hold};
 use crate::clock;
 use crate::disk::disk;
@@ -9,8 +11,9 @@ use fsm::Millis;
 use fsm::node::access::ClientAccess;
 use postgres::programs::PostgresProgram;
 use postgres::session::SessionError;
-use postgres::session::overview::ServerOverview;
+use postgres::session::overview::{ServerOverview, ServerRole};
 use postgres::session::settings::FileError;
+use processes::check_processes;
 use shared::report::{FailedCondition, ReadyCondition};
 
 /// How often files are read that have shown no change: included files and packages are not watched.
@@ -38,7 +41,13 @@ impl ServerConfiguration {
             *self.checked = Some((now, overview.loaded.clone()));
             self.read_own_settings(server);
             match self.check_files(local, server).await {
-                Ok(failed) => local.notices().set_failed(CHECK, failed),
+                Ok(mut failed) => {
+                    // No failover needs the processes of a primary, and its fencing stops them.
+                    if matches!(overview.role, ServerRole::Standby(_)) {
+                        failed.extend(check_processes(server).await);
+                    }
+                    local.notices().set_failed(CHECK, failed);
+                }
                 Err(error) => tracing::debug!("cannot check the configuration: {error}"),
             }
         }

@@ -15,6 +15,8 @@ named! {
         Start => "start",
         /// The keeper can log in, and pgtandem's roles are intact.
         Roles => "roles",
+        /// PostgreSQL can start a process, and none of its own is stopped.
+        Processes => "processes",
         /// The other nodes can log in at its registered address.
         Logins => "logins",
         /// The keeper can store its state.
