@@ -134,8 +134,12 @@ fn explain_sync(record: &GroupRecord) -> String {
 }
 
 fn explain_writable(group: &GroupSnapshot<'_>) -> String {
-    let what = if group.takes_writes() { "writes" } else { "no writes" };
-    format!("the group accepts {what}")
+    match group.accepts_commits() {
+        Some(true) => "the group accepts writes",
+        Some(false) => "the group accepts no writes",
+        None => "whether the group accepts writes is unknown until the primary reports",
+    }
+    .to_owned()
 }
 
 fn explain_node(group: &GroupSnapshot<'_>, id: NodeId) -> Vec<String> {

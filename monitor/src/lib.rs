@@ -30,6 +30,7 @@ mod secret;
 mod service;
 mod store;
 mod trace;
+mod verdict;
 
 #[cfg(test)]
 #[cfg(feature = "servers")]

@@ -17,6 +17,10 @@ pub(crate) struct Outage {
 }
 
 impl Outage {
+    pub(crate) fn of_primary(record: &GroupRecord) -> Self {
+        Self { nodes: record.primary.into_iter().collect(), ..Self::default() }
+    }
+
     /// Adds a zone with all its nodes.
     pub(crate) fn add_zone(
         &mut self,

@@ -107,8 +107,11 @@ pub struct GroupStatus {
     pub number_sync_standbys: u32,
     /// The primary's name.
     pub primary: Option<NodeName>,
-    /// Whether commits are being acknowledged.
+    /// Whether commits are known to be acknowledged.
     pub writable: bool,
+    /// The monitor has not heard from a primary that may serve, as after its own start or pause.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub writable_unknown: bool,
     /// Set if this is a standby cluster, which replays the archive of another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby_cluster: Option<StandbyClusterStatus>,
@@ -146,14 +149,9 @@ pub struct GroupStatus {
 }
 
 impl GroupStatus {
-    /// Whether commits are being acknowledged; `None` while the monitor has not heard from a primary that may serve, as
-    /// after its own start or pause.
+    /// Whether commits are being acknowledged; `None` if that is unknown.
     pub fn takes_writes(&self) -> Option<bool> {
-        let is_unheard = |node: &NodeStatus| {
-            self.primary.as_ref() == Some(&node.name) && node.health == HealthLevel::Unknown
-        };
-        let is_open = self.phase == PhaseKind::Serving && self.nodes.iter().any(is_unheard);
-        (self.writable || !is_open).then_some(self.writable)
+        (!self.writable_unknown).then_some(self.writable)
     }
 
     /// Whether lag and sync state of the standbys are current. They come from the primary's reports.

@@ -4,7 +4,7 @@ use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::output;
-use crate::text::{TextTable, or_dash};
+use crate::text::{TextTable, or_dash, yes_no};
 use serde_json::json;
 use shared::api::{CreateFormation, FormationSummary};
 use shared::ids::FormationId;
@@ -79,7 +79,7 @@ fn show(context: &CommandContext, formations: &[FormationSummary]) -> Result<(),
             formation.nodes.to_string(),
             or_dash(formation.primary.as_ref()),
             formation.phase.clone(),
-            or_dash(formation.writable.map(|it| if it { "yes" } else { "no" })),
+            formation.writable.map_or("unknown", yes_no).to_owned(),
         ]);
     }
     say(context, &formations, &table.render())

@@ -28,6 +28,7 @@ use shared::{Span, Timestamp};
 pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
     let record = group.record;
     let is_serving = record.phase == GroupPhase::Serving;
+    let accepts_commits = group.accepts_commits();
     let nodes: Vec<_> =
         record.nodes.iter().map(|(id, node)| node_status(group, *id, node)).collect();
     GroupStatus {
@@ -40,7 +41,8 @@ pub fn status(group: &GroupSnapshot<'_>) -> GroupStatus {
         paused: record.paused.is_some(),
         number_sync_standbys: u32::try_from(record.number_sync_standbys()).unwrap_or(u32::MAX),
         primary: if is_serving { record.primary_name() } else { None },
-        writable: group.accepts_commits(),
+        writable: accepts_commits == Some(true),
+        writable_unknown: accepts_commits.is_none(),
         standby_cluster: record.standby_cluster().map(|cluster| StandbyClusterStatus {
             of: cluster.of.clone(),
             leader: cluster.leader.map(|id| record.name_of(id)),

@@ -207,7 +207,7 @@ fn silent(group: &GroupSnapshot<'_>, primary: NodeId) -> String {
     } else {
         "its host still answers, so it is replaced only if applications cannot commit: if it is detached, run `pgtandem-keeper attach --monitor URL` there; else check its keeper, or run `pgtandem failover`".to_owned()
     };
-    let writes = if group.takes_writes() { "takes writes, but " } else { "" };
+    let writes = if group.accepts_commits() == Some(true) { "takes writes, but " } else { "" };
     format!(
         "the primary {} {writes}has not reported for {}; {next}",
         record.name_of(primary),

@@ -31,7 +31,7 @@
 
 use super::detector::NodeHealth;
 use super::eligibility::{NodeJob, disk_full, has_data};
-use super::record::GroupRecord;
+use super::record::{GroupPhase, GroupRecord};
 use super::snapshot::GroupSnapshot;
 use super::view::{GroupView, ProbeResult, ServiceFault};
 use crate::{Millis, Now};
@@ -87,9 +87,16 @@ impl GroupSnapshot<'_> {
             || self.record.primary.is_some_and(|id| self.serves_without_reports(id))
     }
 
-    /// Whether an application could commit now. Each view of a group shows this.
-    pub fn accepts_commits(&self) -> bool {
-        self.takes_writes() && !self.lacks_transaction_ids()
+    /// Whether an application could commit now. Each view of a group shows this. `None` while the monitor has not heard
+    /// from a primary that may serve, as after its own start or pause.
+    pub fn accepts_commits(&self) -> Option<bool> {
+        if self.takes_writes() {
+            return Some(!self.lacks_transaction_ids());
+        }
+        let is_unheard = |id| matches!(self.health(id), NodeHealth::Unknown | NodeHealth::Suspect);
+        let is_open =
+            self.record.phase == GroupPhase::Serving && self.record.primary.is_some_and(is_unheard);
+        (!is_open).then_some(false)
     }
 
     /// No other node would do better, so this is only shown.

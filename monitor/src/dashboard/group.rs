@@ -3,6 +3,7 @@
 use super::picture::GroupPicture;
 use super::{GroupCondition, GroupHistory, badge, connect, fact, monitors, warnings};
 use crate::lags::GroupLags;
+use crate::verdict::MonitorVerdict;
 use fsm::advice::{explain, readiness, status};
 use fsm::group::GroupSnapshot;
 use fsm::whatif;
@@ -31,7 +32,11 @@ pub(crate) struct GroupPage {
 
 impl GroupPage {
     /// Predicts the failure of `if_dies`, or else of the primary.
-    pub(crate) fn of(group: &GroupSnapshot<'_>, if_dies: Option<&NodeName>) -> Self {
+    pub(crate) fn of(
+        group: &GroupSnapshot<'_>,
+        if_dies: Option<&NodeName>,
+        verdict: &MonitorVerdict,
+    ) -> Self {
         let record = group.record;
         let victim = if_dies.and_then(|name| Some(record.node_named(name)?.0)).or(record.primary);
         let predict = |id| (record.name_of(id), whatif::if_dies(group, &BTreeSet::from([id])));
@@ -41,7 +46,7 @@ impl GroupPage {
             what_if: victim.map(predict),
             blocked_by: explain(group, None).blocked_by,
             at_risk: whatif::wal_at_risk(group),
-            failed_checks: readiness(group, None).failed,
+            failed_checks: verdict.complete(record, readiness(group, None)).failed,
             balancer: record.settings.balancer.clone(),
             lags: GroupLags::new(),
         }
@@ -51,9 +56,8 @@ impl GroupPage {
     pub(crate) fn decides_nothing(&mut self, why: FailedCheck) {
         self.what_if = None;
         if self.status.monitors.as_ref().is_none_or(|it| it.warnings.is_empty()) {
-            self.status.warnings.push(why.text.clone());
+            self.status.warnings.push(why.text);
         }
-        self.failed_checks.insert(0, why);
     }
 
     pub(crate) fn render(&self, history: &GroupHistory, may_act: bool) -> Markup {

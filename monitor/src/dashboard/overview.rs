@@ -1,6 +1,7 @@
 //! All formations, those with problems first.
 
 use super::{GroupCondition, fact, monitors, warnings};
+use crate::verdict::MonitorVerdict;
 use fsm::advice::status;
 use fsm::group::GroupSnapshot;
 use maud::{Markup, html};
@@ -26,11 +27,12 @@ pub(crate) struct FormationLine {
 }
 
 impl FormationLine {
-    pub(crate) fn of(group: &GroupSnapshot<'_>) -> Self {
+    pub(crate) fn of(group: &GroupSnapshot<'_>, verdict: &MonitorVerdict) -> Self {
         let status = status(group);
+        let found = verdict.complete(group.record, fsm::explain::readiness(group, None));
         let replays = status.nodes.iter().filter_map(|node| node.replay);
         Self {
-            condition: GroupCondition::of(&status, &fsm::explain::readiness(group, None).failed),
+            condition: GroupCondition::of(&status, &found.failed),
             nodes: status.nodes.len(),
             reporting: group.ids().filter(|id| group.is_reporting(*id)).count(),
             lag_bytes: status.nodes.iter().filter_map(|node| node.lag_bytes).max(),
@@ -38,13 +40,6 @@ impl FormationLine {
             last_backup: status.backups.as_ref().and_then(|it| it.age(group.now.wall)),
             name: status.formation,
             primary: status.primary,
-        }
-    }
-
-    /// The monitor would carry out no failover.
-    pub(crate) fn decides_nothing(&mut self) {
-        if self.condition == GroupCondition::Healthy {
-            self.condition = GroupCondition::Degraded;
         }
     }
 

@@ -7,11 +7,13 @@ use crate::access::Requester;
 use crate::dashboard::{self, FormationLine, GroupHistory, GroupPage};
 use crate::group::GroupHandle;
 use crate::service::MonitorService;
+use crate::verdict::MonitorVerdict;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use axum::response::sse::Event;
 use axum::response::{IntoResponse, Sse};
 use axum::routing::get;
 use axum::{Extension, Router};
+use fsm::group::GroupSnapshot;
 use futures::StreamExt as _;
 use futures::stream::{iter, unfold};
 use maud::Markup;
@@ -103,10 +105,9 @@ impl OpenPage {
         let content = if let Some(group) = self.group.clone() {
             self.render_group(&group).await?
         } else {
-            let mut lines = self.service.inspect_all(FormationLine::of).await?;
-            if self.service.failed_check().is_some() {
-                lines.iter_mut().for_each(FormationLine::decides_nothing);
-            }
+            let verdict = Arc::new(MonitorVerdict::of(&self.service));
+            let lines =
+                self.service.inspect_all(move |group| FormationLine::of(group, &verdict)).await?;
             dashboard::overview(
                 lines,
                 self.wanted.find.as_deref().unwrap_or_default(),
@@ -119,11 +120,14 @@ impl OpenPage {
 
     async fn render_group(&mut self, group: &GroupHandle) -> Result<Markup, ApiError> {
         let if_dies = self.wanted.if_dies.clone();
-        let mut page =
-            on_a_copy(group, move |group| Ok(GroupPage::of(group, if_dies.as_ref()))).await?;
+        let verdict = MonitorVerdict::of(&self.service);
+        let undecided = verdict.undecided.clone();
+        let page =
+            move |group: &GroupSnapshot<'_>| Ok(GroupPage::of(group, if_dies.as_ref(), &verdict));
+        let mut page = on_a_copy(group, page).await?;
         page.lags = self.service.lags.of(&page.status.formation);
         self.service.complete_status(group, &mut page.status, &page.timers);
-        if let Some(failed) = self.service.failed_check() {
+        if let Some(failed) = undecided {
             page.decides_nothing(failed);
         }
         if self.service.readiness().ready

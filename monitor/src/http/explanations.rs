@@ -6,6 +6,7 @@ use super::{HttpResult, HttpState};
 use crate::error::internal;
 use crate::group::GroupHandle;
 use crate::outages::{self, Outage};
+use crate::verdict::MonitorVerdict;
 use axum::Json;
 use fsm::group::{GroupRecord, GroupSnapshot};
 use fsm::requests::unknown_node;
@@ -49,8 +50,7 @@ pub(super) async fn explain(
             explanation.succession = whatif::succession(group, &past);
         }
         if let Some(succession) = &mut explanation.succession {
-            let primary =
-                Outage { nodes: record.primary.into_iter().collect(), ..Outage::default() };
+            let primary = Outage::of_primary(record);
             succession.prediction.warnings.extend(primary.lost_monitors(record, &monitors));
         }
         explanation.prediction = gone.map(|gone| gone.predict(group, &monitors));
@@ -81,9 +81,10 @@ pub(super) async fn checks(
     UrlParameters(CheckParameters { check }): UrlParameters<CheckParameters>,
 ) -> HttpResult<Json<GroupReadiness>> {
     let group = service.group(&path.parse("formation")?)?;
-    let monitors = service.monitor_list();
+    let verdict = MonitorVerdict::of(&service);
     let found = on_a_copy(&group, move |group| {
-        let mut found = advice::readiness(group, check);
+        let mut found = verdict.complete(group.record, advice::readiness(group, check));
+        let monitors = verdict.monitors;
         found.warnings.extend(outages::crowded_zone(group.record, &monitors));
         found.warnings.extend(outages::crowded_hosts(group.record, &monitors));
         found.warnings.extend(outages::needed_monitor(group, &monitors));
@@ -92,12 +93,6 @@ pub(super) async fn checks(
     });
     let mut found = found.await?;
     found.warnings.extend(service.room_warnings());
-    if let Some(failed) = service.failed_check() {
-        // The keepers may not get the request, and nothing would be decided.
-        found.failed.insert(0, failed);
-        found.ready = false;
-        found.waiting_for.clear();
-    }
     Ok(Json(found))
 }
 

@@ -22,7 +22,7 @@ use std::time::Duration;
 /// `GET /v1/formations`.
 pub(super) async fn list(service: HttpState) -> HttpResult<Json<Vec<FormationSummary>>> {
     let summaries = service.inspect_all(|group| FormationSummary {
-        writable: Some(group.accepts_commits()),
+        writable: group.accepts_commits(),
         ..summary(group.record)
     });
     Ok(Json(summaries.await?))

@@ -3,6 +3,7 @@
 use super::HttpState;
 use crate::metrics::gauges::GroupGauges;
 use crate::service::MonitorService;
+use crate::verdict::MonitorVerdict;
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request};
 use axum::http::header::CONTENT_TYPE;
@@ -17,8 +18,9 @@ pub(super) async fn metrics(service: HttpState) -> impl IntoResponse {
     let groups = Arc::new(Mutex::new(GroupGauges::default()));
     if service.leadership().period().is_some() {
         let groups = Arc::clone(&groups);
+        let verdict = Arc::new(MonitorVerdict::of(&service));
         let added = service.inspect_all(move |group| {
-            groups.lock().unwrap_or_else(PoisonError::into_inner).add(group);
+            groups.lock().unwrap_or_else(PoisonError::into_inner).add(group, &verdict);
         });
         // The other metrics are available while the monitor is still starting.
         drop(added.await);

@@ -1,5 +1,6 @@
 //! The gauges of the monitor, its groups and their nodes.
 
+use crate::verdict::MonitorVerdict;
 use fsm::explain::status::status;
 use fsm::group::GroupSnapshot;
 use fsm::whatif::wal_at_risk;
@@ -20,12 +21,15 @@ impl Default for GroupGauges {
 }
 
 impl GroupGauges {
-    pub(crate) fn add(&mut self, group: &GroupSnapshot<'_>) {
+    pub(crate) fn add(&mut self, group: &GroupSnapshot<'_>, verdict: &MonitorVerdict) {
         let (status, number) = (status(group), group.record.group.to_string());
         let (formation, number) =
             (("formation", status.formation.as_str()), ("group", number.as_str()));
         self.groups.set_labels(&[formation, number]);
         of_group(&mut self.groups, group, &status);
+        let found = verdict.complete(group.record, fsm::explain::readiness(group, None));
+        let is_ready = u8::from(found.failed.is_empty());
+        self.groups.add("ready_for_failover", "Whether no check of the group fails.", is_ready);
         of_archive(&mut self.groups, &status);
         for node in &status.nodes {
             self.nodes.set_labels(&[formation, number, ("node", node.name.as_str())]);
@@ -50,8 +54,6 @@ fn of_group(text: &mut GaugeText, group: &GroupSnapshot<'_>, status: &GroupStatu
     text.add("revision", "The record's revision.", status.revision);
     text.add("nodes", "The number of nodes.", status.nodes.len());
     text.add("writable", "Whether the group accepts writes.", u8::from(status.writable));
-    let is_ready = u8::from(fsm::explain::readiness(group, None).failed.is_empty());
-    text.add("ready_for_failover", "Whether no check of the group fails.", is_ready);
     text.add("paused", "Whether automation is paused.", u8::from(status.paused));
     text.add(
         "withheld_failovers",

@@ -42,7 +42,7 @@ pub struct FormationSummary {
     pub primary: Option<NodeName>,
     /// Its phase.
     pub phase: String,
-    /// Whether it takes writes, as its status says. Only the list has this.
+    /// Whether it takes writes, as its status says. Only the list has this, and only if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writable: Option<bool>,
 }

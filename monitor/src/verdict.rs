@@ -1,0 +1,55 @@
+//! Whether a group can fail over: what `fsm` finds in the group, and whether the monitors would carry it out. `check`,
+//! the dashboard and the metric of the alert all ask here.
+
+use crate::outages::Outage;
+use crate::service::MonitorService;
+use fsm::group::GroupRecord;
+use shared::api::{FailedCheck, GroupReadiness, MonitorList};
+
+/// The monitors at one moment.
+#[derive(Debug)]
+pub(crate) struct MonitorVerdict {
+    pub monitors: MonitorList,
+    /// Why no decision is made now.
+    pub undecided: Option<FailedCheck>,
+}
+
+impl MonitorVerdict {
+    pub(crate) fn of(service: &MonitorService) -> Self {
+        Self { monitors: service.monitor_list(), undecided: service.failed_check() }
+    }
+
+    /// Adds the state of the monitors to the findings in a group.
+    pub(crate) fn complete(
+        &self,
+        record: &GroupRecord,
+        mut found: GroupReadiness,
+    ) -> GroupReadiness {
+        if self.undecided.is_some() {
+            // The keepers may not get the request.
+            found.waiting_for.clear();
+        }
+        if let Some(failed) = self.undecided.clone().or_else(|| self.lost_with_primary(record)) {
+            found.failed.insert(0, failed);
+            found.ready = false;
+        }
+        found
+    }
+
+    /// A layout that never outlasts the primary's host is the operator's choice, and gets only a warning.
+    fn lost_with_primary(&self, record: &GroupRecord) -> Option<FailedCheck> {
+        let MonitorList { connected, voters, .. } = self.monitors;
+        if connected >= voters {
+            return None;
+        }
+        let why = Outage::of_primary(record).lost_monitors(record, &self.monitors)?;
+        Some(FailedCheck {
+            node: None,
+            rule: "monitors-outlast-primary".to_owned(),
+            text: format!(
+                "only {connected} of {voters} monitors work, and {} shares its host with one: {why}",
+                record.primary_name()?
+            ),
+        })
+    }
+}
