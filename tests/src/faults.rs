@@ -1,6 +1,7 @@
 //! Faults that stay, one at a time, on the README's cluster: `make docs-faults`.
 //!
-//! A cell is a row of `table` at one place. It is judged by the application's clients while the fault lasts. Cells share
+//! A cell is a row of `table` at one place. It is judged by the application's clients while the fault lasts. If
+//! `check` then finds the cluster ready for a failover, the primary's host is lost too. Cells share
 //! a cluster until one fails, or leaves a fault that cannot be undone.
 
 mod cell;
@@ -11,6 +12,7 @@ mod inject;
 mod lab;
 mod layout;
 pub mod page;
+mod server;
 mod table;
 
 pub use cell::{CellResult, FaultCell};
@@ -72,7 +74,7 @@ fn on_one_cluster(open: &mut VecDeque<FaultCell>, results: &mut Vec<CellResult>)
             let Some(cell) = open.pop_front_if(|cell| cell.layout() == layout) else {
                 break;
             };
-            let result = cell.run(&mut lab).await;
+            let result = Box::pin(cell.run(&mut lab)).await;
             eprintln!("{result}");
             let has_failed = result.failure.is_some();
             results.push(result);

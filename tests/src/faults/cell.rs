@@ -1,6 +1,7 @@
 //! One fault at one place, and its verdict.
 
 use super::clients::{KEYS, LedgerClient};
+use super::inject::LastingFault;
 use super::lab::{FaultLab, until_ok};
 use super::layout::{LabLayout, LabStorage};
 use super::table::{FaultPlace, FaultRow};
@@ -35,6 +36,8 @@ pub struct CellResult {
     pub(super) cell: FaultCell,
     /// The longest time without a commit, behind HAProxy and with all hosts.
     pub(super) outages: [Duration; 2],
+    /// The longer of the two after the loss of the primary's host; `None` if `check` has promised no failover.
+    pub(super) second_outage: Option<Duration>,
     /// Of the primary, while the fault lasted.
     pub(super) changes: u64,
     /// The first line of `status` that named the cause.
@@ -71,6 +74,7 @@ impl FaultCell {
             nodes: if self.is_pair { 2 } else { 3 },
             has_one_monitor: self.is_pair,
             storage,
+            has_summarizer: self.row.needs_summarizer(),
         }
     }
 
@@ -96,6 +100,8 @@ impl FaultCell {
         let primary = lab.primary_in(&before)?;
         let CellHosts { faulty, leader, observer } = self.hosts(primary);
         lab.lead_from(leader).await?;
+        let preferred = if self.place == FaultPlace::Standby { faulty.as_slice() } else { &[] };
+        set_priority(lab, preferred, "90").await?;
         let clients = LedgerClient::start_both(lab, primary);
         let started = Instant::now();
         result.earlier_status = until_ok("the first commits", async || {
@@ -107,7 +113,8 @@ impl FaultCell {
         for fault in self.row.faults {
             lab.inject(*fault, &faulty).await?;
         }
-        let watched = self.watch(lab, observer, (&clients, began + PROMISE), result);
+        let stay = if self.row.late.is_empty() { PROMISE } else { Duration::ZERO };
+        let watched = self.watch(lab, observer, (&clients, began + stay), result);
         let (watched, decided) = tokio::join!(watched, self.monitors_decide(lab, observer));
         result.outages = clients.each_ref().map(|client| client.outage_since(began));
         watched.and(decided)?;
@@ -116,11 +123,23 @@ impl FaultCell {
         // Where nothing is to be repaired, each change is needless.
         let most = if self.row.causes.is_empty() { 0 } else { MOST_CHANGES };
         ensure!(result.changes <= most, "the primary changed {} times", result.changes);
+        let mut survivor = observer;
+        if let Err(error) = lab.host(observer)?.pgtandem(&["check", "--timeout", "8s"]).await {
+            ensure!(self.row.late.is_empty(), "not ready for a failover: {error:#}");
+        } else {
+            let lost = lab.primary_in(&lab.status(observer).await?)?;
+            survivor = if lost == observer { primary } else { observer };
+            for fault in self.row.late {
+                lab.inject(*fault, &faulty).await?;
+            }
+            result.second_outage = Some(lose_primary(lab, lost, &clients).await?);
+        }
         if self.row.can_end() {
             lab.repair().await?;
             lab.settled().await.context("after the end of the fault")?;
+            set_priority(lab, preferred, "50").await?;
         }
-        no_commit_is_lost(lab, observer, &clients).await
+        no_commit_is_lost(lab, survivor, &clients).await
     }
 
     /// Reads `status` until both clients have committed after the given time.
@@ -158,18 +177,44 @@ impl FaultCell {
         if self.place != FaultPlace::Leader {
             return Ok(());
         }
-        let host = lab.host(observer)?;
-        for priority in ["51", "50"] {
-            let change = ["set", "node", &host.node_name(), "candidate-priority", priority];
-            until_ok("a decision of the monitors", async || host.pgtandem(&change).await).await?;
-        }
-        Ok(())
+        set_priority(lab, &[observer], "51").await?;
+        set_priority(lab, &[observer], "50").await
     }
 
     fn cause_in(self, status: &str, earlier: &str) -> Option<String> {
         let names_it = |line: &&str| self.row.causes.iter().any(|cause| line.contains(cause));
         status.lines().filter(|line| !earlier.contains(line)).find(names_it).map(ToOwned::to_owned)
     }
+}
+
+/// Asks the monitor of each host itself, or the only one.
+async fn set_priority(lab: &FaultLab<'_>, hosts: &[usize], priority: &str) -> Result<()> {
+    for at in hosts {
+        let host = lab.host(*at)?;
+        let asked = if lab.layout.has_one_monitor { lab.desk()? } else { host };
+        let change = ["set", "node", &host.node_name(), "candidate-priority", priority];
+        until_ok("a decision of the monitors", async || asked.pgtandem(&change).await).await?;
+    }
+    Ok(())
+}
+
+/// The second fault. Returns the longer outage of the two clients.
+async fn lose_primary(
+    lab: &mut FaultLab<'_>,
+    primary: usize,
+    clients: &[LedgerClient; 2],
+) -> Result<Duration> {
+    let began = Instant::now();
+    lab.inject(LastingFault::PowerOff, &[primary]).await?;
+    // An answer that was on its way is no commit of the next primary.
+    let off = Instant::now() + STATUS_PAUSE;
+    let what = "the failover that `check` has promised";
+    eventually_every(STATUS_PAUSE, what, LIMIT, async || {
+        Ok(both_commit(clients, off).map_err(|error| error.to_string()))
+    })
+    .await?;
+    let [held, direct] = clients.each_ref().map(|client| client.outage_since(began));
+    Ok(held.max(direct))
 }
 
 fn shows_writes(status: &str) -> bool {
@@ -205,6 +250,7 @@ impl CellResult {
         Self {
             cell,
             outages: Default::default(),
+            second_outage: None,
             changes: 0,
             cause: None,
             earlier_status: String::new(),
@@ -216,7 +262,7 @@ impl CellResult {
     #[must_use]
     pub fn held_to_promise(self) -> Self {
         let is_late = self.cell.row.is_promised(self.cell.place)
-            && self.outages.iter().any(|outage| *outage > PROMISE);
+            && self.outages.iter().chain(&self.second_outage).any(|outage| *outage > PROMISE);
         let late = is_late.then(|| "writes were not back within three node timeouts".to_owned());
         Self { failure: self.failure.or(late), ..self }
     }
@@ -241,6 +287,10 @@ impl fmt::Display for CellResult {
         let (Self { cell, changes, .. }, [held, direct]) =
             (self, self.outages.map(|it| it.as_secs_f64()));
         write!(f, "{cell}: HAProxy {held:.1} s, all hosts {direct:.1} s, changes {changes}; ")?;
+        match self.second_outage {
+            Some(outage) => write!(f, "ready, then {:.1} s; ", outage.as_secs_f64())?,
+            None => f.write_str("not ready; ")?,
+        }
         match &self.failure {
             Some(failure) => write!(f, "FAILED: {failure}"),
             None => f.write_str(self.cause.as_deref().unwrap_or("status names no cause")),

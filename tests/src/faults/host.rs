@@ -5,6 +5,7 @@ use crate::harness::binaries;
 use crate::harness::process::{TestDaemon, command, service};
 use crate::harness::sandbox::{Sandbox, give_to_postgres};
 use crate::harness::sql::SqlSession;
+use crate::harness::versions::programs_of;
 use crate::harness::volume::{TestVolume, VolumeOptions};
 use crate::network::{NetworkHost, TestNetwork};
 use anyhow::{Context as _, Result, ensure};
@@ -48,9 +49,12 @@ pub(super) struct LabHost {
     pub number: u8,
     pub machine: Arc<NetworkHost>,
     pub programs: BTreeMap<HostProgram, TestDaemon>,
+    pub haproxy: Option<TestDaemon>,
     pub disks: BTreeMap<HostDisk, TestVolume>,
+    /// The programs that start from now on cannot write their logs.
+    pub is_mute: bool,
+    pub dir: PathBuf,
     layout: LabLayout,
-    dir: PathBuf,
 }
 
 impl LabHost {
@@ -76,7 +80,16 @@ impl LabHost {
         fs::create_dir(dir.join("space/own"))?;
         give_to_postgres(&dir.join("space/own"))?;
         let machine = network.host(&format!("node{number}"))?;
-        Ok(Self { number, machine, programs: BTreeMap::new(), disks, layout, dir })
+        Ok(Self {
+            number,
+            machine,
+            programs: BTreeMap::new(),
+            haproxy: None,
+            disks,
+            is_mute: false,
+            dir,
+            layout,
+        })
     }
 
     pub(super) fn dns_name(&self) -> String {
@@ -104,7 +117,11 @@ impl LabHost {
         let dir = self.dir.display().to_string();
         pgtandem(&["setup", "apply", cluster_file, "--host", &self.dns_name(), "--root", &dir])
             .await?;
-        let programs = binaries::postgres("postgres")?.with_file_name("");
+        let programs = if self.layout.has_summarizer {
+            programs_of(18)
+        } else {
+            binaries::postgres("postgres")?.with_file_name("")
+        };
         let of_keeper = format!(
             "socket-dir = '{dir}'\nwaldir = '{dir}/wal/own'\nstate-dir = '{dir}/state/own'\n"
         );
@@ -150,7 +167,11 @@ impl LabHost {
         let name = if program == HostProgram::Monitor { "monitor" } else { "keeper" };
         let mut run = service(&binaries::ours(&format!("pgtandem-{name}"))?);
         run.args(["run", "--config", &self.config(name)]);
-        let log = sandbox.log(&format!("{name}{}", self.number));
+        let log = if self.is_mute {
+            PathBuf::from("/dev/full")
+        } else {
+            sandbox.log(&format!("{name}{}", self.number))
+        };
         self.programs.insert(program, self.machine.start(name, &run, &log)?);
         Ok(())
     }

@@ -1,9 +1,10 @@
 //! Causes each kind of fault, and ends them all.
 
 use super::host::{HostDisk, HostProgram, LabHost, shell};
-use super::lab::{FaultLab, until_ok};
+use super::lab::{FaultLab, start_haproxy, until_ok};
+use super::server::ServerProcess;
 use crate::harness::binaries;
-use crate::harness::process::{TestDaemon, servers_in, signal};
+use crate::harness::process::{TestDaemon, limit_processes, servers_in, signal};
 use crate::harness::sandbox::Sandbox;
 use crate::network::{NameServers, PacketMatch, SlowWire, WireQuality};
 use anyhow::{Context as _, Result, ensure};
@@ -24,6 +25,22 @@ pub(super) enum LastingFault {
     Lose(PacketWay, u8),
     /// Not a fault itself: PostgreSQL logs each write.
     LogWrites,
+    /// Not a fault itself: an operator runs `pgtandem` with these arguments.
+    Command(&'static [&'static str]),
+    /// Not a fault itself: all hosts may bind foreign addresses.
+    NonlocalBind,
+    /// Not a fault itself: the host runs a further HAProxy.
+    OwnHaproxy,
+    /// The standby gets no more WAL from the primary, and so lacks commits.
+    Behind,
+    /// Programs that start from now on cannot write their logs.
+    Mute,
+    /// PostgreSQL cannot start a process.
+    NoProcesses,
+    Stop(ServerProcess),
+    RemoveSocket,
+    RemoveDatabase,
+    HoldRecoveryEnd,
     /// HAProxy does not reach the keeper.
     Unchecked,
     Wire(WireQuality),
@@ -90,6 +107,10 @@ impl FaultLab<'_> {
                 let script =
                     format!("umount --lazy '{}'", binaries::postgres("postgres")?.display());
                 shell(&host.machine, &self.sandbox, &script).await?;
+            } else if let LastingFault::NoProcesses = fault
+                && let Ok(postmaster) = host.process(ServerProcess::Postmaster)
+            {
+                limit_processes(postmaster, None)?;
             } else if let LastingFault::NoFiles(program) = fault {
                 // The program may have ended.
                 drop(limit_files(daemon(host, program)?, getrlimit(Resource::Nofile).current));
@@ -116,6 +137,7 @@ impl FaultLab<'_> {
         Ok(())
     }
 
+    #[expect(clippy::too_many_lines, reason = "a table with one row for each fault")]
     async fn inject_at(&mut self, fault: LastingFault, at: usize) -> Result<()> {
         let mut others: Vec<_> =
             self.hosts.iter().map(|host| Some(host.machine.address())).collect();
@@ -131,7 +153,10 @@ impl FaultLab<'_> {
         match fault {
             LastingFault::PowerOff => {
                 host.machine.power_off()?;
-                host.programs.values_mut().try_for_each(TestDaemon::take_in)?;
+                host.programs
+                    .values_mut()
+                    .chain(&mut host.haproxy)
+                    .try_for_each(TestDaemon::take_in)?;
             }
             LastingFault::Reload => self.reload_haproxy().await?,
             LastingFault::Drop(way, bytes) => {
@@ -144,6 +169,26 @@ impl FaultLab<'_> {
                 packets.extend(between(way, PacketMatch { percent: Some(percent), ..any }));
             }
             LastingFault::LogWrites => log_writes(host).await?,
+            // `check` fails if it finds the fault.
+            LastingFault::Command(arguments) => drop(self.desk()?.pgtandem(arguments).await),
+            LastingFault::NonlocalBind => {
+                for host in &self.hosts {
+                    let script = "echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind";
+                    shell(&host.machine, &self.sandbox, script).await?;
+                }
+            }
+            LastingFault::OwnHaproxy => {
+                host.haproxy = Some(start_haproxy(&host.machine, &self.sandbox)?);
+            }
+            LastingFault::Behind => self.leave_behind(at).await?,
+            LastingFault::Mute => host.is_mute = true,
+            LastingFault::NoProcesses => {
+                limit_processes(host.process(ServerProcess::Postmaster)?, Some(1))?;
+            }
+            LastingFault::Stop(process) => host.stop_process(process)?,
+            LastingFault::RemoveSocket => std::fs::remove_file(host.dir.join(".s.PGSQL.5432"))?,
+            LastingFault::RemoveDatabase => host.remove_other_database().await?,
+            LastingFault::HoldRecoveryEnd => host.hold_recovery_end().await?,
             LastingFault::Unchecked => {
                 let from = Some(self.balancer.address());
                 packets.push(PacketMatch { from, to: own, port: Some(8008), ..any });
@@ -181,6 +226,16 @@ impl FaultLab<'_> {
             }
         }
         Ok(())
+    }
+
+    async fn leave_behind(&mut self, at: usize) -> Result<()> {
+        let primary = self.host(self.primary_in(&self.status(at).await?)?)?;
+        let sql = primary.sql().await?;
+        let from = Some(primary.machine.address());
+        let to = Some(self.host(at)?.machine.address());
+        self.active.packets.push(PacketMatch { from, to, ..PacketMatch::default() });
+        self.network.drop_packets(&self.active.packets)?;
+        sql.run("insert into ledger values (0, '')").await
     }
 
     async fn reload_haproxy(&self) -> Result<()> {

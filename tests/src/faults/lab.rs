@@ -3,6 +3,7 @@
 use super::host::{HostProgram, LabHost, pgtandem, use_name_servers};
 use super::inject::ActiveFaults;
 use super::layout::{LabLayout, LabStorage, dns_name};
+use super::server::OTHER_DATABASE;
 use crate::harness::process::{TestDaemon, service};
 use crate::harness::sandbox::Sandbox;
 use crate::harness::verdict::states;
@@ -16,6 +17,12 @@ use std::time::Duration;
 
 /// Each attempt starts a program.
 const POLL: Duration = Duration::from_millis(250);
+
+const SUMMARIZING: [&str; 3] = [
+    "--parameters=summarize_wal=on",
+    "--parameters=archive_mode=on",
+    "--parameters=archive_command=true",
+];
 
 #[derive(Debug)]
 pub(super) struct FaultLab<'a> {
@@ -124,6 +131,9 @@ impl<'a> FaultLab<'a> {
             format!("--monitors={}", self.layout.listed_monitors().map(dns_name).join(","));
         let mut arguments = vec!["setup", "new", &file, &names, &monitors, "--balancer=db.test"];
         arguments.extend(options.iter().map(String::as_str));
+        if self.layout.has_summarizer {
+            arguments.extend(SUMMARIZING);
+        }
         pgtandem(&arguments).await?;
         for host in &self.hosts {
             self.names.set(&host.dns_name(), host.machine.address());
@@ -148,15 +158,19 @@ impl<'a> FaultLab<'a> {
             sql.run(&format!("create tablespace space location '{}/space/own'", root.display()))
                 .await?;
             sql.run("alter table copy set tablespace space").await?;
+            sql.run(&format!("create database {OTHER_DATABASE}")).await?;
         }
         fs::write(root.join("haproxy.cfg"), self.desk()?.pgtandem(&["haproxy"]).await?)?;
         use_name_servers(&self.balancer, &self.sandbox).await?;
-        let mut haproxy = service("/usr/sbin/haproxy".as_ref());
-        haproxy.args(["-W", "-db", "-f"]).arg(root.join("haproxy.cfg"));
-        self.haproxy =
-            Some(self.balancer.start("haproxy", &haproxy, &self.sandbox.log("haproxy"))?);
+        self.haproxy = Some(start_haproxy(&self.balancer, &self.sandbox)?);
         Ok(())
     }
+}
+
+pub(super) fn start_haproxy(machine: &NetworkHost, sandbox: &Sandbox) -> Result<TestDaemon> {
+    let mut haproxy = service("/usr/sbin/haproxy".as_ref());
+    haproxy.args(["-W", "-db", "-f"]).arg(sandbox.root().join("haproxy.cfg"));
+    machine.start("haproxy", &haproxy, &sandbox.log("haproxy"))
 }
 
 impl Drop for FaultLab<'_> {
@@ -168,7 +182,8 @@ impl Drop for FaultLab<'_> {
         for host in &mut self.hosts {
             // It may be off already.
             drop(host.machine.power_off());
-            host.programs.values_mut().for_each(|daemon| drop(daemon.take_in()));
+            let daemons = host.programs.values_mut().chain(&mut host.haproxy);
+            daemons.for_each(|daemon| drop(daemon.take_in()));
             host.save_log(&self.sandbox.log(&format!("postgres{}", host.number)));
         }
         drop(self.balancer.power_off());

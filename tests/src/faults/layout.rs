@@ -18,6 +18,8 @@ pub(super) struct LabLayout {
     /// It has a host of its own. Otherwise the first three hosts have one each.
     pub has_one_monitor: bool,
     pub storage: LabStorage,
+    /// The nodes run PostgreSQL 18 with `summarize_wal` and an archive command.
+    pub has_summarizer: bool,
 }
 
 impl LabLayout {

@@ -26,12 +26,16 @@ commits 20 times a second, keeps its session like a pool, and has no time limit 
 | HAProxy, all hosts | the longest time without a commit of that client; bold if it is above three times `node-timeout` |
 | changes | how often the primary changed |
 | cause | whether `pgtandem status` named what had failed; a dash if there is nothing to repair |
+| ready | if `pgtandem check` then passed, the primary's host lost power too: the longer outage of the two clients |
 
-Each fault stays for at least 9 s. A cell fails if a commit is lost, writes are not back after 9 s, the primary changes
+A standby with a fault has the highest `candidate-priority`. The faults `hangs-at-…` begin only after `check`, and each holds up
+one step of the promotion.
+
+Each other fault stays for at least 9 s. A cell fails if a commit is lost, writes are not back 9 s after either fault, the primary changes
 more than twice or needlessly, or the monitors store no decision. It also fails if the cluster does not recover after a
 fault that can be undone. `packet-loss` at `both` is [no part of P8](../internals/safety.md#rule-27-service), and has 30 s.
 
-The table leaves out cells that passed with an outage below 1 s and no change of the primary, unless the cause was not named.
+The table leaves out cells that passed with an outage below 1 s and no change of the primary, unless the cause was not named or `check` passed.
 These are most faults of a standby or a monitor. `tests/src/faults/table.rs` has all cells.
 ";
 
@@ -41,7 +45,7 @@ pub fn render(results: &[CellResult]) -> String {
     let failed = results.iter().filter(|result| result.failure.is_some()).count();
     format!(
         "{HEAD}\n## Results\n\n{} cells, of which {failed} failed. Debug builds, two clusters at a time, on one machine with {cores} cores.\n\n\
-         | name | fault | at | HAProxy | all hosts | changes | cause |\n|---|---|---|--:|--:|--:|---|\n{}",
+         | name | fault | at | HAProxy | all hosts | changes | cause | ready |\n|---|---|---|--:|--:|--:|---|--:|\n{}",
         results.len(),
         results.iter().filter(|result| has_row(result)).map(line).collect::<String>()
     )
@@ -50,6 +54,7 @@ pub fn render(results: &[CellResult]) -> String {
 fn has_row(result: &CellResult) -> bool {
     result.failure.is_some()
         || result.changes > 0
+        || result.second_outage.is_some()
         || !result.is_explained()
         || result.outages.iter().any(|outage| *outage >= NOTICED)
 }
@@ -57,10 +62,12 @@ fn has_row(result: &CellResult) -> bool {
 fn line(result: &CellResult) -> String {
     let row = result.cell.row;
     let place = result.cell.place_name();
-    let [held, direct] = result.outages.map(|outage| {
+    let show = |outage: Duration| {
         let mark = if outage > PROMISE { "**" } else { "" };
         format!("{mark}{:.1} s{mark}", outage.as_secs_f64())
-    });
+    };
+    let [held, direct] = result.outages.map(show);
+    let ready = result.second_outage.map_or_else(|| "no".to_owned(), show);
     let changes =
         if result.failure.is_some() { "**failed**".to_owned() } else { result.changes.to_string() };
     let cause = match result.cause {
@@ -69,7 +76,7 @@ fn line(result: &CellResult) -> String {
         None => "no",
     };
     format!(
-        "| `{}` | {} | {place} | {held} | {direct} | {changes} | {cause} |\n",
+        "| `{}` | {} | {place} | {held} | {direct} | {changes} | {cause} | {ready} |\n",
         row.name, row.text
     )
 }

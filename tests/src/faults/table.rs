@@ -3,11 +3,13 @@
 use super::host::HostDisk::{Data, State, Store, Tablespace, Wal};
 use super::host::HostProgram::{Keeper, Monitor};
 use super::inject::LastingFault::{
-    self, Drop, Freeze, FreezeServer, Full, Hang, Kill, KillServer, LogWrites, Lose, NewAddress,
-    NoFiles, Port, PowerOff, ReadOnly, Reload, Resolvers, Restart, SlowDisk, SlowDisks, SwitchAway,
-    Unchecked, Wire,
+    self, Behind, Command, Drop, Freeze, FreezeServer, Full, Hang, HoldRecoveryEnd, Kill,
+    KillServer, LogWrites, Lose, Mute, NewAddress, NoFiles, NoProcesses, NonlocalBind, OwnHaproxy,
+    Port, PowerOff, ReadOnly, Reload, RemoveDatabase, RemoveSocket, Resolvers, Restart, SlowDisk,
+    SlowDisks, Stop, SwitchAway, Unchecked, Wire,
 };
 use super::inject::PacketWay::{In, Out};
+use super::server::ServerProcess::{Checkpointer, Postmaster, Startup, Summarizer, Walreceiver};
 use crate::network::WireQuality;
 use FaultPlace::{Both, Everywhere, Leader, Primary, Standby};
 use std::time::Duration;
@@ -46,6 +48,8 @@ pub(super) struct FaultRow {
     pub faults: &'static [LastingFault],
     /// `status` names the cause with one of these texts. Empty: there is nothing to repair.
     pub causes: &'static [&'static str],
+    /// These begin after `check`, just before the primary's host is lost.
+    pub late: &'static [LastingFault],
 }
 
 impl FaultRow {
@@ -53,9 +57,13 @@ impl FaultRow {
         self.faults.iter().any(|fault| matches!(fault, SlowDisks(_) | SlowDisk(..)))
     }
 
-    /// The nodes of a pair have no monitor beside them.
+    pub(super) fn needs_summarizer(&self) -> bool {
+        self.late.iter().any(|fault| matches!(fault, Stop(Summarizer)))
+    }
+
+    /// The nodes of a pair have no monitor beside them, and its only candidate cannot give way.
     pub(super) fn suits_pair(&self, place: FaultPlace) -> bool {
-        NODES.contains(&place) && self.causes != MONITOR
+        NODES.contains(&place) && self.causes != MONITOR && self.late.is_empty()
     }
 
     /// P8 leaves out heavy packet loss at the host of both the primary and the leading monitor (rule 27).
@@ -65,7 +73,11 @@ impl FaultRow {
 
     /// Whether the cluster can be used again.
     pub(super) fn can_end(&self) -> bool {
-        !self.faults.iter().any(|fault| matches!(fault, ReadOnly(_) | NewAddress | LogWrites))
+        let stays = |fault: &LastingFault| {
+            matches!(fault, ReadOnly(_) | NewAddress | LogWrites | Mute | Command(_))
+                || matches!(fault, NonlocalBind | RemoveSocket | RemoveDatabase)
+        };
+        !self.faults.iter().any(stays)
     }
 }
 
@@ -93,7 +105,16 @@ const fn row(
     faults: &'static [LastingFault],
     causes: &'static [&'static str],
 ) -> FaultRow {
-    FaultRow { name, text, places, faults, causes }
+    FaultRow { name, text, places, faults, causes, late: &[] }
+}
+
+/// The preferred standby meets a fault that `check` could not see.
+const fn candidate(
+    name: &'static str,
+    text: &'static str,
+    late: &'static [LastingFault],
+) -> FaultRow {
+    FaultRow { late, ..row(name, text, &[Standby], &[], &[]) }
 }
 
 #[rustfmt::skip]
@@ -113,6 +134,7 @@ pub(super) const ROWS: &[FaultRow] = &[
     row("port-7432-out", "port 7432 of the other hosts is blocked", DECIDING, &[Port(Out, 7432)], MONITOR),
     row("port-8008", "port 8008 is blocked, also for HAProxy", NODES, &[Port(In, 8008), Unchecked], &["load balancer", "HAProxy"]),
     row("port-8008-members", "port 8008 is open only for HAProxy", PRIMARY, &[Port(In, 8008)], &[]),
+    row("port-8008-nonlocal-bind", "port 8008 is open only for a HAProxy on its own host, with `ip_nonlocal_bind`", PRIMARY, &[NonlocalBind, OwnHaproxy, Port(In, 8008), Unchecked], &["load balancer", "HAProxy"]),
     row("delay", "round trips take 80 ms", DECIDING, &[Wire(WireQuality { delay_ms: 40, rate_kbit: None })], &[]),
     row("thin-link", "the link has 2 Mbit/s", DECIDING, &[Wire(WireQuality { delay_ms: 0, rate_kbit: Some(2000) })], &[]),
     row("network-away", "the switch is away for 2.5 s", EVERYWHERE, &[SwitchAway(Duration::from_millis(2500))], &[]),
@@ -122,6 +144,12 @@ pub(super) const ROWS: &[FaultRow] = &[
     row("keeper-dead", "the keeper is dead", NODES, &[Kill(Keeper)], GONE),
     row("keeper-frozen", "the keeper is frozen", NODES, &[Freeze(Keeper)], GONE),
     row("keeper-without-files", "the keeper can open no file or socket", PRIMARY, &[NoFiles(Keeper)], &["open files"]),
+    row("log-unwritable", "monitors and keepers cannot write their logs", EVERYWHERE, &[Mute, Restart(Monitor), Restart(Keeper)], &[]),
+    row("socket-removed", "the socket file of PostgreSQL is removed", NODES, &[RemoveSocket], &["socket"]),
+    row("database-removed", "the files of another database are removed", NODES, &[RemoveDatabase, Command(&["check"])], &["database other"]),
+    row("process-limit", "PostgreSQL cannot start a process", PRIMARY, &[NoProcesses], &[]),
+    row("process-limit", "PostgreSQL cannot start a process", &[Standby], &[NoProcesses, Command(&["check"])], &["cannot start a process"]),
+    row("checkpointer-stopped", "the checkpointer is stopped", &[Standby], &[Stop(Checkpointer), Command(&["check"])], &["is stopped"]),
     row("postgres-dead", "PostgreSQL is dead, and cannot start", NODES, &[KillServer(Keeper)], SERVER),
     row("postgres-frozen", "PostgreSQL is frozen", NODES, &[FreezeServer(Keeper)], SERVER),
     row("monitor-dead", "the monitor is dead", LEADER, &[Kill(Monitor)], MONITOR),
@@ -146,4 +174,15 @@ pub(super) const ROWS: &[FaultRow] = &[
     row("new-address", "the name gets another address", NODES, &[NewAddress], &["address", "load balancer"]),
     row("state-slow", "each flush of the keeper's state takes 12 s", &[Standby], &[SlowDisk(State, Duration::from_secs(12))], &["cannot write"]),
     row("disks-slow", "each flush takes 1.2 s", &[Primary, Everywhere], &[SlowDisks(Duration::from_millis(1200))], DISK),
+    candidate("hangs-at-seal", "the candidate's walreceiver is stopped", &[Stop(Walreceiver)]),
+    candidate("hangs-at-replay", "the candidate's startup process is stopped", &[Stop(Startup), Behind]),
+    FaultRow {
+        faults: &[Command(&["set", "formation", "number-sync-standbys", "0"])],
+        ..candidate("hangs-at-fetch", "the candidate lacks WAL and reaches no port 5432, with `number-sync-standbys` 0", &[Behind, Port(Out, 5432)])
+    },
+    candidate("hangs-at-request", "the candidate's postmaster is stopped", &[Stop(Postmaster)]),
+    candidate("hangs-at-summary", "the candidate's WAL summarizer is stopped, on PostgreSQL 18", &[Stop(Summarizer)]),
+    candidate("hangs-at-recovery-end", "the candidate's `recovery_end_command` does not end", &[HoldRecoveryEnd]),
+    candidate("hangs-at-sync-set", "the candidate's PostgreSQL cannot start a process", &[NoProcesses]),
+    candidate("hangs-at-checkpoint", "the candidate's checkpointer is stopped", &[Stop(Checkpointer)]),
 ];

@@ -1,7 +1,7 @@
 //! Processes: those that the harness starts, and those that it finds.
 
-use anyhow::{Context as _, Result, bail};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use anyhow::{Context as _, Result, bail, ensure};
+use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, kill_process_group};
 use std::fs::{self, OpenOptions};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use super::marks::fault;
+use super::sandbox::postgres_user;
 use super::wait::{DEADLINE, eventually};
 
 /// The variable that names a program's trace file.
@@ -107,6 +108,20 @@ pub fn service(program: &Path) -> Command {
 pub fn signal(pid: i32, what: Signal) -> Result<()> {
     let process = Pid::from_raw(pid).with_context(|| format!("{pid} is no process id"))?;
     fault(|| kill_process(process, what)).with_context(|| format!("cannot send {what:?} to {pid}"))
+}
+
+/// Sets how many processes a server may have, or ends that limit. This runs as the server's user, since root would need
+/// `CAP_SYS_RESOURCE`.
+pub fn limit_processes(postmaster: i32, most: Option<u64>) -> Result<()> {
+    let most = most.or(getrlimit(Resource::Nproc).current).unwrap_or(u64::MAX);
+    let mut prlimit = Command::new("prlimit");
+    prlimit.arg(format!("--pid={postmaster}")).arg(format!("--nproc={most}:"));
+    if let Some((uid, gid)) = postgres_user()? {
+        prlimit.uid(uid).gid(gid);
+    }
+    let output = prlimit.output()?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(())
 }
 
 /// The processes whose working directory or arguments are in a directory. Only programs of PostgreSQL and pgtandem

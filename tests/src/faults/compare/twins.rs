@@ -37,6 +37,7 @@ impl<'a> TwinClusters<'a> {
             nodes: plan.nodes,
             has_one_monitor: plan.monitors < 3,
             storage: LabStorage::Directories,
+            has_summarizer: false,
         };
         let mut options = PARAMETERS.map(|it| format!("--parameters={it}")).to_vec();
         if plan.is_asynchronous {

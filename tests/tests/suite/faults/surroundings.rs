@@ -2,15 +2,12 @@
 
 use anyhow::{Context as _, Result, ensure};
 use program::interfaces;
-use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities, set_no_new_privs};
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
 use std::time::Duration;
-use tests::harness::sandbox::postgres_user;
+use tests::harness::process::limit_processes;
 use tests::harness::site::{NetworkSite, host_of};
-use tests::harness::{ClusterBuilder, ClusterNode, TestCluster};
+use tests::harness::{ClusterBuilder, TestCluster};
 use tests::network::{PacketMatch, TestNetwork};
 
 /// The next node would have the same limit.
@@ -19,7 +16,7 @@ async fn a_primary_that_cannot_fork_keeps_its_role_and_its_sessions() -> Result<
     let cluster = TestCluster::timed().nodes(2).start().await?;
     let primary = cluster.primary().await?;
     let sql = primary.sql().await?;
-    limit_processes(primary, 1)?;
+    limit_processes(primary.postmaster()?, Some(1))?;
     ensure!(primary.sql().await.is_err(), "the limit has no effect");
     let serves = |status: &shared::api::GroupStatus| {
         status.writable && status.primary.as_ref().is_some_and(|it| it.as_str() == primary.name())
@@ -27,7 +24,7 @@ async fn a_primary_that_cannot_fork_keeps_its_role_and_its_sessions() -> Result<
     // The keeper renews its session after 10 s, and a failure counts after the node timeout.
     cluster.stays("served by the same primary", Duration::from_secs(18), serves).await?;
     sql.run("create table kept ()").await?;
-    limit_processes(primary, getrlimit(Resource::Nproc).current.unwrap_or(u64::MAX))?;
+    limit_processes(primary.postmaster()?, None)?;
     cluster.checks().without_workload().await
 }
 
@@ -107,18 +104,6 @@ fn an_arping_that_cannot_send_is_noticed() -> Result<()> {
         ensure!(checked.as_ref().is_err_and(|why| why.contains("CAP_NET_RAW")), "{checked:?}");
         Ok(())
     })
-}
-
-/// As the server's user: root would need `CAP_SYS_RESOURCE`.
-fn limit_processes(node: &ClusterNode, most: u64) -> Result<()> {
-    let mut prlimit = Command::new("prlimit");
-    prlimit.arg(format!("--pid={}", node.postmaster()?)).arg(format!("--nproc={most}:"));
-    if let Some((uid, gid)) = postgres_user()? {
-        prlimit.uid(uid).gid(gid);
-    }
-    let output = prlimit.output()?;
-    ensure!(output.status.success(), "{output:?}");
-    Ok(())
 }
 
 /// Creates the interface `near` in the namespace of the test.
