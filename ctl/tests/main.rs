@@ -1,5 +1,6 @@
 //! The client and the command against a simulated monitor on TCP.
 
+#![expect(clippy::disallowed_methods, reason = "tasks of tests end with their runtime")]
 #![expect(
     clippy::unwrap_used,
     clippy::panic,

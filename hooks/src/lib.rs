@@ -4,6 +4,11 @@
 //! exists ([`presence`]), its input ([`notice`]), and the queue of pending calls ([`queue`], pure). The keeper and
 //! the monitor define the events, and store the queues.
 
+#![cfg_attr(
+    test,
+    expect(clippy::disallowed_methods, reason = "tasks of tests end with their runtime")
+)]
+
 pub mod hook;
 pub mod notice;
 mod outcome;

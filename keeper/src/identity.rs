@@ -9,9 +9,9 @@ use crate::failure::KeeperFailure;
 use crate::options::config::KeeperConfig;
 use crate::state::file::StateError;
 use crate::state::{KeeperState, StateDirectory};
-use crate::task::{self, OwnedTask};
 use fsm::node::view::PersistedState;
 use postgres::durable;
+use program::tasks::{OwnedTask, spawn_owned, spawn_to_end};
 use shared::api::{ApiError, JoinRequest, KeeperProcess, NodeIdentity};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
@@ -205,9 +205,9 @@ impl IdentityServer {
     pub(super) fn start(listener: TcpListener) -> Self {
         let listener = Arc::new(listener);
         let accepting = Arc::clone(&listener);
-        let task = task::spawn(async move {
+        let task = spawn_owned(async move {
             while let Ok((stream, _)) = accepting.accept().await {
-                tokio::spawn(timeout(SHORT, answer(stream)));
+                spawn_to_end(timeout(SHORT, answer(stream)));
             }
         });
         Self { listener, task }
@@ -268,7 +268,7 @@ mod tests {
     async fn another_keeper_at_the_same_address_is_detected() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let rest = listener.local_addr().unwrap().to_string();
-        let other = task::spawn(async move {
+        let other = spawn_owned(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut question = [0; 64];
             assert!(stream.read(&mut question).await.unwrap() > 0);

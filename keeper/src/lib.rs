@@ -26,6 +26,11 @@
 //! `ServerFault`, and the plan has the stop. What a part knows of one run of the server, one configuration or one copy
 //! of the data is a `ScopedValue` (`keeper/src/scope.rs`), which expires with it.
 
+#![cfg_attr(
+    test,
+    expect(clippy::disallowed_methods, reason = "tasks of tests end with their runtime")
+)]
+
 mod agent;
 mod application;
 mod archive;
@@ -67,7 +72,6 @@ mod run;
 mod scope;
 mod server;
 mod state;
-mod task;
 mod trace;
 mod upgrade;
 mod virtual_ip;

@@ -9,12 +9,12 @@ use crate::error::StepError;
 use crate::member::LocalMember;
 use crate::server::LocalServer;
 use crate::server::facts::NodeObservation;
-use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use fsm::node::outside::{CopyProgress, OutsideDowntime, OutsideLogin};
 use postgres::outside::{KeptWal, OutsideAnswer, OutsidePrimary};
 use postgres::session::overview::ServerRole;
 use postgres::wal::WalFiles;
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::history::ServerHistory;
 use shared::ids::{Epoch, Ticket};
 use shared::lsn::Lsn;
@@ -204,7 +204,7 @@ impl OutsideWatch {
         let is_current = self.answer.as_ref().is_some_and(|it| it.1 == assignment.order.ticket);
         if self.probe.is_none() && (!is_current || now.since(self.began.0) >= pause) {
             let (outside, instance) = (outside.clone(), server.instance().clone());
-            self.probe = Some(task::spawn(async move {
+            self.probe = Some(spawn_owned(async move {
                 outside.probe(&instance.programs, &instance.owner).await
             }));
             self.began = (now, assignment.order.ticket);

@@ -20,6 +20,7 @@ use fsm::node::{PostmasterState, UpgradeView};
 use jobs::{JobContext, JobKind, UpgradeJob};
 use postgres::control::ClusterState;
 use postgres::upgrade::{ClusterConversion, PACKAGE, UpgradeDirs};
+use program::tasks::spawn_to_end;
 use shared::goal::NodeGoal;
 use shared::upgrade::{MajorUpgrade, UpgradeProgress, UpgradeStage};
 use std::sync::Arc;
@@ -261,7 +262,7 @@ impl UpgradeWork {
             && std::mem::take(&mut self.has_former)
         {
             let (dirs, files) = (dirs_of(local, server), Arc::clone(&self.files));
-            tokio::spawn(async move {
+            spawn_to_end(async move {
                 let files = files.lock_owned().await;
                 if let Err(error) =
                     disk_in_task(move || dirs.discard_former().map(|()| drop(files))).await

@@ -1,6 +1,11 @@
 //! The monitor: keeps the durable record of every group, runs the group's state machine (`fsm::group`) on it, and
 //! sends the keepers their assignments. See `docs/internals/architecture.md`.
 
+#![cfg_attr(
+    test,
+    expect(clippy::disallowed_methods, reason = "tasks of tests end with their runtime")
+)]
+
 mod access;
 mod budget;
 mod catalogues;

@@ -30,6 +30,7 @@ pub(crate) use replica::MonitorAddress;
 pub(crate) use sharing::{LeaderRow, SharedMember};
 
 use fsm::group::GroupRecord;
+use program::tasks::spawn_to_end;
 use shared::ids::GroupId;
 use shared::version::SCHEMA;
 use sqlx::error::DatabaseError;
@@ -211,7 +212,7 @@ impl RecordStore {
     pub(crate) async fn begin(&self) -> Result<PgTransaction<'static>, StoreError> {
         let pool = self.pool.clone();
         #[expect(clippy::disallowed_methods, reason = "nothing cancels this task")]
-        let begun = tokio::spawn(async move { pool.begin().await });
+        let begun = spawn_to_end(async move { pool.begin().await });
         Ok(begun.await.map_err(|_| StoreError::Unavailable(None))??)
     }
 

@@ -4,6 +4,11 @@
 //! No certificates have to be copied: a token contains the fingerprint of the authority, and servers send the
 //! authority's certificate with their own.
 
+#![cfg_attr(
+    test,
+    expect(clippy::disallowed_methods, reason = "tasks of tests end with their runtime")
+)]
+
 pub mod authority;
 pub mod channel;
 pub mod fingerprint;

@@ -23,6 +23,7 @@ use crate::pidfile::{PidFile, PidStatus};
 use crate::process::{self, ProcessHandle};
 use crate::programs::PostgresProgram;
 use crate::run::last_lines;
+use program::tasks::spawn_to_end;
 use rustix::process::Signal as OsSignal;
 use shared::span::format_duration;
 use std::fs::{self, File};
@@ -243,7 +244,7 @@ impl Postmaster {
             source: io::Error::from(io::ErrorKind::NotFound),
         })?;
         let (sender, exit) = watch::channel(None);
-        tokio::spawn(async move {
+        spawn_to_end(async move {
             if let Ok(status) = child.wait().await {
                 tracing::info!(pid, %status, "postmaster {pid} exited: {status}");
                 sender.send_replace(Some(status));

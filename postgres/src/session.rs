@@ -10,6 +10,7 @@
 use crate::instance::ServerInstance;
 use postgres_types::{FromSql, ToSql};
 use program::names;
+use program::tasks::spawn_to_end;
 use rustls::ClientConfig;
 use shared::span::format_duration;
 use std::collections::HashMap;
@@ -310,7 +311,7 @@ async fn begin<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     notices: Arc<Mutex<Vec<ServerNotice>>>,
 ) -> Result<Client, tokio_postgres::Error> {
     let has_limit = connection.parameter("server_version") >= Some("17");
-    tokio::spawn(receive(connection, notices));
+    spawn_to_end(receive(connection, notices));
     if has_limit {
         client.batch_execute("SET transaction_timeout = 0").await?;
     }
@@ -576,7 +577,7 @@ impl PostgresSession {
     fn cancel(&self) {
         let token = self.client.cancel_token();
         let (limit, verified) = (self.limit, self.verified.clone());
-        tokio::spawn(async move {
+        spawn_to_end(async move {
             let cancelled = async {
                 match verified {
                     Some(verified) => token.cancel_query(verified).await,

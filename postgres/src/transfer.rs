@@ -6,6 +6,7 @@
 //! messages.
 
 use crate::run::last_lines;
+use program::tasks::spawn_to_end;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::collections::VecDeque;
 use std::io;
@@ -93,10 +94,10 @@ impl RunningTransfer {
         let mut readers = Vec::new();
         if let Some(pipe) = child.stdout.take() {
             let (sender, log) = (sender.clone(), Arc::clone(&log));
-            readers.push(tokio::spawn(read_lines(pipe, reader, sender, log)));
+            readers.push(spawn_to_end(read_lines(pipe, reader, sender, log)));
         }
         if let Some(pipe) = child.stderr.take() {
-            readers.push(tokio::spawn(read_lines(pipe, reader, sender, Arc::clone(&log))));
+            readers.push(spawn_to_end(read_lines(pipe, reader, sender, Arc::clone(&log))));
         }
         let group = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
         Ok(Self { program, child, group, progress, log, readers })

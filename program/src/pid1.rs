@@ -5,6 +5,7 @@
 //! starts the program as its child, forwards signals to it, reaps all processes that end, and exits with the
 //! program's exit code.
 
+use crate::tasks::spawn_to_end;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, wait};
 use std::io;
 use std::process::{Command, ExitCode};
@@ -62,7 +63,7 @@ fn passed() -> io::Result<Receiver<Signal>> {
     let (sender, receiver) = channel(WAITING);
     for (kind, number) in PASSED {
         let (mut arrives, sender) = (signal(kind)?, sender.clone());
-        tokio::spawn(async move {
+        spawn_to_end(async move {
             while arrives.recv().await.is_some() && sender.send(number).await.is_ok() {}
         });
     }

@@ -1,7 +1,8 @@
 //! Keeps a program whole, or ends it. With a task less, it would look alive to systemd and fail at the next fault.
 //!
 //! What must hold: such an end is like a kill. It runs no destructor, so PostgreSQL keeps running, a watchdog stays
-//! armed, and the next process takes over.
+//! armed, and the next process takes over. Each task is started by one of the three functions here, which say who ends it;
+//! `clippy.toml` rejects other ways.
 
 use std::fmt::Display;
 use std::sync::LazyLock;
@@ -21,6 +22,9 @@ const LOG_LIMIT: Duration = Duration::from_secs(1);
 /// The name of a lasting task that has ended.
 static ENDED: LazyLock<watch::Sender<Option<&str>>> = LazyLock::new(watch::Sender::default);
 
+/// Aborts its task when it is dropped.
+pub type OwnedTask<T> = tokio_util::task::AbortOnDropHandle<T>;
+
 /// Runs the main task of a service. Meanwhile a panic in any task or thread ends the process.
 pub fn run_main<T>(runtime: &Runtime, main: impl Future<Output = T>) -> T {
     std::panic::set_hook(Box::new(|panic| end_process(panic)));
@@ -35,12 +39,29 @@ pub fn spawn_lasting(
     work: impl Future<Output = ()> + Send + 'static,
 ) -> JoinHandle<()> {
     let work = named(name, work);
-    tokio::spawn(async move {
+    spawn_to_end(async move {
         if !has_fault("end", name) {
             work.await;
         }
         ENDED.send_modify(|ended| *ended = ended.or(Some(name)));
     })
+}
+
+/// Starts a task that ends with its owner, who holds the result.
+#[must_use = "a dropped task is aborted"]
+pub fn spawn_owned<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> OwnedTask<T> {
+    OwnedTask::new(spawn_to_end(work))
+}
+
+/// Starts work that must not be cut off halfway. The work has to end by itself: at a time limit, or with the connection,
+/// the channel or the process that it serves.
+#[expect(clippy::disallowed_methods, reason = "the one place that spawns")]
+pub fn spawn_to_end<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> JoinHandle<T> {
+    tokio::spawn(work)
 }
 
 /// Names a task whose end has a meaning for its owner.

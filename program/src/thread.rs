@@ -56,6 +56,6 @@ impl OwnThread {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        self.handle.spawn(task)
+        self.create(|| crate::tasks::spawn_to_end(task))
     }
 }

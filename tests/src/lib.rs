@@ -4,6 +4,7 @@
 //! the result at the end. The scenarios are in `tests/suite/`, one file per subject; the benchmarks are in `tools/`.
 //! With a [`network`] of simulated hosts, nodes can be cut off and powered off; [`chaos`] does all of that at random.
 
+#![expect(clippy::disallowed_methods, reason = "tasks of tests end with their runtime")]
 #![expect(
     clippy::print_stderr,
     reason = "what is said about a failed test goes where the test runner looks for it"

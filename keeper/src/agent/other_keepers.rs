@@ -9,10 +9,10 @@ use crate::clock;
 use crate::fencing::guard::LeaseGuard;
 use crate::link::state::LinkState;
 use crate::peer::cluster_of;
-use crate::task::{self, OwnedTask};
 use fsm::node::LocalView;
 use fsm::node::view::PersistedState;
 use fsm::node::word::{KeeperAttachment, MemberWords, MonitorContact, StoredAssignment};
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::goal::GroupMember;
 use tokio::sync::watch::{Receiver, Sender};
 
@@ -105,7 +105,7 @@ impl KeeperAgent {
             view: Sender::default(),
         };
         let members = own.assignment.members.iter().cloned();
-        let tasks = members.map(|member| task::spawn(questions.clone().repeat(member)));
+        let tasks = members.map(|member| spawn_owned(questions.clone().repeat(member)));
         let tasks = self.channels.reporting.create(|| tasks.collect());
         KeeperWatch { questions, _tasks: tasks }
     }

@@ -64,6 +64,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Mutex, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// A request is one line and is sent immediately.
@@ -191,11 +192,13 @@ impl ArchiveGate {
     /// Runs until the keeper ends.
     pub async fn run(self: Arc<Self>, listener: UnixListener) {
         spawn_lasting("archive-orders", Arc::clone(&self).follow());
+        let mut requests = JoinSet::new();
         loop {
+            while requests.try_join_next().is_some() {}
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let gate = Arc::clone(&self);
-                    tokio::spawn(async move {
+                    requests.spawn(async move {
                         if let Err(error) = gate.serve(stream).await {
                             tracing::debug!("a request about the archive failed: {error}");
                         }

@@ -5,13 +5,13 @@ use crate::disk::{disk, disk_in_task};
 use crate::error::StepError;
 use crate::limits::SQL_LIMIT;
 use crate::server::LocalServer;
-use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use fsm::node::cache::ListAge;
 use postgres::cached_blocks::{FILE, NEW_FILE};
 use postgres::datadir::DataDir;
 use postgres::session::buffers::BufferPool;
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
+use program::tasks::{OwnedTask, spawn_owned};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -60,7 +60,7 @@ impl BufferListing {
         }
         (self.listed_at, self.turnover) = (Some(now), turnover);
         let (target, dir) = (server.target(), server.instance().data_dir.clone());
-        self.task = Some(task::spawn(async move {
+        self.task = Some(spawn_owned(async move {
             if let Err(error) = list(&target, dir).await {
                 tracing::warn!("the standbys cannot warm their caches: {error}");
                 sleep(AFTER_FAILURE).await;

@@ -5,7 +5,6 @@ use super::listing;
 use crate::disk::disk_in_task;
 use crate::error::StepError;
 use crate::limits::SQL_LIMIT;
-use crate::task::{self, OwnedTask};
 use fsm::node::cache::{ListAge, WarmingProgress};
 use postgres::cached_blocks::{self, ListedFile};
 use postgres::datadir::DataDir;
@@ -13,6 +12,7 @@ use postgres::instance::ServerInstance;
 use postgres::session::buffers::BufferPool;
 use postgres::session::{PostgresSession, SessionTarget};
 use postgres::sizing;
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::lsn::Lsn;
 use shared::report::CacheWarmth;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ impl StandbyWarming {
     pub(super) fn start(instance: &ServerInstance, facts: StandbyFacts) -> Self {
         let ((facts, seen), (shown, warmth)) = (watch::channel(facts), watch::channel(None));
         let reader = BlockReader { dir: instance.data_dir.clone(), facts: seen, shown, pass: None };
-        Self { facts, warmth, _task: task::spawn(reader.run()) }
+        Self { facts, warmth, _task: spawn_owned(reader.run()) }
     }
 
     pub(super) fn update(&self, facts: StandbyFacts) {

@@ -9,6 +9,7 @@ use crate::server::LocalServer;
 use fsm::Millis;
 use postgres::scram;
 use postgres::session::SessionError;
+use program::tasks::spawn_to_end;
 use shared::api::RolePasswords;
 use shared::goal::NodeGoal;
 use shared::report::ReadyCondition;
@@ -154,7 +155,7 @@ impl RoleWatch {
         let Some(postmaster) = server.running() else { return };
         let (name, sql) = (local.config().superuser.clone(), roles::create_sql(passwords));
         let task = async move { superuser::make_roles(postmaster.instance(), &name, &sql).await };
-        self.repair = Some((why, tokio::spawn(task)));
+        self.repair = Some((why, spawn_to_end(task)));
     }
 
     async fn end_repair(&mut self, local: &LocalMember) {

@@ -8,7 +8,6 @@ use crate::limits::SQL_LIMIT;
 use crate::member::LocalMember;
 use crate::roles::lock_waits::end_lock_waits;
 use crate::server::LocalServer;
-use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use futures::future::join_all;
 use postgres::instance::ServerInstance;
@@ -16,6 +15,7 @@ use postgres::programs::PostgresProgram;
 use postgres::run::{self, ProgramError};
 use postgres::session::conditions::LibraryPlaces;
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::goal::GroupMember;
 use shared::ids::{NodeId, SystemIdentifier};
 use shared::report::{FailedCondition, FailedLogin, ReadyCondition};
@@ -104,7 +104,7 @@ impl SurveyWatch {
             .map(|member| MemberLogin::at(local, server.instance().clone(), member))
             .collect();
         let target = server.target();
-        let task = task::spawn(async move {
+        let task = spawn_owned(async move {
             // A lock on a catalog is replicated, and a session that waits for it stays after its client has left.
             let session = match PostgresSession::connect(&target, SQL_LIMIT).await {
                 Ok(session) => session,

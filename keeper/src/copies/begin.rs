@@ -32,7 +32,6 @@ use crate::pgconfig::ServerConfiguration;
 use crate::replication::confirm::confirm_upstream;
 use crate::roles::streaming;
 use crate::server::LocalServer;
-use crate::task::{self, OwnedTask};
 use crate::upgrade::programs_of;
 use fsm::node::{ManagedFile, PlanStep};
 use postgres::backup::BackupOptions;
@@ -42,6 +41,7 @@ use postgres::rewind::{self, EarlyWal, RewindOptions, RewindResult};
 use postgres::session::{COPY_APPLICATION_NAME, PostgresSession};
 use postgres::transfer::TransferProgress;
 use postgres::{storage, timelines, upgrade};
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::backup::StoredBackup;
 use shared::goal::CopyOrigin;
 use shared::ids::NodeId;
@@ -122,7 +122,7 @@ pub async fn begin_clone(
         epoch: local.assignment()?.epoch,
     };
     let (sender, progress) = watch::channel(None);
-    let task = task::spawn(async move { plan.run(&sender).await });
+    let task = spawn_owned(async move { plan.run(&sender).await });
     let mut job =
         begin_job(local, PlanStep::Clone { from }, CopyOrigin::Node(from), progress, task)?;
     (job.source, job.replacement) = (Some(primary), replacement);
@@ -187,7 +187,7 @@ pub async fn begin_restore(
         epoch: local.assignment()?.epoch,
     };
     let (sender, progress) = watch::channel(None);
-    let task = task::spawn(async move { task.run(&sender).await });
+    let task = spawn_owned(async move { task.run(&sender).await });
     begin_job(local, PlanStep::Restore, CopyOrigin::Archive, progress, task)
 }
 
@@ -247,7 +247,7 @@ pub async fn begin_rewind(
     logs::keep(server.instance()).await;
     let (instance, own_files) = (server.instance().clone(), saved_files(local));
     let (sender, progress) = watch::channel(None);
-    let task = task::spawn(async move {
+    let task = spawn_owned(async move {
         let mut child = rewind::start(&instance, &source, "postgres", options)?;
         let watched = follow(child.progress(), sender);
         let ended = child.wait().await.map_err(|error| error.with_cause(control.checkpoint));
@@ -394,7 +394,7 @@ fn follow(
     mut from: watch::Receiver<TransferProgress>,
     to: watch::Sender<Option<(u64, u64)>>,
 ) -> OwnedTask<()> {
-    task::spawn(async move {
+    spawn_owned(async move {
         while from.changed().await.is_ok() {
             let progress = *from.borrow();
             to.send_replace(Some((progress.done, progress.total)));

@@ -10,12 +10,12 @@ use crate::disk::disk_in_task;
 use crate::error::StepError;
 use crate::member::LocalMember;
 use crate::server::LocalServer;
-use crate::task;
 use fsm::node::PlanStep;
 use postgres::backup_label;
 use postgres::datadir::DataDir;
 use postgres::durable::{parent, remove_tree, sync_dir};
 use postgres::instance::ServerInstance;
+use program::tasks::spawn_owned;
 use shared::goal::CopyOrigin;
 use shared::ids::{Epoch, NodeId};
 use std::{fs, io};
@@ -45,7 +45,7 @@ pub(super) fn resume(
     let data = server.instance().data_dir.clone();
     let copy =
         ServerInstance { data_dir: DataDir::new(data.beside("new")), ..server.instance().clone() };
-    let task = task::spawn(disk_in_task(move || {
+    let task = spawn_owned(disk_in_task(move || {
         if copy.data_dir.path().exists() {
             install(&data, &copy)?;
         }

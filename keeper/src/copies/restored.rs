@@ -14,11 +14,11 @@ use crate::options::restore::GroupOrigin;
 use crate::pgconfig::{ServerConfiguration, inherited};
 use crate::restore::{CopyPurpose, RestoreJob, ScratchCopy};
 use crate::server::LocalServer;
-use crate::task;
 use fsm::node::PlanStep;
 use postgres::datadir::beside;
 use postgres::instance::ServerInstance;
 use postgres::{config, durable};
+use program::tasks::spawn_owned;
 use shared::goal::CopyOrigin;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -86,7 +86,7 @@ pub fn begin_from_origin(
     let pause = if local.notices().warning("rebuild").is_some() { RETRY } else { Duration::ZERO };
     let wal_dir = outside_wal_dir(local, server);
     let notices = local.notices().clone();
-    let task = task::spawn(async move {
+    let task = spawn_owned(async move {
         tokio::time::sleep(pause).await;
         let made = make(&origin, &copy, wal_dir).await.map(|text| notices.repaired(text));
         made.and(copy.remove().await.map_err(CopyError::from)).map(|()| JobResult::OfNewGroup)

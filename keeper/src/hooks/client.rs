@@ -7,7 +7,6 @@ use crate::clock;
 use crate::disk::disk_in_task;
 use crate::options::config::KeeperConfig;
 use crate::options::hook_events::{PRE_DEMOTE, PRE_PROMOTE};
-use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use fsm::node::consent::{RoleChange, coming, hold_ms, still_in_a_row};
 use fsm::node::view::PersistedState;
@@ -15,7 +14,7 @@ use fsm::node::{HookAnswer, LocalView};
 use futures::future::join_all;
 use hooks::{Hook, HookNotice, RunOutcome, WebSender};
 use postgres::owner::SystemUser;
-use program::tasks::spawn_lasting;
+use program::tasks::{OwnedTask, spawn_lasting, spawn_owned};
 use serde_json::{Map, Value, json};
 use shared::ids::{Epoch, NodeId};
 use std::collections::BTreeMap;
@@ -227,7 +226,7 @@ impl HookClient {
             now.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         tracing::info!(event.id = notice.id, "running the {event} hook");
         let web = self.web.clone();
-        let task = task::spawn(async move {
+        let task = spawn_owned(async move {
             let object = notice.object(&now);
             let runs = wanted.iter().map(|hook| async {
                 (hook.to_string(), hooks::run(hook, &web, &object, limit).await)
@@ -343,7 +342,7 @@ mod tests {
         let lines = ["on_fence=sh -c x", "pre_promote=/no/such/veto"].map(str::to_owned);
         let hooks = Hook::parse_all(&lines, &crate::options::hook_events::EVENTS).unwrap();
         let (warnings, mut link_state) = watch::channel(BTreeMap::new());
-        let task = task::spawn(watch_programs(hooks, warnings));
+        let task = spawn_owned(watch_programs(hooks, warnings));
         let found = link_state.wait_for(|warnings| !warnings.is_empty()).await.unwrap().clone();
         assert!(found.values().all(|text| text.contains("pre_promote (veto)")), "{found:?}");
         drop(link_state);

@@ -9,12 +9,12 @@ use crate::clock;
 use crate::disk::disk_in_task;
 use crate::member::LocalMember;
 use crate::server::LocalServer;
-use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use fsm::node::{ManagedFile, PostmasterState};
 use postgres::instance::ServerInstance;
 use postgres::timelines;
 use postgres::wal::WalFiles;
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::goal::NodeGoal;
 
 /// Most servers accept connections within this time, so their WAL is not read.
@@ -51,7 +51,7 @@ impl ConsistencyCheck {
             Self::NotNeeded => Self::WaitingSince(now),
             Self::WaitingSince(since) if now.since(since) >= TIMEOUT_MS => {
                 let instance = server.instance().clone();
-                Self::Reading(task::spawn(async move { ends_before_consistency(instance).await }))
+                Self::Reading(spawn_owned(async move { ends_before_consistency(instance).await }))
             }
             Self::Reading(task) if task.is_finished() => {
                 if matches!(task.await, Ok(Some(true))) {

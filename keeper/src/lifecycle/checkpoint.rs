@@ -6,11 +6,11 @@ use crate::member::LocalMember;
 use crate::roles::streaming;
 use crate::scope::ScopedValue;
 use crate::server::{LocalServer, ServerScopes};
-use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use fsm::node::StopCheckpoint;
 use fsm::node::view::PendingCommand;
 use postgres::session::{PostgresSession, SessionError};
+use program::tasks::{OwnedTask, spawn_owned};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -42,7 +42,7 @@ impl StopPreparation {
         let timers =
             if local.drains() { local.persisted().map(|it| it.assignment.timers) } else { None };
         let max_wait = timers.map(|timers| Duration::from_millis(timers.max_replay_time_ms));
-        *self.task = Some(task::spawn(async move {
+        *self.task = Some(spawn_owned(async move {
             let written = async {
                 let session = PostgresSession::connect(&target, crate::limits::SQL_LIMIT).await?;
                 if let Some(max_wait) = max_wait {

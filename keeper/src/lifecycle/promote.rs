@@ -17,6 +17,7 @@ use postgres::datadir::DataDir;
 use postgres::session::PostgresSession;
 use postgres::session::overview::ServerRole;
 use postgres::{segment, timelines, wal};
+use program::tasks::spawn_to_end;
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
 use shared::report::PostgresView;
@@ -56,7 +57,7 @@ impl CheckpointState {
         let positions = server.written().zip(server.control());
         let wal = positions.map_or(0, |(end, control)| end.bytes_since(control.redo));
         let max_wait = Duration::from_secs(1 + wal / WAL_PER_SECOND).min(LONGEST_WAIT);
-        *self = Self::Running(tokio::spawn(async move {
+        *self = Self::Running(spawn_to_end(async move {
             drop(tokio::time::timeout(max_wait, until_commits_flow(&session)).await);
             let written = session.checkpoint(NO_LIMIT).await;
             if let Err(error) = &written {
@@ -243,7 +244,7 @@ fn may_summarize(dir: &DataDir) -> bool {
 fn remove_unused_segments(server: &LocalServer, reserved: TimelineId, segment_size: u64) {
     let LogEnd::Replayed(end) = server.log().end() else { return };
     match disk(|| wal::unlink_unused(&server.instance().data_dir, end, reserved, segment_size)) {
-        Ok(files) => drop(tokio::spawn(async move {
+        Ok(files) => drop(spawn_to_end(async move {
             tokio::time::sleep(LONGEST_WAIT).await;
             disk_in_task(move || drop(files)).await;
         })),

@@ -23,6 +23,7 @@ use postgres::log_file;
 use postgres::postmaster::Postmaster;
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
 use postgres::storage::{self, FreeSpace};
+use program::tasks::spawn_to_end;
 use shared::goal::NodeGoal;
 use shared::ids::NodeName;
 use shared::report::{FailedCondition, NodeReport, PortCheck, ReadyCondition, RoundTrip};
@@ -284,7 +285,7 @@ impl HealthWatch {
             let target = roles::keeper_at(server.instance(), &self.passwords.borrow());
             let old = |kept: &KeptSession| now.since(kept.opened) >= RENEWAL_MS;
             let kept = asked.kept.take().filter(|kept| !old(kept));
-            asked.connection = Some(tokio::spawn(ask(kept, (target, server.pid()), self.timers())));
+            asked.connection = Some(spawn_to_end(ask(kept, (target, server.pid()), self.timers())));
         }
         if asked.write.is_none() {
             local.storage.begin(now);

@@ -6,6 +6,7 @@ use super::state::LinkState;
 use crate::fencing::guard::LeaseGuard;
 use crate::state::attachment::MonitorAttachment;
 use client::MonitorClient;
+use program::tasks::spawn_to_end;
 use shared::api::{JoinRequest, NodeIdentity};
 use shared::report::NodeReport;
 use tokio::sync::watch;
@@ -48,7 +49,7 @@ impl ScriptedLink {
             link_state,
             lease: lease.clone(),
         };
-        tokio::spawn(link.run());
+        spawn_to_end(link.run());
         Self { state, outgoing, attachment, lease, _health: health }
     }
 }

@@ -9,11 +9,11 @@ use crate::options::config::KeeperConfig;
 use crate::roles::{self, KnownLogins, KnownPasswords};
 use crate::state::KeeperState;
 use crate::state::file::StateError;
-use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use futures::future::join_all;
 use postgres::scram;
 use postgres::session::PostgresSession;
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::api::RolePasswords;
 use shared::goal::GroupMember;
 use shared::ids::NodeId;
@@ -152,7 +152,7 @@ impl LocalMember {
         if logins.is_empty() {
             return None;
         }
-        Some(task::spawn(async { join_all(logins).await.into_iter().flatten().collect() }))
+        Some(spawn_owned(async { join_all(logins).await.into_iter().flatten().collect() }))
     }
 
     /// The check of the files repeats a write that fails.

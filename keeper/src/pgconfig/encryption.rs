@@ -12,11 +12,11 @@ use crate::limits::SQL_LIMIT;
 use crate::member::LocalMember;
 use crate::options::config::PostgresTls;
 use crate::server::LocalServer;
-use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use postgres::config::ManagedConfig;
 use postgres::layout::own_certificate;
 use postgres::session::PostgresSession;
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::pgsettings::SettingValues;
 use shared::report::ServedCertificate;
 
@@ -106,7 +106,7 @@ impl ServerEncryption {
         let target = replicator_at(member, &local.state().known_passwords(), None);
         let target = certificate.verify(target, member);
         self.checked_at = clock::now();
-        let check = task::spawn(async move {
+        let check = spawn_owned(async move {
             match PostgresSession::connect(&target, SQL_LIMIT).await {
                 Ok(_) => true,
                 // An error of the server came over the encrypted connection.

@@ -11,13 +11,13 @@ use crate::limits::SQL_LIMIT;
 use crate::member::LocalMember;
 use crate::scope::{ScopedValue, ValidityScope};
 use crate::server::LocalServer;
-use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use fsm::node::{PostmasterState, ServerFault};
 use postgres::durable::WriteResult;
 use postgres::hold::{HoldError, HoldFiles, SETTING};
 use postgres::layout::OwnSettings;
 use postgres::session::{PostgresSession, SessionError};
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::report::{FailedCondition, ReadyCondition};
 use shared::settings::GroupSettings;
 use std::time::Duration;
@@ -103,7 +103,7 @@ impl LibraryTrial {
         let mut wait = Duration::ZERO;
         if self.running.is_none() && self.result != Some(Ok(())) && clock::now() >= self.due_at {
             let (target, library) = (server.target().without_preloads(), files.library());
-            self.running = Some(task::spawn(async move {
+            self.running = Some(spawn_owned(async move {
                 PostgresSession::connect(&target, SQL_LIMIT).await?.load(&library).await
             }));
             // Only the first trial of a run holds up an observation.

@@ -6,10 +6,10 @@
 use crate::clock;
 use crate::limits::SQL_LIMIT;
 use crate::member::LocalMember;
-use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use postgres::session::wal_stream::WalStream;
 use postgres::session::{PostgresSession, SessionTarget};
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::goal::NodeGoal;
 use shared::ids::NodeId;
 use std::collections::BTreeMap;
@@ -71,12 +71,12 @@ impl EarlyLogins {
 
 /// Begins the login of a receiver.
 pub fn log_in_for_stream(target: SessionTarget) -> StreamLogin {
-    task::spawn(async move { tokio::time::timeout(SQL_LIMIT, WalStream::connect(&target)).await? })
+    spawn_owned(async move { tokio::time::timeout(SQL_LIMIT, WalStream::connect(&target)).await? })
 }
 
 fn log_in(target: SessionTarget) -> MemberLogins {
     let stream = log_in_for_stream(target.clone());
-    let session = task::spawn(async move {
+    let session = spawn_owned(async move {
         let session = PostgresSession::connect(&target, SQL_LIMIT).await.ok()?;
         session.prepare_admission().await.ok()?;
         Some(session)

@@ -16,13 +16,13 @@ use super::logins::StreamLogin;
 use crate::clock;
 use crate::disk::{disk, disk_in_task};
 use crate::member::LocalMember;
-use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use fsm::node::receiver::{ReceiverProgress, ReceiverState};
 use handover::HandoverWatch;
 use postgres::session::PostgresSession;
 use postgres::session::wal_stream::{StreamMessage, StreamRequest, WalStream};
 use postgres::wal::{ContinuedLog, WalWriter};
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
 use shared::lsn::Lsn;
@@ -74,7 +74,7 @@ impl KeeperReceiver {
         let (name, own_writer) = (own.application_name(), Arc::clone(&writer));
         let stream =
             ReceivingTask { name, slot, silence, history, segment_size, writer: own_writer, shown };
-        let task = task::spawn(async move {
+        let task = spawn_owned(async move {
             let earliest_end = Instant::now() + RETRY;
             let Err(error) = stream.run(login).await;
             tracing::info!(node.id = own.0, "the keeper's WAL receiver has stopped: {error}");

@@ -35,10 +35,10 @@ use crate::pgconfig::ServerConfiguration;
 use crate::pgconfig::managed::{self, read_managed};
 use crate::roles;
 use crate::server::LocalServer;
-use crate::task::{self, OwnedTask};
 use fsm::node::{ManagedFile, SyncProgress};
 use postgres::session::primary::{ProbeCommit, SYNC_WAIT, WalsenderRow};
 use postgres::session::{PostgresSession, SessionError};
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::ids::Gen;
 use shared::lsn::Lsn;
 use shared::spec::SyncSpec;
@@ -221,7 +221,7 @@ impl SyncChange {
     async fn begin_probe(&mut self, server: &mut LocalServer) -> Result<(), StepError> {
         let session = connect_probe(server).await?;
         let pid = session.backend_pid().await?;
-        let task = task::spawn(probe(session));
+        let task = spawn_owned(probe(session));
         let probe = ProbeTask { pid, task };
         let mut deadline = Instant::now() + SIGNS_LIMIT;
         loop {
@@ -249,7 +249,7 @@ impl SyncChange {
             probe
         } else {
             let session = connect_probe(server).await?;
-            ProbeTask { pid: session.backend_pid().await?, task: task::spawn(probe(session)) }
+            ProbeTask { pid: session.backend_pid().await?, task: spawn_owned(probe(session)) }
         };
         match tokio::time::timeout(SIGNS_LIMIT, &mut probe.task).await {
             Ok(Ok(true)) => Ok(()),

@@ -9,7 +9,6 @@ use crate::limits::SQL_LIMIT;
 use crate::member::LocalMember;
 use crate::server::LocalServer;
 use crate::server::observe::ServerFacts;
-use crate::task::{self, OwnedTask};
 use fsm::Millis;
 use fsm::node::view::UpstreamMissing;
 use fsm::node::{ConfiguredUpstream, ManagedFile, PostmasterState, ServerFault};
@@ -18,6 +17,7 @@ use postgres::session::PostgresSession;
 use postgres::timelines::skipped::SkippedTimelines;
 use postgres::wal::WalFiles;
 use postgres::{backup_label, segment, timelines};
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::history::ServerHistory;
 use shared::lsn::Lsn;
 use shared::upgrade::is_other_release;
@@ -188,7 +188,7 @@ fn ask_upstream(
     let target = local.replicator_at(member);
     let (instance, name) = (server.instance().clone(), local.id().application_name());
     let notices = local.notices().clone();
-    Some(task::spawn(async move {
+    Some(spawn_owned(async move {
         let end = match end {
             Some(end) => end,
             None => first_missing(&instance).await?,

@@ -30,7 +30,7 @@ use client::MonitorClient;
 use fsm::node::balancer::BalancerChecks;
 use postgres::instance::ServerInstance;
 use postgres::storage::{FreeSpace, are_on_one_disk};
-use program::tasks::{spawn_lasting, watch_lasting};
+use program::tasks::{spawn_lasting, spawn_owned, watch_lasting};
 use program::thread::OwnThread;
 use shared::api::{ApiError, JoinRequest, NodeIdentity};
 use shared::application::ApplicationReport;
@@ -130,9 +130,9 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let state_dir = local.config().state_dir.clone();
     spawn_lasting("attachment", attachment::follow(state_dir, tasks.attachment));
     spawn_lasting("signals", joined.signals.forward(tasks.ending.clone(), tasks.reload));
-    if until == RunUntil::Reached {
-        tokio::spawn(end_when_reached(channels.outgoing.subscribe(), tasks.ending.clone()));
-    }
+    let _ending = (until == RunUntil::Reached).then(|| {
+        spawn_owned(end_when_reached(channels.outgoing.subscribe(), tasks.ending.clone()))
+    });
     let node = LocalNode::new(local, server, stop_advanced);
     let agent = KeeperAgent::new(node, channels, lease.clone(), watchdog, gate);
     joined.primary.pass_to(&lease);

@@ -8,9 +8,9 @@ use super::LocalServer;
 use crate::limits::SQL_LIMIT;
 use crate::roles;
 use crate::roles::lock_waits::end_lock_waits;
-use crate::task::{self, OwnedTask};
 use postgres::postmaster::Postmaster;
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
+use program::tasks::{OwnedTask, spawn_owned};
 
 const WARNING: &str = "the keeper's queries wait for a lock on a system catalog of the database postgres; until its holder ends, the sync set and the settings of this node cannot change. If this lasts, look for it in pg_locks and pg_prepared_xacts on the primary, from another database";
 
@@ -62,7 +62,7 @@ impl LocalServer {
     pub(super) fn record_silence(&mut self) {
         let slow = self.session.take();
         let (target, Some(postmaster)) = (self.target(), self.running()) else { return };
-        self.run.login = Some(PendingLogin(task::spawn(async move {
+        self.run.login = Some(PendingLogin(spawn_owned(async move {
             let was_locked = end_lock_waits(postmaster.pid()).await;
             let answered = async {
                 let session = PostgresSession::connect(&target, SQL_LIMIT).await?;

@@ -8,13 +8,13 @@ use crate::limits::SQL_LIMIT;
 use crate::member::LocalMember;
 use crate::roles::{self, KnownPasswords};
 use crate::server::LocalServer;
-use crate::task::{self, OwnedTask};
 use fsm::node::archive::is_confirmed_primary;
 use postgres::instance::ServerInstance;
 use postgres::programs::ProgramDirectory;
 use postgres::session::PostgresSession;
 use postgres::upgrade::{ClusterConversion, UpgradeDirs, UpgradeError};
 use postgres::{conninfo, durable};
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::goal::NodeGoal;
 use shared::upgrade::{MajorUpgrade, UpgradePackage, UpgradeProgress, UpgradeStage};
 use std::path::{Path, PathBuf};
@@ -75,7 +75,7 @@ impl UpgradeJob {
         kind: JobKind,
         work: impl Future<Output = JobResult> + Send + 'static,
     ) -> Self {
-        Self { kind, task: task::spawn(work), result: None }
+        Self { kind, task: spawn_owned(work), result: None }
     }
 
     pub(super) fn has_ended(&self) -> bool {

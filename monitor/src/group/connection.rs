@@ -1,6 +1,7 @@
 //! A closed connection is the first sign that a keeper has ended.
 
 use super::GroupCommand;
+use program::tasks::spawn_to_end;
 use shared::ids::NodeId;
 use shared::report::NodeReport;
 use std::sync::{Mutex, PoisonError};
@@ -52,7 +53,7 @@ impl Drop for ConnectionGuard {
             self.commands.try_send(GroupCommand::Closed(closed))
         {
             let commands = self.commands.clone();
-            drop(tokio::spawn(async move { commands.send(command).await }));
+            drop(spawn_to_end(async move { commands.send(command).await }));
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::rejections::RejectedKeepers;
 use crate::store::RequestReceipt;
 use crate::{clock, secret};
 use fsm::group::{ActionOrigin, GroupDecision, GroupRecord, GroupSnapshot, GroupView};
+use program::tasks::spawn_to_end;
 use shared::api::{ApiError, JoinRequest, NodeIdentity, OperationResult, OperatorAction};
 use shared::ids::{NodeId, NodeName};
 use shared::report::{MonitorRank, NodeReport};
@@ -83,7 +84,7 @@ impl GroupHandle {
             change: None,
             record,
         };
-        drop(tokio::spawn(program::tasks::named("group", task.run(receiver))));
+        drop(spawn_to_end(program::tasks::named("group", task.run(receiver))));
         let (errors, rejections) = (HookErrors::default(), RejectedKeepers::default());
         Self(Arc::new(HandleParts {
             commands: sender,

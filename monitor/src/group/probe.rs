@@ -20,6 +20,7 @@ use net::nodes::{KeeperAddress, KeeperClient};
 use postgres::hedged_request::hedge;
 use postgres::session::identify::is_node_at;
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
+use program::tasks::spawn_to_end;
 use shared::api::KeeperProcess;
 use shared::ids::{FormationId, NodeId, SystemIdentifier, TimelineId};
 use sharing::RoundTiming;
@@ -128,7 +129,7 @@ impl GroupProber {
             to_stop: group.timeline_to_stop(id),
         };
         self.rounds.insert(id, ProbeRound { began: now, under_way: true });
-        drop(tokio::spawn(round(clients.keepers, suspect, self.commands.clone())));
+        drop(spawn_to_end(round(clients.keepers, suspect, self.commands.clone())));
         Some(asked)
     }
 

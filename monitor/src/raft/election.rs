@@ -11,6 +11,7 @@ use crate::peers::ExcludedMonitor;
 use crate::store::replica::MonitorId;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use program::tasks::spawn_to_end;
 use shared::api::MonitorState;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -101,7 +102,7 @@ impl RaftMonitor {
         // Late answers still count for the list of monitors, and keep their connections open.
         let ask = |to| {
             let monitor = Arc::clone(self);
-            tokio::spawn(async move {
+            spawn_to_end(async move {
                 let answer: Result<PeerAnswer, _> = monitor.ask(to, monitor.pre_vote()).await;
                 let agrees = answer.as_ref().is_ok_and(|answer| answer.agrees);
                 monitor.update(|state| state.handle_answer(to, answer));

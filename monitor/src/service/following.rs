@@ -11,6 +11,7 @@ use crate::store::{RecordStore, StoreEntry, StoreError, StoredGroup};
 use crate::trace::MonitorTrace;
 use async_trait::async_trait;
 use fsm::group::{GroupDecision, GroupRecord};
+use program::tasks::spawn_to_end;
 use shared::api::RolePasswords;
 use shared::ids::{FormationId, GroupId};
 use std::collections::BTreeSet;
@@ -167,7 +168,7 @@ impl MonitorService {
                 stopping: self.identity.stopping.clone(),
                 leadership: Arc::clone(&self.leadership),
             };
-            drop(tokio::spawn(program::tasks::named("hooks", teller.run())));
+            drop(spawn_to_end(program::tasks::named("hooks", teller.run())));
         }
         group
     }

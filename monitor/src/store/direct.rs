@@ -2,6 +2,7 @@
 //! each group after a start.
 
 use super::{RecordStore, StoreEntry, StoreError, StoreWriter, limited};
+use program::tasks::spawn_to_end;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::runtime::Handle;
@@ -34,6 +35,12 @@ impl Default for DirectWrites {
 }
 
 impl DirectWrites {
+    /// A write continues if its caller has left.
+    fn start(&self, write: impl Future<Output = ()> + Send + 'static) {
+        let _entered = self.runtime.enter();
+        spawn_to_end(write);
+    }
+
     fn lock(&self) -> MutexGuard<'_, VecDeque<(StoreEntry, WriteReply)>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -56,7 +63,7 @@ impl RecordStore {
         let ((reply, outcome), store) = (oneshot::channel(), self.clone());
         if entry.as_decision().is_some() {
             self.direct.lock().push_back((entry, (reply, single)));
-            self.direct.runtime.spawn(async move {
+            self.direct.start(async move {
                 let _writing = store.direct.writers.acquire().await;
                 let (entries, replies) = store.direct.next_batch();
                 Box::pin(store.write_batch(entries, replies)).await;
@@ -64,8 +71,7 @@ impl RecordStore {
         } else {
             // Other entries are rare, and positions would turn off the wait for the disk.
             self.direct
-                .runtime
-                .spawn(async move { store.write_batch(vec![entry], vec![(reply, single)]).await });
+                .start(async move { store.write_batch(vec![entry], vec![(reply, single)]).await });
         }
         outcome.await.unwrap_or(Err(StoreError::Unavailable(None)))
     }

@@ -85,6 +85,10 @@ impl ChannelClient {
         } else {
             let (sender, calls) = mpsc::unbounded_channel();
             drop(task.insert(sender).send(call));
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "the task ends when its sender is dropped"
+            )]
             tokio::spawn(run(Arc::clone(&self.target), calls));
         }
         Ok(answered)

@@ -3,6 +3,7 @@
 use super::{Postmaster, PostmasterError, ServerSignal};
 use crate::children::{ChildRole, ServerChild};
 use crate::process::{self, ProcessHandle};
+use program::tasks::spawn_to_end;
 use rustix::process::Signal;
 use std::io::PipeWriter;
 use std::process::Stdio;
@@ -52,7 +53,7 @@ impl Postmaster {
         watcher.current_dir("/").process_group(0);
         // The disk of the program may hang.
         tokio::task::spawn_blocking(move || match watcher.spawn() {
-            Ok(mut child) => drop(tokio::spawn(async move { child.wait().await })),
+            Ok(mut child) => drop(spawn_to_end(async move { child.wait().await })),
             Err(error) => tracing::warn!("cannot watch the suspension of PostgreSQL: {error}"),
         });
         Ok(to_watcher)

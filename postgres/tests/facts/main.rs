@@ -11,6 +11,7 @@
 //! to 3 of rule 9, and BLOCK is the value of `synchronous_standby_names` in (i). A *held* process is stopped with
 //! SIGSTOP. *Source* marks what was read in the source of PostgreSQL, and not observed.
 
+#![expect(clippy::disallowed_methods, reason = "tasks of tests end with their runtime")]
 #![expect(
     clippy::unwrap_used,
     clippy::panic,

@@ -1,6 +1,7 @@
 //! Tests the crate on real servers, one property per test. Every test has its own directories and Unix socket, and
 //! ends its processes even if it fails.
 
+#![expect(clippy::disallowed_methods, reason = "tasks of tests end with their runtime")]
 #![expect(
     clippy::unwrap_used,
     clippy::panic,

@@ -3,6 +3,8 @@
 //! Each test is one scenario, or several phases on one cluster, and ends with the verdict (see `tests::harness::verdict`). Waits have time limits, and
 //! their errors contain the last observed state. A failed test keeps its directory and prints its path.
 
+#![expect(clippy::disallowed_methods, reason = "tasks of tests end with their runtime")]
+
 mod access;
 mod applications;
 mod archive;

@@ -2,6 +2,7 @@
 //! records the acknowledged ones.
 
 use super::cluster::APPLICATION;
+use program::tasks::spawn_to_end;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -60,7 +61,7 @@ async fn connect(config: &Config) -> Result<Client, String> {
     let connected = tokio::time::timeout(WRITE_LIMIT * 2, config.connect(NoTls)).await;
     let (client, connection) =
         connected.map_err(|_| "no answer".to_owned())?.map_err(|error| error.to_string())?;
-    tokio::spawn(async move { drop(connection.await) });
+    spawn_to_end(async move { drop(connection.await) });
     Ok(client)
 }
 
@@ -72,7 +73,7 @@ impl DemoWriter {
             .await
             .map_err(|error| error.to_string())?;
         let ledger = Arc::new(Mutex::new(DemoLedger::default()));
-        let task = tokio::spawn(write(login, client, Arc::clone(&ledger)));
+        let task = spawn_to_end(write(login, client, Arc::clone(&ledger)));
         Ok(Self { ledger, task })
     }
 

@@ -6,6 +6,7 @@
 use crate::failure::CommandFailure;
 use crate::operation::is_passing;
 use client::{ClientError, MonitorClient, StreamItem};
+use program::tasks::spawn_to_end;
 use shared::api::GroupStatus;
 use shared::event::GroupEvent;
 use shared::ids::FormationId;
@@ -52,7 +53,7 @@ impl WatchFeed {
         let (sender, news) = mpsc::channel(WAITING);
         let switch = Arc::new(Notify::new());
         let source = WatchSource { client, formation, news: sender, asked: Arc::clone(&switch) };
-        Self { news, switch, task: tokio::spawn(source.run()) }
+        Self { news, switch, task: spawn_to_end(source.run()) }
     }
 
     /// The next update, or a permanent error. Cancel-safe.

@@ -10,11 +10,11 @@ use crate::lifecycle::skipped::interrupted;
 use crate::member::LocalMember;
 use crate::notices::NodeNotices;
 use crate::server::LocalServer;
-use crate::task::{self, OwnedTask};
 use fsm::pgsettings::durability::{ends_subscriptions, harm, protects_subscriptions};
 use postgres::session::overview::{ServerOverview, ServerRole};
 use postgres::session::subscriptions::SubscriptionRow;
 use postgres::session::{PostgresSession, SessionTarget};
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::history::ServerHistory;
 use std::iter::successors;
 use std::time::Duration;
@@ -57,7 +57,7 @@ impl SubscriptionWatch {
         if found.is_empty() {
             return local.notices().clear(SUBJECT);
         }
-        self.repair = Some(task::spawn(repair(server.target(), found, local.notices().clone())));
+        self.repair = Some(spawn_owned(repair(server.target(), found, local.notices().clone())));
     }
 }
 

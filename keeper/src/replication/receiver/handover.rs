@@ -1,9 +1,9 @@
 //! Asks the primary whether its commits would wait while this node changes its receiver.
 
 use crate::roles::streaming;
-use crate::task::{self, OwnedTask};
 use fsm::node::receiver::{HandoverCost, MemberStream};
 use postgres::session::{PostgresSession, SessionError};
+use program::tasks::{OwnedTask, spawn_owned};
 use shared::goal::GroupMember;
 use shared::ids::NodeId;
 use shared::spec::SyncSpec;
@@ -40,7 +40,7 @@ impl HandoverWatch {
         }
         let (session, members) = (Arc::clone(&self.session), members.to_vec());
         let pause = if self.answer.is_some() { POLL } else { Duration::ZERO };
-        self.question = Some(task::spawn(async move {
+        self.question = Some(spawn_owned(async move {
             tokio::time::sleep(pause).await;
             query(&session, own, &members).await.unwrap_or(HandoverCost::Pause)
         }));

@@ -6,6 +6,8 @@
 //! client tokio-postgres|sqlx read URI...     what it was connected to: primary or standby
 //! ```
 
+#![expect(clippy::disallowed_methods, reason = "tasks of tests end with their runtime")]
+
 mod with_sqlx;
 mod with_tokio_postgres;
 

@@ -6,6 +6,8 @@
 //! acknowledgement. A cluster that does not recover is replaced by a new one for the remaining scenarios. After all other
 //! scenarios the acknowledged rows are checked.
 
+#![expect(clippy::disallowed_methods, reason = "tasks of tests end with their runtime")]
+
 mod application;
 mod bench;
 mod cache;
