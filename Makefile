@@ -105,12 +105,15 @@ $(addprefix $(BUILT)/,$(PROGRAMS)) &:
 
 # The tutorial shows the packaged PostgreSQL.
 test-on: POSTGRES = 17
-test-on: nextest build ## Run the cluster tests of the gate on another PostgreSQL, with the newest pgBackRest: POSTGRES=17
+test-on: IS_MINOR = $(findstring .,$(POSTGRES))
+test-on: TESTED_BIN_DIR = /opt/pgtandem-test/$(if $(IS_MINOR),minor/)$(POSTGRES)/bin
+test-on: nextest build ## Run the cluster tests of the gate on another PostgreSQL, with the newest pgBackRest: POSTGRES=17 or 17.5
 	@[ $(POSTGRES) != 19 ] || .ci/setup postgresql-19
-	@[ -x /opt/pgtandem-test/$(POSTGRES)/bin/postgres ] || \
+	@[ -z '$(IS_MINOR)' ] || .ci/setup postgresql-minor $(POSTGRES)
+	@[ -x $(TESTED_BIN_DIR)/postgres ] || \
 	  { echo 'no PostgreSQL $(POSTGRES) in /opt/pgtandem-test: install micromamba, and run make setup' >&2; exit 1; }
 	@.ci/setup pgbackrest
-	PATH=/opt/pgtandem-test/pgbackrest/newest:$$PATH PGTANDEM_TEST_BIN_DIR=/opt/pgtandem-test/$(POSTGRES)/bin \
+	PATH=/opt/pgtandem-test/pgbackrest/newest:$$PATH PGTANDEM_TEST_BIN_DIR=$(TESTED_BIN_DIR) \
 	  $(NEXTEST) --profile gate -E 'binary(suite) - test(/::first_hour::/)'
 
 test-drivers: nextest build ## Run drivers for Java, Go and Python through a failover, also with query timeouts; installs Java and Go
@@ -291,6 +294,9 @@ soak-facts: nextest build ## The behavior of each PostgreSQL, and kills during a
 
 soak-versions: ## The cluster tests of the gate on PostgreSQL 16 and 17
 	for major in 16 17; do $(MAKE) --no-print-directory test-on POSTGRES=$$major; done
+
+soak-oldest: ## The same on the oldest minor release of each version that the keeper admits
+	for minor in 15.13 16.9 17.5 18.0; do $(MAKE) --no-print-directory test-on POSTGRES=$$minor; done
 
 soak-postgresql-19: ## The same on PostgreSQL 19, from Debian's sid or experimental
 	$(MAKE) --no-print-directory test-on POSTGRES=19

@@ -80,6 +80,16 @@ impl GroupSnapshot<'_> {
             && direct.all(|(from, _)| fails(from) || !self.is_reporting(*from))
     }
 
+    /// Whether the standbys reach only each other's keepers. An only standby tries that port only while another host
+    /// checks its own.
+    pub(crate) fn has_closed_keeper(&self, primary: NodeId) -> bool {
+        if let Some((_, standby)) = self.only_pair() {
+            return self.connects(standby, primary, NodePort::Keeper) == Some(false);
+        }
+        self.is_closed(primary, NodePort::Keeper)
+            && self.ids().any(|id| id != primary && self.is_open(id, NodePort::Keeper))
+    }
+
     /// The servers that this node does not reach, unless no node does.
     pub(crate) fn closed_ports(&self, from: NodeId) -> Option<String> {
         let is_own_fault = |to: NodeId| {

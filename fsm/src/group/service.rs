@@ -15,7 +15,7 @@
 //!   `node-timeout`; all fail, and they are at least two. With one synchronous standby, the monitor's probe is the
 //!   second. The others do better if a standby or that probe reaches a candidate.
 //! - The primary **is not checked by load balancers** for `node-timeout`. Evidence: HAProxy asks a standby and not the
-//!   primary; or no check comes from another host, and the standbys reach only each other's keepers. The others do
+//!   primary; or no check comes from another host, and no standby reaches its keeper. The others do
 //!   better if a candidate is checked.
 //! - The primary **has no link for the virtual IP** for `node-timeout`. Evidence: its keeper reports that. The others do
 //!   better if a candidate has one.
@@ -377,9 +377,7 @@ impl GroupSnapshot<'_> {
             && self.running_standbys().any(has_haproxy);
         let service = self.report(primary).and_then(|report| report.service.as_ref());
         is_left_out
-            || service.is_some_and(|it| !it.has_remote_balancer)
-                && self.is_closed(primary, NodePort::Keeper)
-                && self.running_standbys().any(|id| self.is_open(id, NodePort::Keeper))
+            || service.is_some_and(|it| !it.has_remote_balancer) && self.has_closed_keeper(primary)
     }
 
     fn exhausted_disk(&self) -> Option<&DiskSpace> {

@@ -124,9 +124,9 @@ impl FaultCell {
         let most = if self.row.causes.is_empty() { 0 } else { MOST_CHANGES };
         ensure!(result.changes <= most, "the primary changed {} times", result.changes);
         let mut survivor = observer;
-        if let Err(error) = lab.host(observer)?.pgtandem(&["check", "--timeout", "8s"]).await {
-            ensure!(self.row.late.is_empty(), "not ready for a failover: {error:#}");
-        } else {
+        let checked = lab.host(observer)?.check(&lab.sandbox).await?;
+        ensure!(checked.ready || self.row.late.is_empty(), "{checked:?}");
+        if checked.ready {
             let lost = lab.primary_in(&lab.status(observer).await?)?;
             survivor = if lost == observer { primary } else { observer };
             for fault in self.row.late {

@@ -9,6 +9,7 @@ use crate::harness::versions::programs_of;
 use crate::harness::volume::{TestVolume, VolumeOptions};
 use crate::network::{NetworkHost, TestNetwork};
 use anyhow::{Context as _, Result, ensure};
+use shared::api::GroupReadiness;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -183,6 +184,17 @@ impl LabHost {
             .await
             .context("no monitor")?;
         pgtandem(&[&["--config", &self.config("monitor")], arguments].concat()).await
+    }
+
+    /// The result of `pgtandem check`, whether or not it passes. It runs on this host, since it tries the load balancer.
+    pub(super) async fn check(&self, sandbox: &Sandbox) -> Result<GroupReadiness> {
+        let mut check = command(&binaries::ours("pgtandem")?);
+        check.args(["--config", &self.config("monitor"), "check", "--json", "--timeout=8"]);
+        let log = sandbox.log("check");
+        fs::write(&log, "")?;
+        self.machine.start("check", &check, &log)?.wait().await?;
+        let output = fs::read_to_string(&log)?;
+        serde_json::from_str(&output).context(output)
     }
 
     pub(super) async fn sql(&self) -> Result<SqlSession> {

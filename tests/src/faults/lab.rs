@@ -135,6 +135,7 @@ impl<'a> FaultLab<'a> {
             arguments.extend(SUMMARIZING);
         }
         pgtandem(&arguments).await?;
+        self.names.set("db.test", self.balancer.address());
         for host in &self.hosts {
             self.names.set(&host.dns_name(), host.machine.address());
             host.configure(&file).await?;

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use std::fs;
 use tests::harness::process::signal;
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{ClusterNode, NodeOptions, TestCluster};
+use tests::harness::{ClusterNode, NodeOptions, TestCluster, binaries};
 
 use super::busy::becomes_primary;
 
@@ -74,7 +74,11 @@ async fn the_only_one_is_promoted_although_its_socket_was_removed() -> Result<()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn none_waits_for_the_wal_summarizer() -> Result<()> {
-    let options = NodeOptions::default().with_versions(&[18])?;
+    let options = if binaries::postgres("postgres")?.with_file_name("pg_walsummary").exists() {
+        NodeOptions::default()
+    } else {
+        NodeOptions::default().with_versions(&[18])?
+    };
     let cluster = TestCluster::builder().node(options.clone()).node(options).start().await?;
     configure(&cluster, &["archive_mode=on", "archive_command=true", "summarize_wal=on"]).await?;
     let (old, standby) = (cluster.primary().await?, cluster.standbys().await?[0]);

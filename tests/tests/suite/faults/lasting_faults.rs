@@ -112,3 +112,24 @@ fn the_link_of_the_primary_loses_packets() -> Result<()> {
 fn the_primary_of_a_pair_gets_no_connections() -> Result<()> {
     check(&["port-5432/pair-primary"])
 }
+
+#[test]
+fn a_new_primary_that_cannot_open_a_session_gives_way() -> Result<()> {
+    check(&["hangs-at-sync-set/standby"])
+}
+
+#[test]
+fn a_standby_without_its_processes_is_named() -> Result<()> {
+    check(&["checkpointer-stopped/pair-standby", "process-limit/pair-standby"])
+}
+
+#[test]
+fn only_its_own_host_checks_the_primary_of_a_pair() -> Result<()> {
+    check(&["port-8008-nonlocal-bind/pair-primary"])
+}
+
+/// The loss of the primary's host would leave one monitor of three.
+#[test]
+fn a_dead_monitor_is_no_green_light() -> Result<()> {
+    check(&["monitor-dead/leader"])
+}

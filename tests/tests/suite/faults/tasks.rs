@@ -5,18 +5,36 @@ use program::tasks::FAULT_VARIABLE;
 use std::collections::BTreeSet;
 use std::process::Command;
 use tests::harness::TestCluster;
+use tests::harness::certificates::CertificateAuthority;
 use tests::harness::process::{TestDaemon, command};
 use tests::harness::repository::BackupRepository;
+use tests::harness::sandbox::{Sandbox, give_to_postgres};
 use tests::harness::wait::{DEADLINE, eventually};
+use tests::network::{TestNetwork, VIRTUAL_IP};
 
 /// The exit code of an internal error.
 const INTERNAL: i32 = 8;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_task_that_panics_or_ends_ends_its_program() -> Result<()> {
+/// In a network of its own, since a keeper has a virtual IP.
+#[test]
+fn a_task_that_panics_or_ends_ends_its_program() -> Result<()> {
+    TestNetwork::new()?.block_on(Box::pin(each_task_fails()))
+}
+
+async fn each_task_fails() -> Result<()> {
     let repository = BackupRepository::new()?;
+    let dir = Sandbox::new()?;
+    let own = CertificateAuthority::new(dir.dir("ca")?, "own")?
+        .sign("rest", "subjectAltName=DNS:db.test")?;
+    give_to_postgres(&own.key)?;
     let mut options = repository.options(2)?;
-    options.arguments.extend(["--hook=on_fence=true", "--forward-postgres-log"].map(str::to_owned));
+    options.arguments.extend([
+        "--hook=on_fence=true".to_owned(),
+        "--forward-postgres-log".to_owned(),
+        format!("--virtual-ip={VIRTUAL_IP}"),
+        format!("--rest-cert={}", own.file.display()),
+        format!("--rest-key={}", own.key.display()),
+    ]);
     let builder = TestCluster::builder().untraced().logging_everything();
     let builder = builder.node(repository.options(1)?).node(options);
     let cluster = builder.starting(&[1, 2]).start().await?;
@@ -26,7 +44,11 @@ async fn a_task_that_panics_or_ends_ends_its_program() -> Result<()> {
     let postmaster = node.postmaster()?;
 
     node.kill_keeper()?;
-    for fault in faults_in(&node.keeper_log()?, "link")? {
+    let faults = faults_in(&node.keeper_log()?, "link")?;
+    for optional in ["virtual-ip", "rest-certificate", "hooks", "postgres-log", "archive-gate"] {
+        ensure!(faults.contains(&format!("panic:{optional}")), "{optional} is not in {faults:?}");
+    }
+    for fault in faults {
         ends(&cluster, node.keeper_command()?, &fault).await?;
     }
     node.start_keeper()?;
@@ -40,6 +62,7 @@ async fn a_task_that_panics_or_ends_ends_its_program() -> Result<()> {
     monitor.start()?;
     monitor.ready().await?;
     cluster.settled().await?;
+    dir.remove();
     cluster.pass()
 }
 

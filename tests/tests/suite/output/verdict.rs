@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
+use shared::api::{FormationSummary, GroupStatus};
 use std::time::Duration;
 use tests::harness::TestCluster;
 use tests::harness::process::{servers_in, signal};
@@ -59,9 +60,15 @@ async fn a_monitor_that_was_away_denies_no_writes() -> Result<()> {
     primary.signal_keeper(Signal::STOP)?;
     monitor.start()?;
     monitor.ready().await?;
-    let page = monitor.dashboard().await?;
+    let (page, status, list) = tokio::try_join!(
+        monitor.dashboard(),
+        monitor.get::<GroupStatus>("/v1/formations/default/status"),
+        monitor.get::<Vec<FormationSummary>>("/v1/formations"),
+    )?;
     primary.signal_keeper(Signal::CONT)?;
     ensure!(page.contains("waiting for the primary"), "{page}");
+    ensure!(status.takes_writes().is_none(), "{status:?}");
+    ensure!(matches!(list[..], [FormationSummary { writable: None, .. }]), "{list:?}");
     becomes_healthy().await?;
     cluster.verdict(workload).await.map(drop)
 }
