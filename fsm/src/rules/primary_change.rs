@@ -5,7 +5,7 @@ use crate::group::GroupSnapshot;
 use crate::group::accepted_timeline::{DivergedTimeline, with_accepted_timelines};
 use crate::group::detector::NodeHealth;
 use crate::group::election::{ElectionChoice, covers, missing, witnesses};
-use crate::group::eligibility::has_data;
+use crate::group::eligibility::{NodeJob, has_data};
 use crate::group::ranking::{CandidateRank, RankReason, rank};
 use crate::group::record::{ElectionState, EventNote, GroupPhase, GroupRecord, OperationKind};
 use crate::group::sync::strictest;
@@ -390,7 +390,12 @@ pub(super) fn fast_forward_given_up(context: &RuleContext<'_>) -> Option<RuleCha
     // The source loses its position if it is promoted by hand, and then sends no WAL.
     let has_wal = !group.is_sealed(*source)
         || group.view.sealed_position(*source, group.record.ticket) >= Some(*target);
-    if is_able(*candidate) && is_able(*source) && has_wal {
+    // The election may need this candidate as a witness. The last one keeps trying.
+    let is_untried = |id: NodeId| {
+        !election.cannot_fetch.contains(&id) && group.is_eligible(id, NodeJob::Candidate)
+    };
+    let gives_way = election.cannot_fetch.contains(candidate) && group.ids().any(is_untried);
+    if is_able(*candidate) && is_able(*source) && has_wal && !gives_way {
         return None;
     }
     let phase = GroupPhase::Electing(election.clone());

@@ -26,7 +26,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// How long the step polls for the end of recovery. After that the observations do, for as long as it takes.
-const POLLED: Duration = Duration::from_secs(2);
+const POLLED: Duration = Duration::from_millis(500);
 /// No event reports it, and writes wait.
 const POLL: Duration = Duration::from_millis(3);
 

@@ -88,7 +88,8 @@ impl Postmaster {
     async fn end_sessions(&self) -> std::io::Result<()> {
         match tokio::time::timeout(RELAY_TIMEOUT, self.exited()).await {
             Ok(_) => Ok(()),
-            Err(_) => self.signal_children(Signal::QUIT),
+            // A stopped process gets its signal only when it continues.
+            Err(_) => self.signal_children(Signal::QUIT).and(self.signal_children(Signal::CONT)),
         }
     }
 
@@ -109,6 +110,12 @@ impl Postmaster {
             errors.iter().find(|it| it.kind() == std::io::ErrorKind::PermissionDenied)
         {
             tracing::warn!(%error, "cannot disconnect the clients of hanging processes");
+        }
+        // PostgreSQL would kill them after 5 s, unless its postmaster is stopped too. An election may be waiting.
+        if let Err(error) =
+            self.signal_children(Signal::KILL).and(self.process.signal(Signal::CONT))
+        {
+            tracing::debug!("cannot kill the hanging processes of PostgreSQL: {error}");
         }
         self.exited().await;
     }

@@ -64,6 +64,19 @@ async fn an_immediate_shutdown_ends_the_sessions_of_a_hanging_postmaster() {
     committed.unwrap_err();
 }
 
+/// PostgreSQL alone waits 5 s for a child, and for ever if its postmaster is stopped.
+#[tokio::test]
+async fn an_immediate_shutdown_waits_for_no_stopped_process() {
+    let place = TestPlace::new();
+    let instance = place.cluster("a").await;
+    let server = start(&instance).await;
+    let session = connect(&instance).await;
+    for pid in [session.backend_pid().await.unwrap(), server.pid()] {
+        kill_process(Pid::from_raw(pid).unwrap(), Signal::STOP).unwrap();
+    }
+    server.stop(&[(ServerSignal::ImmediateStop, LIMIT)]).await.unwrap();
+}
+
 #[tokio::test]
 async fn the_monitor_stops_only_a_synchronous_primary_of_a_former_timeline() {
     let place = TestPlace::new();

@@ -132,7 +132,7 @@ impl FaultCell {
             for fault in self.row.late {
                 lab.inject(*fault, &faulty).await?;
             }
-            result.second_outage = Some(lose_primary(lab, lost, &clients).await?);
+            result.second_outage = Some(lose_primary(lab, lost, survivor, &clients).await?);
         }
         if self.row.can_end() {
             lab.repair().await?;
@@ -202,12 +202,22 @@ async fn set_priority(lab: &FaultLab<'_>, hosts: &[usize], priority: &str) -> Re
 async fn lose_primary(
     lab: &mut FaultLab<'_>,
     primary: usize,
+    survivor: usize,
     clients: &[LedgerClient; 2],
 ) -> Result<Duration> {
+    let epoch = lab.status(survivor).await?.epoch;
     let began = Instant::now();
     lab.inject(LastingFault::PowerOff, &[primary]).await?;
     // An answer that was on its way is no commit of the next primary.
     let off = Instant::now() + STATUS_PAUSE;
+    if lab.active.has_left_behind() {
+        // Commits need that node as a standby.
+        until_ok("an election", async || {
+            (lab.status(survivor).await?.epoch > epoch).then_some(()).context("none has ended")
+        })
+        .await?;
+        lab.network.drop_packets(&[])?;
+    }
     let what = "the failover that `check` has promised";
     eventually_every(STATUS_PAUSE, what, LIMIT, async || {
         Ok(both_commit(clients, off).map_err(|error| error.to_string()))

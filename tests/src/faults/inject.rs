@@ -77,6 +77,12 @@ pub(super) struct ActiveFaults {
     wires: Vec<SlowWire>,
 }
 
+impl ActiveFaults {
+    pub(super) fn has_left_behind(&self) -> bool {
+        self.faults.iter().any(|(_, fault)| matches!(fault, LastingFault::Behind))
+    }
+}
+
 impl FaultLab<'_> {
     /// Causes a fault on these hosts.
     pub(super) async fn inject(&mut self, fault: LastingFault, hosts: &[usize]) -> Result<()> {

@@ -175,11 +175,8 @@ pub(super) const ROWS: &[FaultRow] = &[
     row("state-slow", "each flush of the keeper's state takes 12 s", &[Standby], &[SlowDisk(State, Duration::from_secs(12))], &["cannot write"]),
     row("disks-slow", "each flush takes 1.2 s", &[Primary, Everywhere], &[SlowDisks(Duration::from_millis(1200))], DISK),
     candidate("hangs-at-seal", "the candidate's walreceiver is stopped", &[Stop(Walreceiver)]),
-    candidate("hangs-at-replay", "the candidate's startup process is stopped", &[Stop(Startup), Behind]),
-    FaultRow {
-        faults: &[Command(&["set", "formation", "number-sync-standbys", "0"])],
-        ..candidate("hangs-at-fetch", "the candidate lacks WAL and reaches no port 5432, with `number-sync-standbys` 0", &[Behind, Port(Out, 5432)])
-    },
+    candidate("hangs-at-replay", "the candidate's startup process is stopped", &[Stop(Startup)]),
+    candidate("hangs-at-fetch", "the candidate lacks WAL, and reaches no port 5432 until a node is elected", &[Behind, Port(Out, 5432)]),
     candidate("hangs-at-request", "the candidate's postmaster is stopped", &[Stop(Postmaster)]),
     candidate("hangs-at-summary", "the candidate's WAL summarizer is stopped, on PostgreSQL 18", &[Stop(Summarizer)]),
     candidate("hangs-at-recovery-end", "the candidate's `recovery_end_command` does not end", &[HoldRecoveryEnd]),

@@ -118,6 +118,12 @@ fn a_new_primary_that_cannot_open_a_session_gives_way() -> Result<()> {
     check(&["hangs-at-sync-set/standby"])
 }
 
+/// The election needs the seal that it has left for the fetch.
+#[test]
+fn a_candidate_that_cannot_fetch_gives_way() -> Result<()> {
+    check(&["hangs-at-fetch/standby"])
+}
+
 #[test]
 fn a_standby_without_its_processes_is_named() -> Result<()> {
     check(&["checkpointer-stopped/pair-standby", "process-limit/pair-standby"])
