@@ -34,6 +34,9 @@ use shared::Timestamp;
 pub struct Millis(pub u64);
 
 impl Millis {
+    /// Later than any time.
+    pub const NEVER: Self = Self(u64::MAX);
+
     /// The milliseconds from `earlier` to this time; 0 if `earlier` is later.
     pub fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)

@@ -21,6 +21,7 @@ pub mod receiver;
 pub mod release;
 mod report;
 pub mod returning;
+pub mod right;
 pub mod seal;
 pub mod sites;
 pub mod standby;

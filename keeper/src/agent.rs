@@ -24,6 +24,7 @@ use crate::state::attachment::MonitorAttachment;
 use crate::trace::KeeperTrace;
 use crate::{clock, hooks};
 use describe::disk_space;
+use fsm::node::right::{RightEnd, RightSource};
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
 use fsm::node::delay::MonitorContact;
@@ -322,12 +323,13 @@ impl KeeperAgent {
         let alone = link_state.unreachable.is_some() || link_state.answer.is_none();
         let stopping = ending == StopMode::Fast
             || self.leaving_since.is_some() && (consent || alone || waited > STOP_TIMEOUT_MS);
+        let right = self.lease.right();
         ObservationContext {
             has_answer: link_state.answer.is_some(),
             may_write: self.may_write(
-                link_state.answer.is_some() || self.is_suspended() || self.lease.is_promised(),
+                link_state.answer.is_some() || self.is_waived() || right.is_by(RightSource::Promises),
             ),
-            awaits_archive: self.lease.awaits_archive(),
+            awaits_archive: right.end == RightEnd::ArchiveSilent,
             stopping,
             full: self.channels.disks.borrow().iter().any(|found| !disk_space(found).suffices()),
             fetched: self.archive.as_ref().map(|archive| archive.condition().fetched),

@@ -92,6 +92,7 @@ impl RestInterface {
 
     fn snapshot(&self) -> NodeSnapshot {
         let step = latest(&self.step);
+        let right = self.lease.right();
         NodeSnapshot {
             id: self.id,
             name: self.name.clone(),
@@ -118,11 +119,9 @@ impl RestInterface {
             balancer_checks: self.balancer_checks.clone(),
             observed_at: latest(&self.observed_at),
             now: clock::now(),
-            granted: self.lease.is_granted()
-                || self.lease.is_suspended()
-                || self.lease.is_promised(),
+            granted: right.needs_no_streams(),
             is_writable: self.lease.status().is_some_and(|status| status.writable),
-            lease_end: self.lease.until(),
+            lease_end: right.until,
             in_force: self.lease.status().and_then(|status| status.in_force),
             // Read last, so that no other value delays it.
             primary_epoch: self.lease.primary_epoch(),

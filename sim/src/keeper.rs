@@ -10,6 +10,7 @@ mod word;
 
 use crate::machine::{FrozenProcess, SimMachine};
 use crate::world::{Mutation, SimWorld};
+use fsm::node::right::RightSource;
 use fsm::node::lease::WriteConditions;
 use fsm::node::view::{LogEvent, PersistedState};
 use fsm::node::{NextAction, NodePlan, PlanStep, PostmasterState, plan};
@@ -146,10 +147,8 @@ impl SimMachine {
         self.unclaim(now);
         self.claim_for_recovery(false, now);
         self.view.due = self.due();
-        let in_force = self.spec_in_force();
         let primary = self.persisted.as_ref().is_some_and(|p| p.assignment.goal.spec().is_some());
         self.view.returning = self.is_returning(now);
-        let lease_ms = self.lease_ms();
         let writable = self.view.is_primary();
         let accepted = self.persisted.as_ref().map(|persisted| persisted.assignment.order);
         let Some(keeper) = self.keeper.as_mut() else { return };
@@ -166,9 +165,10 @@ impl SimMachine {
             .leaving_since
             .is_some_and(|since| consent || !heard || now.saturating_sub(since) > STOP_TIMEOUT_MS);
         self.view.heard = heard;
+        let Some(right) = self.right(now) else { return };
         let conditions = WriteConditions {
-            holds_lease: keeper.holds(in_force.as_ref(), lease_ms, now),
-            has_answer: heard || keeper.lease.is_promised(fsm::Millis(now)),
+            holds_lease: right.lasts(),
+            has_answer: heard || right.is_by(RightSource::Promises),
             is_running: running,
             written_spec: self.view.file.spec.as_ref(),
         };

@@ -4,6 +4,7 @@ use crate::log::{RecordId, location};
 use crate::machine::{SenderRow, SimMachine, SimReceiver};
 use crate::node::{become_ready, show_mark};
 use crate::world::{Mutation, SimWorld};
+use fsm::node::right::RightSource;
 use fsm::Millis;
 use fsm::node::{ConfiguredUpstream, LocalData};
 use shared::ids::{Epoch, NodeId, Ticket};
@@ -219,7 +220,7 @@ impl SimWorld {
         let now = Millis(machine.time(self.now));
         let over = machine.is_fenced(now.0);
         let unguarded = !machine.is_guarded() || machine.claimed || over;
-        let is_promised = machine.keeper.as_ref().is_some_and(|it| it.lease.is_promised(now));
+        let is_promised = machine.right(now.0).is_some_and(|it| it.is_by(RightSource::Promises));
         let all = matches!(self.mutation, Mutation::NoLease | Mutation::StartsAlone);
         if !waits && unguarded && self.ledger.has_losses() && !all {
             // Asynchronous commits of a primary whose keeper cannot act, or has just been restarted and has only its

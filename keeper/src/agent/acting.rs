@@ -8,6 +8,7 @@ use crate::error::StepError;
 use crate::limits::LONGEST_STEP;
 use crate::node::steps;
 use crate::server::facts::NodeObservation;
+use fsm::node::right::RightSource;
 use fsm::Millis;
 use fsm::node::archive::left_by_restore;
 use fsm::node::delay::ANNOUNCED_STOPS;
@@ -99,7 +100,7 @@ impl KeeperAgent {
                 }
                 self.request_proof(observed).await;
                 // No event reports that a standby starts or stops streaming.
-                let alone = self.lease.serves() && !self.lease.is_granted();
+                let alone = self.lease.serves() && !self.lease.right().is_by(RightSource::Lease);
                 if alone { STANDBYS_POLL.min(interval / 4) } else { interval / 4 }
             }
         }
@@ -271,7 +272,7 @@ impl KeeperAgent {
             view: &observed.view,
             persisted,
             contact: self.contact(),
-            holds_lease: self.lease.lasts(),
+            holds_lease: self.lease.right().lasts(),
             planned_ms: now.since(self.action.since),
             backlog: self.node.server().replay().backlog,
             is_failed: self.failed(observed).is_some(),

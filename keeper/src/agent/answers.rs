@@ -33,7 +33,7 @@ impl KeeperAgent {
             .answer
             .as_ref()
             .and_then(|answer| answer.needed_tokens.clone());
-        let is_proven = self.lease.is_proven();
+        let is_proven = self.lease.right().is_proven();
         let stored = self.node.local_mut().persist(|state| {
             state.suspended = suspended;
             let is_new = attachment.fenced.is_some() && attachment.fenced != state.fenced_at;

@@ -14,6 +14,7 @@ use crate::clock;
 use crate::limits::QUERY_LIMIT;
 use crate::server::LocalServer;
 use crate::server::facts::NodeObservation;
+use fsm::node::right::RightSource;
 use fsm::Millis;
 use fsm::node::NodePlan;
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -72,7 +73,7 @@ impl KeeperAgent {
     /// Whether the node only has to continue as it is. A primary that holds its lease only by its standbys needs
     /// complete observations.
     pub(super) fn is_steady(&self) -> bool {
-        let is_granted = !self.lease.serves() || self.lease.is_granted();
+        let is_granted = !self.lease.serves() || self.lease.right().is_by(RightSource::Lease);
         let is_asked_to_reload = self.channels.reload.has_changed().unwrap_or(false);
         is_granted && !is_asked_to_reload && !self.needs_proof() && self.leaving_since.is_none()
     }

@@ -60,7 +60,7 @@ impl KeeperAgent {
             has_crashed: observed.has_crashed,
             is_starting: observed.view.process != PostmasterState::Running
                 && self.node.server().crashes().was_starting(),
-            holds_lease: self.lease.lasts(),
+            holds_lease: self.lease.right().lasts(),
             needs_proof: self.needs_proof(),
         };
         match conditions.claim(persisted) {
@@ -78,7 +78,7 @@ impl KeeperAgent {
         }
         let written_spec = written_spec(self.node.server());
         let conditions = WriteConditions {
-            holds_lease: self.lease.lasts(),
+            holds_lease: self.lease.right().lasts(),
             has_answer,
             is_running: self.node.server().running().is_some(),
             written_spec: written_spec.as_ref(),
@@ -102,8 +102,8 @@ impl KeeperAgent {
         self.node.local().notices().warn("site", warning.to_owned());
     }
 
-    /// Whether an operator has suspended the lease.
-    pub(super) fn is_suspended(&self) -> bool {
+    /// Whether an operator has waived the lease.
+    pub(super) fn is_waived(&self) -> bool {
         let may_waive = |persisted: &PersistedState| {
             persisted.may_waive_lease(written_spec(self.node.server()).as_ref())
                 || persisted.is_primary() && self.node.local().state().are_others_fenced
@@ -117,21 +117,17 @@ impl KeeperAgent {
         let persisted = self.node.persisted()?;
         let is_ready =
             observed.view.is_primary() && observed.view.process == PostmasterState::Running;
-        // The proof also clears the stored claim, but storing that can fail.
-        let is_proven = !self.node.local().state().claimed
-            || self.lease.is_proven()
-            || self.lease.is_suspended();
         // A primary that drains takes all clients during its checkpoint, which may last minutes.
         let is_primary =
             persisted.is_primary() || observed.view.stop_checkpoint != StopCheckpoint::Done;
-        let serves = is_primary && is_ready && is_proven && self.is_backed(observed);
-        serves.then_some(persisted.assignment.epoch)
-    }
-
-    /// Whether enough standbys stream for the spec in force. If the server does not answer, none is counted.
-    fn is_backed(&self, observed: &NodeObservation) -> bool {
+        // If the server does not answer, no standby is counted.
         let streaming = observed.streaming().map(|(node, _)| node).collect();
-        self.lease.is_backed(self.spec_in_force(observed).as_ref(), &streaming)
+        let admits_clients = self.lease.right().admits_clients(
+            self.spec_in_force(observed).as_ref(),
+            &streaming,
+            self.node.local().state().claimed,
+        );
+        (is_primary && is_ready && admits_clients).then_some(persisted.assignment.epoch)
     }
 
     pub(super) fn spec_in_force(&self, observed: &NodeObservation) -> Option<SyncSpec> {
@@ -145,7 +141,7 @@ impl KeeperAgent {
             .persisted()
             .is_some_and(|persisted| matches!(persisted.assignment.goal, NodeGoal::Primary { .. }));
         let accepted = self.node.persisted().map(|persisted| persisted.assignment.order);
-        let is_waived = self.is_suspended();
+        let is_waived = self.is_waived();
         self.lease.update(|lease| {
             lease.waive(is_waived);
             if let Some(accepted) = accepted
@@ -168,11 +164,10 @@ impl KeeperAgent {
             }),
             is_overridden: self.node.sync_progress() == SyncProgress::Overridden,
             admits_standbys_until: self.admits_standbys_until(observed),
-            lease_ms: timers.map_or(0, |timers| timers.lease_ms),
             timers,
         });
         if self.node.local().state().claimed
-            && self.lease.is_proven()
+            && self.lease.right().is_proven()
             && let Err(error) = self.node.local_mut().persist(|state| state.claimed = false)
         {
             tracing::warn!("{error}");

@@ -25,15 +25,14 @@ use crate::clock;
 use crate::limits::FAST_TIMEOUT;
 use crate::link::state::LinkState;
 use fsm::Millis;
-use fsm::node::lease::{PrimaryLease, needs_standbys};
-use fsm::node::virtual_ip::longest_suspension_ms;
+use fsm::node::lease::{PrimaryLease, TurnRight};
+use fsm::node::right::{FenceMethod, GuardFacts, RightFacts, RightSource, ServingRight, right};
 use postgres::postmaster::{Postmaster, ServerSignal};
 use postgres::storage;
 use shared::goal::NodeGoal;
-use shared::ids::{Epoch, NodeId};
+use shared::ids::Epoch;
 use shared::settings::GroupTimers;
 use shared::spec::SyncSpec;
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -47,16 +46,6 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How often the lease of a suspended primary is checked. A renewal sends no event.
 const SUSPENDED_POLL: Duration = Duration::from_millis(10);
-
-/// What the guard does first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FenceMethod {
-    Suspend,
-    /// The stop has to come before the host gives up its virtual IP.
-    SuspendBriefly,
-    /// A watchdog or a hook relies on the stop at the end of the lease.
-    Stop,
-}
 
 /// The status of the running PostgreSQL, passed from the agent to the guard.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -74,10 +63,24 @@ pub struct PrimaryStatus {
     pub is_overridden: bool,
     /// Until then load balancers hold new connections, unless a spec comes into force earlier.
     pub admits_standbys_until: Option<Millis>,
-    /// The lease duration of the formation.
-    pub lease_ms: u64,
     /// The timers of the formation, after the first assignment.
     pub timers: Option<GroupTimers>,
+}
+
+impl PrimaryStatus {
+    fn facts(&self, guard: GuardFacts) -> RightFacts<'_> {
+        RightFacts {
+            in_force: self.in_force.as_ref(),
+            timers: self.timers.as_ref(),
+            is_replaced_after_lease: self.is_replaced_after_lease,
+            is_overridden: self.is_overridden,
+            guard,
+        }
+    }
+
+    fn lease_ms(&self) -> u64 {
+        self.timers.map_or(0, |timers| timers.lease_ms)
+    }
 }
 
 /// The lease, shared by the link (which renews it), the agent (which adds proofs of the standbys) and the guard.
@@ -113,8 +116,14 @@ impl LeaseGuard {
     pub fn update(&self, change: impl FnOnce(&mut PrimaryLease)) {
         let status = self.status().unwrap_or_default();
         let ends = |lease: &PrimaryLease| {
-            let of_group = lease.fence_at(status.in_force.as_ref(), status.lease_ms, None);
-            [of_group, lease.turn_fence_at()].map(|end| end.unwrap_or(Millis(u64::MAX)))
+            let fence_at = right(lease, &status.facts(GuardFacts::default()), Millis(0)).fence_at;
+            // The turn also ends the moment for a keeper that was paused.
+            let turn_end = match lease.turn() {
+                TurnRight::Unlimited => Millis::NEVER,
+                TurnRight::Until { until, .. } => until,
+                TurnRight::Over => Millis(0),
+            };
+            [fence_at.unwrap_or(Millis::NEVER), turn_end]
         };
         let mut lease = self.lock();
         let before = ends(&lease);
@@ -162,43 +171,21 @@ impl LeaseGuard {
         self.status.borrow().as_ref().is_some_and(|status| status.writable)
     }
 
-    /// The end of the lease; `None` if there is no limit.
-    pub fn until(&self) -> Option<Millis> {
+    /// The right of the primary now, by the agent's last observation.
+    pub fn right(&self) -> ServingRight {
+        self.right_at(clock::now(), GuardFacts::default())
+    }
+
+    /// The same at another time, or with what the guard has observed.
+    pub fn right_at(&self, at: Millis, guard: GuardFacts) -> ServingRight {
         let status = self.status().unwrap_or_default();
-        self.lock().until(status.in_force.as_ref(), status.lease_ms)
-    }
-
-    /// When a serving primary has to be stopped; `woke` as in [`PrimaryLease::fence_at`].
-    fn fence_at(&self, woke: Option<Millis>) -> Option<Millis> {
-        let status = self.status().unwrap_or_default();
-        self.lock().fence_at(status.in_force.as_ref(), status.lease_ms, woke)
-    }
-
-    fn may_stay_suspended(&self) -> bool {
-        let status = self.status().unwrap_or_default();
-        let until = status.timers.and_then(|timers| {
-            self.lock().suspend_until(
-                status.in_force.as_ref(),
-                &timers,
-                status.is_replaced_after_lease,
-            )
-        });
-        until.is_some_and(|until| clock::now() < until)
-    }
-
-    /// Whether the lease is valid.
-    pub fn holds(&self) -> bool {
-        self.until().is_none_or(|until| clock::now() < until)
-    }
-
-    /// Whether the lease lasts long enough for a primary to start: it is stopped shortly before the end.
-    pub fn lasts(&self) -> bool {
-        self.fence_at(None).is_none_or(|at| clock::now() < at)
+        right(&self.lock(), &status.facts(guard), at)
     }
 
     /// Whether the guard has suspended the primary, or is about to.
     pub fn holds_server(&self) -> bool {
-        self.has_suspended_server() || self.writable() && !self.lasts() && self.may_stay_suspended()
+        let right = self.right();
+        self.has_suspended_server() || self.writable() && !right.lasts() && right.may_stay_suspended()
     }
 
     /// From the first signal to the last, which takes seconds beside busy sessions. The lease may be valid meanwhile.
@@ -211,71 +198,24 @@ impl LeaseGuard {
         self.has_suspended_overload.load(Ordering::SeqCst)
     }
 
-    /// Whether the lease of the site ends because the archive has not answered.
-    pub fn awaits_archive(&self) -> bool {
-        self.lock().awaits_archive(clock::now())
-    }
-
-    /// Whether the replies of the standbys prove the lease at present.
-    pub fn is_proven(&self) -> bool {
-        let status = self.status().unwrap_or_default();
-        self.lock().is_proven(status.in_force.as_ref(), status.lease_ms, clock::now())
-    }
-
-    /// Whether clients may be sent to a primary with these streaming standbys.
-    pub fn is_backed(&self, in_force: Option<&SyncSpec>, streaming: &BTreeSet<NodeId>) -> bool {
-        self.lock().is_backed(in_force, streaming, clock::now())
-    }
-
-    /// Whether the monitor has granted a lease that is still valid.
-    pub fn is_granted(&self) -> bool {
-        self.is_granted_for(0)
-    }
-
-    pub fn is_granted_for(&self, ms: u64) -> bool {
-        self.lock().is_granted(clock::now().plus(ms))
-    }
-
-    /// Whether the promises of all members stand in for that lease.
-    pub fn is_promised(&self) -> bool {
-        self.lock().is_promised(clock::now())
-    }
-
-    /// Whether an operator has suspended the lease.
-    pub fn is_suspended(&self) -> bool {
-        self.lock().is_waived()
-    }
-
     /// Whether another member is known to be in a later epoch.
     pub fn is_replaced(&self) -> bool {
         self.lock().is_replaced()
     }
 
-    fn why_over(&self) -> &'static str {
-        let turn = self.lock().turn_until();
-        if self.is_replaced() {
-            "the lease has expired and another node was elected"
-        } else if self.awaits_archive() {
-            "the archive has not answered within the lease of this site"
-        } else if turn.is_some_and(|until| clock::now() >= until) {
-            "another site has taken over"
-        } else {
-            "the lease has expired and no standby confirms this primary"
-        }
-    }
-
     /// Whether the standbys should renew the lease. The monitor does so before half of it has passed. Without the monitor
     /// there is no reason to wait that long, and a busy host needs the time.
     pub fn runs_out(&self, has_monitor: bool) -> bool {
-        let quarters = if has_monitor && self.is_granted() { 2 } else { 3 };
-        let margin = self.status().unwrap_or_default().lease_ms * quarters / 4;
-        let soon = self.until().is_some_and(|until| until.since(clock::now()) < margin);
+        let right = self.right();
+        let quarters = if has_monitor && right.is_by(RightSource::Lease) { 2 } else { 3 };
+        let margin = self.status().unwrap_or_default().lease_ms() * quarters / 4;
+        let soon = right.until.is_some_and(|until| until.since(clock::now()) < margin);
         self.writable() && soon
     }
 
     /// Whether this node serves as the primary with a valid lease.
     pub fn serves(&self) -> bool {
-        self.writable() && self.holds()
+        self.writable() && self.right().holds()
     }
 
     /// The epoch in which this node is the primary, if its lease is valid and its server accepts sessions.
@@ -297,7 +237,7 @@ pub async fn run(
         let changed = lease.changed.notified();
         let now = clock::now();
         sleep.observe(&lease, now);
-        match lease.fence_at(sleep.woke) {
+        match lease.right_at(now, GuardFacts { woke: sleep.woke, ..GuardFacts::default() }).fence_at {
             Some(at) if lease.writable() && now >= at => {
                 let running = postmaster.borrow().clone();
                 if let Some(running) = running.filter(Postmaster::is_alive) {
@@ -309,11 +249,13 @@ pub async fn run(
                         continue;
                     }
                     lease.fenced.send_replace(Some(running.pid()));
-                    if may_end_cleanly(&lease, &link, &running).await {
-                        end_cleanly(&running, lease.why_over()).await;
+                    let guard = GuardFacts { is_unwanted: !is_wanted(&link), ..GuardFacts::default() };
+                    let right = lease.right_at(clock::now(), guard);
+                    if right.may_end_cleanly && has_unlogged_tables(&running).await {
+                        end_cleanly(&running, right.end.text()).await;
                     }
                     if running.is_alive() {
-                        fence(&running, lease.why_over()).await;
+                        fence(&running, right.end.text()).await;
                     }
                     lease.count_fence();
                 }
@@ -350,7 +292,7 @@ impl Default for ProcessSleep {
 impl ProcessSleep {
     fn observe(&mut self, lease: &LeaseGuard, now: Millis) {
         let overslept = now.since(self.observed_at) > self.tick_ms.saturating_mul(2);
-        let ended = lease.writable() && !lease.holds();
+        let ended = lease.writable() && !lease.right().holds();
         if !ended {
             self.woke = None;
         } else if overslept && self.woke.is_none() {
@@ -364,7 +306,7 @@ impl ProcessSleep {
             });
         }
         self.observed_at = now;
-        self.tick_ms = (lease.status().unwrap_or_default().lease_ms / TICKS).max(1);
+        self.tick_ms = (lease.status().unwrap_or_default().lease_ms() / TICKS).max(1);
     }
 }
 
@@ -375,23 +317,22 @@ async fn outlasts(
     postmaster: &Postmaster,
     method: FenceMethod,
 ) -> bool {
-    let status = lease.status().unwrap_or_default();
-    if matches!(method, FenceMethod::Stop) {
-        return false;
-    }
-    // Neither the kernel nor a new keeper, which judges by the managed file, may resume one that commits alone.
-    let may_be_resumed = status.is_overridden || !postmaster.stays_suspended();
-    if may_be_resumed && !needs_standbys(status.in_force.as_ref()) {
+    // A host that relies on the stop cannot wait for a look at the processes.
+    if method == FenceMethod::Stop {
         return false;
     }
     let is_overloaded = crate::overload::is_overloaded(postmaster.pid());
     lease.has_suspended_overload.store(is_overloaded, Ordering::SeqCst);
-    let latest = if matches!(method, FenceMethod::SuspendBriefly) && !is_overloaded {
-        clock::now().plus(longest_suspension_ms(status.lease_ms))
-    } else {
-        Millis(u64::MAX)
+    let guard = GuardFacts {
+        method,
+        suspended_at: (!is_overloaded).then(clock::now),
+        is_resumed_by_kernel: !postmaster.stays_suspended(),
+        ..GuardFacts::default()
     };
-    let may_continue = || is_wanted(link) && clock::now() < latest && lease.may_stay_suspended();
+    let may_continue = || {
+        let guard = GuardFacts { is_unwanted: !is_wanted(link), ..guard };
+        lease.right_at(clock::now(), guard).may_stay_suspended()
+    };
     let record_overload = || {
         if is_overloaded {
             lease.update(|lease| lease.record_overload(clock::now()));
@@ -402,12 +343,12 @@ async fn outlasts(
     // Only now does the keeper have the processors.
     record_overload();
     let pid = postmaster.pid();
-    let why = lease.why_over();
+    let why = lease.right().end.text();
     log_aside(move || tracing::warn!(pid, "{why}: suspending PostgreSQL"));
-    while may_continue() && !lease.lasts() {
+    while may_continue() && !lease.right().lasts() {
         tokio::time::sleep(SUSPENDED_POLL).await;
     }
-    let continues = lease.lasts() && postmaster.resume().is_ok();
+    let continues = lease.right().lasts() && postmaster.resume().is_ok();
     if continues {
         log_aside(move || tracing::info!(pid, "the lease was renewed: PostgreSQL continues"));
     }
@@ -421,16 +362,9 @@ fn is_wanted(link: &watch::Receiver<LinkState>) -> bool {
     })
 }
 
-async fn may_end_cleanly(
-    lease: &LeaseGuard,
-    link: &watch::Receiver<LinkState>,
-    postmaster: &Postmaster,
-) -> bool {
-    let status = lease.status().unwrap_or_default();
-    let is_allowed = is_wanted(link)
-        && !status.is_overridden
-        && lease.lock().may_end_cleanly(status.in_force.as_ref(), clock::now());
-    if !is_allowed || !crate::overload::is_stopped(postmaster.pid()) {
+/// Only a suspended server is searched, since a running one would commit meanwhile.
+async fn has_unlogged_tables(postmaster: &Postmaster) -> bool {
+    if !crate::overload::is_stopped(postmaster.pid()) {
         return false;
     }
     let dir = postmaster.instance().data_dir.clone();

@@ -206,7 +206,7 @@ impl FeedingThread {
         let Some((lease, server)) = &self.attached else {
             return FeedingState { writable: self.claimed.is_some(), excused: claimed };
         };
-        let holds = lease.holds();
+        let holds = lease.right().holds();
         self.stop.record_progress(*server.stop_advanced.borrow(), now);
         let stopping = self.stop.observe(server.postmaster.borrow().is_some(), holds, now);
         match lease.status() {

@@ -183,7 +183,7 @@ async fn an_answer_with_an_older_assignment_grants_nothing() -> Result<()> {
     let link_state = timeout(HANG, refused).await??.clone();
     ensure!(link_state.answer.is_none() && !link_state.since_attached, "{link_state:?}");
     ensure!(link_state.unreachable.is_some_and(|why| why.contains("ticket 9")));
-    ensure!(!calling.lease.holds(), "it has granted a lease");
+    ensure!(!calling.lease.right().holds(), "it has granted a lease");
     monitor.abort();
     Ok(())
 }
@@ -205,7 +205,7 @@ async fn an_answer_of_a_lower_rank_grants_nothing() -> Result<()> {
         .state
         .wait_for(|link_state| link_state.unreachable.is_some() || link_state.answer.is_some());
     let link_state = timeout(HANG, refused).await??.clone();
-    ensure!(link_state.answer.is_none() && !calling.lease.holds(), "{link_state:?}");
+    ensure!(link_state.answer.is_none() && !calling.lease.right().holds(), "{link_state:?}");
     monitor.abort();
     Ok(())
 }

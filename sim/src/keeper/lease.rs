@@ -3,6 +3,8 @@
 
 use crate::machine::{SimKeeper, SimMachine};
 use crate::world::SimWorld;
+use fsm::node::right::{GuardFacts, RightFacts, ServingRight, right};
+use fsm::node::view::PersistedState;
 use fsm::Millis;
 use fsm::node::PostmasterState;
 use fsm::node::lease::{RecoveryClaim, RecoveryConditions, is_refused};
@@ -43,12 +45,6 @@ impl SimWorld {
     }
 }
 
-impl SimKeeper {
-    pub(super) fn holds(&self, in_force: Option<&SyncSpec>, lease_ms: u64, now: u64) -> bool {
-        self.lease.until(in_force, lease_ms).is_none_or(|until| Millis(now) < until)
-    }
-}
-
 impl SimMachine {
     /// Whether the node would reject the assignment in this answer. Such an answer grants no lease, and does not
     /// count as contact with the monitor.
@@ -68,7 +64,8 @@ impl SimMachine {
     }
 
     pub(crate) fn claim_for_recovery(&mut self, has_crashed: bool, now: u64) {
-        let (in_force, lease_ms) = (self.spec_in_force(), self.lease_ms());
+        let Some(right) = self.right(now) else { return };
+        let needs_proof = right.until.is_some_and(|until| until.0 <= now + self.lease_ms() / 2);
         let (Some(persisted), Some(keeper)) = (&self.persisted, &mut self.keeper) else { return };
         let conditions = RecoveryConditions {
             written_spec: self.view.file.spec.as_ref(),
@@ -76,8 +73,8 @@ impl SimMachine {
             has_crashed,
             // A start without a replay takes no time here.
             is_starting: self.view.process == PostmasterState::Starting && self.replay.left > 0,
-            holds_lease: keeper.holds(in_force.as_ref(), lease_ms, now),
-            needs_proof: !keeper.holds(in_force.as_ref(), lease_ms, now + lease_ms / 2),
+            holds_lease: right.lasts(),
+            needs_proof,
         };
         match conditions.claim(persisted) {
             Some(RecoveryClaim::First) => self.claim_lease(now),
@@ -97,10 +94,7 @@ impl SimMachine {
 
     /// The standbys prove that the node is still the primary, so the claim is confirmed.
     pub(super) fn unclaim(&mut self, now: u64) {
-        let (in_force, lease_ms) = (self.spec_in_force(), self.lease_ms());
-        let proven =
-            |keeper: &SimKeeper| keeper.lease.is_proven(in_force.as_ref(), lease_ms, Millis(now));
-        if self.keeper.as_ref().is_some_and(proven) {
+        if self.right(now).is_some_and(|right| right.is_proven()) {
             self.end_claim();
         }
     }
@@ -112,37 +106,34 @@ impl SimMachine {
         }
     }
 
+    /// The right of its primary at this time of its own clock; `None` without a keeper.
+    pub fn right(&self, now: u64) -> Option<ServingRight> {
+        let keeper = self.keeper.as_ref()?;
+        let (persisted, in_force) = (self.persisted.as_ref(), self.spec_in_force());
+        let facts = RightFacts {
+            in_force: in_force.as_ref(),
+            timers: persisted.map(|known| &known.assignment.timers),
+            is_replaced_after_lease: persisted.is_some_and(PersistedState::is_replaced_after_lease),
+            is_overridden: false,
+            guard: GuardFacts { woke: keeper.woke.map(Millis), ..GuardFacts::default() },
+        };
+        Some(right(&keeper.lease, &facts, Millis(now)))
+    }
+
     /// Until when the primary can serve, on its own clock; `None` without a limit.
     pub fn right_until(&self) -> Option<u64> {
-        let in_force = self.spec_in_force();
-        let lease = &self.keeper.as_ref()?.lease;
-        lease.until(in_force.as_ref(), self.lease_ms()).map(|until| until.0)
+        Some(self.right(0)?.until?.0)
     }
 
     /// Whether the guard has to stop this primary now.
     pub fn is_fenced(&self, now: u64) -> bool {
         let ours = self.persisted.as_ref().is_some_and(|p| p.promoted.is_some());
-        let in_force = self.spec_in_force();
-        let lease_ms = self.lease_ms();
-        let over = |keeper: &SimKeeper| {
-            let woke = keeper.woke.map(Millis);
-            let at = keeper.lease.fence_at(in_force.as_ref(), lease_ms, woke);
-            at.is_some_and(|at| at <= Millis(now))
-        };
-        self.is_writable() && ours && self.keeper.as_ref().is_some_and(over)
+        self.is_writable() && ours && self.right(now).is_some_and(|right| right.is_to_fence())
     }
 
     /// Whether the guard may still wait for a new lease.
     pub(crate) fn may_be_suspended(&self, now: u64) -> bool {
-        let both = self.keeper.as_ref().zip(self.persisted.as_ref());
-        both.is_some_and(|(keeper, persisted)| {
-            let until = keeper.lease.suspend_until(
-                self.spec_in_force().as_ref(),
-                &persisted.assignment.timers,
-                persisted.is_replaced_after_lease(),
-            );
-            until > Some(Millis(now))
-        })
+        self.right(now).is_some_and(|right| right.may_stay_suspended())
     }
 
     /// Notes a keeper that was paused when its lease ended (`slept`: until now), as long as it has no new lease.

@@ -73,7 +73,7 @@ fn grant(lease: &LeaseGuard, ms: u64) {
 
 /// Waits for the end of the lease and of a running write.
 fn ends(lease: &LeaseGuard) {
-    while lease.holds() {
+    while lease.right().holds() {
         std::thread::sleep(Duration::from_millis(10));
     }
     std::thread::sleep(FEED_EVERY);
