@@ -1,5 +1,5 @@
 //! Whether a group can fail over: what `fsm` finds in the group, and whether the monitors would carry it out. `check`,
-//! the dashboard and the metric of the alert all ask here.
+//! `status`, `explain`, the dashboard and the metric of the alert all ask here.
 
 use crate::outages::Outage;
 use crate::service::MonitorService;
@@ -29,11 +29,21 @@ impl MonitorVerdict {
             // The keepers may not get the request.
             found.waiting_for.clear();
         }
-        if let Some(failed) = self.undecided.clone().or_else(|| self.lost_with_primary(record)) {
+        if let Some(failed) = self.failed(record) {
             found.failed.insert(0, failed);
             found.ready = false;
         }
         found
+    }
+
+    /// What `status` adds to its warnings. Its first line says so if no monitor leads.
+    pub(crate) fn warning(&self, record: &GroupRecord) -> Option<String> {
+        self.monitors.leader.as_ref().and(self.failed(record)).map(|failed| failed.text)
+    }
+
+    /// Why the monitors would not replace a primary whose host is lost.
+    pub(crate) fn failed(&self, record: &GroupRecord) -> Option<FailedCheck> {
+        self.undecided.clone().or_else(|| self.lost_with_primary(record))
     }
 
     /// A layout that never outlasts the primary's host is the operator's choice, and gets only a warning.

@@ -22,6 +22,8 @@ pub enum ChildRole {
     },
     /// It receives WAL.
     Walreceiver,
+    /// It copies the upstream's failover slots.
+    SlotSync,
     /// It writes checkpoints.
     Checkpointer,
     /// It runs the archive command.
@@ -64,11 +66,12 @@ impl ServerChild {
         tokio::task::spawn_blocking(observe).await.unwrap_or_default()
     }
 
-    /// Ends the walreceiver. A reload does not end one that waits at the end of a timeline, which would later stream on
-    /// its connection to the former upstream.
-    pub async fn end_walreceiver(postmaster: i32) {
+    /// Ends the processes that are connected to the upstream. A reload does not end a walreceiver that waits at the end of a
+    /// timeline, which would later stream on that connection. Nor does it end a slot sync worker that waits for an answer,
+    /// and some minor versions let a promotion wait for that.
+    pub async fn end_upstream_clients(postmaster: i32) {
         for child in Self::all(postmaster).await {
-            if child.role == ChildRole::Walreceiver {
+            if matches!(child.role, ChildRole::Walreceiver | ChildRole::SlotSync) {
                 child.terminate();
             }
         }
@@ -157,6 +160,7 @@ impl ChildRole {
             }
             (["startup", ..], _) => Self::Startup { segment: None },
             (["walreceiver", ..], _) => Self::Walreceiver,
+            (["slotsync", "worker", ..], _) => Self::SlotSync,
             (["checkpointer", ..], _) => Self::Checkpointer,
             (["archiver", ..], _) => Self::Archiver,
             (["walsummarizer", ..], _) => Self::Summarizer,
@@ -183,6 +187,7 @@ mod tests {
             ("archiver failed on 000000010000000000000001", ChildRole::Archiver),
             ("checkpointer ", ChildRole::Checkpointer),
             ("io worker 2", ChildRole::Helper),
+            ("slotsync worker ", ChildRole::SlotSync),
             ("walsummarizer ", ChildRole::Summarizer),
             ("logger ", ChildRole::Helper),
             ("walsender archiver [local] streaming 0/3000060", sender("archiver")),

@@ -208,6 +208,11 @@ pub fn runnable_children(parent: i32, most: usize) -> usize {
     newest_first.filter(|stat| stat.parent == parent && stat.is_runnable).take(most).count()
 }
 
+/// Whether a signal or a debugger has stopped a process.
+pub fn is_stopped(pid: i32) -> bool {
+    ProcessStat::read(pid).is_some_and(|stat| stat.is_stopped)
+}
+
 /// The children that a signal or a debugger has stopped.
 pub fn stopped_children(parent: i32) -> Vec<i32> {
     let is_stopped =

@@ -1,7 +1,19 @@
 //! Logging: one line per record on standard error, in UTC with microseconds.
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::retry_on_intr;
 use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tracing_subscriber::EnvFilter;
+
+/// A pipe or a socket that has room at all takes so much without blocking.
+const PIPE_BYTES: usize = 4096;
+/// How long a reader that is only slow may hold up a record.
+const READER_LIMIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+
+/// The last record was dropped, so the next one does not wait.
+static IS_STUCK: AtomicBool = AtomicBool::new(false);
 
 /// How log records are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
@@ -29,7 +41,7 @@ pub fn start(format: LogFormat, levels: &str) {
         .fold(filter, EnvFilter::add_directive);
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(|| RecordWriter(io::stderr()))
+        .with_writer(|| RecordWriter(UnblockedOutput(io::stderr().lock())))
         // A failed write would be reported by `eprintln!`, which panics if it fails too.
         .log_internal_errors(false)
         .with_ansi(false);
@@ -56,9 +68,40 @@ impl<W: Write> Write for RecordWriter<W> {
     }
 }
 
+/// Fails instead of waiting for a reader that stands still, such as a hanging journal. The caller may be in a failover.
+struct UnblockedOutput<W>(W);
+
+impl<W: Write + AsFd> Write for UnblockedOutput<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let limit = if IS_STUCK.load(Ordering::Relaxed) { Timespec::default() } else { READER_LIMIT };
+        let ready = retry_on_intr(|| poll(&mut [PollFd::new(&self.0, PollFlags::OUT)], Some(&limit)))?;
+        IS_STUCK.store(ready == 0, Ordering::Relaxed);
+        if ready == 0 {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        self.0.write(bytes.get(..PIPE_BYTES).unwrap_or(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::Read as _;
+
+    #[test]
+    fn a_full_pipe_drops_records_until_its_reader_continues() {
+        let (mut reader, writer) = io::pipe().unwrap();
+        let mut writer = RecordWriter(UnblockedOutput(writer));
+        let record = [b'x'; 9999];
+        let written = std::iter::repeat_with(|| writer.write_all(&record)).take_while(Result::is_ok);
+        let written = written.count();
+        reader.read_exact(&mut vec![0; written * record.len()]).unwrap();
+        writer.write_all(b"again").unwrap();
+    }
 
     #[test]
     fn a_record_is_one_line() {

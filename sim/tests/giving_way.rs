@@ -107,3 +107,22 @@ fn a_candidate_fetches_after_a_promotion_without_a_record() {
     assert_takes_over(&mut world, first);
     assert!(world.machines.get(first).unwrap().log.holds(more));
 }
+
+/// A fetching node is no witness, so the node that has given way could win alone.
+#[test]
+fn a_slow_fetch_from_a_node_that_has_given_way_is_awaited() {
+    let (mut world, [_, first, second]) = elected();
+    world.machines.get_mut(first).unwrap().hangs_at = Some(PlanStep::Block.name());
+    let fetches =
+        |world: &SimWorld| matches!(world.monitor.record.phase, GroupPhase::Forwarding { .. });
+    world.set_cut(first, second, true);
+    (0..4).for_each(|_| turns_until(&mut world, fetches));
+    assert!(fetches(&world), "{}", world.trace().join("\n"));
+    let end = world.now + 2 * world.monitor.record.settings.timers().election_grace_ms;
+    while world.now < end {
+        walk::turns(&mut world);
+    }
+    assert!(fetches(&world), "{}", world.trace().join("\n"));
+    world.set_cut(first, second, false);
+    assert_takes_over(&mut world, second);
+}

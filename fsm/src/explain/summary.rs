@@ -36,6 +36,12 @@ pub(super) fn summary(group: &GroupSnapshot<'_>, nodes: &[NodeStatus]) -> GroupS
         (GroupPhase::Electing(_), _) => {
             (Bad, format!("there is no primary, and an election is under way{}", cause(group)))
         }
+        (GroupPhase::Forwarding { .. } | GroupPhase::Promoting, _)
+            if let failed @ 2.. = group.earlier_attempts() =>
+        {
+            let causes = "see the warnings and `pgtandem events`";
+            (Bad, format!("{}, but {failed} promotions in a row have failed: {causes}", explain_phase(record)))
+        }
         (GroupPhase::Forwarding { .. } | GroupPhase::Promoting, _) => {
             (Bad, format!("{}; writes continue after that", explain_phase(record)))
         }

@@ -231,9 +231,9 @@ fn choose_among(
 ) -> ElectionChoice {
     let best = best(group, election, witnesses, tie_break);
     let grace_ms = grace_ms(group, election, &best, &unanswered);
-    // Old data are the last choice, however long a fetch from them takes.
+    // Old data and a node that has given way are the last choice, however long a fetch from them takes.
     let is_last_choice = matches!(&best, ElectionChoice::Elect { candidate, .. }
-        if group.report(*candidate).is_some_and(has_old_data));
+        if group.report(*candidate).is_some_and(has_old_data) || group.has_given_way(*candidate));
     let fetches = matches!(&group.record.phase, GroupPhase::Forwarding { candidate, .. }
         if unanswered.contains(candidate) && !election.cannot_fetch.contains(candidate));
     let is_early = group.now.mono.since(group.view.phase_since) < grace_ms;
@@ -363,8 +363,11 @@ fn recovering_sources(
     let is_source = |(id, ahead): &(&NodeId, &LogPosition)| {
         let is_able = group.is_worth_waiting_for(**id) && group.report(**id).is_some_and(has_data);
         let continues = |own| *ahead > own && can_fetch(group.record, *own, **ahead);
-        // Old data are the last choice, so their start is awaited.
-        let starts = group.report(**id).is_some_and(|it| it.old_data && !it.postgres.running);
+        // Old data and a node that has given way are the last choice, so their start is awaited.
+        let starts = group.report(**id).is_some_and(|it| {
+            let is_last_choice = it.old_data || group.has_given_way(**id) && it.failed.is_none();
+            is_last_choice && !it.postgres.running
+        });
         let recovers = election.loss().is_none() && group.is_recovering(**id);
         is_able && (starts || recovers) && own.is_some_and(continues)
     };

@@ -465,7 +465,7 @@ fn why_lost(group: &GroupSnapshot<'_>, candidate: NodeId) -> Option<String> {
     }
     let report = group.report(candidate)?;
     if let Some(failed) = &report.failed {
-        return Some(failed.clone());
+        return (!group.rests_between_attempts()).then(|| failed.clone());
     }
     match report.data {
         DataState::Present { .. } => without_keeper(group, candidate),

@@ -235,7 +235,7 @@ async fn visit_databases(
             }
             Err(error) if error.lacks_files() && session.databases().await?.contains(&database) => {
                 failed.push(ReadyCondition::Files.fails(format!(
-                    "database {database} has lost files: {error}; if this node is the primary, run `pgtandem switchover`; then replace its data with `pgtandem reinit`, or drop that database"
+                    "database {database} has lost files: {error}; if this node is the primary, run `pgtandem switchover`; once a node with that database is the primary, replace these data with `pgtandem reinit`, or drop that database"
                 )));
             }
             // It was dropped or closed meanwhile.

@@ -1,6 +1,7 @@
 //! Whether the server could reload its configuration and start again. It shows that within milliseconds.
 
 mod processes;
+mod promotion;
 
 use super::{ServerConfiguration, hold};
 use crate::clock;
@@ -14,6 +15,7 @@ use postgres::session::SessionError;
 use postgres::session::overview::{ServerOverview, ServerRole};
 use postgres::session::settings::FileError;
 use processes::check_processes;
+use promotion::check_promotion;
 use shared::report::{FailedCondition, ReadyCondition};
 
 /// How often files are read that have shown no change: included files and packages are not watched.
@@ -73,6 +75,8 @@ impl ServerConfiguration {
         let (rules, places) =
             (session.current_setting("hba_file").await?, session.library_places().await?);
         let features = session.features().await?;
+        let end_command = session.current_setting("recovery_end_command").await?;
+        failed.extend(check_promotion(server.instance(), &end_command).await);
         disk(|| {
             if std::fs::canonicalize(&rules).ok() != own_rules.canonicalize().ok() {
                 failed.push(ReadyCondition::AccessRules.fails(format!(

@@ -1,5 +1,6 @@
 //! Commits that wait for a standby may hold all connections of the primary, and would wait for ever: the keeper of that
-//! standby needs a connection for its admission, and the primary's own keeper some for a change of the sync set.
+//! standby needs a connection for its admission, and the primary's own keeper some for a change of the sync set. Other
+//! programs may likewise hold all walsenders.
 //!
 //! What must hold: no waiting commit is ended while applications can see its rows (rule 34).
 
@@ -10,6 +11,7 @@ use crate::server::facts::NodeObservation;
 use crate::{clock, peer};
 use fsm::Millis;
 use fsm::node::{ServerFault, SyncProgress};
+use postgres::children::ServerChild;
 use postgres::session::clients::{ConnectionRoom, FreedConnections};
 use postgres::session::{PostgresSession, SessionError};
 use shared::goal::{GroupMember, NodeGoal};
@@ -51,6 +53,7 @@ impl ConnectionWatch {
             return Ok(());
         }
         self.checked_at = Some(now);
+        free_walsender(local, server, observed, &awaited).await?;
         let session = server.session().await?;
         let room = session.connection_room().await?;
         if room == ConnectionRoom::Enough {
@@ -76,6 +79,33 @@ impl ConnectionWatch {
         }
         Ok(())
     }
+}
+
+/// Ends the newest walsender of another program, if there is no free one for an awaited standby whose keeper runs.
+async fn free_walsender(
+    local: &LocalMember,
+    server: &mut LocalServer,
+    observed: &NodeObservation,
+    awaited: &[&GroupMember],
+) -> Result<(), StepError> {
+    let Some(postmaster) = server.running() else { return Ok(()) };
+    if awaited.is_empty() || observed.walsenders.is_empty() {
+        return Ok(());
+    }
+    let most = server.session().await?.current_setting("max_wal_senders").await?;
+    let is_full = most.parse().is_ok_and(|most: usize| observed.walsenders.len() >= most);
+    if !is_full || liveness_of(local, awaited).await.is_empty() {
+        return Ok(());
+    }
+    let children = ServerChild::all(postmaster.pid()).await;
+    let foreign = children.iter().filter(|child| child.is_foreign_walsender());
+    if let Some(newest) = foreign.max_by_key(|child| child.pid) {
+        newest.terminate();
+        local.notices().repaired(format!(
+            "commits wait for a standby, and all {most} walsenders were in use: the keeper has ended one of another program; raise max_wal_senders"
+        ));
+    }
+    Ok(())
 }
 
 /// The members of the spec that do not stream, if commits wait for one of them.
@@ -107,12 +137,15 @@ async fn lack_slots(
 
 /// Whether the keeper of one of them says that it gets no connection.
 async fn is_one_locked_out(local: &LocalMember, members: &[&GroupMember]) -> bool {
+    let answers = liveness_of(local, members).await;
+    answers.iter().any(|it| it.get(peer::LOCKED_OUT) == Some(&true.into()))
+}
+
+/// The answers of those keepers that run.
+async fn liveness_of(local: &LocalMember, members: &[&GroupMember]) -> Vec<serde_json::Value> {
     let certificate = local.certificate();
     let questions =
         members.iter().map(|it| peer::liveness(it, certificate.as_deref(), "", peer::LIMIT));
     let answers = futures::future::join_all(questions).await;
-    answers
-        .iter()
-        .filter_map(|(_, answer)| peer::body(answer))
-        .any(|it| it.get(peer::LOCKED_OUT) == Some(&true.into()))
+    answers.iter().filter_map(|(_, answer)| peer::body(answer)).collect()
 }

@@ -121,7 +121,7 @@ impl LocalServer {
         if mark.is_some() && !self.run.log.is_final && self.run.log.is_due(clock::now(), true) {
             self.run.log.read_at = Some((clock::now(), true));
             if let Some(postmaster) = self.running() {
-                ServerChild::end_walreceiver(postmaster.pid()).await;
+                ServerChild::end_upstream_clients(postmaster.pid()).await;
             }
             self.read_log(history, replayed);
             self.run.log.is_final = if is_running {

@@ -40,23 +40,17 @@ impl GroupPage {
         let record = group.record;
         let victim = if_dies.and_then(|name| Some(record.node_named(name)?.0)).or(record.primary);
         let predict = |id| (record.name_of(id), whatif::if_dies(group, &BTreeSet::from([id])));
+        let mut status = status(group);
+        status.warnings.extend(verdict.warning(record));
         Self {
-            status: status(group),
+            status,
             timers: group.timers,
-            what_if: victim.map(predict),
+            what_if: if verdict.undecided.is_none() { victim.map(predict) } else { None },
             blocked_by: explain(group, None).blocked_by,
             at_risk: whatif::wal_at_risk(group),
             failed_checks: verdict.complete(record, readiness(group, None)).failed,
             balancer: record.settings.balancer.clone(),
             lags: GroupLags::new(),
-        }
-    }
-
-    /// The monitor would carry out no failover, so the prediction does not hold.
-    pub(crate) fn decides_nothing(&mut self, why: FailedCheck) {
-        self.what_if = None;
-        if self.status.monitors.as_ref().is_none_or(|it| it.warnings.is_empty()) {
-            self.status.warnings.push(why.text);
         }
     }
 

@@ -121,15 +121,11 @@ impl OpenPage {
     async fn render_group(&mut self, group: &GroupHandle) -> Result<Markup, ApiError> {
         let if_dies = self.wanted.if_dies.clone();
         let verdict = MonitorVerdict::of(&self.service);
-        let undecided = verdict.undecided.clone();
         let page =
             move |group: &GroupSnapshot<'_>| Ok(GroupPage::of(group, if_dies.as_ref(), &verdict));
         let mut page = on_a_copy(group, page).await?;
         page.lags = self.service.lags.of(&page.status.formation);
         self.service.complete_status(group, &mut page.status, &page.timers);
-        if let Some(failed) = undecided {
-            page.decides_nothing(failed);
-        }
         if self.service.readiness().ready
             && group.watch().borrow().newest_event > self.history.newest()
         {

@@ -38,12 +38,17 @@ pub(super) async fn explain(
 ) -> HttpResult<Json<GroupExplanation>> {
     let formation: FormationId = path.parse("formation")?;
     let group = service.group(&formation)?;
-    let past = service.store()?.newest_stages(&formation, CHANGES).await?;
-    let monitors = service.monitor_list();
+    let verdict = MonitorVerdict::of(&service);
+    let undecided = verdict.undecided.clone();
+    let past = match undecided {
+        None => service.store()?.newest_stages(&formation, CHANGES).await?,
+        Some(_) => Vec::new(),
+    };
     let explanation = on_a_copy(&group, move |group| {
         let record = group.record;
+        let monitors = &verdict.monitors;
         let node = parameters.node.as_ref().map(|name| id_of(record, name)).transpose()?;
-        let gone = parameters.if_dies.as_deref().map(|list| failure_of(record, list, &monitors));
+        let gone = parameters.if_dies.as_deref().map(|list| failure_of(record, list, monitors));
         let gone = gone.transpose()?;
         let mut explanation = advice::explain(group, node);
         if node.is_none() {
@@ -51,13 +56,16 @@ pub(super) async fn explain(
         }
         if let Some(succession) = &mut explanation.succession {
             let primary = Outage::of_primary(record);
-            succession.prediction.warnings.extend(primary.lost_monitors(record, &monitors));
+            succession.prediction.warnings.extend(primary.lost_monitors(record, monitors));
+            if verdict.failed(record).is_some() {
+                succession.outage = None;
+            }
         }
-        explanation.prediction = gone.map(|gone| gone.predict(group, &monitors));
+        explanation.prediction = gone.map(|gone| gone.predict(group, monitors));
         Ok(explanation)
     });
     let mut explanation = explanation.await?;
-    if let Some(FailedCheck { text, .. }) = service.failed_check() {
+    if let Some(FailedCheck { text, .. }) = undecided {
         // Nothing is decided, so the predictions do not hold.
         (explanation.succession, explanation.prediction) = (None, None);
         let has_leader = service.leadership().period().is_some();

@@ -5,6 +5,7 @@ use super::{HttpResult, HttpState, LONGEST_WAIT_MS};
 use crate::access::Requester;
 use crate::group::GroupHandle;
 use crate::service::summary;
+use crate::verdict::MonitorVerdict;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use fsm::advice;
@@ -69,7 +70,13 @@ pub(super) async fn status(
         let wait_ms = parameters.wait_ms.unwrap_or(LONGEST_WAIT_MS).min(LONGEST_WAIT_MS);
         wait_for_revision(&service, &group, Revision(known), wait_ms).await;
     }
-    let (mut status, timers) = group.inspect(|it| (advice::status(it), it.timers)).await?;
+    let verdict = MonitorVerdict::of(&service);
+    let inspected = group.inspect(move |group| {
+        let mut status = advice::status(group);
+        status.warnings.extend(verdict.warning(group.record));
+        (status, group.timers)
+    });
+    let (mut status, timers) = inspected.await?;
     service.complete_status(&group, &mut status, &timers);
     Ok(Json(status))
 }

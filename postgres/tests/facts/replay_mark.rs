@@ -162,7 +162,7 @@ pub async fn at_the_end_of_a_timeline(stage: &FactStage) {
         eventually("the mark", async || mark(&b)).await;
         assert!(has_walreceiver(&b).await);
         if is_ended {
-            ServerChild::end_walreceiver(b.server.pid()).await;
+            ServerChild::end_upstream_clients(b.server.pid()).await;
             eventually("its end", async || {
                 if has_walreceiver(&b).await { Err("it runs".to_owned()) } else { Ok(()) }
             })

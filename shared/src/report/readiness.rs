@@ -17,6 +17,8 @@ named! {
         Roles => "roles",
         /// PostgreSQL can start a process, and none of its own is stopped.
         Processes => "processes",
+        /// PostgreSQL can write to its directories, and run its `recovery_end_command`.
+        Promotion => "promotion",
         /// The other nodes can log in at its registered address.
         Logins => "logins",
         /// The keeper can store its state.

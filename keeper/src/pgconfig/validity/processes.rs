@@ -3,7 +3,7 @@
 use crate::disk::disk;
 use crate::server::LocalServer;
 use postgres::children::ChildRole;
-use postgres::process::stopped_children;
+use postgres::process;
 use shared::report::{FailedCondition, ReadyCondition};
 use std::time::Duration;
 
@@ -18,7 +18,9 @@ pub(super) async fn check_processes(server: &LocalServer) -> Option<FailedCondit
         ));
     }
     let is_servers_own = |pid: &i32| !matches!(ChildRole::of(*pid), ChildRole::Session { .. });
-    let stopped = disk(|| stopped_children(postmaster).into_iter().find(is_servers_own))?;
+    let own = process::is_stopped(postmaster).then_some(postmaster);
+    let stopped =
+        own.or_else(|| disk(|| process::stopped_children(postmaster).into_iter().find(is_servers_own)))?;
     Some(ReadyCondition::Processes.fails(format!(
         "process {stopped} of PostgreSQL is stopped by a signal or a debugger: let it continue with `kill -CONT {stopped}`"
     )))

@@ -7,8 +7,10 @@ use crate::operations::in_force::has_event;
 use anyhow::{Context as _, Result, bail};
 use postgres::children::{ChildRole, ServerChild};
 use rustix::process::Signal;
-use std::fs;
-use tests::harness::process::signal;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use tests::harness::process::{TestDaemon, command, signal};
+use tests::harness::sandbox::give_to_postgres;
 use tests::harness::wait::{DEADLINE, eventually};
 use tests::harness::{ClusterNode, NodeOptions, TestCluster, binaries};
 
@@ -92,6 +94,56 @@ async fn none_waits_for_the_wal_summarizer() -> Result<()> {
     let sql = standby.sql().await?;
     sql.run("checkpoint").await?;
     sql.wait_until("select summarized_tli > 1 from pg_get_wal_summarizer_state()").await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_names_what_would_end_a_promotion() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    let standby = cluster.standbys().await?[0];
+    let check_says = async |text: &str| {
+        eventually(text, DEADLINE, async || {
+            let said = cluster.pgtandem(&["check"]).await?.json.to_string();
+            Ok(if said.contains(text) { Ok(()) } else { Err(said) })
+        })
+        .await
+    };
+    let (empty, wal) = (standby.pgdata().join("pg_tblspc"), standby.pgdata().join("pg_wal"));
+    fs::remove_dir(&empty)?;
+    fs::set_permissions(&wal, Permissions::from_mode(0o500))?;
+    check_says("pg_tblspc, pg_wal").await?;
+    fs::create_dir(&empty)?;
+    give_to_postgres(&empty)?;
+    fs::set_permissions(&wal, Permissions::from_mode(0o700))?;
+    for (command, text) in [("/no/script %r", "runs /no/script"), ("true", r#""ready":true"#)] {
+        let sql = standby.sql().await?;
+        sql.run(&format!("alter system set recovery_end_command = '{command}'")).await?;
+        sql.run("select pg_reload_conf()").await?;
+        check_says(text).await?;
+    }
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn other_programs_leave_a_new_primary_a_walsender() -> Result<()> {
+    let cluster = TestCluster::start(3).await?;
+    let [old, first, _] = in_order(&cluster).await?;
+    let most: String = first.sql().await?.value("show max_wal_senders", &[]).await?;
+    let mut clients = Vec::new();
+    for number in 0..most.parse::<usize>()? {
+        let mut psql = command(&binaries::postgres("psql")?);
+        psql.arg(format!(
+            "host={} port={} user=postgres dbname=postgres replication=database",
+            first.socket_dir().display(),
+            first.port()
+        ));
+        psql.args(["-c", "select pg_sleep(600)"]);
+        clients.push(TestDaemon::start("psql", psql, &cluster.sandbox().log(&format!("psql{number}")))?);
+    }
+    first.sql().await?.wait_until(&format!("select count(*) = {most} from pg_stat_replication")).await?;
+    old.kill_all()?;
+    cluster.wait_until("writes", |it| it.writable && it.epoch.0 > 1).await?;
+    clients.iter_mut().try_for_each(TestDaemon::kill_group)?;
     cluster.pass()
 }
 

@@ -32,6 +32,10 @@ async fn a_frozen_database_of_the_monitor_is_no_green_light() -> Result<()> {
         checked.code != 0 && format!("{checked:?}").contains("monitor-can-store"),
         "{checked:?}"
     );
+    for command in ["status", "explain"] {
+        let said = cluster.pgtandem(&[command]).await?;
+        ensure!(said.code == 0 && format!("{said:?}").contains("no failover until"), "{said:?}");
+    }
     signal_all(Signal::CONT);
     page_shows(&cluster, ">healthy<").await?;
     cluster.pass()
