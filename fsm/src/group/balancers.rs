@@ -6,13 +6,25 @@
 use super::snapshot::GroupSnapshot;
 use crate::node::balancer::{AGENT_PAUSE_MS, HEALTH_PAUSE_MS};
 use shared::ids::NodeId;
-use shared::report::{BalancerSeries, CheckSeries, FailedCondition, ReadyCondition};
+use shared::report::{BalancerSeries, CheckSeries, FailedCondition, NodePort, ReadyCondition};
 
 impl GroupSnapshot<'_> {
     /// Whether `HAProxy` has checked another node and not this one for `node-timeout`.
     fn is_missed_by_haproxy(&self, id: NodeId) -> bool {
         let limit_ms = self.timers.node_timeout_ms.max(2 * AGENT_PAUSE_MS);
         self.ids().any(|other| self.missed_ms(id, other, |checks| checks.agent) > Some(limit_ms))
+    }
+
+    /// Whether other hosts check the primary, and neither they nor the primary reach the keeper of this standby. A balancer
+    /// on its own host hides that.
+    fn is_missed_by_other_hosts(&self, id: NodeId) -> bool {
+        let has_remote = |id| Some(self.report(id)?.service.as_ref()?.has_remote_balancer);
+        self.record.primary.is_some_and(|primary| {
+            has_remote(primary) == Some(true)
+                && has_remote(id) == Some(false)
+                && self.is_reporting(id)
+                && self.connects(primary, id, NodePort::Keeper) == Some(false)
+        })
     }
 
     pub(super) fn balancer_condition(&self, id: NodeId) -> Option<FailedCondition> {
@@ -24,6 +36,8 @@ impl GroupSnapshot<'_> {
             .any(|other| self.missed_ms(id, other, |checks| checks.health) > Some(HEALTH_PAUSE_MS))
         {
             "add it to the load balancer"
+        } else if self.is_missed_by_other_hosts(id) {
+            "check the route from the other hosts"
         } else {
             return None;
         };

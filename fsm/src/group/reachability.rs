@@ -105,9 +105,12 @@ impl GroupSnapshot<'_> {
             .then(|| format!("it cannot connect to {}: check the firewall", closed.join(", ")))
     }
 
-    /// A warning if the primary does not reach a keeper that reports.
+    /// A warning if a primary that commits alone does not reach a keeper that reports.
     pub(crate) fn closed_keeper(&self, id: NodeId) -> Option<String> {
-        let primary = self.record.primary.filter(|_| self.is_reporting(id))?;
+        let primary = self.record.primary?;
+        if !self.is_reporting(id) || self.loss_limit().is_none() {
+            return None;
+        }
         let name = self.record.name_of(primary);
         let rest = &self.node(id)?.rest;
         (self.connects(primary, id, NodePort::Keeper) == Some(false)).then(|| {

@@ -69,8 +69,8 @@ impl PortWatch {
         }
     }
 
-    /// The port of each other member; `None` unless that of the upstream is closed. An asynchronous primary checks the
-    /// other keepers, whose promises it needs without a monitor.
+    /// The port of each other member; `None` unless that of the upstream is closed. A primary checks the other keepers if
+    /// load balancers on other hosts have to reach them, or if it would need their promises without a monitor.
     async fn check_all(
         &self,
         assignment: &Assignment,
@@ -78,15 +78,16 @@ impl PortWatch {
         port: NodePort,
     ) -> Option<Vec<PortCheck>> {
         let limit = Duration::from_millis(assignment.timers.fresh_report_ms());
+        let has_remote_balancer = self.balancer_checks.borrow().is_remote(clock::now());
         if port == NodePort::Keeper
             && assignment.goal.spec().is_some()
-            && is_asynchronous(assignment)
+            && (has_remote_balancer || is_asynchronous(assignment))
         {
             let others = assignment.members.iter().filter(|it| it.id != self.own);
             let checks = join_all(others.map(|member| check(member, port, limit))).await;
             return Some(checks.into_iter().flatten().filter(|it| !it.is_open).collect());
         }
-        if port == NodePort::Keeper && !self.balancer_checks.borrow().is_remote(clock::now()) {
+        if port == NodePort::Keeper && !has_remote_balancer {
             return None;
         }
         let closed =

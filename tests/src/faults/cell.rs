@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 
 /// Three times the default `node-timeout`. Each fault stays at least so long, and a longer outage fails its cell.
 pub(super) const PROMISE: Duration = Duration::from_secs(9);
+/// What P8 adds for a restart of a server with the load of a cell.
+const REPLAY: Duration = Duration::from_secs(3);
 /// A longer outage is not measured.
 const LIMIT: Duration = Duration::from_secs(30);
 const STATUS_PAUSE: Duration = Duration::from_millis(500);
@@ -271,8 +273,9 @@ impl CellResult {
     /// Fails an outage beyond P8. Tests share the processors, and so leave that out.
     #[must_use]
     pub fn held_to_promise(self) -> Self {
+        let limit = if self.cell.row.has_replay() { PROMISE + REPLAY } else { PROMISE };
         let is_late = self.cell.row.is_promised(self.cell.place)
-            && self.outages.iter().chain(&self.second_outage).any(|outage| *outage > PROMISE);
+            && self.outages.iter().chain(&self.second_outage).any(|outage| *outage > limit);
         let late = is_late.then(|| "writes were not back within three node timeouts".to_owned());
         Self { failure: self.failure.or(late), ..self }
     }

@@ -34,6 +34,7 @@ one step of the promotion.
 Each other fault stays for at least 9 s. A cell fails if a commit is lost, writes are not back 9 s after either fault, the primary changes
 more than twice or needlessly, or the monitors store no decision. It also fails if the cluster does not recover after a
 fault that can be undone. `packet-loss` at `both` is [no part of P8](../internals/safety.md#rule-27-service), and has 30 s.
+`hangs-at-recovery-end` has 12 s, since that candidate has to restart and replay before the next one can fetch from it.
 
 The table leaves out cells that passed with an outage below 1 s and no change of the primary, unless the cause was not named or `check` passed.
 These are most faults of a standby or a monitor. `tests/src/faults/table.rs` has all cells.

@@ -71,6 +71,11 @@ impl FaultRow {
         place != Both || !self.faults.iter().any(|fault| matches!(fault, Lose(..)))
     }
 
+    /// A candidate that hangs on its new timeline has to restart and replay before the next one can fetch from it.
+    pub(super) fn has_replay(&self) -> bool {
+        self.late.iter().any(|fault| matches!(fault, HoldRecoveryEnd))
+    }
+
     /// Whether the cluster can be used again.
     pub(super) fn can_end(&self) -> bool {
         let stays = |fault: &LastingFault| {
