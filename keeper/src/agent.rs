@@ -24,11 +24,11 @@ use crate::state::attachment::MonitorAttachment;
 use crate::trace::KeeperTrace;
 use crate::{clock, hooks};
 use describe::disk_space;
-use fsm::node::right::{RightEnd, RightSource};
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
 use fsm::node::delay::MonitorContact;
 use fsm::node::readers::ReadService;
+use fsm::node::right::{RightEnd, RightSource};
 use fsm::node::standstill::Standstill;
 use fsm::node::view::PostmasterState;
 use fsm::node::word::OwnWord;
@@ -327,7 +327,9 @@ impl KeeperAgent {
         ObservationContext {
             has_answer: link_state.answer.is_some(),
             may_write: self.may_write(
-                link_state.answer.is_some() || self.is_waived() || right.is_by(RightSource::Promises),
+                link_state.answer.is_some()
+                    || self.is_waived()
+                    || right.is_by(RightSource::Promises),
             ),
             awaits_archive: right.end == RightEnd::ArchiveSilent,
             stopping,

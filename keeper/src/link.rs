@@ -327,6 +327,7 @@ impl MonitorLink {
                     dropped: false,
                     is_displaced: false,
                     listed,
+                    stored_timers: None,
                 });
                 Duration::ZERO
             }

@@ -10,7 +10,7 @@ mod tasks;
 use crate::destroy;
 use crate::disk::disk;
 use crate::failure::KeeperFailure;
-use crate::fencing::unleased::{PrimaryAfterJoin, UnleasedPrimary, stop_if_left_suspended};
+use crate::fencing::unleased::{UnleasedPrimary, stop_if_left_suspended};
 use crate::fencing::watchdog::HostWatchdog;
 use crate::identity::{self, IdentityServer};
 use crate::limits::LONGEST_STOP;
@@ -22,7 +22,7 @@ use crate::state::file::StateError;
 use crate::state::{KeeperState, StateDirectory};
 use adoption::AdoptionFindings;
 use client::{ClientCredentials, ClientError, ClientOptions, MonitorClient, MonitorUrl};
-use joining::{join, join_request};
+use joining::{join, join_request, stay_detached};
 use postgres::datadir::{DataDir, DirectoryContents};
 use postgres::instance::ServerInstance;
 use postgres::owner::SystemUser;
@@ -108,20 +108,22 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
     let primary = UnleasedPrimary::find(&config, &instance, &state).await;
     // A keeper that ended during its join would leave that primary suspended.
     let signals = primary.is_some().then(KeeperSignals::catch);
-    let primary = if attachment.detached.is_none() {
-        match join(&client, &store, &mut state, &request, primary).await {
-            Err(error) if error.is(ErrorReason::Dropped) && destroy::is_ordered(&state) => {
-                return destroy_the_rest(&config, &instance, &state).await;
-            }
-            joined => joined?,
+    let joining = Box::pin(async {
+        if attachment.detached.is_none() {
+            join(&client, &store, &mut state, &request, primary).await
+        } else {
+            stay_detached(&store, &mut state, &request).await
         }
-    } else if state.identity.is_none() {
-        let message = "this node has never joined, and is detached: connect it to a monitor with `pgtandem-keeper attach --monitor URL`";
-        return Err(KeeperFailure::Detached.error(message));
-    } else {
-        let gone_on = identity::go_on_alone(&store, &mut state, &request).await;
-        gone_on.map_err(|error| state_failure(&error))?;
-        PrimaryAfterJoin::Unchanged
+    });
+    let joined = match &watchdog {
+        Some(watchdog) => watchdog.prolong_during(joining).await,
+        None => joining.await,
+    };
+    let primary = match joined {
+        Err(error) if error.is(ErrorReason::Dropped) && destroy::is_ordered(&state) => {
+            return destroy_the_rest(&config, &instance, &state).await;
+        }
+        joined => joined?,
     };
     let (Some(identity), Some(listener)) = (state.identity.clone(), identity_server.leave().await)
     else {

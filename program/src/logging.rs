@@ -73,8 +73,10 @@ struct UnblockedOutput<W>(W);
 
 impl<W: Write + AsFd> Write for UnblockedOutput<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let limit = if IS_STUCK.load(Ordering::Relaxed) { Timespec::default() } else { READER_LIMIT };
-        let ready = retry_on_intr(|| poll(&mut [PollFd::new(&self.0, PollFlags::OUT)], Some(&limit)))?;
+        let limit =
+            if IS_STUCK.load(Ordering::Relaxed) { Timespec::default() } else { READER_LIMIT };
+        let ready =
+            retry_on_intr(|| poll(&mut [PollFd::new(&self.0, PollFlags::OUT)], Some(&limit)))?;
         IS_STUCK.store(ready == 0, Ordering::Relaxed);
         if ready == 0 {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -97,7 +99,8 @@ mod tests {
         let (mut reader, writer) = io::pipe().unwrap();
         let mut writer = RecordWriter(UnblockedOutput(writer));
         let record = [b'x'; 9999];
-        let written = std::iter::repeat_with(|| writer.write_all(&record)).take_while(Result::is_ok);
+        let written =
+            std::iter::repeat_with(|| writer.write_all(&record)).take_while(Result::is_ok);
         let written = written.count();
         reader.read_exact(&mut vec![0; written * record.len()]).unwrap();
         writer.write_all(b"again").unwrap();

@@ -10,8 +10,8 @@ mod word;
 
 use crate::machine::{FrozenProcess, SimMachine};
 use crate::world::{Mutation, SimWorld};
-use fsm::node::right::RightSource;
 use fsm::node::lease::WriteConditions;
+use fsm::node::right::RightSource;
 use fsm::node::view::{LogEvent, PersistedState};
 use fsm::node::{NextAction, NodePlan, PlanStep, PostmasterState, plan};
 use shared::goal::NodeGoal;

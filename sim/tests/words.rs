@@ -4,7 +4,7 @@ use crate::counterexamples::shows;
 use crate::takeovers::{formed, serves, turns_until};
 use fsm::node::word::{KeeperAttachment, MemberWords, StoredAssignment};
 use shared::api::OperatorAction;
-use shared::ids::NodeId;
+use shared::ids::{NodeId, NodeName};
 use shared::settings::GroupSettings;
 use sim::world::MONITOR;
 use sim::{Mutation, SimWorld, walk};
@@ -132,6 +132,30 @@ fn promises_do_not_keep_a_primary_that_the_monitor_would_replace() {
     world.set_cut(a, MONITOR, true);
     wait(&mut world, 9000);
     assert!(!serves(&world, a) && standbys.iter().any(|id| serves(&world, *id)));
+}
+
+#[test]
+fn a_primary_without_a_successor_is_never_stopped_by_a_cut_from_the_monitor() {
+    let actions: [fn(NodeName) -> OperatorAction; 3] = [
+        |_| OperatorAction::Pause,
+        |node| OperatorAction::SetNode {
+            node,
+            key: "candidate-priority".to_owned(),
+            value: "0".to_owned(),
+        },
+        |node| OperatorAction::Maintenance { node, on: true, allow_failover: false },
+    ];
+    for action in actions {
+        let (mut world, a, standbys) =
+            formed(2, crate::asynchronous::settings(1 << 30), Mutation::None);
+        let action = action(world.monitor.record.nodes[&standbys[0]].name.clone());
+        world.ask(&action);
+        wait(&mut world, 2000);
+        world.set_cut(a, MONITOR, true);
+        wait(&mut world, 9000);
+        assert!(commits(&mut world, a) && !world.machines.get(a).unwrap().was_fenced, "{action:?}");
+        assert_eq!(world.violation(), None);
+    }
 }
 
 /// After promises, the monitor cannot bound the loss of a failover.

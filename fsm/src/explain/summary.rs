@@ -40,7 +40,13 @@ pub(super) fn summary(group: &GroupSnapshot<'_>, nodes: &[NodeStatus]) -> GroupS
             if let failed @ 2.. = group.earlier_attempts() =>
         {
             let causes = "see the warnings and `pgtandem events`";
-            (Bad, format!("{}, but {failed} promotions in a row have failed: {causes}", explain_phase(record)))
+            (
+                Bad,
+                format!(
+                    "{}, but {failed} promotions in a row have failed: {causes}",
+                    explain_phase(record)
+                ),
+            )
         }
         (GroupPhase::Forwarding { .. } | GroupPhase::Promoting, _) => {
             (Bad, format!("{}; writes continue after that", explain_phase(record)))

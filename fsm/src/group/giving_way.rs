@@ -44,7 +44,8 @@ impl GroupSnapshot<'_> {
         let report = self.report(id)?;
         report.accepted.filter(|accepted| accepted.order.ticket == self.record.ticket)?;
         let ms = report.standstill_ms?.min(self.phase_ms());
-        let factor = 2_u64.saturating_pow(u32::try_from(self.earlier_attempts()).unwrap_or(u32::MAX));
+        let factor =
+            2_u64.saturating_pow(u32::try_from(self.earlier_attempts()).unwrap_or(u32::MAX));
         let factor = factor.saturating_mul(if has_rival { 1 } else { PATIENCE_ALONE });
         // The next node would get the same load, and storage that hangs is a failure of its own.
         let is_slow = self.is_overloaded(id) || !self.flushes_promptly(id);

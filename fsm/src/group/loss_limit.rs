@@ -26,7 +26,7 @@ use super::choice::{ElectionChoice, ElectionWait, choose_with_loss};
 use super::eligibility::has_data;
 use super::goals::lease;
 use super::positions::min_position;
-use super::record::{ElectionKind, ElectionState, GroupPhase, GroupRecord};
+use super::record::{ElectionKind, ElectionState, GroupPhase, GroupRecord, NodeRecord};
 use super::snapshot::GroupSnapshot;
 use super::view::{GroupView, NodeEvidence, ProbeResult, WrittenLog};
 use crate::Millis;
@@ -108,6 +108,18 @@ impl GroupView {
     }
 }
 
+impl GroupRecord {
+    /// Whether an operator has ruled out an automatic failover. The standbys learn that before the primary needs them.
+    fn excludes_failover(&self) -> bool {
+        let is_successor = |(id, node): (&NodeId, &NodeRecord)| {
+            Some(*id) != self.primary
+                && !node.maintenance
+                && node.preferences.candidate_priority > 0
+        };
+        self.paused.is_some() || !self.may_decide() || !self.nodes.iter().any(is_successor)
+    }
+}
+
 impl GroupSnapshot<'_> {
     /// The limit, unless an upgrade has stopped the writes: that has its own way back.
     pub(crate) fn loss_limit(&self) -> Option<ByteSize> {
@@ -142,8 +154,8 @@ impl GroupSnapshot<'_> {
             && self.promised_at().is_some_and(|at| self.now.mono.since(at) < lease_ms)
     }
 
-    /// Whether no election will replace a silent primary, since its loss is unknown. Then promises prevent nothing,
-    /// and a stream does not show that it still has a keeper.
+    /// Whether no election will replace a silent primary: there is no successor, or the loss is unknown or too great. Then
+    /// promises prevent nothing, and a stream does not show that it still has a keeper.
     pub fn keeps_primary(&self) -> bool {
         // After a pause of the monitor, each node counts as reporting for a moment.
         let is_silent = self.has_unguarded_primary()
@@ -152,13 +164,12 @@ impl GroupSnapshot<'_> {
             return is_silent && !Replaceability::of_record(self.record).by_seals;
         }
         // A delayed report makes a promise seem later than it was, until the next report.
-        let stays_unknown = |written: WrittenLog| {
+        let stays = |written: WrittenLog| {
             self.now.mono.since(written.reported_at) >= 2 * self.timers.node_timeout_ms
-                && self.known_loss(written.end).is_none()
+                && !self.could_replace_primary()
         };
         self.record.phase == GroupPhase::Serving
-            && is_silent
-            && self.view.written.is_none_or(stays_unknown)
+            && (self.record.excludes_failover() || is_silent && self.view.written.is_none_or(stays))
     }
 
     /// How much of the primary's known WAL a log lacks that ends here.

@@ -7,8 +7,8 @@
 //! that has just started assumes one, if its election has accepted a loss. It promises only to a primary at a member's
 //! present address. Reports have the age of the last promise, since no monitor learns what the primary writes by it
 //! (rule 30). With `max-data-loss`, a keeper that has a monitor promises only for three quarters of a lease from the
-//! first question, so that a primary which alone is cut off is still replaced. If the monitor cannot bound the loss of
-//! that failover, its answer says so, and the keeper promises in full. The primary may have been stopped for some
+//! first question, so that a primary which alone is cut off is still replaced. If there will be no such
+//! failover, the monitor's answer says so, and the keeper promises in full. The primary may have been stopped for some
 //! seconds by then. Before a full promise, the keeper stores a mark for its next process.
 //!
 //! In any mode, an operator's failover needs `--fenced` after promises that outlast `node-timeout`, since no monitor

@@ -9,8 +9,8 @@ use crate::clock;
 use crate::fencing::guard::LeaseGuard;
 use crate::link::state::LinkState;
 use crate::peer::cluster_of;
-use fsm::node::right::{GuardFacts, RightSource};
 use fsm::node::LocalView;
+use fsm::node::right::{GuardFacts, RightSource};
 use fsm::node::view::PersistedState;
 use fsm::node::word::{KeeperAttachment, MemberWords, MonitorContact, StoredAssignment};
 use program::tasks::{OwnedTask, spawn_owned};
@@ -146,12 +146,14 @@ impl MemberQuestions {
             let has_answer = self.link.borrow().answer.is_some();
             let is_granted = |ms| {
                 let then = clock::now().plus(margin_ms + ms);
-                has_answer && self.lease.right_at(then, GuardFacts::default()).is_by(RightSource::Lease)
+                has_answer
+                    && self.lease.right_at(then, GuardFacts::default()).is_by(RightSource::Lease)
             };
             if !is_granted(0) && !self.lease.is_replaced() {
                 self.ask(&member).await;
             }
-            let is_fresh = self.lease.right().until > Some(clock::now().plus(timers.lease_ms * 7 / 8));
+            let is_fresh =
+                self.lease.right().until > Some(clock::now().plus(timers.lease_ms * 7 / 8));
             let share = if is_granted(timers.report_interval_ms) || is_fresh { 1 } else { 2 };
             tokio::time::sleep(timers.report_interval() / share).await;
         }

@@ -185,7 +185,8 @@ impl LeaseGuard {
     /// Whether the guard has suspended the primary, or is about to.
     pub fn holds_server(&self) -> bool {
         let right = self.right();
-        self.has_suspended_server() || self.writable() && !right.lasts() && right.may_stay_suspended()
+        self.has_suspended_server()
+            || self.writable() && !right.lasts() && right.may_stay_suspended()
     }
 
     /// From the first signal to the last, which takes seconds beside busy sessions. The lease may be valid meanwhile.
@@ -237,7 +238,8 @@ pub async fn run(
         let changed = lease.changed.notified();
         let now = clock::now();
         sleep.observe(&lease, now);
-        match lease.right_at(now, GuardFacts { woke: sleep.woke, ..GuardFacts::default() }).fence_at {
+        match lease.right_at(now, GuardFacts { woke: sleep.woke, ..GuardFacts::default() }).fence_at
+        {
             Some(at) if lease.writable() && now >= at => {
                 let running = postmaster.borrow().clone();
                 if let Some(running) = running.filter(Postmaster::is_alive) {
@@ -249,7 +251,8 @@ pub async fn run(
                         continue;
                     }
                     lease.fenced.send_replace(Some(running.pid()));
-                    let guard = GuardFacts { is_unwanted: !is_wanted(&link), ..GuardFacts::default() };
+                    let guard =
+                        GuardFacts { is_unwanted: !is_wanted(&link), ..GuardFacts::default() };
                     let right = lease.right_at(clock::now(), guard);
                     if right.may_end_cleanly && has_unlogged_tables(&running).await {
                         end_cleanly(&running, right.end.text()).await;

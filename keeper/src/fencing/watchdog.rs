@@ -28,7 +28,7 @@ use tokio::sync::watch;
 pub(crate) const FEED_EVERY: Duration = Duration::from_millis(250);
 /// How often a closed device is checked.
 const DEVICE_POLL: Duration = Duration::from_secs(10);
-/// The thread gets only two messages in total.
+/// The thread takes each message at once.
 const MESSAGES: usize = 4;
 
 /// What the other tasks know of PostgreSQL.
@@ -39,6 +39,7 @@ pub struct WatchedServer {
 }
 
 enum FeedingMessage {
+    Prolong,
     Attach(LeaseGuard, WatchedServer),
     End,
 }
@@ -62,6 +63,7 @@ impl HostWatchdog {
         let keeping = FeedingThread {
             device: WatchdogDevice::new(device),
             data_dir,
+            claim,
             claimed: claim.map(|claim| Instant::now() + claim),
             attached: None,
             stop: KnownStop::default(),
@@ -71,6 +73,18 @@ impl HostWatchdog {
         let thread = std::thread::Builder::new().name("watchdog".to_owned());
         let thread = thread.spawn(move || keeping.run(&inbox))?;
         Ok(Self { messages, thread: Some(thread), warning })
+    }
+
+    /// Prolongs the first claim while the keeper calls its monitors, each of which may take its whole time limit. The guard's
+    /// claim begins only afterwards. A keeper that hangs prolongs nothing.
+    pub async fn prolong_during<T>(&self, call: impl Future<Output = T>) -> T {
+        let mut call = std::pin::pin!(call);
+        loop {
+            self.send(FeedingMessage::Prolong);
+            if let Ok(result) = tokio::time::timeout(FEED_EVERY, &mut call).await {
+                return result;
+            }
+        }
     }
 
     /// From this call on, the lease of the agent and the guard decides.
@@ -165,6 +179,7 @@ impl KnownStop {
 struct FeedingThread {
     device: WatchdogDevice,
     data_dir: PathBuf,
+    claim: Option<Duration>,
     claimed: Option<Instant>,
     attached: Option<(LeaseGuard, WatchedServer)>,
     stop: KnownStop,
@@ -179,6 +194,9 @@ impl FeedingThread {
             self.obey(wanted);
             self.warn();
             match inbox.recv_timeout(FEED_EVERY) {
+                Ok(FeedingMessage::Prolong) => {
+                    self.claimed = self.claim.map(|claim| Instant::now() + claim);
+                }
                 Ok(FeedingMessage::Attach(lease, server)) => {
                     self.attached = Some((lease, server));
                 }

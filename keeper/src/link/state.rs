@@ -30,13 +30,15 @@ pub struct LinkState {
     pub is_displaced: bool,
     /// The monitor's URLs according to its last answer.
     pub listed: Arc<ListedUrls>,
+    /// Those of the assignment with which the keeper has started.
+    pub stored_timers: Option<GroupTimers>,
 }
 
 impl LinkState {
-    /// Those of the last answer, or the defaults.
+    /// Those of the last answer, or else the stored ones. A new node has the defaults.
     pub fn timers(&self) -> GroupTimers {
         let timers = self.answer.as_ref().map(|answer| answer.assignment.timers);
-        timers.unwrap_or_else(|| GroupSettings::default().timers())
+        timers.or(self.stored_timers).unwrap_or_else(|| GroupSettings::default().timers())
     }
 
     pub fn slot_positions(&self) -> SlotPositions {

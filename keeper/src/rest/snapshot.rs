@@ -19,7 +19,7 @@ use shared::ids::{Epoch, NodeId};
 use shared::lsn::Lsn;
 use shared::report::NodeReport;
 use shared::report::OutsideState;
-use shared::settings::{GroupSettings, GroupTimers};
+use shared::settings::GroupTimers;
 use shared::spec::SyncSpec;
 use shared::state::NodeState;
 use std::sync::Arc;
@@ -93,8 +93,7 @@ impl NodeSnapshot {
     }
 
     pub(super) fn timers(&self) -> GroupTimers {
-        self.assignment()
-            .map_or_else(|| GroupSettings::default().timers(), |assigned| assigned.timers)
+        self.link_state.timers()
     }
 
     pub(super) fn look_age_ms(&self) -> u64 {

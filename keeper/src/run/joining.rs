@@ -154,6 +154,20 @@ pub async fn join(
     }
 }
 
+/// Takes the place of [`join`] on a node that calls no monitor.
+pub async fn stay_detached(
+    store: &StateDirectory,
+    state: &mut KeeperState,
+    request: &JoinRequest,
+) -> Result<PrimaryAfterJoin, ApiError> {
+    if state.identity.is_none() {
+        let message = "this node has never joined, and is detached: connect it to a monitor with `pgtandem-keeper attach --monitor URL`";
+        return Err(KeeperFailure::Detached.error(message));
+    }
+    identity::go_on_alone(store, state, request).await.map_err(|error| state_failure(&error))?;
+    Ok(PrimaryAfterJoin::Unchanged)
+}
+
 /// Why the node has no monitor at present, if that is what the error means.
 fn without_monitor(error: &ClientError) -> Option<String> {
     if let ClientError::Unreachable { why, .. } = error {

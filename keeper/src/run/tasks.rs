@@ -82,7 +82,7 @@ pub(super) async fn supervise(joined: JoinedNode, until: RunUntil) -> Result<Exi
     let reporting = Arc::new(own_thread("reporting")?);
     let guarding = own_thread("guard")?;
     let (lease, stop_advanced) = (LeaseGuard::default(), watch::Sender::new(None));
-    let (channels, tasks) = connect(joined.attachment, Arc::clone(&reporting));
+    let (channels, tasks) = connect(&local, joined.attachment, Arc::clone(&reporting));
     let method = fence_method(local.config());
     let guard = guard::run(lease.clone(), server.watch_postmaster(), channels.link.clone(), method);
     guarding.spawn_lasting("guard", guard);
@@ -255,11 +255,13 @@ fn serve_rest(
 }
 
 fn connect(
+    local: &LocalMember,
     attachment: MonitorAttachment,
     reporting: Arc<OwnThread>,
 ) -> (AgentChannels, TaskChannels) {
+    let stored_timers = local.persisted().map(|persisted| persisted.assignment.timers);
     let tasks = TaskChannels {
-        link: watch::Sender::default(),
+        link: watch::Sender::new(LinkState { stored_timers, ..LinkState::default() }),
         attachment: watch::Sender::new(attachment),
         disks: watch::Sender::default(),
         health: watch::Sender::default(),

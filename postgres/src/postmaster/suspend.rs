@@ -10,15 +10,17 @@ use std::process::Stdio;
 use std::time::Duration;
 use std::{fs, io};
 
-/// Gets the postmaster and its children as arguments, and waits for the end of its input. A postmaster that stays
-/// suspended reaps no child, so no process ID is reused.
+/// Gets the postmaster and its children as arguments, and waits for the end of its input. Each process is judged by
+/// itself, since the postmaster may die or continue without its sessions. Only a stopped process keeps its ID for certain.
 const WATCHER: &str = r#"read -r nothing
 PATH=$PATH:/usr/bin:/bin
+files=$(printf '/proc/%s/status ' "$@")
 rounds=0
-while grep -q '^State:.T' "/proc/$1/status"; do
+while stopped=$(grep -ls '^State:.T' $files | cut -d / -f 3) && [ -n "$stopped" ]; do
   if [ $((rounds += 1)) -gt 30 ]; then
-    kill -QUIT "$@"
-    kill -CONT "$@"
+    if grep -qs "^PPid:.$1\$" $files; then kill -QUIT "$1"; fi
+    kill -QUIT $stopped
+    kill -CONT $stopped
     exit
   fi
   sleep 0.5 || exit

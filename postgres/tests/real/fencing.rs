@@ -50,6 +50,29 @@ async fn an_abandoned_suspension_ends_the_server_before_any_commit() {
     timeout(LIMIT, server.exited()).await.unwrap();
 }
 
+/// Their kernel would answer the keepalives of their clients for ever.
+#[tokio::test]
+async fn an_abandoned_suspension_ends_the_sessions_of_a_postmaster_that_dies_or_continues() {
+    let ends = async |signal| {
+        let place = TestPlace::new();
+        let instance = place.cluster("a").await;
+        let server = start(&instance).await;
+        let session = connect(&instance).await;
+        let pid = session.backend_pid().await.unwrap();
+        let suspension = server.suspend().unwrap();
+        kill_process(Pid::from_raw(server.pid()).unwrap(), signal).unwrap();
+        drop(suspension);
+        eventually("the end of the session", async || {
+            (!postgres::process::is_postgres_of(pid, &instance.data_dir.canonical()))
+                .then_some(())
+                .ok_or_else(String::new)
+        })
+        .await;
+        timeout(LIMIT, server.exited()).await.unwrap();
+    };
+    tokio::join!(ends(Signal::KILL), ends(Signal::CONT));
+}
+
 #[tokio::test]
 async fn an_immediate_shutdown_ends_the_sessions_of_a_hanging_postmaster() {
     let place = TestPlace::new();

@@ -3,11 +3,11 @@
 
 use crate::machine::{SimKeeper, SimMachine};
 use crate::world::SimWorld;
-use fsm::node::right::{GuardFacts, RightFacts, ServingRight, right};
-use fsm::node::view::PersistedState;
 use fsm::Millis;
 use fsm::node::PostmasterState;
 use fsm::node::lease::{RecoveryClaim, RecoveryConditions, is_refused};
+use fsm::node::right::{GuardFacts, RightFacts, ServingRight, right};
+use fsm::node::view::PersistedState;
 use shared::ids::NodeId;
 use shared::report::ReportAnswer;
 use shared::spec::SyncSpec;

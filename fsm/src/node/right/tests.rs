@@ -19,13 +19,22 @@ fn at(lease: &PrimaryLease, in_force: Option<&SyncSpec>, now: u64) -> ServingRig
     with(lease, RightFacts { in_force, ..RightFacts::default() }, now)
 }
 
-fn fence_at(lease: &PrimaryLease, in_force: Option<&SyncSpec>, woke: Option<Millis>) -> Option<Millis> {
+fn fence_at(
+    lease: &PrimaryLease,
+    in_force: Option<&SyncSpec>,
+    woke: Option<Millis>,
+) -> Option<Millis> {
     let guard = GuardFacts { woke, ..GuardFacts::default() };
     with(lease, RightFacts { in_force, guard, ..RightFacts::default() }, 0).fence_at
 }
 
-fn suspend_until(lease: &PrimaryLease, in_force: Option<&SyncSpec>, is_replaced_after_lease: bool) -> Option<Millis> {
-    with(lease, RightFacts { in_force, is_replaced_after_lease, ..RightFacts::default() }, 0).suspend_until
+fn suspend_until(
+    lease: &PrimaryLease,
+    in_force: Option<&SyncSpec>,
+    is_replaced_after_lease: bool,
+) -> Option<Millis> {
+    with(lease, RightFacts { in_force, is_replaced_after_lease, ..RightFacts::default() }, 0)
+        .suspend_until
 }
 
 fn spec(required: usize) -> SyncSpec {
@@ -60,11 +69,7 @@ fn counts_from_the_sending_of_the_report() {
     lease.grant(Some(Lease::For { ms: 2000 }), order(1), Millis(100));
     assert_eq!(at(&lease, None, 0).until, Some(Millis(2100)));
     lease.grant(None, order(1), Millis(1000));
-    assert_eq!(
-        at(&lease, None, 0).until,
-        Some(Millis(2100)),
-        "an answer without one is no reason"
-    );
+    assert_eq!(at(&lease, None, 0).until, Some(Millis(2100)), "an answer without one is no reason");
 }
 
 #[test]
@@ -168,7 +173,10 @@ fn the_turn_of_the_site_limits_everything_else() {
     lease.set_turn(TurnRight::Until { until: Millis(9000), lease_ms: 2000 });
     assert_eq!(at(&lease, None, 0).until, Some(Millis(9000)));
     assert_eq!(fence_at(&lease, Some(&spec(1)), Some(Millis(60_000))), Some(Millis(8900)));
-    assert!(at(&lease, None, 8999).is_by(RightSource::Lease) && !at(&lease, None, 9000).is_by(RightSource::Lease));
+    assert!(
+        at(&lease, None, 8999).is_by(RightSource::Lease)
+            && !at(&lease, None, 9000).is_by(RightSource::Lease)
+    );
     lease.set_turn(TurnRight::Over);
     assert_eq!(fence_at(&lease, None, None), Some(Millis(0)));
     lease.set_turn(TurnRight::Unlimited);
@@ -235,6 +243,10 @@ fn what_follows_the_end_depends_on_the_host() {
         assert_eq!(waiting.suspend_until, synchronous, "{facts:?}");
         assert_eq!(waiting.may_end_cleanly, !is_overridden && !guard.is_unwanted, "{facts:?}");
         let committing = with(&lease, facts, 2900);
-        assert_eq!((committing.suspend_until, committing.may_end_cleanly), (alone, false), "{facts:?}");
+        assert_eq!(
+            (committing.suspend_until, committing.may_end_cleanly),
+            (alone, false),
+            "{facts:?}"
+        );
     }
 }

@@ -166,6 +166,15 @@ fn a_restart_feeds_at_once() {
     fake.becomes("disarmed", |text| text.ends_with('V'));
 }
 
+#[tokio::test]
+async fn the_first_claim_outlasts_a_slow_join() {
+    let (fake, claim) = (FakeDevice::new(), Duration::from_secs(1));
+    let watchdog = fake.watchdog(Some(claim));
+    watchdog.prolong_during(tokio::time::sleep(claim * 2)).await;
+    assert!(!fake.text().contains('V'), "{}", fake.text());
+    fake.becomes("disarmed", |text| text.ends_with('V'));
+}
+
 #[test]
 fn an_unusable_device_causes_a_warning() {
     let fake = FakeDevice::new();

@@ -19,8 +19,9 @@ pub(super) async fn check_processes(server: &LocalServer) -> Option<FailedCondit
     }
     let is_servers_own = |pid: &i32| !matches!(ChildRole::of(*pid), ChildRole::Session { .. });
     let own = process::is_stopped(postmaster).then_some(postmaster);
-    let stopped =
-        own.or_else(|| disk(|| process::stopped_children(postmaster).into_iter().find(is_servers_own)))?;
+    let stopped = own.or_else(|| {
+        disk(|| process::stopped_children(postmaster).into_iter().find(is_servers_own))
+    })?;
     Some(ReadyCondition::Processes.fails(format!(
         "process {stopped} of PostgreSQL is stopped by a signal or a debugger: let it continue with `kill -CONT {stopped}`"
     )))

@@ -138,9 +138,17 @@ async fn other_programs_leave_a_new_primary_a_walsender() -> Result<()> {
             first.port()
         ));
         psql.args(["-c", "select pg_sleep(600)"]);
-        clients.push(TestDaemon::start("psql", psql, &cluster.sandbox().log(&format!("psql{number}")))?);
+        clients.push(TestDaemon::start(
+            "psql",
+            psql,
+            &cluster.sandbox().log(&format!("psql{number}")),
+        )?);
     }
-    first.sql().await?.wait_until(&format!("select count(*) = {most} from pg_stat_replication")).await?;
+    first
+        .sql()
+        .await?
+        .wait_until(&format!("select count(*) = {most} from pg_stat_replication"))
+        .await?;
     old.kill_all()?;
     cluster.wait_until("writes", |it| it.writable && it.epoch.0 > 1).await?;
     clients.iter_mut().try_for_each(TestDaemon::kill_group)?;
