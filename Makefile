@@ -5,16 +5,13 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 PREFIX ?= /usr/local
-ROUNDS ?= 20
-IDLE_SECONDS ?= 60
-WALKS ?= 1000000
 MINUTES ?= 60
 SEED ?=
 CARGO ?= cargo
 
 # The programs to install. The other programs of the workspace are for tests.
 PROGRAMS := pgtandem pgtandem-monitor pgtandem-keeper
-# The Cargo profile that `install`, `deb` and `bench-load` use: release, or dev for tests.
+# The Cargo profile that `install`, `deb` and `bench` use: release, or dev for tests.
 PROFILE ?= release
 BUILT = target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 RELEASE_WITH = $(CARGO) build --locked --release --workspace $(addprefix --bin ,$(PROGRAMS))
@@ -131,7 +128,11 @@ test-kubernetes: setup ## Build the image, and run compose.yaml and the chart on
 	.ci/released
 	tests/kubernetes/run $(BUILT) $(STORIES)
 
-test-simulator: soak-walks soak-searches-2-1 soak-searches-3-1 soak-searches-3-2 ## Check the decision code in all reachable states and in random walks: docs/internals/testing.md
+soak: ## Run the long tests, in parts of about an hour: PART='chaos busy' MINUTES=30; .ci/soak has the parts
+	.ci/soak $(PART)
+
+test-simulator: ## Check the decision code in all reachable states and in random walks: docs/internals/testing.md
+	.ci/soak walks searches-2-1 searches-3-1 searches-3-2
 
 test-elections: ELECTIONS = 1000000
 test-elections: ## Elect leaders among three monitors in one process, with random faults: ELECTIONS=1000000 SEED=0
@@ -184,46 +185,23 @@ test-coverage: ## Measure the test coverage of the decision code (needs cargo-ll
 
 ##@ Tests on new hosts with systemd
 
-test-hosts: test-second-day test-whole-file test-from-patroni test-virtual-ip ## Run the stories that are part of `make test-all`
+story: NAME = second-day
+story: setup build ## Run scripts of tests/hosts, each of which lists its variants: NAME='second-day whole-file' KEEP=1
+	@.ci/setup first-day
+	for name in $(NAME); do tests/hosts/$$name; done
+
+test-hosts: ## Run the stories that are part of `make test-all`
+	$(MAKE) --no-print-directory story NAME='second-day whole-file from-patroni virtual-ip'
 	SYNCHRONOUS=false tests/hosts/from-patroni
+
+# The manual names these stories as targets.
+test-from-patroni test-from-pg_auto_failover test-beside-production: test-%:
+	$(MAKE) --no-print-directory story NAME=$*
 
 test-first-day: dist ## Type the README on three new hosts with systemd, and check the packages with lintian: DEBIAN=trixie
 	@.ci/setup first-day
 	lintian --fail-on error,warning target/deb/*.deb
 	tests/hosts/first-day
-
-test-second-day: setup build ## Change a cluster by its file: add, replace and remove a host
-	@.ci/setup first-day
-	tests/hosts/second-day
-
-test-whole-file: setup build ## Make a cluster from its file alone, replace its secrets and a machine, and add a site
-	@.ci/setup first-day
-	tests/hosts/whole-file
-
-test-virtual-ip: setup build ## Lose each host beneath an application at the virtual IP
-	@.ci/setup first-day
-	tests/hosts/virtual-ip
-
-test-from-patroni: setup build ## Take over a real Patroni, and give it back: SYNCHRONOUS=false LAYOUT=debian INTERRUPT=1 HALFWAY=1 ABORT=1 LOST=1
-	@.ci/setup first-day
-	tests/hosts/from-patroni
-
-test-patroni-shapes: SHAPES = vip-manager keepalived callbacks tutorial
-test-patroni-shapes: setup build ## Take over Patroni as playbooks build it, beneath its application: SHAPES=callbacks
-	@.ci/setup first-day
-	for shape in $(SHAPES); do SHAPE=$$shape tests/hosts/patroni-shapes; done
-
-test-from-repmgr: setup build ## Adopt Debian's clusters under a real repmgr, and give them back
-	@.ci/setup first-day
-	tests/hosts/from-repmgr
-
-test-from-pg_auto_failover: setup build ## Take over a real pg_auto_failover
-	@.ci/setup first-day
-	tests/hosts/from-pg_auto_failover
-
-test-beside-production: setup build ## Follow an outside primary and take over from it
-	@.ci/setup first-day
-	tests/hosts/beside-production
 
 test-watchdog: setup deb ## Freeze a keeper in a virtual machine, whose kernel has a watchdog: DEVICES=softdog
 	@.ci/setup first-day
@@ -245,89 +223,6 @@ test-new-checkout: ## Run `make demo` and `make test` on a new Debian: DEBIAN=tr
 	@.ci/setup first-day
 	tests/hosts/new-checkout
 
-##@ The soak, in parts of about an hour or less
-
-# Each target below is a part. .github/workflows/soak.yml runs them side by side.
-SOAK_PARTS := $(filter soak-%,$(TARGETS))
-soak-%: MINUTES = 30
-
-soak: ## Run all parts, also after a failure, and name those that failed
-	@failed=; for part in $(SOAK_PARTS); do \
-	  echo "=== $$part (after $$SECONDS s)"; $(MAKE) --no-print-directory $$part || failed+=" $$part"; \
-	done; [ -z "$$failed" ] || { echo "soak: failed:$$failed" >&2; exit 1; }
-
-list-soak:
-	@echo $(SOAK_PARTS)
-
-SIM = $(CARGO) run --locked --release -p sim --
-
-soak-walks: ## The simulator's random walks, and the searches with known numbers of states
-	$(CARGO) test --locked --release -p sim --test walks -- --ignored --test-threads 1 searches::
-	$(SIM) walk --seeds 0..$(WALKS)
-
-soak-searches-2-1: ## Its searches with two nodes
-	$(SIM) deep --only '| 2 | 1 |'
-
-soak-searches-3-1: ## Its searches with three nodes, if commits wait for one standby
-	$(SIM) deep --only '| 3 | 1 |'
-
-soak-searches-3-2: ## Its searches with three nodes, if commits wait for both standbys
-	$(SIM) deep --only '| 3 | 2 |'
-
-soak-chaos: test-chaos ## Random faults, also with a node-timeout of 1s
-	PGTANDEM_TEST_NODE_TIMEOUT=1s target/debug/chaos $(CHAOS_OPTIONS)
-
-soak-busy: test-compare ## Rude applications, and random faults on a busy database
-	target/debug/chaos --minutes $(MINUTES) --busy
-
-soak-archive: test-restores test-chaos-sites ## Restores of random histories, and random faults of two sites
-
-soak-faults: docs-faults ## Each lasting fault, with the limit for its outage
-
-soak-site-kills: test-site-kills ## Each process killed at each step of a change of the active site
-
-soak-disk: test-drivers ## Drivers, and the cluster tests of the gate on disk
-	PGTANDEM_TEST_DIR=/tmp $(NEXTEST) --profile gate -E 'binary(suite)'
-
-soak-facts: nextest build ## The behavior of each PostgreSQL, and kills during a major upgrade
-	$(NEXTEST) -E 'binary(facts) + test(/^versions::major_kills::/)'
-
-soak-versions: ## The cluster tests of the gate on PostgreSQL 16 and 17
-	for major in 16 17; do $(MAKE) --no-print-directory test-on POSTGRES=$$major; done
-
-soak-oldest: ## The same on the oldest minor release of each version that the keeper admits
-	for minor in 15.13 16.9 17.5 18.0; do $(MAKE) --no-print-directory test-on POSTGRES=$$minor; done
-
-soak-postgresql-19: ## The same on PostgreSQL 19, from Debian's sid or experimental
-	$(MAKE) --no-print-directory test-on POSTGRES=19
-
-soak-stores: test-stores ## Azure and Google Cloud Storage
-
-soak-kubernetes: test-kubernetes ## The chart, also with pods that get one second to stop, and with each monitor's volume lost
-	GRACE=1 EMPTIED_MONITORS="$$(echo db-monitor-{0,1,2})" tests/kubernetes/run $(BUILT) install all-pods empty-volumes
-
-soak-packages: test-first-day test-clean-machine ## The packages, and the README's cluster, also on Debian 13 with PostgreSQL 17
-	DEBIAN=trixie tests/hosts/first-day
-
-soak-debian-13: ## `make demo` and `make test` on a new Debian 13
-	$(MAKE) --no-print-directory test-new-checkout DEBIAN=trixie
-
-soak-hosts: test-hosts ## The stories of `make test-all`
-
-soak-watchdog: test-watchdog ## The watchdog with a real kernel
-
-soak-arm: test-arm ## The packages for arm64, and their demo
-
-soak-takeovers: test-patroni-shapes test-from-repmgr test-from-pg_auto_failover test-beside-production ## The other takeovers
-
-soak-patroni: setup build ## Patroni with Debian's layout, with an interrupted takeover, and with a lost primary
-	@.ci/setup first-day
-	for variant in LAYOUT=debian INTERRUPT=1 LOST=1; do env $$variant tests/hosts/from-patroni; done
-
-soak-patroni-halfway: setup build ## Takeovers of Patroni that stop halfway, in both of its modes
-	@.ci/setup first-day
-	for variant in {HALFWAY,ABORT}'=1 SYNCHRONOUS='{true,false}; do env $$variant tests/hosts/from-patroni; done
-
 ##@ Further lints
 
 lint-chart: setup ## Check the chart with helm, and the shell scripts with shellcheck
@@ -342,54 +237,30 @@ lint-rustdoc: ## Check the documentation of the source
 
 ##@ Benchmarks
 
-bench-failover: setup ## Measure how long writes wait at a failover: ROUNDS=20 ONLY='cut off'
-	$(RELEASE_WITH) --bin bench_failover
-	target/release/bench_failover --rounds $(ROUNDS) $(if $(ONLY),--only '$(ONLY)')
+bench: NAME = failover
+bench: setup ## Run a benchmark of docs/reference/performance.md; BENCH_NAME below has its variables: NAME=load ROUNDS=5
+	@[ -n '$(filter $(NAME),$(BENCHMARKS))' ] || { echo 'there is no benchmark $(NAME): choose one of $(BENCHMARKS)' >&2; exit 1; }
+	@[ $(NAME) != load ] || { .ci/setup patroni && .ci/setup drivers; }
+	$(CARGO) build --locked --profile $(BENCH_PROFILE) --workspace $(addprefix --bin ,$(PROGRAMS) bench_$(NAME) client)
+	target/$(BENCH_PROFILE:dev=debug)/bench_$(NAME) $(BENCH_$(NAME))
 
-bench-load: ROUNDS = 5
-bench-load: setup ## Measure outages of a large, busy database: SIZE=empty,tenth,full,large ONLY=switchover ROUNDS=5 MANAGER=pgtandem,patroni
-	@.ci/setup patroni
-	@.ci/setup drivers
-	$(CARGO) build --locked --profile $(PROFILE) --workspace $(addprefix --bin ,$(PROGRAMS) bench_load client)
-	$(BUILT)/bench_load --rounds $(ROUNDS) $(addprefix --size ,$(SIZE)) $(addprefix --manager ,$(MANAGER)) $(if $(ONLY),--only "$(ONLY)")
+# The manual names each benchmark as a target.
+bench-%:
+	$(MAKE) --no-print-directory bench NAME=$*
 
-bench-commits: setup tools ## Measure how long a commit waits for its standby
-	target/debug/bench_commits
-
-bench-clients: ROUNDS = 10
-bench-clients: setup ## Measure the outage for real clients at a failover, for docs/reference/performance.md: ROUNDS=10
-	$(RELEASE_WITH) --bin bench_clients --bin client
-	target/release/bench_clients --rounds $(ROUNDS)
-
-bench-balancer: setup ## Count the connections that fail behind HAProxy in 50 switchovers and 20 failovers
-	$(RELEASE_WITH) --bin bench_balancer
-	target/release/bench_balancer
-
-bench-upgrade: setup ## Measure how long writes stop for a major upgrade: FROM=15,17 SIZE=small,tables,large
-	$(RELEASE_WITH) --bin bench_upgrade
-	target/release/bench_upgrade $(addprefix --from ,$(FROM)) $(addprefix --size ,$(SIZE))
-
-bench-archive: ROUNDS = 3
-bench-archive: setup ## Measure pushing and fetching WAL with a distant S3 server, beside pgBackRest's own mode: ROUNDS=3
-	$(RELEASE_WITH) --bin bench_archive
-	target/release/bench_archive --rounds $(ROUNDS)
-
-bench-idle: setup ## Measure the CPU time of an idle cluster: IDLE_SECONDS=60 NODE_TIMEOUT=3s
-	$(RELEASE_WITH) --bin bench_idle
-	target/release/bench_idle --seconds $(IDLE_SECONDS) $(if $(NODE_TIMEOUT),--node-timeout $(NODE_TIMEOUT))
-
-bench-scale: setup ## Measure one monitor with many scripted keepers: NODES='100 1000 10000' TLS=1
-	$(RELEASE_WITH) --bin bench_scale
-	target/release/bench_scale --plot target/scale.svg $(if $(TLS),--tls) $(NODES)
-
-bench-monitors: ROUNDS = 100
-bench-monitors: setup ## Measure three monitors, and the loss of their leader: ROUNDS=100 ONLY=kills
-	$(RELEASE_WITH) --bin bench_monitors
-	target/release/bench_monitors --rounds $(ROUNDS) $(ONLY)
-
-bench-sites: setup ## Measure changes of the active site, planned and after its loss: ROUNDS=20 ONLY=handover
-	$(RELEASE_WITH) --bin bench_sites
-	target/release/bench_sites --rounds $(ROUNDS) $(if $(ONLY),--only '$(ONLY)')
+BENCHMARKS := archive balancer clients commits failover idle load monitors scale sites upgrade
+BENCH_PROFILE = $(if $(filter commits,$(NAME)),dev,$(PROFILE))
+rounds = --rounds $(or $(ROUNDS),$(1))
+only = $(if $(ONLY),--only "$(ONLY)")
+BENCH_archive = $(call rounds,3)
+BENCH_clients = $(call rounds,10)
+BENCH_failover = $(call rounds,20) $(only)
+BENCH_idle = --seconds $(or $(IDLE_SECONDS),60) $(addprefix --node-timeout ,$(NODE_TIMEOUT))
+BENCH_load = $(call rounds,5) $(addprefix --size ,$(SIZE)) $(addprefix --manager ,$(MANAGER)) $(only)
+BENCH_monitors = $(call rounds,100) $(ONLY)
+BENCH_scale = --plot target/scale.svg $(if $(TLS),--tls) $(NODES)
+BENCH_sites = $(call rounds,20) $(only)
+BENCH_upgrade = $(addprefix --from ,$(FROM)) $(addprefix --size ,$(SIZE))
 
 ##@ The manual
 
@@ -436,31 +307,3 @@ rpm: $(addprefix $(BUILT)/,$(PROGRAMS)) target/third-party.txt ## Build RPM pack
 	rpmbuild --quiet -bb --define '_topdir $(CURDIR)/target/rpm' --define '_rpmdir %_topdir' \
 	  --define 'checkout $(CURDIR)' --define 'built $(CURDIR)/$(BUILT)' \
 	  --define "program_version $$($(BUILT)/pgtandem --version | cut -d ' ' -f 2 | tr - '~')" deploy/pgtandem.spec
-
-# Former names.
-all-hosts: test-hosts
-beside-production: test-beside-production
-busy-disks: test-busy-disks
-calm-sites: test-slow-archive
-chaos: test-chaos
-chaos-sites: test-chaos-sites
-check-deep: test-simulator
-clean-machine: test-clean-machine
-compare: test-compare
-coverage: test-coverage
-deny: lint-libraries
-doc: lint-rustdoc
-elections: test-elections
-faults: docs-faults
-first-day: test-first-day
-first-hour: docs-tutorial
-from-patroni: test-from-patroni
-from-pg_auto_failover: test-from-pg_auto_failover
-from-repmgr: test-from-repmgr
-fuzz: test-fuzz
-kill-sites: test-site-kills
-reference: docs-openapi
-restorable: test-restores
-second-day: test-second-day
-site-session: docs-site-session
-whole-file: test-whole-file

@@ -19,7 +19,7 @@ jobs:
       - uses: actions/checkout@v4
       - id: list
         # The tests of Kubernetes need cgroups v1, which these runners lack.
-        run: echo "parts=$(make list-soak | jq -Rc 'split(" ") - ["soak-kubernetes"]')" >>"$GITHUB_OUTPUT"
+        run: echo "parts=$(.ci/soak --list | jq -Rc 'split(" ") - ["kubernetes"]')" >>"$GITHUB_OUTPUT"
 
   part:
     needs: list
@@ -43,4 +43,4 @@ jobs:
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: make ${{ matrix.part }}
+      - run: make soak PART=${{ matrix.part }}

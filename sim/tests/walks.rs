@@ -197,7 +197,7 @@ fn a_restore_elects_no_node_that_has_gone_into_maintenance() {
     WalkPlan { mix: OPERATIONS, ..short(3) }.run(30_751).unwrap();
 }
 
-/// Rare walks of `make soak-walks`, in which the simulator's checks or its operator once fell short.
+/// Rare walks of `make soak PART=walks`, in which the simulator's checks or its operator once fell short.
 #[test]
 fn rare_walks_of_the_soak() {
     for seed in [162_662, 166_527, 202_993, 222_152, 222_535, 294_865, 460_453, 488_558] {

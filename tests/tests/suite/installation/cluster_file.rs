@@ -1,4 +1,4 @@
-//! The files that `pgtandem setup apply` derives. `make test-second-day` and `make test-from-patroni` run it on hosts with systemd.
+//! The files that `pgtandem setup apply` derives. `make story` and `make test-from-patroni` run it on hosts with systemd.
 
 use anyhow::{Result, ensure};
 use std::fs;
