@@ -160,7 +160,7 @@ pub(crate) fn has_mapped(pid: i32, part: &str) -> bool {
 /// Whether this is a server process that has ended and was not reaped by its parent yet.
 pub fn is_dead_postgres(pid: i32) -> bool {
     let proc = PathBuf::from(format!("/proc/{pid}"));
-    let zombie = ProcessStat::read(pid).is_some_and(|stat| stat.is_dead);
+    let zombie = ProcessStat::read(pid).is_some_and(|stat| stat.state == ProcessState::Dead);
     zombie && matches!(name(&proc).as_deref(), Some("postgres" | "postmaster"))
 }
 
@@ -205,18 +205,23 @@ pub(crate) fn likely_children(parent: i32) -> Vec<i32> {
 /// competes with them.
 pub fn runnable_children(parent: i32, most: usize) -> usize {
     let newest_first = likely_children(parent).into_iter().rev().filter_map(ProcessStat::read);
-    newest_first.filter(|stat| stat.parent == parent && stat.is_runnable).take(most).count()
+    newest_first
+        .filter(|stat| stat.parent == parent && stat.state == ProcessState::Runnable)
+        .take(most)
+        .count()
 }
 
 /// Whether a signal or a debugger has stopped a process.
 pub fn is_stopped(pid: i32) -> bool {
-    ProcessStat::read(pid).is_some_and(|stat| stat.is_stopped)
+    ProcessStat::read(pid).is_some_and(|stat| stat.state == ProcessState::Stopped)
 }
 
 /// The children that a signal or a debugger has stopped.
 pub fn stopped_children(parent: i32) -> Vec<i32> {
-    let is_stopped =
-        |pid: &i32| ProcessStat::read(*pid).is_some_and(|it| it.parent == parent && it.is_stopped);
+    let is_stopped = |pid: &i32| {
+        ProcessStat::read(*pid)
+            .is_some_and(|it| it.parent == parent && it.state == ProcessState::Stopped)
+    };
     likely_children(parent).into_iter().filter(is_stopped).collect()
 }
 
@@ -246,7 +251,7 @@ pub fn leads_session(pid: i32) -> bool {
 
 /// The parent of a live process.
 pub(crate) fn parent(pid: i32) -> Option<i32> {
-    ProcessStat::read(pid).filter(|stat| !stat.is_dead).map(|stat| stat.parent)
+    ProcessStat::read(pid).filter(|stat| stat.state != ProcessState::Dead).map(|stat| stat.parent)
 }
 
 /// What a process has done since its start.
@@ -260,11 +265,11 @@ pub(crate) struct ProcessEffort {
 }
 
 pub(crate) fn effort(pid: i32) -> Option<ProcessEffort> {
-    let ProcessStat { ticks, waits_for_disk, .. } = ProcessStat::read(pid)?;
+    let ProcessStat { ticks, state, .. } = ProcessStat::read(pid)?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let waits = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
     let waits = waits.and_then(|count| count.trim().parse().ok()).unwrap_or_default();
-    Some(ProcessEffort { ticks, waits, waits_for_disk })
+    Some(ProcessEffort { ticks, waits, waits_for_disk: state == ProcessState::WaitsForDisk })
 }
 
 /// The time since the start of a process; `None` if it has ended.
@@ -401,24 +406,33 @@ fn all() -> impl Iterator<Item = i32> {
 
 fn living(wanted: impl Fn(&ProcessStat) -> bool) -> Vec<i32> {
     all()
-        .filter(|pid| ProcessStat::read(*pid).is_some_and(|stat| !stat.is_dead && wanted(&stat)))
+        .filter(|pid| {
+            ProcessStat::read(*pid)
+                .is_some_and(|stat| stat.state != ProcessState::Dead && wanted(&stat))
+        })
         .collect()
 }
 
 /// The data of the kernel about a process (`proc_pid_stat(5)`).
 struct ProcessStat {
-    /// The process has ended and was not reaped by its parent yet.
-    is_dead: bool,
-    is_runnable: bool,
-    /// By a signal or a debugger.
-    is_stopped: bool,
-    waits_for_disk: bool,
+    state: ProcessState,
     parent: i32,
     group: i32,
     /// The processor time in user and kernel mode.
     ticks: u64,
     /// The start time in clock ticks since the boot.
     started_ticks: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ProcessState {
+    /// The process has ended and was not reaped by its parent yet.
+    Dead,
+    Runnable,
+    /// By a signal or a debugger.
+    Stopped,
+    WaitsForDisk,
+    Sleeping,
 }
 
 impl ProcessStat {
@@ -429,10 +443,13 @@ impl ProcessStat {
         let mut fields = text.rsplit_once(')')?.1.split_whitespace();
         let state = fields.next()?;
         Some(Self {
-            is_dead: state == "Z",
-            is_runnable: state == "R",
-            is_stopped: matches!(state, "T" | "t"),
-            waits_for_disk: state == "D",
+            state: match state {
+                "Z" => ProcessState::Dead,
+                "R" => ProcessState::Runnable,
+                "T" | "t" => ProcessState::Stopped,
+                "D" => ProcessState::WaitsForDisk,
+                _ => ProcessState::Sleeping,
+            },
             parent: fields.next()?.parse().ok()?,
             group: fields.next()?.parse().ok()?,
             ticks: fields.nth(8)?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?,
