@@ -31,7 +31,7 @@ pub mod routing;
 pub mod service;
 pub mod silences;
 pub(crate) mod sites;
-mod slow_storage;
+pub(crate) mod slow_storage;
 pub mod snapshot;
 pub(crate) mod stuck;
 pub mod sync;

@@ -11,10 +11,12 @@ use crate::group::eligibility::{
 };
 use crate::group::ranking::rank;
 use crate::group::record::{ElectionState, GroupPhase, NodeRecord};
+use crate::group::slow_storage::change_ms;
 use crate::recovery::contradicts;
 use shared::api::FailedCheck;
 use shared::ids::NodeId;
 use shared::report::{DataState, FailedCondition, NodeReport};
+use shared::span::format_ms;
 use shared::spec::SyncSpec;
 
 /// A node that has reported, with its newest report.
@@ -65,6 +67,7 @@ const NODE: &[NodeCheck] = &[
     ("streams", does_not_stream),
     ("close-behind", far_behind),
     ("has-room", |group, node| describe(node, disk_full(group, node.id))),
+    ("flushes-promptly", slow_standby),
     (IS_READY, |group, node| not_ready(node, group.failed_conditions(node.id).first())),
     ("streams-from-its-wish", not_at_its_upstream),
     ("may-be-waited-for", no_quorum),
@@ -255,6 +258,17 @@ fn far_behind(group: &GroupSnapshot<'_>, checked: &CheckedNode<'_>) -> Option<St
     let lag = end.bytes_since(checked.report.postgres.lsn?);
     (lag > MAX_CLOSE_LAG_BYTES && follows(group, checked))
         .then(|| format!("{} is {lag} bytes behind the primary", checked.node.name))
+}
+
+fn slow_standby(group: &GroupSnapshot<'_>, checked: &CheckedNode<'_>) -> Option<String> {
+    (follows(group, checked) && !group.flushes_promptly(checked.id)).then(|| {
+        format!(
+            "a flush on {} takes {}, so a failover would take {} or more: check its storage",
+            checked.node.name,
+            format_ms(checked.report.flush_ms()),
+            format_ms(change_ms(checked.report))
+        )
+    })
 }
 
 /// The node streams from the primary although it is configured to replicate from a standby.

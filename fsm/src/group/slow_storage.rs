@@ -20,7 +20,7 @@ use shared::report::{DataState, NodeReport};
 const FLUSHES_OF_A_CHANGE: u64 = 20;
 
 /// How long a change would keep writes waiting on the storage of this node.
-fn change_ms(report: &NodeReport) -> u64 {
+pub(crate) fn change_ms(report: &NodeReport) -> u64 {
     report.flush_ms().saturating_mul(FLUSHES_OF_A_CHANGE)
 }
 
