@@ -11,7 +11,7 @@ use crate::destroy;
 use crate::disk::disk;
 use crate::failure::KeeperFailure;
 use crate::fencing::unleased::{UnleasedPrimary, stop_if_left_suspended};
-use crate::fencing::watchdog::HostWatchdog;
+use crate::fencing::watchdog::{HostWatchdog, prolong_during};
 use crate::identity::{self, IdentityServer};
 use crate::limits::LONGEST_STOP;
 use crate::link::urls::in_order;
@@ -115,11 +115,7 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
             stay_detached(&store, &mut state, &request).await
         }
     });
-    let joined = match &watchdog {
-        Some(watchdog) => watchdog.prolong_during(joining).await,
-        None => joining.await,
-    };
-    let primary = match joined {
+    let primary = match prolong_during(watchdog.as_ref(), joining).await {
         Err(error) if error.is(ErrorReason::Dropped) && destroy::is_ordered(&state) => {
             return destroy_the_rest(&config, &instance, &state).await;
         }

@@ -75,18 +75,6 @@ impl HostWatchdog {
         Ok(Self { messages, thread: Some(thread), warning })
     }
 
-    /// Prolongs the first claim while the keeper calls its monitors, each of which may take its whole time limit. The guard's
-    /// claim begins only afterwards. A keeper that hangs prolongs nothing.
-    pub async fn prolong_during<T>(&self, call: impl Future<Output = T>) -> T {
-        let mut call = std::pin::pin!(call);
-        loop {
-            self.send(FeedingMessage::Prolong);
-            if let Ok(result) = tokio::time::timeout(FEED_EVERY, &mut call).await {
-                return result;
-            }
-        }
-    }
-
     /// From this call on, the lease of the agent and the guard decides.
     pub fn attach(&self, lease: LeaseGuard, server: WatchedServer) {
         self.send(FeedingMessage::Attach(lease, server));
@@ -100,6 +88,22 @@ impl HostWatchdog {
     fn send(&self, message: FeedingMessage) {
         // The channel is closed only if the thread has ended.
         drop(self.messages.try_send(message));
+    }
+}
+
+/// Prolongs the first claim while the keeper calls its monitors, each of which may take its whole time limit. The guard's
+/// claim begins only afterwards. A keeper that hangs prolongs nothing.
+pub async fn prolong_during<T>(
+    watchdog: Option<&HostWatchdog>,
+    call: impl Future<Output = T>,
+) -> T {
+    let Some(watchdog) = watchdog else { return call.await };
+    let mut call = std::pin::pin!(call);
+    loop {
+        watchdog.send(FeedingMessage::Prolong);
+        if let Ok(result) = tokio::time::timeout(FEED_EVERY, &mut call).await {
+            return result;
+        }
     }
 }
 

@@ -170,7 +170,7 @@ fn a_restart_feeds_at_once() {
 async fn the_first_claim_outlasts_a_slow_join() {
     let (fake, claim) = (FakeDevice::new(), Duration::from_secs(1));
     let watchdog = fake.watchdog(Some(claim));
-    watchdog.prolong_during(tokio::time::sleep(claim * 2)).await;
+    super::prolong_during(Some(&watchdog), tokio::time::sleep(claim * 2)).await;
     assert!(!fake.text().contains('V'), "{}", fake.text());
     fake.becomes("disarmed", |text| text.ends_with('V'));
 }
