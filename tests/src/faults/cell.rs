@@ -14,8 +14,6 @@ use std::time::{Duration, Instant};
 
 /// Three times the default `node-timeout`. Each fault stays at least so long, and a longer outage fails its cell.
 pub(super) const PROMISE: Duration = Duration::from_secs(9);
-/// What P8 adds for a restart of a server with the load of a cell.
-const REPLAY: Duration = Duration::from_secs(3);
 /// A longer outage is not measured.
 const LIMIT: Duration = Duration::from_secs(30);
 const STATUS_PAUSE: Duration = Duration::from_millis(500);
@@ -134,7 +132,7 @@ impl FaultCell {
             for fault in self.row.late {
                 lab.inject(*fault, &faulty).await?;
             }
-            result.second_outage = Some(lose_primary(lab, lost, survivor, &clients).await?);
+            result.second_outage = Some(self.lose_primary(lab, [lost, survivor], &clients).await?);
         }
         if self.row.can_end() {
             lab.repair().await?;
@@ -142,6 +140,33 @@ impl FaultCell {
             set_priority(lab, preferred, "50").await?;
         }
         no_commit_is_lost(lab, survivor, &clients).await
+    }
+
+    /// The second fault. Returns the longer outage of the two clients.
+    async fn lose_primary(
+        self,
+        lab: &mut FaultLab<'_>,
+        [primary, survivor]: [usize; 2],
+        clients: &[LedgerClient; 2],
+    ) -> Result<Duration> {
+        let epoch = lab.status(survivor).await?.epoch;
+        let began = Instant::now();
+        lab.inject(LastingFault::PowerOff, &[primary]).await?;
+        if lab.active.has_left_behind() {
+            // Commits need that node as a standby.
+            until_ok("an election", async || {
+                (lab.status(survivor).await?.epoch > epoch).then_some(()).context("none has ended")
+            })
+            .await?;
+            lab.network.drop_packets(&[])?;
+        }
+        let what = "the failover that `check` has promised";
+        eventually_every(STATUS_PAUSE, what, LIMIT + self.row.allowance(self.place), async || {
+            Ok(both_commit(clients, began + PROMISE).map_err(|error| error.to_string()))
+        })
+        .await?;
+        let [held, direct] = clients.each_ref().map(|client| client.outage_since(began));
+        Ok(held.max(direct))
     }
 
     /// Reads `status` until both clients have committed after the given time.
@@ -200,35 +225,6 @@ async fn set_priority(lab: &FaultLab<'_>, hosts: &[usize], priority: &str) -> Re
     Ok(())
 }
 
-/// The second fault. Returns the longer outage of the two clients.
-async fn lose_primary(
-    lab: &mut FaultLab<'_>,
-    primary: usize,
-    survivor: usize,
-    clients: &[LedgerClient; 2],
-) -> Result<Duration> {
-    let epoch = lab.status(survivor).await?.epoch;
-    let began = Instant::now();
-    lab.inject(LastingFault::PowerOff, &[primary]).await?;
-    // An answer that was on its way is no commit of the next primary.
-    let off = Instant::now() + STATUS_PAUSE;
-    if lab.active.has_left_behind() {
-        // Commits need that node as a standby.
-        until_ok("an election", async || {
-            (lab.status(survivor).await?.epoch > epoch).then_some(()).context("none has ended")
-        })
-        .await?;
-        lab.network.drop_packets(&[])?;
-    }
-    let what = "the failover that `check` has promised";
-    eventually_every(STATUS_PAUSE, what, LIMIT, async || {
-        Ok(both_commit(clients, off).map_err(|error| error.to_string()))
-    })
-    .await?;
-    let [held, direct] = clients.each_ref().map(|client| client.outage_since(began));
-    Ok(held.max(direct))
-}
-
 fn shows_writes(status: &str) -> bool {
     status.contains("writable yes") || status.contains("are slow or wait")
 }
@@ -273,9 +269,9 @@ impl CellResult {
     /// Fails an outage beyond P8. Tests share the processors, and so leave that out.
     #[must_use]
     pub fn held_to_promise(self) -> Self {
-        let limit = if self.cell.row.has_replay() { PROMISE + REPLAY } else { PROMISE };
-        let is_late = self.cell.row.is_promised(self.cell.place)
-            && self.outages.iter().chain(&self.second_outage).any(|outage| *outage > limit);
+        let FaultCell { row, place, .. } = self.cell;
+        let is_late = row.is_promised(place) && self.outages.iter().any(|outage| *outage > PROMISE)
+            || self.second_outage > Some(PROMISE + row.allowance(place));
         let late = is_late.then(|| "writes were not back within three node timeouts".to_owned());
         Self { failure: self.failure.or(late), ..self }
     }

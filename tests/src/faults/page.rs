@@ -35,6 +35,7 @@ Each other fault stays for at least 9 s. A cell fails if a commit is lost, write
 more than twice or needlessly, or the monitors store no decision. It also fails if the cluster does not recover after a
 fault that can be undone. `packet-loss` at `both` is [no part of P8](../internals/safety.md#rule-27-service), and has 30 s.
 `hangs-at-recovery-end` has 12 s, since that candidate has to restart and replay before the next one can fetch from it.
+`thin-link` at `leader` has 93 s after the second fault, [for one segment](limits.md#failures).
 
 The table leaves out cells that passed with an outage below 1 s and no change of the primary, unless the cause was not named or `check` passed.
 These are most faults of a standby or a monitor. `tests/src/faults/table.rs` has all cells.

@@ -71,9 +71,17 @@ impl FaultRow {
         place != Both || !self.faults.iter().any(|fault| matches!(fault, Lose(..)))
     }
 
-    /// A candidate that hangs on its new timeline has to restart and replay before the next one can fetch from it.
-    pub(super) fn has_replay(&self) -> bool {
-        self.late.iter().any(|fault| matches!(fault, HoldRecoveryEnd))
+    /// How much longer than P8's limit the failover after this fault may take.
+    pub(super) fn allowance(&self, place: FaultPlace) -> Duration {
+        match (self.faults, self.late) {
+            // That candidate has to restart and replay before the next one can fetch from it.
+            (_, [HoldRecoveryEnd]) => Duration::from_secs(3),
+            // PostgreSQL on the only standby that is left fetches its present segment again.
+            ([Wire(WireQuality { rate_kbit: Some(rate), .. })], _) if place == Leader => {
+                Duration::from_secs(u64::from(SEGMENT_KBIT / rate))
+            }
+            _ => Duration::ZERO,
+        }
     }
 
     /// Whether the cluster can be used again.
@@ -85,6 +93,9 @@ impl FaultRow {
         !self.faults.iter().any(stays)
     }
 }
+
+/// 16 MB, and a quarter more for headers and the new WAL.
+const SEGMENT_KBIT: u32 = 168_000;
 
 const ALL: &[FaultPlace] = &[Primary, Standby, Leader, Both];
 const NODES: &[FaultPlace] = &[Primary, Standby];
