@@ -137,7 +137,7 @@ fn explain_writable(group: &GroupSnapshot<'_>) -> String {
     match group.accepts_commits() {
         Some(true) => "the group accepts writes",
         Some(false) => "the group accepts no writes",
-        None => "whether the group accepts writes is unknown until the primary reports",
+        None => "until the primary reports, it is unknown whether commits succeed",
     }
     .to_owned()
 }

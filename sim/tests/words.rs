@@ -177,16 +177,19 @@ fn some_node_commits_if_only_the_standbys_get_their_monitor_back() {
 }
 
 #[test]
-fn promises_prevent_no_late_failover() {
+fn a_primary_that_has_served_through_a_pause_stays_after_it() {
     for paused_ms in (4000..12_000).step_by(500) {
         let (mut world, a, standbys) = asynchronous();
         wait(&mut world, 1000);
         world.ask(&OperatorAction::Pause);
+        wait(&mut world, 1000);
         world.set_cut(a, MONITOR, true);
         wait(&mut world, paused_ms);
         world.ask(&OperatorAction::Resume);
         wait(&mut world, 9000);
-        assert!(standbys.iter().any(|id| serves(&world, *id)), "{paused_ms} ms");
+        assert!(commits(&mut world, a), "{paused_ms} ms");
+        assert!(!standbys.iter().any(|id| serves(&world, *id)), "{paused_ms} ms");
+        assert_eq!(world.violation(), None);
     }
 }
 
